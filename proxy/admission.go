@@ -67,7 +67,7 @@ func (x *admission) open(p *Proxy, c client) {
 	x.body.budget = &p.budget
 	x.abort.seen = p.aborts.Last()
 	x.routing = routing{
-		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
+		client: &x.client, body: &x.body, current: &p.current, blockSize: p.router.BlockSize(),
 		models: modelResolver{pool: p.pool, cfg: x.cfg, client: &x.client, caller: &x.caller, excluded: &x.routing.exclusions},
 	}
 	x.result = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -16,6 +17,9 @@ var (
 
 func (c *activeConfig) shares() group.Shares { return c.GroupShares }
 
+// shares are those of this moment, so that a rollback also reaches the requests that wait.
+func (r *routing) shares() group.Shares { return r.current.Load().shares() }
+
 // groupKey decides the group of a request's conversation, alike on all nodes and in all turns.
 type groupKey struct {
 	hash uint64
@@ -26,7 +30,8 @@ type groupKey struct {
 // identifyGroup sets the request's groupKey. A subagent stays with its parent.
 func (r *routing) identifyGroup() {
 	cfg, session := r.client.cfg, r.request.Session
-	if len(cfg.GroupShares) == 0 {
+	if len(cfg.GroupShares) == 0 { // hashing would be in vain, unless a share is set while the request waits
+		r.groupKey = groupKey{hash: rand.Uint64(), ofOneTurn: true}
 		return
 	}
 	scope := sessionScope(cfg.Key, r.models.caller.name(), r.parsed.Model)
@@ -44,7 +49,7 @@ func (r *routing) identifyGroup() {
 
 // isDivided reports whether shares may divide the request's candidates.
 func (r *routing) isDivided() bool {
-	return len(r.client.cfg.GroupShares) > 0 && r.request.Model != "" && r.request.Pin == nil
+	return len(r.shares()) > 0 && r.request.Model != "" && r.request.Pin == nil
 }
 
 // excludeWithoutShare makes the groups with the share 0 a last resort. They serve if no other backend is eligible,
@@ -56,11 +61,11 @@ func (r *routing) excludeWithoutShare() {
 	q := &r.request
 	var takers takers
 	var idle []*router.Backend
-	for _, side := range r.client.cfg.shares().Divide(r.backends) {
+	for _, side := range r.shares().Divide(r.backends) {
 		if side.Percent == 0 {
 			idle = append(idle, side.Backends...)
 		} else {
-			takers.add(q, side.Backends)
+			takers.add(q, side.Backends, router.Eligible)
 		}
 	}
 	barred := len(idle) > 0 && len(idle) < len(r.backends) && q.Rejects == router.LastResortFailing || r.hasOtherModel()
@@ -71,29 +76,30 @@ func (r *routing) excludeWithoutShare() {
 	}
 }
 
-// excludeOtherGroups keeps the request on the first of its sides that has an eligible backend. A side without
-// prefill or decode engines of its own uses those of the next.
+// excludeOtherGroups keeps the request on the first of its sides that has a backend of the best eligibility. A side
+// without prefill or decode engines of its own uses those of the next.
 func (x *admission) excludeOtherGroups() {
 	r := &x.routing
 	if !r.isDivided() {
 		return
 	}
 	var takers takers
+	best := r.request.BestEligibility(r.backends)
 	for _, side := range x.orderedSides() {
 		for _, b := range side.Backends {
 			if takers.replace(b) {
 				r.request.Exclude(b, excludedOtherGroup)
 			}
 		}
-		takers.add(&r.request, side.Backends)
+		takers.add(&r.request, side.Backends, best)
 	}
 }
 
 // orderedSides returns the sides of the request's model, the best for its conversation first. A prompt whose
 // conversation can't be named stays with the one that it extends.
 func (x *admission) orderedSides() []group.Side {
-	r, shares := &x.routing, x.cfg.shares()
-	sides := shares.Divide(r.backends)
+	r := &x.routing
+	sides := r.shares().Divide(r.backends)
 	group.Order(sides, r.groupKey.hash)
 	if !r.groupKey.ofOneTurn || len(sides) < 2 || len(r.request.Chain) == 0 {
 		return sides
@@ -105,12 +111,12 @@ func (x *admission) orderedSides() []group.Side {
 	return sides
 }
 
-// takers are eligible backends, one for each role.
+// takers are backends that can take a request, one for each role.
 type takers []*router.Backend
 
-func (t *takers) add(q *router.Request, backends []*router.Backend) {
+func (t *takers) add(q *router.Request, backends []*router.Backend, want router.Eligibility) {
 	for _, b := range backends {
-		if q.Eligibility(b) == router.Eligible && !slices.ContainsFunc(*t, func(other *router.Backend) bool { return sameRole(other, b) }) {
+		if q.Eligibility(b) == want && !slices.ContainsFunc(*t, func(other *router.Backend) bool { return sameRole(other, b) }) {
 			*t = append(*t, b)
 		}
 	}
@@ -121,22 +127,37 @@ func (t takers) replace(b *router.Backend) bool {
 	return slices.ContainsFunc(t, func(other *router.Backend) bool { return canReplace(other, b) })
 }
 
-// withRoom returns those of a model's backends whose slots count for its queue.
-func (c *activeConfig) withRoom(members []*router.Backend) []*router.Backend {
-	if serving := c.shares().Serving(members); slices.ContainsFunc(serving, isAvailable) {
-		return serving
+// slotSide returns the side whose slot the request needs: that of the engine which would write its answer. A prefill
+// engine does so only if no other is left.
+func (x *admission) slotSide() string {
+	r, own := &x.routing, group.Rest
+	if !r.isDivided() {
+		return own
 	}
-	return members
+	x.readCandidates()
+	best := r.request.BestEligibility(r.backends)
+	for _, side := range x.orderedSides() {
+		for _, b := range side.Backends {
+			if r.request.Eligibility(b) != best {
+				continue
+			}
+			own = side.Name
+			if role, _ := b.Role(); role != router.RolePrefill {
+				return own
+			}
+		}
+	}
+	return own
 }
 
-// backendsWithSlots is withRoom for all backends of a model.
-func (p *Proxy) backendsWithSlots(model string) []*router.Backend {
+// backendsOnSide returns the backends of a model that are on a side. The result must not be changed.
+func (p *Proxy) backendsOnSide(model, side string) []*router.Backend {
 	members, _ := p.pool.Model(model)
-	return p.config().withRoom(members)
+	return p.config().shares().OnSide(members, side)
 }
 
-// sideSeparator joins a pool and a group into the name of a pool of places. Sessions can't take the room of
-// another side, so each side holds its own. That of group.Rest has the pool's plain name.
+// sideSeparator joins a pool and a group into the name of one side's pool. A request can't use the slots or the caches
+// of another side, so each side has its own queue and its own places. Those of group.Rest have the pool's plain name.
 const sideSeparator = "\t"
 
 func sidePool(pool, side string) string {
@@ -146,9 +167,9 @@ func sidePool(pool, side string) string {
 	return pool + sideSeparator + side
 }
 
-// ownSide returns the name of the side on which the request is likely to run.
-func (x *admission) ownSide() string {
-	if len(x.cfg.GroupShares) == 0 {
+// placeSide returns the side in whose caches the request's session is likely to be.
+func (x *admission) placeSide() string {
+	if len(x.routing.shares()) == 0 {
 		return group.Rest
 	}
 	sides := x.orderedSides()
@@ -162,14 +183,13 @@ func (x *admission) ownSide() string {
 // placeMembers returns the backends of a pool of places, and the fingerprint of its model's.
 func (p *Proxy) placeMembers(placePool string) (members []*router.Backend, fingerprint uint64) {
 	pool, side, _ := strings.Cut(placePool, sideSeparator)
-	members, _ = p.pool.Model(pool)
-	return p.config().shares().OnSide(members, side), p.pool.Fingerprint(pool)
+	return p.backendsOnSide(pool, side), p.pool.Fingerprint(pool)
 }
 
 // onOwnSide returns those of members that are in the request's pool of places.
 func (x *admission) onOwnSide(members []*router.Backend) []*router.Backend {
 	_, side, _ := strings.Cut(x.placePool, sideSeparator)
-	return x.cfg.shares().OnSide(members, side)
+	return x.routing.shares().OnSide(members, side)
 }
 
 // placeCounts sums up the places of all sides of a pool.

@@ -112,16 +112,69 @@ func TestOtherSideServesWhereOneCannot(t *testing.T) {
 	}
 }
 
-func TestGroupWithoutAShareAddsNoRoom(t *testing.T) {
-	inVirtualFleet(t, "to the queue", func(f *virtualFleet) {
-		f.addTrial(chatAnswer)
-		for percent, want := range map[float64]int{0: 4, 10: 8, 100: 4} {
-			f.setShare(percent)
-			if room, _ := f.proxy.Room("m", 0); room != want {
-				f.Errorf("at %v %%: room for %d, want %d", percent, room, want)
+func TestRequestWaitsForASlotOfItsOwnSide(t *testing.T) {
+	for percent, want := range map[float64][2]int64{0: {4, 0}, 0.0001: {4, 0}, 50: {4, 4}, 99.9999: {0, 4}, 100: {0, 4}} {
+		inVirtualFleet(t, fmt.Sprint(percent), func(f *virtualFleet) {
+			old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
+			pending := f.beginMany(40, "m")
+			time.Sleep(time.Second)
+			if got := [2]int64{old.served.Load(), next.served.Load()}; got != want {
+				f.Errorf("the rest and the group have %v requests, want %v", got, want)
+			}
+			for _, done := range pending {
+				f.want(<-done, 200)
+			}
+		}, withQueue(4), withShare(percent))
+	}
+}
+
+func TestWaitersFollowAChangedShare(t *testing.T) {
+	inVirtualFleet(t, "a rollback", func(f *virtualFleet) {
+		old, next := f.addTrial(delayed(10*time.Second, chatAnswer))
+		pending := f.beginMany(6, "m")
+		time.Sleep(time.Second)
+		f.setShare(0)
+		time.Sleep(time.Second)
+		if got := [2]int64{old.served.Load(), next.served.Load()}; got != [2]int64{2, 2} {
+			f.Errorf("the rest and the group have %v requests, want 2 each", got)
+		}
+		for _, done := range pending {
+			f.want(<-done, 200)
+		}
+	}, withQueue(2), withShare(100))
+}
+
+func TestWaitersKeepOffATrialThatBeginsAtZero(t *testing.T) {
+	inVirtualFleet(t, "they have arrived without any share", func(f *virtualFleet) {
+		f.add("old", delayed(5*time.Second, chatAnswer))
+		pending := f.beginMany(6, "m")
+		time.Sleep(time.Second)
+		f.setShare(0)
+		f.start("new", chatAnswer)
+		f.register(backend.Config{ID: "new", Group: "next"})
+		for _, done := range pending {
+			if r := <-done; r.backend != "old" {
+				f.Errorf("%v, want old", r)
 			}
 		}
-	}, withQueue(4))
+	}, withQueue(2))
+}
+
+func TestLastResortsKeepTheirSides(t *testing.T) {
+	inVirtualFleet(t, "no engine passes its health check", func(f *virtualFleet) {
+		old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
+		old.route("/health", aborts)
+		next.route("/health", aborts)
+		time.Sleep(10 * time.Second)
+		pending := f.beginMany(8, "m")
+		time.Sleep(time.Second)
+		if got := [2]int64{old.served.Load(), next.served.Load()}; got != [2]int64{0, 2} {
+			f.Errorf("the rest and the group have %v requests, want 0 and 2", got)
+		}
+		for _, done := range pending {
+			<-done
+		}
+	}, withQueue(2), withShare(99.9999))
 }
 
 func TestGroupWithoutProgressGetsNoMoreThanItsSlots(t *testing.T) {
@@ -140,14 +193,21 @@ func TestGroupWithoutProgressGetsNoMoreThanItsSlots(t *testing.T) {
 	}, withQueue(2), withShare(99.9999))
 }
 
-func TestReserveHoldsBesideASideWithoutAShare(t *testing.T) {
+func TestReserveHoldsOnEachSide(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
-	for _, percent := range []float64{0, 100} {
+	const job, team = ": job holds 3 of 4, reserved 0, waiting 5, due 3", ": team holds 1 of 4, reserved 1, waiting 0, due 1"
+	const idle = ": team holds 0 of 4, reserved 1, waiting 0, due 0"
+	for percent, want := range map[float64][]string{
+		0:       {"m" + job, "m" + team},
+		0.0001:  {"m" + job, "m" + team, "m next" + idle},
+		99.9999: {"m" + idle, "m next" + job, "m next" + team},
+		100:     {"m next" + job, "m next" + team},
+	} {
 		inVirtualFleet(t, fmt.Sprint(percent), func(f *virtualFleet) {
 			f.addTrial(delayed(answerTime, chatAnswer))
 			defer f.beginAs(8, "job", "m")()
 			defer f.beginAs(1, "team", "m")()
-			f.wantShares("m: job holds 3 of 4, reserved 0, waiting 5, due 3", "m: team holds 1 of 4, reserved 1, waiting 0, due 1")
+			f.wantShares(want...)
 		}, withQueue(4), withShare(percent), tenants)
 	}
 }

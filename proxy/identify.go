@@ -8,6 +8,7 @@ import (
 	"mime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/internal/apierror"
@@ -23,6 +24,7 @@ type routing struct {
 	body      *requestBody
 	models    modelResolver
 	blockSize int
+	current   *atomic.Pointer[activeConfig] // client.cfg is that of the request's arrival
 	exclusions
 
 	parser          *bodyParser   // nil once the request is forwarded

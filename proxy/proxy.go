@@ -90,7 +90,8 @@ func newActiveConfig(cfg Config) *activeConfig {
 // config is the configuration that is in force.
 func (p *Proxy) config() *activeConfig { return p.current.Load() }
 
-// Reconfigure applies cfg, except cfg.Fixed, to new requests. On an error it changes nothing.
+// Reconfigure applies cfg, except cfg.Fixed, to new requests, and its GroupShares to waiting ones too. On an error it
+// changes nothing.
 func (p *Proxy) Reconfigure(cfg Config) error {
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reconfigure proxy: %w", err)

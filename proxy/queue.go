@@ -22,39 +22,50 @@ const (
 	defaultClass = 5
 )
 
+// parsePool returns the parts of a queue's name. pin is the ID of a backend, or "" for a queue of all on that side.
+func parsePool(pool string) (model, side, pin string) {
+	pool, pin, _ = strings.Cut(pool, pinSeparator)
+	model, side, _ = strings.Cut(pool, sideSeparator)
+	return model, side, pin
+}
+
 // Room returns how many more requests a pool can take. known is false if there is no queue or no
 // such pool here, or if its backends differ from the caller's. backends is their fingerprint; 0
 // skips that check.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
-	model, id, pinned := strings.Cut(pool, pinSeparator)
+	model, side, id := parsePool(pool)
 	members, _ := p.pool.Model(model)
 	if p.config().MaxActive == 0 || len(members) == 0 || backends != 0 && backends != p.pool.Fingerprint(model) {
 		return 0, false
 	}
-	if !pinned {
-		return p.roomOf(&router.Request{Model: model}), true
+	if id == "" {
+		return p.roomOf(&router.Request{Model: model}, side), true
 	}
 	i := slices.IndexFunc(members, func(b *router.Backend) bool { return b.ID == id })
 	if i < 0 {
 		return 0, false
 	}
-	return p.roomOf(&router.Request{Model: model, Pin: members[i]}), true
+	return p.roomOf(&router.Request{Model: model, Pin: members[i]}, side), true
 }
 
-// roomOf is how many more requests like q its model's backends take. It follows the limit of
+// roomOf is how many more requests like q its model's backends on a side take. It follows the limit of
 // the moment: under an earlier, lower one, later requests would keep a waiter out for good.
-func (p *Proxy) roomOf(q *router.Request) int {
+func (p *Proxy) roomOf(q *router.Request, side string) int {
 	most := p.config().MaxActive
 	if most == 0 {
 		return math.MaxInt
 	}
-	return p.router.RoomFor(q, p.config().withRoom(currentBackends(p.pool, q.Model, q.Pin)), most)
+	if q.Model == "" || q.Pin != nil { // shares do not divide these
+		return p.router.RoomFor(q, currentBackends(p.pool, q.Model, q.Pin), most)
+	}
+	return p.router.RoomFor(q, p.backendsOnSide(q.Model, side), most)
 }
 
 // roomFunc returns the room for the request, in a form that outlasts it. A model that awaits an engine
 // has none.
 func (x *admission) roomFunc() tenant.Room {
 	p, r := x.p, &x.routing.request
+	_, side, _ := parsePool(x.queue.pool)
 	anyRequest := &router.Request{Model: r.Model, Pin: r.Pin}
 	own := &router.Request{Model: r.Model, Pin: r.Pin, Tried: slices.Clone(r.Tried), Excluded: maps.Clone(r.Excluded), Rejects: r.Rejects}
 	return func() int {
@@ -62,9 +73,9 @@ func (x *admission) roomFunc() tenant.Room {
 		case own.Pin == nil && p.awaitsEngine(own.Model):
 			return 0
 		case needsOwnRoom(own, currentBackends(p.pool, own.Model, own.Pin)):
-			return p.roomOf(own)
+			return p.roomOf(own, side)
 		}
-		return p.roomOf(anyRequest)
+		return p.roomOf(anyRequest, side)
 	}
 }
 
@@ -82,8 +93,8 @@ func (x *admission) isRetry() bool { return len(x.routing.request.Tried) > 0 }
 
 // groupOf is the function of tenant.Queue.SetGroups.
 func (p *Proxy) groupOf(pool string) string {
-	model, _, _ := strings.Cut(pool, pinSeparator)
-	return p.pool.SlotSharing(model).Group
+	model, side, _ := parsePool(pool)
+	return sidePool(p.pool.SlotSharing(model).Group, side)
 }
 
 // queueLength is the number of waiters.
@@ -96,7 +107,7 @@ func (p *Proxy) queueLength() int64 {
 
 // queuePlace is where a request waits.
 type queuePlace struct {
-	// pool is shared by the models that have the same backends, so that their waiters have one order.
+	// pool is shared by the models that have the same backends, so that their waiters have one order. See parsePool.
 	pool string
 	// awaitsEngine says that the pool has no room until an engine comes: see Proxy.awaitsEngine.
 	awaitsEngine bool
@@ -115,11 +126,11 @@ func (x *admission) currentPlace() queuePlace {
 	model, pin := x.routing.request.Model, x.routing.request.Pin
 	switch {
 	case pin != nil: // it waits for one backend, and must not block other waiters
-		return queuePlace{pool: model + pinSeparator + pin.ID}
+		return queuePlace{pool: sidePool(model, x.routing.shares().SideOf(pin)) + pinSeparator + pin.ID}
 	case x.p.awaitsEngine(model):
 		return queuePlace{pool: model, awaitsEngine: true}
 	}
-	return queuePlace{pool: x.p.pool.SlotSharing(model).Pool}
+	return queuePlace{pool: sidePool(x.p.pool.SlotSharing(model).Pool, x.slotSide())}
 }
 
 // usesQueue reports whether the request needs a slot. One that computes nothing, such as a

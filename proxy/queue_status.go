@@ -25,6 +25,8 @@ type SlotShare struct {
 	// Model stands for all models that share backends with it. Slots are those of all their backends.
 	Model string `json:"model"`
 	Slots int    `json:"slots"`
+	// Group names a group of backends with a share, which has slots of its own. It is "" for the other backends.
+	Group string `json:"group,omitempty"`
 	// Tenant is "" for the clients of the trusted listener.
 	Tenant string  `json:"tenant"`
 	Class  int     `json:"class"`
@@ -44,10 +46,19 @@ func (p *Proxy) queueStatus() queueStatus {
 	}
 	usage, percent, backends := p.services.Queue.Usage(), p.reservedPercent(), p.backendsByGroup()
 	var shares []SlotShare
-	for _, group := range slices.Sorted(maps.Keys(backends)) {
-		slots, _ := p.router.Slots(slices.Collect(maps.Keys(backends[group])), p.config().MaxActive)
-		shares = append(shares, p.slotShares(group, tenant.Reserves{Slots: slots, Percent: percent[group]}, usage[group])...)
+	for group, members := range backends {
+		for _, side := range p.config().shares().Divide(slices.Collect(maps.Keys(members))) {
+			used := usage[sidePool(group, side.Name)]
+			if side.Percent == 0 && len(used) == 0 {
+				continue
+			}
+			slots, _ := p.router.Slots(side.Backends, p.config().MaxActive)
+			shares = append(shares, p.slotShares(group, side.Name, tenant.Reserves{Slots: slots, Percent: percent[group]}, used)...)
+		}
 	}
+	slices.SortFunc(shares, func(a, b SlotShare) int {
+		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Class, b.Class), cmp.Compare(a.Tenant, b.Tenant))
+	})
 	if len(shares) > 0 {
 		s.Shares = new(shares[:min(len(shares), maxListedLimits)])
 	}
@@ -64,15 +75,16 @@ func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
 		if groups[group] == nil {
 			groups[group] = make(map[*router.Backend]bool)
 		}
-		for _, b := range p.backendsWithSlots(model) {
+		members, _ := p.pool.Model(model)
+		for _, b := range members {
 			groups[group][b] = true
 		}
 	}
 	return groups
 }
 
-// slotShares returns the shares of one group, by class and name.
-func (p *Proxy) slotShares(group string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
+// slotShares returns the shares of one group of models on one side.
+func (p *Proxy) slotShares(group, side string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
 	for name := range reserves.Percent {
 		if !slices.ContainsFunc(usage, func(u tenant.TenantUsage) bool { return u.Tenant == name }) {
 			usage = append(usage, tenant.TenantUsage{Tenant: name})
@@ -83,15 +95,12 @@ func (p *Proxy) slotShares(group string, reserves tenant.Reserves, usage []tenan
 		t := cmp.Or(p.roster().Named(u.Tenant), &tenant.Tenant{Class: defaultClass, Weight: 1})
 		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
 		shares[i] = SlotShare{
-			Model: group, Slots: reserves.Slots, Tenant: u.Tenant, Class: t.Class, Weight: t.Weight,
+			Model: group, Group: side, Slots: reserves.Slots, Tenant: u.Tenant, Class: t.Class, Weight: t.Weight,
 			Reserved: reserves.Of(u.Tenant), Held: u.Held, Waiting: u.Waiting,
 		}
 	}
 	for i, due := range waitlist.Due(reserves, demands) {
 		shares[i].Due = math.Round(100*due) / 100
 	}
-	slices.SortFunc(shares, func(a, b SlotShare) int {
-		return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.Tenant, b.Tenant))
-	})
 	return shares
 }

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"kvca/proxy/tenant"
@@ -63,25 +62,26 @@ func (p *Proxy) buildReserveTable(roster *tenant.Roster) *reserveTable {
 }
 
 // reservesOf is the function of tenant.Queue.SetReserves. A request must leave free the reserves of its model,
-// and those of the group's first model if all its backends serve that too, as an adapter's do.
+// and those of the group's first model if all its backends serve that too, as an adapter's do. Each side of a
+// trial has its own.
 func (p *Proxy) reservesOf(pool string) (all []tenant.Reserves) {
 	byGroup, most := p.reservedPercent(), p.config().MaxActive
 	if byGroup == nil || most == 0 {
 		return nil
 	}
-	model, _, _ := strings.Cut(pool, pinSeparator)
+	model, side, _ := parsePool(pool)
 	sharing := p.pool.SlotSharing(model)
 	add := func(members []*router.Backend) {
 		if slots, free := p.router.Slots(members, most); slots > 0 && len(byGroup[sharing.Group]) > 0 {
 			all = append(all, tenant.Reserves{Slots: slots, Free: free, Percent: byGroup[sharing.Group]})
 		}
 	}
-	own := p.backendsWithSlots(model)
+	own := p.backendsOnSide(model, side)
 	add(own)
 	if sharing.Pool == sharing.Group {
 		return all
 	}
-	first := p.backendsWithSlots(sharing.Group)
+	first := p.backendsOnSide(sharing.Group, side)
 	if !slices.ContainsFunc(own, func(b *router.Backend) bool { return !slices.Contains(first, b) }) {
 		add(first)
 	}

@@ -124,7 +124,7 @@ func (x *admission) askPlace() (waits bool) {
 		return false
 	}
 	w := x.placeOwner()
-	x.placePool = sidePool(p.pool.SlotSharing(r.request.Model).Pool, x.ownSide())
+	x.placePool = sidePool(p.pool.SlotSharing(r.request.Model).Pool, x.placeSide())
 	owner := session.Owner{Tenant: session.NameKey(w.Tenant), Class: uint8(w.Class), Weight: w.Weight}
 	r.request.Place = p.router.AskPlace(&r.request, x.onOwnSide(r.backends), router.Applicant{Pool: x.placePool, Owner: owner})
 	return r.request.Place != nil && r.request.Place.Waits()

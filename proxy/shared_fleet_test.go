@@ -52,7 +52,8 @@ func (f *virtualFleet) wantShares(want ...string) {
 	f.Helper()
 	var got []string
 	for _, s := range *cmp.Or(f.proxy.queueStatus().Shares, new([]SlotShare)) {
-		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", s.Model, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
+		of := strings.TrimSpace(s.Model + " " + s.Group)
+		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", of, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
 	}
 	if !slices.Equal(got, want) {
 		f.Errorf("status shows %q, want %q", got, want)

@@ -16,9 +16,12 @@ func writeShares(w io.Writer, s *proxy.Status) {
 		fmt.Fprintln(w, "\nSLOTS OF\tTENANT\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING\tSHARE\tDUE")
 	}
 	for _, t := range shares {
-		slots := float64(max(t.Slots, 1))
+		slots, of := float64(max(t.Slots, 1)), t.Model
+		if t.Group != "" {
+			of += " (" + t.Group + ")"
+		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%g\t%d\t%d of %d\t%d\t%.0f%%\t%.0f%%\n",
-			t.Model, cmp.Or(t.Tenant, "-"), t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
+			of, cmp.Or(t.Tenant, "-"), t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
 	}
 	if s.Queue.Problem != "" {
 		fmt.Fprintf(w, "\n%s\n", s.Queue.Problem)

@@ -8,8 +8,8 @@
 //
 // A conversation is known by its session's name, or else by its first message after the system prompt. A prompt with
 // neither stays with the one that it extends by a block or more. A group without an engine of a model leaves its
-// share of that model to the others. --max-active and reserves count the slots of all sides with a share together,
-// and --session-wait holds each side's sessions by its own caches.
+// share of that model to the others. Each side has its own slots, reserves and queue under --max-active, and
+// --session-wait holds each side's sessions by its own caches.
 package group
 
 import (

@@ -137,10 +137,12 @@ func (w *world) checkLimits() {
 		}
 		w.checkRequestRate(t)
 	}
-	w.checkSlots(mainModel)
-	w.checkSlots(spareModel)
-	w.checkReserves(mainModel)
-	w.checkReserves(spareModel)
+	for _, model := range []string{mainModel, spareModel} {
+		for _, group := range []any{anyGroup, nil, trialGroup} {
+			w.checkSlots(side{model, group})
+			w.checkReserves(side{model, group})
+		}
+	}
 }
 
 // checkConcurrency is for one model, or for all if model is "".
@@ -173,8 +175,28 @@ func (w *world) checkRequestRate(t *tenantSpec) {
 	}
 }
 
-// checkSlots compares the answers of a model's engines with --max-active.
-func (w *world) checkSlots(model string) {
+// side is the engines that share slots: those of one model and group. The group is nil for the rest, and anyGroup
+// for both sides together.
+type side struct {
+	model string
+	group any
+}
+
+const anyGroup = "*"
+
+func (s side) has(e *engineHost) bool {
+	return e.model == s.model && (s.group == anyGroup || e.keys["group"] == s.group)
+}
+
+// tookOver reports whether a visit may have had a slot of the other side, whose engine failed before it was routed.
+func (w *world) tookOver(s side, v *visit) bool {
+	return slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
+		return e.model == s.model && !s.has(e) && w.hadIncident(e.id, span{v.from, v.from}.widened(recoveryTime, time.Millisecond))
+	})
+}
+
+// checkSlots compares the answers of a side's engines with --max-active.
+func (w *world) checkSlots(s side) {
 	maxActive := 0
 	for _, value := range w.values("max-active", "0") {
 		n, _ := strconv.Atoi(value)
@@ -186,18 +208,18 @@ func (w *world) checkSlots(model string) {
 	slots := 0
 	for _, e := range w.fleet {
 		weight, _ := e.keys["weight"].(int)
-		if e.model == model {
+		if s.has(e) {
 			slots += maxActive * max(weight, 1)
 		}
-		if e.model == model && e.adapters != nil { // an adapter has room there while other engines are above their share
+		if s.has(e) && e.adapters != nil { // an adapter has room there while other engines are above their share
 			slots += maxActive * max(weight, 1)
 		}
 	}
 	most, at := w.peak(func(r *request, v *visit) bool {
 		// What a troubled engine holds takes no slots from the others. A pinned request needs only its own engine's.
-		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
+		return s.has(v.engine) && !w.tookOver(s, v) && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
 	})
 	if most > slots*w.nodes {
-		w.fail(promiseLimits, "%s had %d requests at %v on %d slots", model, most, at, slots)
+		w.fail(promiseLimits, "%v had %d requests at %v on %d slots", s, most, at, slots)
 	}
 }
