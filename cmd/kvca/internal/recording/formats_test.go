@@ -189,7 +189,7 @@ func TestBodiesAreHashedAsTheGatewayHashesThem(t *testing.T) {
 }
 
 func FuzzRead(f *testing.F) {
-	for _, text := range []string{version1, mooncakeFile, azureFile, burstGPTFile, burstGPTSessions, accessLogFile, bailianFile(), logFile(liteLLMLine)} {
+	for _, text := range []string{version1, mooncakeFile, azureFile, burstGPTFile, burstGPTSessions, accessLogFile, bailianFile(), logFile(liteLLMLine), exportCSV(spendRows(false))} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -112,7 +112,7 @@ func formatOf(first []byte, o Options) (format, error) {
 	}
 	var members object
 	if err := json.Unmarshal(first, &members); err != nil {
-		return nil, fmt.Errorf("want one whole JSON object a line, as jq -c '.[]' makes of a list: %w", err)
+		return nil, fmt.Errorf("want one whole JSON object a line, as jq -c '.[]' makes of a list, and jq -c '.data[]' of a page of results: %w", err)
 	}
 	switch {
 	case members.has("kvca_version"):

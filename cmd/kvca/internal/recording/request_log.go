@@ -18,11 +18,16 @@ var (
 	endNames        = []string{"endTime", "end_time"}
 )
 
+// detailsNames are the names of the part of a usage that counts cached tokens.
+var detailsNames = []string{"prompt_tokens_details", "input_tokens_details"}
+
 // requestLog reads JSON lines of request bodies with times, as LiteLLM and others log them.
 type requestLog struct {
 	options Options
 	clock   clock
 	bodies  bodyHasher
+	// cachedInMetadata says that a line had its cached tokens only where LiteLLM's spend logs have them.
+	cachedInMetadata bool
 }
 
 func newRequestLog(o Options) *requestLog {
@@ -34,24 +39,29 @@ func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 	if err := json.Unmarshal(line, &members); err != nil {
 		return false, skipError{"no JSON object", err}
 	}
+	return f.readRequest(members, e)
+}
+
+// readRequest is parse for the members of a line, or of a table's row.
+func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error) {
 	if !generates(members) {
 		return false, skipError{reason: "no engine was asked for a completion"}
 	}
-	if err := readUsage(members, e); err != nil {
+	if err := f.readUsage(members, e); err != nil {
 		return false, err
+	}
+	if members.text("status") == "failure" {
+		e.Unanswered = tap.Failed
+		e.Output = 0
 	}
 	body, endpoint := bodyOf(members)
 	if body == nil && e.Input == 0 {
-		return false, skipError{reason: `no "messages", "prompt", "body" or "prompt_tokens"`}
+		return false, skipError{reason: whyNoPrompt(members, e)}
 	}
 	if err := f.readTimes(members, e); err != nil {
 		return false, err
 	}
 	e.Model = cmp.Or(members.text("model_group"), members.text("model"), body.text("model"))
-	if members.text("status") == "failure" {
-		e.Unanswered = tap.Failed
-		e.Output = 0
-	}
 	if body == nil {
 		return true, nil
 	}
@@ -62,6 +72,17 @@ func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 		e.prompt = nil
 	}
 	return true, nil
+}
+
+// whyNoPrompt says why a line has neither a prompt nor its length.
+func whyNoPrompt(line object, e *entry) string {
+	switch {
+	case e.Unanswered != "":
+		return "failed, and of unknown size, so the real demand was higher"
+	case strings.HasPrefix(line.text("data"), "["):
+		return "a page of results, of which jq -c '.data[]' makes lines"
+	}
+	return `no "messages", "prompt", "body" or "prompt_tokens"`
 }
 
 // generates is false for LiteLLM's lines of embeddings and the like, and for answers from its own cache.
@@ -96,7 +117,7 @@ func (f *requestLog) readTimes(line object, e *entry) (err error) {
 }
 
 // readUsage sets the token counts. Unknown ones are 0, but -1 for Cached.
-func readUsage(line object, e *entry) error {
+func (f *requestLog) readUsage(line object, e *entry) error {
 	usage := line.child("response").child("usage")
 	if usage == nil {
 		usage = line.child("usage")
@@ -107,7 +128,12 @@ func readUsage(line object, e *entry) error {
 	var faults [3]error
 	e.Input, faults[0] = usage.tokens("prompt_tokens", "input_tokens")
 	e.Output, faults[1] = usage.tokens("completion_tokens", "output_tokens")
-	e.Cached, faults[2] = usage.child("prompt_tokens_details", "input_tokens_details").tokens("cached_tokens")
+	details := usage.child(detailsNames...)
+	if details == nil { // a spend log of LiteLLM has the answer only if it stores prompts
+		details = line.child("metadata").child("usage_object").child(detailsNames...)
+		f.cachedInMetadata = f.cachedInMetadata || details != nil
+	}
+	e.Cached, faults[2] = details.tokens("cached_tokens")
 	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts them apart
 		written, _ := usage.tokens("cache_creation_input_tokens")
 		e.Input += read + max(written, 0)
@@ -119,8 +145,7 @@ func readUsage(line object, e *entry) error {
 
 func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	withoutOutput := assumeOutputs(entries)
-	var ids renumberer
-	var withoutPrompt, withoutInput, withCached int
+	var withPrompt, withoutInput, withCached int
 	for _, e := range entries {
 		if e.Cached >= 0 {
 			withCached++
@@ -128,24 +153,44 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 		if e.Input == 0 {
 			withoutInput++
 		}
-		if e.prompt == nil {
-			withoutPrompt++
-			e.Cached = min(max(e.Cached, 0), e.Input)
-			e.shareNothing()
+		if e.prompt != nil {
+			withPrompt++
 			continue
 		}
-		e.renumber(&ids)
+		e.Cached = min(max(e.Cached, 0), e.Input)
 	}
 	r.Format = "log of requests, " + f.clock.form
 	r.HasCachedTokens = 2*withCached > len(entries)
 	r.warn(withoutInput > 0, "%d requests lack prompt_tokens, so a token is assumed to have 4 bytes", withoutInput)
 	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each answer is assumed to have %d tokens", assumedOutput)
 	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their answers are assumed to be as long as the others'", withoutOutput)
-	r.warnOfNoPrefixes(withoutPrompt)
+	switch {
+	case withPrompt > 0:
+		r.nameByPrompts(entries)
+	case r.HasCachedTokens && f.cachedInMetadata:
+		r.nameByCachedTokens(entries)
+	default:
+		r.nameBySessions(entries)
+	}
 	if !slices.ContainsFunc(entries, func(e *entry) bool { return e.Duration > 0 }) {
 		spreadTies(entries, f.options.Seed)
 	}
 	return nil
+}
+
+// nameByPrompts names the units of requests by their hashes. A request without a prompt shares nothing.
+func (r *Recording) nameByPrompts(entries []*entry) {
+	var ids renumberer
+	withoutPrompt := 0
+	for _, e := range entries {
+		if e.prompt == nil {
+			withoutPrompt++
+			e.shareNothing()
+			continue
+		}
+		e.renumber(&ids)
+	}
+	r.warnOfNoPrefixes(withoutPrompt)
 }
 
 // renumber turns the entry's hashes into ids, as a recording would have.

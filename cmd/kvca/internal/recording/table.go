@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/csv"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -55,6 +56,8 @@ type table struct {
 	header    []string // nil until it is found
 	places    [columnCount]int
 	burstGPT  bool
+	// log reads the rows of LiteLLM's spend logs, whose columns are the members of its lines. It is nil for other tables.
+	log *requestLog
 }
 
 // shortRowError is a row that ends before a column that is needed.
@@ -81,13 +84,37 @@ func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
 	}
+	e.group = strings.Clone(f.cell(cells, sessionColumn))
+	if f.log != nil {
+		return f.log.readRequest(f.members(cells), e)
+	}
 	return true, f.readRow(cells, e)
+}
+
+// members returns a row as the object that an export as JSON would have.
+func (f *table) members(cells []string) object {
+	members := make(object)
+	for place, cell := range cells[:min(len(cells), len(f.header))] {
+		if isEmptyCell(cell) {
+			continue
+		}
+		value := []byte(cell)
+		if !json.Valid(value) {
+			value, _ = json.Marshal(cell) // a string: can't fail
+		}
+		members[f.header[place]] = value
+	}
+	return members
+}
+
+func isEmptyCell(cell string) bool {
+	return slices.ContainsFunc(emptyCells, func(empty string) bool { return strings.EqualFold(cell, empty) })
 }
 
 // cell returns a row's value in a column, "" if it has none.
 func (f *table) cell(cells []string, column int) string {
 	place := f.places[column]
-	if place < 0 || place >= len(cells) || slices.ContainsFunc(emptyCells, func(empty string) bool { return strings.EqualFold(cells[place], empty) }) {
+	if place < 0 || place >= len(cells) || isEmptyCell(cells[place]) {
 		return ""
 	}
 	return cells[place]
@@ -108,7 +135,6 @@ func (f *table) readRow(cells []string, e *entry) error {
 	if place := f.places[modelColumn]; place >= 0 {
 		e.Model = strings.Clone(cells[place])
 	}
-	e.group = strings.Clone(f.cell(cells, sessionColumn))
 	if seconds, err := strconv.ParseFloat(cmp.Or(f.cell(cells, elapsedColumn), "0"), 64); f.burstGPT && err == nil && seconds > 0 { // the unit of others is unknown
 		e.Duration = min(1000*seconds, maxMillis)
 	}
@@ -144,6 +170,9 @@ func (f *table) findHeader(line []byte) error {
 		}
 		f.separator, f.header, f.places = separator, cells, places
 		f.burstGPT = letters(cells[places[inputColumn]]) == "requesttokens"
+		if isSpendLog(cells) {
+			f.log = newRequestLog(f.options)
+		}
 		switch name := letters(cells[places[timeColumn]]); {
 		case name == "timestampms":
 			f.clock.usual = time.Millisecond
@@ -157,6 +186,12 @@ func (f *table) findHeader(line []byte) error {
 		return errors.New("no line up to here is a header such as TIMESTAMP,ContextTokens,GeneratedTokens: " + wantFormats)
 	}
 	return nil
+}
+
+// isSpendLog reports whether a header has the required columns as LiteLLM spells them, and one that is only LiteLLM's.
+func isSpendLog(header []string) bool {
+	has := func(name string) bool { return slices.Contains(header, name) }
+	return has("startTime") && has("prompt_tokens") && has("completion_tokens") && (has("model_group") || has("completionStartTime"))
 }
 
 // placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
@@ -208,11 +243,12 @@ func splitRow(line []byte, separator rune) (cells []string, err error) {
 }
 
 func (f *table) finish(entries []*entry, r *Recording) error {
+	if f.log != nil {
+		return f.log.finish(entries, r)
+	}
 	assumeOutputs(entries)
-	alone := joinSessions(entries)
 	r.Format = "CSV table, " + f.clock.form
-	r.warn(alone < len(entries), "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
-	r.warnOfNoPrefixes(alone)
+	r.nameBySessions(entries)
 	spreadTies(entries, f.options.Seed)
 	return nil
 }

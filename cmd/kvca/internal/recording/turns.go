@@ -27,6 +27,16 @@ func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
 	e.Units = append(e.Units, Run{ring.Mix(e.ID), own})
 }
 
+// nameBySessions is joinSessions with its warnings.
+func (r *Recording) nameBySessions(entries []*entry) {
+	alone := joinSessions(entries)
+	if !slices.ContainsFunc(entries, func(e *entry) bool { return e.FollowUp }) { // each request has a session of its own
+		alone = len(entries)
+	}
+	r.warn(alone < len(entries), "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
+	r.warnOfNoPrefixes(alone)
+}
+
 // joinSessions names the units of requests of which only the session is known, if any. A turn begins with the one
 // before it, and with its answer, as far as it is long enough. It returns how many have no session.
 func joinSessions(entries []*entry) (alone int) {
@@ -60,6 +70,19 @@ func repeatedTokens(before, next *entry) int {
 		return before.Input
 	}
 	return 0
+}
+
+// nameByCachedTokens is guessPrefixes for a log that names neither follow-ups nor backends.
+func (r *Recording) nameByCachedTokens(entries []*entry) {
+	for _, e := range entries {
+		e.group = ""
+		e.FollowUp = true // any request may be one
+	}
+	guessPrefixes(entries)
+	for _, e := range entries {
+		e.FollowUp = e.After != 0
+	}
+	r.warn(true, "the log has no prompts, so which of them begin alike is guessed from their cached tokens: the plan can't show what better routing would gain")
 }
 
 // guessPrefixes names the units of requests whose cached tokens are all that is known of their prompts. A
