@@ -82,11 +82,14 @@ func (w *world) updateWeights(d dice) {
 	if w.has("sglang") {
 		return
 	}
-	update := fmt.Sprintf(`{"update_info":{"sim_delay_ms":%d}}`, oneOf(d, 500, 20_000, 70_000))
+	takes := time.Duration(oneOf(d, 500, 20_000, 70_000)) * time.Millisecond
+	update := fmt.Sprintf(`{"update_info":{"sim_delay_ms":%d}}`, takes.Milliseconds())
 	steps := func() {
 		began := w.now()
 		if _, paused := w.command(d, "/pause?mode=keep&model="+mainModel, ""); paused {
-			w.command(d, "/update_weights?model="+mainModel, update)
+			if _, updated := w.command(d, "/update_weights?model="+mainModel, update); !updated {
+				time.Sleep(takes) // the engines go on with an update whose node has stopped
+			}
 		}
 		_, resumed := w.command(d, "/resume?model="+mainModel, "")
 		for _, e := range w.fleet {
