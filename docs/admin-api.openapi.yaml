@@ -355,6 +355,7 @@ components:
                 properties:
                   model: { type: string, description: Stands for all models that share backends with it. }
                   slots: { type: integer, description: Of all their backends. }
+                  group: { type: string, description: "A group of backends with a share, which has slots of its own. Absent for the other backends." }
                   tenant: { type: string, description: Empty for the clients of --trusted-listen. }
                   class: { type: integer }
                   weight: { type: number }
