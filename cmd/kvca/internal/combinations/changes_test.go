@@ -121,12 +121,15 @@ func (w *world) hadFault(e *engineHost, since time.Duration) bool {
 // starts in the midst of one may miss it.
 func (w *world) checkUpdates() {
 	for _, r := range w.requests {
-		if len(r.visits) == 0 || !bytes.Contains(r.answer, []byte("makes no progress")) || w.nodeChanged(r.span) {
+		if len(r.visits) == 0 || !bytes.Contains(r.answer, []byte("makes no progress")) {
 			continue
 		}
 		e := r.visits[len(r.visits)-1].engine
 		otherCause := slices.ContainsFunc(w.incidents, func(i *incident) bool {
-			return i.what != updating && (i.host == e.id || e.role != "") && i.overlaps(r.widened(recoveryTime, 0))
+			if i.what == updating {
+				return i.overlaps(r.span) && w.nodeChanged(span{min(i.from, r.from), r.to})
+			}
+			return (i.host == e.id || e.role != "") && i.overlaps(r.widened(recoveryTime, 0))
 		})
 		if w.hadIncident(e.id, r.span, updating) && !otherCause {
 			w.fail(promiseUpdate, "%v", r)
