@@ -284,6 +284,9 @@ func (l *Loads) Release(id ledger.ID) bool {
 // Load returns the whole cluster's load on a slot, as known here.
 func (l *Loads) Load(s state.Slot) ledger.Load { return l.cfg.Ledger.Load(s) }
 
+// MostActive returns the requests that take a backend's slots; see ledger.Ledger.MostActive.
+func (l *Loads) MostActive(s state.Slot) int64 { return l.cfg.Ledger.MostActive(s) }
+
 // JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
 func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 	l.cfg.Ledger.JoinBatch(id, contextBytes, now)

@@ -3,6 +3,8 @@ package router
 import (
 	"cmp"
 	"math"
+
+	"kvca/state"
 )
 
 // Eligibility says whether a backend can take a request. A lower value is better, and a request goes
@@ -129,12 +131,20 @@ type slotCount struct {
 
 func (c *slotCount) add(r *Router, b *Backend, most int) {
 	limit := float64(most) / b.slowness()
-	active := r.Active(b) + b.Bypass()
+	active := r.mostActive(b) + b.Bypass()
 	if b.NoProgress() && float64(active) > limit {
 		limit = float64(active)
 	}
 	c.limit += limit
 	c.active += active
+}
+
+// mostActive is Active by the highest figure that the Loads have.
+func (r *Router) mostActive(b *Backend) int64 {
+	if loads, ok := r.loads.(interface{ MostActive(state.Slot) int64 }); ok {
+		return loads.MostActive(b.Slot)
+	}
+	return r.Active(b)
 }
 
 // free counts a part of a slot as a whole one.

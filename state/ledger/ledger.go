@@ -61,6 +61,18 @@ func (l *Ledger) Load(s state.Slot) Load {
 	return at(l.views, s)
 }
 
+// MostActive is Load(s).Active, or more where peers have reported more. A note can be older than a report that
+// arrived before it. Choosing can bear that, but a count of free slots would give a taken one away.
+func (l *Ledger) MostActive(s state.Slot) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	active := at(l.views, s).Active
+	if r := at(l.rows, s); r.role == Follower {
+		active = max(active, at(l.holders[Self].booked, s).Active+r.reported.Active)
+	}
+	return active
+}
+
 // Own is the part of Load that this node itself holds.
 func (l *Ledger) Own(s state.Slot) Load {
 	l.mu.Lock()
