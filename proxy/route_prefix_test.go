@@ -61,7 +61,7 @@ func TestPickerAnswersHealthChecksWithoutAKey(t *testing.T) {
 			for _, path := range []string{"/health", "/healthz", "/readyz", "/liveness", "/readiness"} {
 				f.want(f.request("GET", "http://gateway"+prefix+path, ""), 200)
 			}
-			f.want(f.request("GET", "http://gateway"+prefix+"/health_generate", "", "Authorization", "single"), 418)
+			f.want(f.request("GET", "http://gateway"+prefix+"/health_generate", "", "Authorization", "salted-key"), 418)
 		}
 	}, withTenants, with(func(c *rigConfig) { c.Paths = []string{"/health_generate"} }))
 }
