@@ -178,3 +178,30 @@ func TestOnlyARuleCanBeLeftOut(t *testing.T) {
 		t.Errorf("error %v, want one that lists the rules", err)
 	}
 }
+
+// An unstreamed request keeps its prompt in the queue until it ends, so queues differ by chance as the requests do.
+func TestAFollowUpStaysWhileQueuesDifferByChance(t *testing.T) {
+	for _, c := range []struct {
+		loads []int
+		stays bool
+	}{{[]int{6, 2, 4, 4}, true}, {[]int{12, 1, 2, 1}, false}} {
+		g := newRig(t, 4, nil)
+		prompt, question := text(0, 4096), text(1, 200)
+		g.generate(request(cbr.Bootstrap, "a question"), 100)
+		for i, b := range g.members {
+			g.start(request(cbr.Bootstrap, prompt, text(10+i, 600)), b).Close()
+		}
+		g.start(request(cbr.Bootstrap, prompt, question), g.members[0]).Close()
+		for i, b := range g.members {
+			for range c.loads[i] {
+				other := request(cbr.Bootstrap, prompt, text(g.random.Int(), 1000))
+				other.Pin = b
+				t.Cleanup(g.route(other).Close)
+			}
+		}
+		at := g.serve(request(cbr.FollowUp, prompt, question, text(2, 700), text(3, 200)))
+		if stays := at == g.members[0].ID; stays != c.stays {
+			t.Errorf("with the loads %v a follow-up of the first backend went to %s", c.loads, at)
+		}
+	}
+}

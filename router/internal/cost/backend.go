@@ -10,7 +10,7 @@ const (
 
 // priceQueue is the wait for the prompts that a backend has to compute first.
 func priceQueue(p *Prices, costs []float64) {
-	if !p.fleet.hasQueued {
+	if p.fleet.meanQueued == 0 {
 		return
 	}
 	for i := range costs {

@@ -20,11 +20,12 @@ type Prices struct {
 
 // fleet sums up the candidates. With it, most rules need no pass over thousands of them.
 type fleet struct {
-	meanRunning                         float64 // requests on a candidate
-	leastActive                         int64
-	knownContexts, contextBytes         int64
-	hasFull, hasCrowded, hasPressure    bool // has no free slot; has more requests than room; is short of room
-	hasOtherSpeed, hasRemote, hasQueued bool
+	meanRunning                      float64 // requests on a candidate
+	meanQueued                       float64 // novel bytes of an active request that are still to be computed
+	leastActive                      int64
+	knownContexts, contextBytes      int64
+	hasFull, hasCrowded, hasPressure bool // has no free slot; has more requests than room; is short of room
+	hasOtherSpeed, hasRemote         bool
 }
 
 // Price prices the candidates of in, which must not change while p is in use.
@@ -79,7 +80,7 @@ func (p *Prices) prepare(in *Input) {
 
 func sumUp(candidates []Candidate) fleet {
 	f := fleet{leastActive: candidates[0].Active}
-	running := int64(0)
+	var running, active, queued int64
 	for i := range candidates {
 		c := &candidates[i]
 		f.leastActive = min(f.leastActive, c.Active)
@@ -90,13 +91,15 @@ func sumUp(candidates []Candidate) fleet {
 			continue
 		}
 		running += c.Running()
+		active += c.Active
+		queued += c.Queued
 		f.knownContexts += c.KnownContexts
 		f.contextBytes += c.ContextBytes
 		f.hasFull = f.hasFull || c.Ahead() > 0
 		f.hasCrowded = f.hasCrowded || c.isCrowded()
-		f.hasQueued = f.hasQueued || c.Queued > 0
 	}
 	f.meanRunning = float64(running) / float64(len(candidates))
+	f.meanQueued = float64(queued) / float64(max(active, 1))
 	return f
 }
 

@@ -26,7 +26,7 @@ func priceStay(p *Prices, costs []float64) {
 		known := float64(longest - p.Candidates[s.Home].Held) // a system prompt elsewhere must not draw it away
 		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
 	case p.Request.FollowUp && longest > p.Prefix.Shared:
-		least := float64(max(p.Request.Bytes-longest, 0))
+		least := p.leastNovel()
 		for i, novel := range p.novel {
 			if novel > least {
 				costs[i] += chance
@@ -37,8 +37,15 @@ func priceStay(p *Prices, costs []float64) {
 	}
 }
 
-// stay is by how much the loads of two equal backends rarely differ. It is one request in an idle fleet.
-func (p *Prices) stay() float64 { return p.PerRequest * (1 + 2*math.Sqrt(p.fleet.meanRunning)) }
+// stay is by how much the loads of two equal backends rarely differ. It is one request in an idle fleet. A request
+// weighs on the queue too, by no more than this one would: a longer prefill there is no chance, but a reason to leave.
+func (p *Prices) stay() float64 {
+	perRequest := p.PerRequest + min(p.fleet.meanQueued, p.leastNovel())
+	return perRequest * (1 + 2*math.Sqrt(p.fleet.meanRunning))
+}
+
+// leastNovel is what is left to compute on the candidates that hold the most.
+func (p *Prices) leastNovel() float64 { return float64(max(p.Request.Bytes-p.Prefix.Longest, 0)) }
 
 // priceResidents charges an agent that starts, or has lost its cache, for the sessions that live on each backend.
 func priceResidents(p *Prices, costs []float64) {
