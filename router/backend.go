@@ -3,7 +3,6 @@ package router
 import (
 	"math"
 	"sync/atomic"
-	"time"
 
 	"kvca/router/internal/cost"
 	"kvca/state"
@@ -82,22 +81,6 @@ func (b *Backend) Speed() float64 { return 1 / b.slowness() }
 
 // slowness is 1 over the speed, which decisions multiply loads by.
 func (b *Backend) slowness() float64 { return math.Float64frombits(b.slow.Load()) }
-
-// slownessAt is slowness for a backend with a weight or in its slow start, and else what its answers have shown.
-func (b *Backend) slownessAt(now time.Duration) float64 {
-	if set := b.slowness(); set != 1 {
-		return set
-	}
-	return b.capacity.slowness.At(now)
-}
-
-// learnSlowness is estimate.Slowness.Add, for a backend without a weight.
-func (b *Backend) learnSlowness(seconds, ordinary, weight float64, now time.Duration) {
-	if b.slowness() == 1 {
-		b.capacity.slowness.Add(seconds, ordinary, weight, now)
-		b.wasSlow.Store(b.capacity.slowness.At(now) > 1)
-	}
-}
 
 // SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load counts for
 // less on a faster backend; a slow start is a speed that grows to its weight.

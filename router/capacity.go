@@ -153,8 +153,9 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	}
 	m := r.models.get(model)
 	speed := m.prefillSpeed()
-	c.Prefill = Count(int(speed.Value/b.slownessAt(r.now())/m.BytesPerToken()), speed.From)
-	if slowness := b.slownessAt(r.now()); b.slowness() == 1 && slowness > 1 {
+	slowness := m.slownessOf(b, r.now())
+	c.Prefill = Count(int(speed.Value/slowness/m.BytesPerToken()), speed.From)
+	if b.slowness() == 1 && slowness > 1 {
 		c.Slowness = slowness
 	}
 	c.AnswerTokens = roundedCount(m.OutputTokens(0))

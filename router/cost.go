@@ -132,7 +132,7 @@ func (costPolicy) usesPrompt() bool { return true }
 func (p costPolicy) order(q *selection) {
 	m := q.router.models.get(q.req.Model)
 	q.readSlots()
-	q.readLoads()
+	q.readLoads(m)
 	q.correctForSlots(m)
 	q.readInput(&p.c, m)
 	q.prices.Price(&q.input)

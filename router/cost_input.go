@@ -22,13 +22,13 @@ const (
 )
 
 // readLoads fills loads, and completes the states by them and by the speeds that answers have shown.
-func (q *selection) readLoads() {
+func (q *selection) readLoads(m *model) {
 	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers)
 	q.leastQueued = math.MaxInt64
 	for i := range q.states {
 		f, load := &q.states[i], &q.loads[i]
 		if b := q.eligible[i]; b.wasSlow.Load() {
-			f.slowness = b.slownessAt(q.now)
+			f.slowness = m.slownessOf(b, q.now)
 		}
 		f.active = min(load.Active+f.bypass, maxRunning)
 		q.leastQueued = min(q.leastQueued, load.Novel)

@@ -220,6 +220,7 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 	defer q.release()
 	copies.raiseFan(q)
 	m := r.models.get(req.Model)
+	m.findFastest(members, q.now)
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}

@@ -55,6 +55,22 @@ func TestSlowBackendGetsLessWorkUntilItRecovers(t *testing.T) {
 	}
 }
 
+// The time of an ordinary backend follows over hundreds of answers, and each backend's own over tens.
+func TestAFleetThatSlowsDownHasNoSlowBackend(t *testing.T) {
+	g := newRig(t, 2, nil)
+	for i := range 200 {
+		g.timed(WorkAnswer, g.members[i%2], nil)
+	}
+	for i := range 60 {
+		g.timed(WorkAnswer, g.members[i%2], g.members[i%2])
+	}
+	for _, b := range g.members {
+		if got := g.Capacity(b, "m").Slowness; got != 0 {
+			t.Errorf("%s is as fast as the other, and has the slowness %.1f", b.ID, got)
+		}
+	}
+}
+
 func TestWeightOutranksALearnedSpeed(t *testing.T) {
 	g := newRig(t, 2, nil)
 	slow := g.members[1]
@@ -62,7 +78,7 @@ func TestWeightOutranksALearnedSpeed(t *testing.T) {
 	for i := range 40 {
 		g.timed(WorkAnswer, g.members[i%2], slow)
 	}
-	if got := slow.slownessAt(g.clock); got != 0.5 {
+	if got := g.models.get("m").slownessOf(slow, g.clock); got != 0.5 {
 		t.Errorf("the slowness is %v, want that of the weight 2", got)
 	}
 }
@@ -84,5 +100,28 @@ func TestWaitingForRoomIsNoPrefill(t *testing.T) {
 		if speed := g.models.get("m").prefillSpeed(); speed.From != FromDefault {
 			t.Errorf("%s: learned %v from a request that waited for room", name, speed)
 		}
+	}
+}
+
+// The first answers of a model come from one crowded backend, so nothing shows yet what a smaller batch saves.
+func TestEqualBackendsAreNotSlowAfterAnUnevenStart(t *testing.T) {
+	g := newRig(t, 2, nil)
+	for i, batch := range []int{12, 3} {
+		var tickets []*Ticket
+		for range batch {
+			req := request(cbr.Bootstrap, text(0, 4096), text(g.random.Int(), 200))
+			req.Pin = g.members[i]
+			req.Unstreamed = true
+			tickets = append(tickets, g.route(req))
+		}
+		g.clock += 40 * time.Millisecond
+		for _, ticket := range tickets {
+			ticket.Begin()
+			ticket.ObserveOutput(160)
+			ticket.Close()
+		}
+	}
+	if got := g.Capacity(g.members[1], "m").Slowness; got != 0 {
+		t.Errorf("a backend that took as long as the other has the slowness %.2f", got)
 	}
 }

@@ -110,8 +110,9 @@ func (q *selection) planSplits(p policy) {
 	r := q.router
 	_, byCost := p.(costPolicy)
 	if !byCost {
-		q.readLoads()
-		q.readInput(&r.cfg.Cost, r.models.get(q.req.Model))
+		m := r.models.get(q.req.Model)
+		q.readLoads(m)
+		q.readInput(&r.cfg.Cost, m)
 		q.prices.Price(&q.input)
 	}
 	q.choosePrefillEngines()

@@ -134,7 +134,7 @@ func (t *Ticket) measureEnd() {
 // request's own. The caller holds the ticket's lock.
 func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	b, now := t.Backend, t.router.now()
-	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / b.slownessAt(now)}
+	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / t.model.slownessOf(b, now)}
 	// Steps say more: a byte of prefill takes longer in a long prompt, and backends differ in the prompts that they get.
 	if rate, learned := t.model.PrefillRate(); learned && t.work == WorkPrompt {
 		b.learnSlowness(took.Seconds(), bytes/rate, sample.Weight(), now)

@@ -46,7 +46,7 @@ func TestSlownessCountsOnlyClearDifferences(t *testing.T) {
 		for range 200 {
 			s.Add(factor, 1, 1, 0)
 		}
-		if got := s.At(0); !within(got, want, 0.1) {
+		if got := s.At(0, 0); !within(got, want, 0.1) {
 			t.Errorf("answers that take %v times as long give a slowness of %v, want %v", factor, got, want)
 		}
 	}
@@ -57,9 +57,9 @@ func TestSlownessFadesWithoutAnswers(t *testing.T) {
 	for range 200 {
 		s.Add(8, 1, 1, 0)
 	}
-	idle := s.At(15 * time.Minute)
+	idle := s.At(15*time.Minute, 0)
 	s.Add(1, 1, 1, 15*time.Minute)
-	if after := s.At(15 * time.Minute); idle != 1 || after != 1 {
+	if after := s.At(15*time.Minute, 0); idle != 1 || after != 1 {
 		t.Errorf("the slowness is %v after a quiet time, and %v after one ordinary answer", idle, after)
 	}
 }

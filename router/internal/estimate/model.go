@@ -150,12 +150,12 @@ func (m *Model) AddOutput(tokens, limit int64) {
 }
 
 // AddStep learns from one whole answer. It returns the seconds a token that an ordinary backend would have taken, and
-// how much the sample counts. Both are 0 for the first one.
+// how much the comparison with that counts, 0 to 1. Both are 0 for the first one.
 func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 	rate, learned := m.PrefillRate()
 	if fit := m.step.fit.Load(); fit != nil {
 		ordinary = fit.predict(sample)
-		weight = sample.weight(rate)
+		weight = sample.weight(rate) * fit.certainty(sample)
 	}
 	m.step.add(sample, rate, learned)
 	return ordinary, weight

@@ -41,11 +41,20 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	s.measured.Store(math.Float64bits(measured))
 }
 
-// At returns the slowness at a time.
-func (s *Slowness) At(now time.Duration) float64 {
-	measured := math.Float64frombits(s.measured.Load()) * s.left(now)
-	beyondSame := measured - math.Log(sameSlowness)
-	return math.Exp(max(min(measured, 2*beyondSame), 0))
+// Excess is the logarithm of the backend's times over the expected ones. It is above 0 for all of a model's backends
+// while the expected times lag behind a change that slows them all.
+func (s *Slowness) Excess(now time.Duration) float64 {
+	return math.Float64frombits(s.measured.Load()) * s.left(now)
+}
+
+// At returns the slowness at a time, where the model's fastest backend has that Excess.
+func (s *Slowness) At(now time.Duration, fastest float64) float64 {
+	excess := s.Excess(now) - fastest
+	beyondSame := excess - math.Log(sameSlowness)
+	if beyondSame <= 0 {
+		return 1
+	}
+	return math.Exp(min(excess, 2*beyondSame))
 }
 
 // left is the share of the evidence that has not faded, 0 to 1. It falls slowly at first, since a slow backend

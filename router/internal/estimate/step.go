@@ -55,12 +55,27 @@ type stepFit struct {
 	mean [3]float64
 	// prefillRate is the inverse of perPrefill if the samples settle it, and else 0.
 	prefillRate float64
+	// samples is the sum of their weights. inverse is that of the regression's matrix, by contexts and prefill.
+	samples float64
+	inverse [2][2]float64
 }
 
 // predict returns the seconds for each token of an answer with the sample's contexts and prefill.
 func (f *stepFit) predict(s StepSample) float64 {
 	return f.mean[ofSeconds] + f.perContext*(s.Contexts-f.mean[ofContexts]) + f.perPrefill*(s.Prefill-f.mean[ofPrefill])
 }
+
+// certainty is how well the samples settle what predict returns, from 0 to 1. It is a half where the prediction's
+// relative error is that of one answer. Few samples, or a load far from theirs, make it small.
+func (f *stepFit) certainty(s StepSample) float64 {
+	contexts, prefill := s.Contexts-f.mean[ofContexts], s.Prefill-f.mean[ofPrefill]
+	leverage := 1/f.samples + square(contexts)*f.inverse[ofContexts][ofContexts] +
+		2*contexts*prefill*f.inverse[ofContexts][ofPrefill] + square(prefill)*f.inverse[ofPrefill][ofPrefill]
+	size := square(f.predict(s) / f.mean[ofSeconds])
+	return size / (size + leverage)
+}
+
+func square(x float64) float64 { return x * x }
 
 // stepTime is a moving least-squares fit for one model. The zero value has no samples.
 type stepTime struct {
@@ -124,15 +139,18 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 	step, p := s.mean[ofSeconds], &s.products
 	guessPrefill := 1 / prefillRate
 	guessContext := defaultContextShare * guessPrefill
-	trustContext := math.Pow(2*stepNoise*s.mean[ofContexts], 2)
-	trustPrefill := math.Pow(2*stepNoise*max(s.mean[ofPrefill], step/guessPrefill/maxPrefillError), 2)
+	trustContext := square(2 * stepNoise * s.mean[ofContexts])
+	trustPrefill := square(2 * stepNoise * max(s.mean[ofPrefill], step/guessPrefill/maxPrefillError))
 
 	a, b, d := p[ofContexts][ofContexts]+trustContext, p[ofContexts][ofPrefill], p[ofPrefill][ofPrefill]+trustPrefill
 	u, v := p[ofContexts][ofSeconds]+trustContext*guessContext, p[ofPrefill][ofSeconds]+trustPrefill*guessPrefill
 	determinant := a*d - b*b
 	perContext, perPrefill := (d*u-b*v)/determinant, (a*v-b*u)/determinant
 
-	fit := &stepFit{mean: s.mean, perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
+	fit := &stepFit{
+		mean: s.mean, perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill, samples: s.weight,
+		inverse: [2][2]float64{{d / determinant, -b / determinant}, {-b / determinant, a / determinant}},
+	}
 	outweighsGuess := determinant/a > 2*trustPrefill
 	if standardError := stepNoise * step * math.Sqrt(a/determinant); outweighsGuess && perPrefill > 3*standardError {
 		fit.prefillRate = 1 / perPrefill
