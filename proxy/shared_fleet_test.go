@@ -78,6 +78,25 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
+// Slots also shrink when an engine that served as a last resort begins its slow start, or turns out to be slow.
+func TestReserveIsServedWhenSlotsShrinkUnderOthers(t *testing.T) {
+	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
+	for maxActive, want := range map[int][]string{
+		4: {"m: job holds 6 of 4, reserved 0, waiting 2, due 2", "m: team holds 1 of 4, reserved 1, waiting 2, due 2"},
+		1: {"m: job holds 6 of 1, reserved 0, waiting 2, due 0", "m: team holds 0 of 1, reserved 1, waiting 3, due 1"}, // a lone slot is in no reserve
+	} {
+		inVirtualFleet(t, fmt.Sprint("from 8 to ", maxActive), func(f *virtualFleet) {
+			f.add("a", delayed(answerTime, chatAnswer))
+			defer f.beginAs(8, "job", "m")()
+			cfg := f.proxy.config().Config
+			cfg.MaxActive = maxActive
+			f.must(f.proxy.Reconfigure(cfg))
+			defer f.beginAs(3, "team", "m")()
+			f.wantShares(want...)
+		}, withQueue(8), tenants)
+	}
+}
+
 func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
 	longtest.SkipIfShort(t)
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})

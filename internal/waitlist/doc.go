@@ -15,7 +15,8 @@
 //     pools of a group, the tenant that holds the fewest slots for its weight goes first.
 //   - A tenant's old requests go before its others. Apart from that they go by arrival, less their
 //     HeadStart.
-//   - A tenant is passed over while the only free slots are reserved for others (reserves.go).
+//   - A tenant is passed over while the only free slots are reserved for others. One whose reserve
+//     others have overrun is admitted without a free slot (reserves.go).
 //
 // # Eviction
 //

@@ -43,3 +43,13 @@ func (g *group) reserveFilter(all []Reserves) (mayTake func(*Entry) bool) {
 		return !slices.ContainsFunc(tight, func(r Reserves) bool { return e.flow.held >= r.Of(e.Tenant) })
 	}
 }
+
+// IsOwedSlot reports whether a waiter lacks a slot of its tenant's reserve because others hold more than the
+// reserves leave them. That happens when slots shrink under running requests. Such a waiter needs no room.
+// Any of the unbooked requests may be its tenant's, since a peer's count of slots lags behind its admissions.
+func (l *List) IsOwedSlot(e *Entry, all []Reserves, unbooked int) bool {
+	held := func(tenant string) int { return l.Held(l.pools[e.Pool].group.name, tenant) }
+	return e.Timed && slices.ContainsFunc(all, func(r Reserves) bool {
+		return r.Free <= 0 && r.unused(held) > unbooked && held(e.Tenant)+unbooked < r.Of(e.Tenant)
+	})
+}

@@ -28,11 +28,15 @@ func (q *Queue) admitWaiters(pool string) {
 		group := q.groupOf(pool)
 		q.scheduled.Regroup(pool, group, now) // it changes with the fleet
 		taken, admissions := q.admitted.count(group, now), q.admitted.waiters
-		next := ownersOf(q.scheduled.Candidates(group, now, func(pool string) []Reserves { return q.reservesBeside(pool, taken) }))
+		reserves := func(pool string) []Reserves { return q.reservesBeside(pool, taken) }
+		next := ownersOf(q.scheduled.Candidates(group, now, reserves))
+		i := slices.IndexFunc(next, func(e *entry) bool { return q.scheduled.IsOwedSlot(&e.scheduled, reserves(e.pool), taken) })
 		q.updateState()
 		q.mu.Unlock()
 		q.failWaiters(late, shedDeadline, ErrWaited)
-		i := slices.IndexFunc(next, func(e *entry) bool { return e.room() > taken })
+		if i < 0 {
+			i = slices.IndexFunc(next, func(e *entry) bool { return e.room() > taken })
+		}
 		if i < 0 {
 			return
 		}
