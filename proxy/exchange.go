@@ -17,6 +17,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.out = responder{client: &x.client, w: w, rc: *http.NewResponseController(w)}
 	x.open(p, client{r: r, header: w.Header(), upload: &x.out.rc})
 	x.serve(x.answer, x.out.fail)
+	x.out.limitLastWrite(x.result.Began)
 	if x.out.aborted {
 		panic(http.ErrAbortHandler) // net/http cuts the connection and logs nothing
 	}

@@ -88,7 +88,7 @@ func (c *responder) sendChunk(a *answer.Reader, out *clientWriter) error {
 	}
 	if a.Err == io.EOF && len(a.Response.Trailer) == 0 { // it leaves in one write with the response's end
 		c.keepalive.stop()
-		out.flush, out.disarm = false, false
+		out.flush = false
 	} else if c.keepalive != nil && a.TakesComments() {
 		return c.keepalive.write(a.Chunk, !a.MidEvent())
 	}

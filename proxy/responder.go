@@ -56,6 +56,15 @@ func (c *responder) abandonUpload() {
 	c.rc.SetReadDeadline(time.Now().Add(drainTime))
 }
 
+// limitLastWrite gives net/http its own time for the end of the response, which it writes after the handler. The
+// deadline of an earlier write may have passed while the gateway waited for an engine.
+func (c *responder) limitLastWrite(began time.Time) {
+	now := time.Now()
+	if c.r.ProtoMajor > 1 || now.Sub(began) > c.cfg.WriteIdle/10 { // else any deadline is recent
+		c.rc.SetWriteDeadline(now.Add(c.cfg.WriteIdle))
+	}
+}
+
 // clientWriter writes to the client. A client that takes nothing for a while is cut off by a
 // deadline that each write may move.
 type clientWriter struct {
@@ -75,7 +84,7 @@ type clientWriter struct {
 }
 
 func (c *responder) newWriter(flush bool) *clientWriter {
-	return &clientWriter{w: c.w, r: c.r, rc: &c.rc, idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
+	return &clientWriter{w: c.w, r: c.r, rc: &c.rc, idle: c.cfg.WriteIdle, flush: flush, disarm: c.r.ProtoMajor > 1}
 }
 
 func (c *clientWriter) write(b []byte) error {
