@@ -179,3 +179,14 @@ func TestFallbackAnswersForAPairWithoutItsPrefillEngine(t *testing.T) {
 		}
 	}
 }
+
+// A node that has started while a tenant's engines are down knows only the models of others.
+func TestATenantWithoutAKnownModelIsNotToldThatEnginesListNone(t *testing.T) {
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
+		c.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"else"}}}
+	})
+	text := g.expect(503, chatPath, `{"model":"else"}`, "Authorization", "Bearer k")
+	if !strings.Contains(text, "no model that this client may use") {
+		t.Errorf("answer %s", text)
+	}
+}

@@ -31,10 +31,10 @@ func noBackend(list []*router.Backend) *apierror.Error {
 	return apierror.Unavailable("no_backend", message)
 }
 
-// noModels is the error where no model is known to be served.
+// noModels is the error where no model that the client may use is known to be served.
 func noModels(list []*router.Backend) *apierror.Error {
 	if slices.ContainsFunc(list, isAvailable) {
-		return apierror.Unavailable("no_backend", "The backends that are up list no models: an operator has to configure them.")
+		return apierror.Unavailable("no_backend", "The backends that are up list no model that this client may use. Others may be down, or an operator has to configure the models.")
 	}
 	return noBackend(list)
 }

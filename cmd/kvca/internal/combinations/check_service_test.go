@@ -87,6 +87,8 @@ func (w *world) excuse(r *request) string {
 		return reasonIf(w.wasNearLimit(r), "the tenant's limit")
 	case code == "model_not_allowed" || code == "model_not_found" && !mayUse(r.tenant, w.realModel(r.model)):
 		return reasonIf(!mayUse(r.tenant, w.realModel(r.model)) || r.refusals != nil, "the tenant's models")
+	case code == "no_backend" && slices.Contains(r.refusals, http.StatusNotFound) && w.tenantLostAllEngines(r):
+		return "an unknown name may be that of a model whose engines are down"
 	case code == "field_not_allowed":
 		return reasonIf(r.steers && w.ever("steering", "refuse"), "--steering")
 	case code == "gateway_busy":
@@ -101,6 +103,13 @@ func (w *world) excuse(r *request) string {
 		return "--drain-timeout"
 	}
 	return w.enginesExcuse(r)
+}
+
+// tenantLostAllEngines reports whether each engine with a model that the request's tenant may use had an incident.
+func (w *world) tenantLostAllEngines(r *request) bool {
+	return !slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
+		return mayUse(r.tenant, e.model) && !w.hadIncident(e.id, r.widened(recoveryTime, 0))
+	})
 }
 
 // mayFillQueue reports whether enough other requests were there to fill the queue. None of them need run: an engine's
