@@ -414,7 +414,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group or refused_file." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs or refused_file." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }

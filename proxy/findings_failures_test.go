@@ -120,8 +120,9 @@ func TestABalancerIsFound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	unstreamed := talk{sessions: 12, turns: 6, document: 4000, unstreamed: true}
 	inDiagnosedFleet(t, "by its hits", func(d *diagnosed) {
-		d.add("a", reporting(0.95))
-		d.add("service", everyThird(reporting(0.95), reporting(0)))
+		// Answers take time, so that both are needed. An idle fleet may avoid the backend that misses, and learn no more of it.
+		d.add("a", delayed(time.Second, reporting(0.95)))
+		d.add("service", delayed(time.Second, everyThird(reporting(0.95), reporting(0))))
 		d.hold(unstreamed)
 		d.wantOnly(finding.BalancerBackend, "service", "of the prompts cached", "k8s://")
 	})
@@ -181,6 +182,22 @@ func TestMisspelledGroupIsFoundAtTheShareZero(t *testing.T) {
 		if cost := d.status().Findings[0].Cost; !strings.Contains(cost, "nxet") {
 			d.Errorf("the cost is %q, want the group that gets ordinary traffic", cost)
 		}
+	}, withShare(0))
+}
+
+func TestTrialUnderAnotherModelNameIsFound(t *testing.T) {
+	inDiagnosedFleet(t, "the new engine is named for its path", func(d *diagnosed) {
+		d.start("new", chatAnswer)
+		d.register(backend.Config{ID: "new", Group: "next", Models: []string{"/models/v2"}})
+		d.wantNone(diagnoseEvery) // there is nothing to compare it with
+		d.add("old", chatAnswer)
+		d.wantOnly(finding.GroupModelDiffers, "/models/v2", "next")
+		d.setShare(100) // the trial is over, and its old engines are gone
+		d.wantNone(diagnoseEvery)
+		d.setShare(10)
+		d.start("both", chatAnswer)
+		d.register(backend.Config{ID: "both", Group: "next", Models: []string{"m", "/models/v2"}})
+		d.wantNone(diagnoseEvery)
 	}, withShare(0))
 }
 

@@ -85,6 +85,29 @@ func (p *Proxy) unmatchedGroups() (withoutBackend, withoutShare []string) {
 	return slices.Sorted(maps.Keys(empty)), slices.Sorted(maps.Keys(unshared))
 }
 
+// undividedModels returns the groups that have no model in common with another side, each with one of its models.
+// It leaves out a group with the share 100, whose trial is over, and one that is the whole fleet.
+func (p *Proxy) undividedModels() map[string]string {
+	shares := p.config().shares()
+	if len(shares) == 0 {
+		return nil
+	}
+	models, divided := make(map[string]string), make(map[string]bool)
+	for _, model := range p.pool.BaseModels() {
+		members, _ := p.pool.Model(model)
+		sides := shares.Divide(members)
+		for _, side := range sides {
+			models[side.Name] = model
+			divided[side.Name] = divided[side.Name] || len(sides) > 1
+		}
+	}
+	if len(models) < 2 {
+		return nil
+	}
+	maps.DeleteFunc(models, func(name, _ string) bool { return name == group.Rest || divided[name] || shares[name] == 100 })
+	return models
+}
+
 // groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.
 func (p *Proxy) groupOfBackend(id string) (backendstats.Group, bool) {
 	if !p.pool.MayHaveGroups() {

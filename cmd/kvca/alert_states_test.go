@@ -80,6 +80,19 @@ var alertStates = []alertState{
 			n.Chat(t, fmt.Sprintf(`{"model":"sim","max_tokens":1,"messages":[{"role":"system","content":"It is %d."},%s]}`, len(turns), turns))
 		})
 	}},
+	{name: "a share names no backend's group", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
+		watch(run(t, flagValues{"simulate": {"1"}, "group-share": {"next=10"}}))
+	}},
+	{name: "one node has missed a rollback", fires: []string{"KVCAGroupSharesDiffer"}, enter: func(t *testing.T, watch func(...*running)) {
+		file := simtest.WriteFile(t, "backends.yaml", fmt.Sprintf("- %s\n- {url: %q, group: next}\n", stubEngine(t, nil).URL, stubEngine(t, nil).URL))
+		var nodes []*running
+		for _, share := range []string{"next=0", "next=10"} {
+			n := run(t, flagValues{"discover": {"file:" + file}, "group-share": {share}})
+			n.repeatUntil(t, `kvca_group_eligible_backends{group="next"`, func() {})
+			nodes = append(nodes, n)
+		}
+		watch(nodes...)
+	}},
 	{name: "the queue overflows", fires: []string{"KVCAQueueShed"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(50*time.Millisecond)).URL}, "max-active": {"1"}, "queue-size": {"1"}})
 		watch(n)

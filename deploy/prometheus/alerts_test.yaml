@@ -210,6 +210,19 @@ tests:
           - { labels: '{alertname="KVCAEventsSilent",backend="g1"}', value: 1 }
           - { labels: '{alertname="KVCAMemoryNearBound"}', value: 2 }
 
+  - name: one node misses a rollback, and another change reaches all within five minutes
+    interval: 1m
+    input_series:
+      - { series: 'kvca_group_share_ratio{job="kvca",instance="a",model="m",group="next"}', values: '0.1x5 0x30' }
+      - { series: 'kvca_group_share_ratio{job="kvca",instance="b",model="m",group="next"}', values: '0.1x36' }
+      - { series: 'kvca_group_share_ratio{job="kvca",instance="a",model="m",group="spread"}', values: '0.1x24 0.5x11' }
+      - { series: 'kvca_group_share_ratio{job="kvca",instance="b",model="m",group="spread"}', values: '0.1x29 0.5x6' }
+    promql_expr_test:
+      - expr: 'count by (alertname, group) (ALERTS{alertstate="firing"})'
+        eval_time: 29m
+        exp_samples:
+          - { labels: '{alertname="KVCAGroupSharesDiffer",group="next"}', value: 1 }
+
   - name: a queue that sheds, files that are refused, a certificate that ends, telemetry that is lost
     interval: 1m
     input_series:

@@ -268,12 +268,25 @@ spec:
         action: '`kvca status` names the backend or model, what it costs and what
           to do; see docs/troubleshoot.md.'
         meaning: An engine does not cache, is far slower than its like or fails far
-          more often, a backend is a balancer, or prompts change at their start and
-          defeat the cache.
+          more often, a backend is a balancer, prompts change at their start and defeat
+          the cache, or a trial does not get its share.
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|balancer_backend"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|balancer_backend|empty_group|group_model_differs"}[10m]))
         > 0.5
       for: 2m
+      labels:
+        severity: warning
+    - alert: KVCAGroupSharesDiffer
+      annotations:
+        action: Compare kvca_group_share_ratio by instance, and give every node the
+          same --group-share.
+        meaning: Conversations change sides from node to node and lose their caches.
+          After a rollback, some nodes still send traffic to the trial.
+        summary: nodes give the group {{ $labels.group }} different shares of {{ $labels.model
+          }}
+      expr: max by (job, model, group) (kvca_group_share_ratio) != min by (job, model,
+        group) (kvca_group_share_ratio)
+      for: 10m
       labels:
         severity: warning
     - alert: KVCAPredictionDrift

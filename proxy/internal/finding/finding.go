@@ -8,6 +8,7 @@ package finding
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -17,19 +18,20 @@ import (
 
 // The kinds of finding.
 const (
-	PrefixCachingOff = "prefix_caching_off"
-	SlowEngine       = "slow_engine"
-	ChangingPrompt   = "changing_prompt"
-	Thrashing        = "thrashing"
-	BlockMapFull     = "block_map_full"
-	BackendAvoided   = "backend_avoided"
-	EngineErrors     = "engine_errors"
-	CutStreams       = "cut_streams"
-	EmptyAnswers     = "empty_answers"
-	RepeatedRestarts = "repeated_restarts"
-	BalancerBackend  = "balancer_backend"
-	EmptyGroup       = "empty_group"
-	RefusedFile      = "refused_file"
+	PrefixCachingOff  = "prefix_caching_off"
+	SlowEngine        = "slow_engine"
+	ChangingPrompt    = "changing_prompt"
+	Thrashing         = "thrashing"
+	BlockMapFull      = "block_map_full"
+	BackendAvoided    = "backend_avoided"
+	EngineErrors      = "engine_errors"
+	CutStreams        = "cut_streams"
+	EmptyAnswers      = "empty_answers"
+	RepeatedRestarts  = "repeated_restarts"
+	BalancerBackend   = "balancer_backend"
+	EmptyGroup        = "empty_group"
+	GroupModelDiffers = "group_model_differs"
+	RefusedFile       = "refused_file"
 )
 
 // Kinds lists all kinds, in the order of Diagnose's list.
@@ -37,7 +39,7 @@ func Kinds() []string {
 	return []string{
 		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
-		RefusedFile,
+		GroupModelDiffers, RefusedFile,
 	}
 }
 
@@ -64,6 +66,8 @@ type Fleet struct {
 	Changes []Change
 	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
 	EmptyGroups, UnsharedGroups []string
+	// UndividedModels names, for each group whose share divides no model's traffic, one model that it serves.
+	UndividedModels map[string]string
 	// RefusedFiles are the flags whose files have changes that are not in force.
 	RefusedFiles []string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
@@ -96,7 +100,7 @@ func Diagnose(f *Fleet) []Finding {
 	return mergeAlike(slices.Concat(
 		failingEngines(f.Backends), restartingEngines(f.Backends, balancing),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
-		refusedFiles(f),
+		differingGroupModels(f), refusedFiles(f),
 	))
 }
 
@@ -126,6 +130,20 @@ func emptyGroups(f *Fleet) []Finding {
 		Cost:    cost,
 		Advice:  "Give the new engines that group, correct its name, or remove the share.",
 	}}
+}
+
+func differingGroupModels(f *Fleet) (found []Finding) {
+	for _, group := range slices.Sorted(maps.Keys(f.UndividedModels)) {
+		model := f.UndividedModels[group]
+		found = append(found, Finding{
+			Kind:    GroupModelDiffers,
+			Model:   model,
+			Problem: fmt.Sprintf("The group %s serves %s, but no model that the other backends serve.", group, model),
+			Cost:    "Its share has no effect: it gets none of their conversations, and all requests for its own model.",
+			Advice:  "Start its engines with the others' model name, by --served-model-name for vLLM and SGLang, or remove the share.",
+		})
+	}
+	return found
 }
 
 // refusedFiles leaves the faults to the log. They quote the file, and status has more readers than that.
