@@ -79,9 +79,12 @@ func (e *excerpt) inRounds(once workload) workload {
 // whyTooShort says why a longer file may give another plan, "" if there is no sign of that.
 func (e *excerpt) whyTooShort(requests int) string {
 	half := len(e.lines) / 2
+	outlier := outlierAnswer(e.lines)
 	switch {
 	case requests < recording.MinRequests:
 		return fmt.Sprintf("it has fewer than %d requests", recording.MinRequests)
+	case outlier > 0 && span(e.lines) < e.settle:
+		return fmt.Sprintf("one answer of %d tokens weighs more than all others together: if a model looped there, delete that line", outlier)
 	case !e.whole:
 		return ""
 	case span(e.lines) < minRepeated && span(e.lines) < e.settle:
@@ -90,6 +93,21 @@ func (e *excerpt) whyTooShort(requests int) string {
 		return "its prompts repeat ever more, so a longer one may need fewer engines"
 	}
 	return ""
+}
+
+// outlierAnswer returns the tokens of the longest answer if it outweighs all others together, and otherwise 0.
+// An answer weighs the square of its length, since both its memory and its time grow with that.
+func outlierAnswer(lines []*recording.Line) int {
+	var longest int
+	var weights float64
+	for _, l := range lines {
+		longest = max(longest, l.Output)
+		weights += float64(l.Output) * float64(l.Output)
+	}
+	if 2*float64(longest)*float64(longest) <= weights {
+		return 0
+	}
+	return longest
 }
 
 // novelShare is the part of the prompt tokens that must be computed.

@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"slices"
 
@@ -256,14 +257,28 @@ func (f *Fit) replay(s *simulator) {
 
 func (f *Fit) judgeMatch() {
 	f.Recorded, f.Simulated = f.recorded.figures(), f.simulated.figures()
-	want, got := f.Recorded, f.Simulated
-	off := func(got, want float64) float64 { return math.Abs(got/want - 1) }
 	switch {
 	case len(f.recorded.streamed()) < minStreamed:
-	case math.Abs(got.HitRate-want.HitRate) > hitTolerance, off(got.TTFTP90, want.TTFTP90) > p90Tolerance,
-		off(got.TTFTMean, want.TTFTMean) > meanTolerance, off(got.AnswerMean, want.AnswerMean) > meanTolerance:
+	case len(f.misses()) > 0:
 		f.Match = "poor"
 	default:
 		f.Match = "good"
 	}
+}
+
+// misses describes each simulated figure that is too far from the recorded one.
+func (f *Fit) misses() (misses []string) {
+	want, got := f.Recorded, f.Simulated
+	if math.Abs(got.HitRate-want.HitRate) > hitTolerance {
+		misses = append(misses, fmt.Sprintf("the hit rate is %.2f against a recorded %.2f", got.HitRate, want.HitRate))
+	}
+	compare := func(name string, got, want, tolerance float64) {
+		if math.Abs(got/want-1) > tolerance {
+			misses = append(misses, fmt.Sprintf("%s is %s against a recorded %s", name, seconds(got), seconds(want)))
+		}
+	}
+	compare("the mean TTFT", got.TTFTMean, want.TTFTMean, meanTolerance)
+	compare("the TTFT p90", got.TTFTP90, want.TTFTP90, p90Tolerance)
+	compare("the mean answer", got.AnswerMean, want.AnswerMean, meanTolerance)
+	return misses
 }

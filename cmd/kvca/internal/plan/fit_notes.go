@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"kvca/cmd/kvca/internal/recording"
 )
@@ -15,11 +16,8 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 
 // explain adds the notes on the match, and on each speed that is assumed.
 func (f *Fit) explain(r *recording.Recording, e Engines) {
-	want, got := f.Recorded, f.Simulated
-	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: the hit rate is %.2f against a recorded %.2f, "+
-		"the mean TTFT %s against %s, its p90 %s against %s, a whole answer %s against %s; try a longer recording, or another --profile",
-		got.HitRate, want.HitRate, seconds(got.TTFTMean), seconds(want.TTFTMean), seconds(got.TTFTP90), seconds(want.TTFTP90),
-		seconds(got.AnswerMean), seconds(want.AnswerMean))
+	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: %s; try a longer recording, or another --profile",
+		strings.Join(f.misses(), ", and "))
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
 	p := &f.Config.Profile
 	f.note(f.Sources.Prefill == given && f.least.promptToken > 0 && p.PerPromptToken.Seconds() > f.least.promptToken,

@@ -123,3 +123,12 @@ func TestAnAssumedSpeedThatTheFileContradictsHasANote(t *testing.T) {
 		}
 	}
 }
+
+func TestPoorMatchNamesOnlyTheFiguresThatAreOff(t *testing.T) {
+	var f Fit
+	f.Recorded = Figures{HitRate: 0.87, TTFTMean: 0.05, TTFTP90: 0.05, AnswerMean: 2.8}
+	f.Simulated = Figures{HitRate: 0.86, TTFTMean: 0.055, TTFTP90: 0.07, AnswerMean: 2.5}
+	if got := f.misses(); len(got) != 1 || got[0] != "the TTFT p90 is 70 ms against a recorded 50 ms" {
+		t.Errorf("the misses are %q", got)
+	}
+}

@@ -167,3 +167,20 @@ func TestATargetThatNeedsManyEnginesIsNotCalledUnreachable(t *testing.T) {
 		t.Error(text)
 	}
 }
+
+func TestAPlanNamesOneAnswerThatOutweighsAllOthers(t *testing.T) {
+	for _, c := range []struct {
+		name, rows, want string
+	}{
+		{"a model that looped", steadyRows(0, 100, 3, 500, 200) + "100,500,130000\n", "one answer of 130000 tokens"},
+		{"a long answer among many", steadyRows(0, 100, 3, 500, 200) + "100,500,2000\n", ""},
+		{"several such answers", steadyRows(0, 100, 3, 500, 200) + steadyRows(100, 10, 1, 500, 130000), ""},
+		{"an answer that takes no time", steadyRows(0, 100, 3, 500, 2) + "100,500,100\n", ""},
+	} {
+		r := openTable(t, c.rows)
+		e := newExcerpt(r, 4, mustFit(t, r, Engines{Profile: "8b", Unfitted: true}).Config.Profile)
+		if got := e.whyTooShort(len(r.Lines)); !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%s: too short because %q, want %q", c.name, got, c.want)
+		}
+	}
+}

@@ -156,7 +156,7 @@ func TestWhatIsAmbiguousIsRefusedWithItsLine(t *testing.T) {
 		"line 1: one hash id may stand for":      `{"timestamp":0,"input_length":65,"output_length":1,"hash_ids":[1,2]}`,
 		"line 1: it has no time":                 `{"custom_id":"1","body":{"model":"m","messages":[{"role":"user","content":"hi"}]}}`,
 		"line 1: want one whole JSON object":     `[{"conversations":[]}]`,
-		"line 2: it is JSON, but a line above":   "# my trace\n" + mooncakeFile,
+		"line 3: it is JSON, but a line above":   "# my trace\n# of May\n" + mooncakeFile,
 		"line 1: the columns":                    "timestamp,time,input_tokens,output_tokens\n",
 	} {
 		if _, err := read(strings.NewReader(text), 0, Options{}); err == nil || !strings.Contains(err.Error(), want) {

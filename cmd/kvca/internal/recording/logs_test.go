@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -112,5 +113,26 @@ func TestTurnsOfBurstGPTsSessionsContinueEachOther(t *testing.T) {
 	}
 	if next, other, shortened := sharedTokens(l[0], l[3]), sharedTokens(l[0], l[2]), sharedTokens(l[3], l[4]); next != 1280 || other != 0 || shortened != 0 {
 		t.Errorf("the next turn shares %d tokens, another session %d, and a shortened turn %d", next, other, shortened)
+	}
+}
+
+func TestLogWithRedactedPromptsGuessesPrefixesFromCachedTokens(t *testing.T) {
+	const line = `{"startTime": %d, "endTime": %d, "messages": [{"role": "user", "content": "redacted"}], ` +
+		`"usage": {"prompt_tokens": %d, "completion_tokens": 10, "prompt_tokens_details": {"cached_tokens": %d}}}` + "\n"
+	r := mustRead(t, fmt.Sprintf(line, 1760000000, 1760000001, 700, 0)+fmt.Sprintf(line, 1760000002, 1760000003, 1200, 640), Options{})
+	if shared := sharedTokens(r.Lines[0], r.Lines[1]); shared != 640 {
+		t.Errorf("the turns share %d tokens, want the 640 that were cached", shared)
+	}
+	wantWarnings(t, r, "guessed from their cached tokens")
+}
+
+func TestDamagedFirstLineOfALogIsSkipped(t *testing.T) {
+	const line = `{"startTime": 1760000000, "prompt_tokens": 700, "completion_tokens": 10}` + "\n"
+	for _, damaged := range []string{line[20:], line[:20] + "\n"} { // as tail -c leaves it, and a crash
+		r := mustRead(t, damaged+line+line, Options{})
+		if len(r.Lines) != 2 {
+			t.Errorf("%d requests follow %q, want 2", len(r.Lines), damaged)
+		}
+		wantWarnings(t, r, "1 line (1) is skipped: no JSON object")
 	}
 }

@@ -84,6 +84,9 @@ func read(in io.Reader, size int64, o Options) (*Recording, error) {
 	f.text = t
 	isAccessLog := accessLine.Match(t.start()) // the node's other log may stand before it
 	first, err := t.next()
+	if err == nil && !isAccessLog {
+		first, err = f.skipDamagedStart(first)
+	}
 	if err == io.EOF {
 		return nil, errors.New("it is empty: " + wantFormats)
 	}
@@ -102,6 +105,21 @@ func read(in io.Reader, size int64, o Options) (*Recording, error) {
 		return nil, fmt.Errorf("line %d: %w", t.number, err)
 	}
 	return f.recording()
+}
+
+// skipDamagedStart returns the first line, or the second if that begins a JSON object and the first is no JSON. A log
+// that was cut by its size begins in the middle of a line.
+func (f *file) skipDamagedStart(first []byte) ([]byte, error) {
+	if json.Valid(first) {
+		return first, nil
+	}
+	first = bytes.Clone(first)   // Peek may move the buffer
+	next, _ := f.text.in.Peek(1) // the next read repeats an error
+	if string(next) != "{" {
+		return first, nil
+	}
+	f.remarks.add("skipped: no JSON object", f.text.number)
+	return f.text.next()
 }
 
 // formatOf recognizes a file by its first line. The format is nil for agent sessions.

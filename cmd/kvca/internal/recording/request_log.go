@@ -26,8 +26,6 @@ type requestLog struct {
 	options Options
 	clock   clock
 	bodies  bodyHasher
-	// cachedInMetadata says that a line had its cached tokens only where LiteLLM's spend logs have them.
-	cachedInMetadata bool
 }
 
 func newRequestLog(o Options) *requestLog {
@@ -131,7 +129,6 @@ func (f *requestLog) readUsage(line object, e *entry) error {
 	details := usage.child(detailsNames...)
 	if details == nil { // a spend log of LiteLLM has the answer only if it stores prompts
 		details = line.child("metadata").child("usage_object").child(detailsNames...)
-		f.cachedInMetadata = f.cachedInMetadata || details != nil
 	}
 	e.Cached, faults[2] = details.tokens("cached_tokens")
 	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts them apart
@@ -167,7 +164,7 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	switch {
 	case withPrompt > 0:
 		r.nameByPrompts(entries)
-	case r.HasCachedTokens && f.cachedInMetadata:
+	case r.HasCachedTokens:
 		r.nameByCachedTokens(entries)
 	default:
 		r.nameBySessions(entries)
