@@ -78,6 +78,17 @@ func (s *Settings) warnGroupsWithoutBackend() {
 	}
 }
 
+// warnGroupsWithoutShare warns once about each group of listed backends that no share limits.
+func (s *Settings) warnGroupsWithoutShare() {
+	warned := make(map[string]bool)
+	for _, b := range s.Backends {
+		if _, hasShare := s.Proxy.GroupShares[b.Group]; b.Group != "" && !hasShare && !warned[b.Group] {
+			warned[b.Group] = true
+			s.warn("the group %s has no share, so its backends get ordinary traffic: set --group-share %[1]s=PERCENT, or remove their key group", b.Group)
+		}
+	}
+}
+
 func (s *Settings) backendOptions() []*Option {
 	return []*Option{
 		newOption("backend", "inference server to route to; in a file also a mapping of "+strings.Join(discovery.BackendKeys(), ", ")).

@@ -12,6 +12,7 @@ func TestGroupSharesAreChecked(t *testing.T) {
 	for shares, want := range map[string]string{
 		"next=12.5%":    "map[next:12.5] [] <nil>",
 		"nxet=10":       "names the group nxet, which no listed backend is in",
+		"":              "the group next has no share",
 		"next=101":      "100",
 		"next=60 b=50":  "add up to 110 %",
 		"next=1 next=2": "given twice",
@@ -27,7 +28,7 @@ func TestGroupSharesAreChecked(t *testing.T) {
 		if err == nil {
 			got = fmt.Sprint(s.Proxy.GroupShares, s.Warnings, err)
 		}
-		if !strings.Contains(got, want) || (err == nil) != (shares == "next=12.5%" || shares == "nxet=10") {
+		if !strings.Contains(got, want) || (err == nil) != (shares == "next=12.5%" || shares == "nxet=10" || shares == "") {
 			t.Errorf("%s: %s, want %q", shares, got, want)
 		}
 	}

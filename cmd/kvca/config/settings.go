@@ -114,6 +114,7 @@ func (s *Settings) finish() []error {
 	s.warnWorldReadableSecrets()
 	s.warnDuplicateServers()
 	s.warnGroupsWithoutBackend()
+	s.warnGroupsWithoutShare()
 	s.warnSecretEncoding()
 	if s.file.empty {
 		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)
