@@ -89,7 +89,7 @@ func newCluster(cfg Config) *Cluster {
 	}
 	c.facts = &factStore{
 		shared: s, blocks: c.blocks, generations: make(map[string]uint64),
-		drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), digests: make(map[string]uint64),
+		drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), settings: s.cfg.Settings, digests: make(map[string]uint64),
 	}
 	c.fleet = &fleetSync{
 		shared: s, facts: c.facts, readiness: c.readiness,

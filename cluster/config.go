@@ -78,7 +78,7 @@ type Config struct {
 	// Version is the program's version, for display.
 	Version string
 	// Settings are values, by flag name, that should be equal on all nodes. Status reports
-	// differences.
+	// differences. SetSettings changes them.
 	Settings map[string]string
 	// Client and Admin are this node's HTTP addresses, for display.
 	Client, Admin string

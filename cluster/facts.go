@@ -1,11 +1,7 @@
 package cluster
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"fmt"
 	"maps"
-	"slices"
 	"sync"
 
 	"kvca/cluster/link"
@@ -26,6 +22,8 @@ type factStore struct {
 	drained     map[string]member.Fact
 	fleet       map[string]member.Fact // what operators added and removed
 	digests     map[string]uint64      // of settings, by node
+	settings    map[string]string      // this node's; replaced, never changed
+	changeCount uint64                 // of settings, since the start
 }
 
 func (f *factStore) generation(id string) uint64 {
@@ -162,26 +160,3 @@ func (f *factStore) drains() map[string]member.Fact {
 
 // Drained publishes that an operator drained or undrained a backend.
 func (c *Cluster) Drained(id string, on bool) { c.facts.publishDrain(id, on) }
-
-// publishSettings publishes a digest of this node's settings, so that even unlinked nodes notice a
-// difference.
-func (f *factStore) publishSettings() {
-	f.publish(member.Fact{Kind: member.Digest, Subject: f.cfg.Node, Version: f.cfg.Boot, Value: digestOf(f.cfg.Settings), Origin: f.cfg.Node})
-}
-
-// digestOf returns the same for the same settings.
-func digestOf(settings map[string]string) uint64 {
-	h := sha256.New()
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		fmt.Fprintf(h, "%q=%q\n", name, settings[name])
-	}
-	return binary.LittleEndian.Uint64(h.Sum(nil))
-}
-
-// settingsDiffer reports whether a node's settings are known to be not as here.
-func (f *factStore) settingsDiffer(node string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	digest, ok := f.digests[node]
-	return ok && digest != digestOf(f.cfg.Settings)
-}

@@ -55,6 +55,7 @@ type fleetSync struct {
 	rosterReady     bool
 	rosterSyncing   bool
 	rosterSources   []state.SourceSummary
+	rosterSettings  map[string]string
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
 	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
@@ -94,8 +95,10 @@ func (fs *fleetSync) sendRoster() {
 	list, sources := fs.sources.tagBackends(fs.cfg.Fleet.Backends())
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
 	syncing := ready && !fs.readiness.synced.Load()
-	same := ready == fs.rosterReady && syncing == fs.rosterSyncing &&
+	settings := fs.facts.localSettings()
+	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && maps.Equal(settings, fs.rosterSettings) &&
 		slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
+	fs.rosterSettings = settings
 	fs.rosterSources = sources
 	fs.rosterSyncing = syncing
 	fs.roster, fs.rosterReady = list, ready
@@ -110,7 +113,7 @@ func (fs *fleetSync) sendRoster() {
 			n := min(len(rest), rosterPart)
 			frame := rosterFrame{
 				First: first, Last: n == len(rest), Ready: ready, Syncing: syncing,
-				Version: fs.cfg.Version, Settings: fs.cfg.Settings, Backends: rest[:n],
+				Version: fs.cfg.Version, Settings: settings, Backends: rest[:n],
 			}
 			if frame.Last {
 				frame.Sources = sources

@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -116,26 +114,6 @@ func (c *Cluster) configDifferences(m *member.Member, urls map[string]string) st
 		list = append(list, "settings differ")
 	}
 	return strings.Join(list, "; ")
-}
-
-func (c *Cluster) otherSettings(name string) (list []string) {
-	p := c.peers.get(name)
-	if p == nil {
-		return nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, flag := range slices.Sorted(maps.Keys(p.settings)) {
-		if here, there := c.cfg.Settings[flag], p.settings[flag]; here != there {
-			list = append(list, fmt.Sprintf("%s %s, here %s", flag, there, here))
-		}
-	}
-	for _, flag := range slices.Sorted(maps.Keys(c.cfg.Settings)) {
-		if _, told := p.settings[flag]; !told && len(p.settings) > 0 {
-			list = append(list, fmt.Sprintf("%s of an earlier version, here %s", flag, c.cfg.Settings[flag]))
-		}
-	}
-	return list
 }
 
 func (c *Cluster) addPeerStatus(s *state.ClusterStatus, p *Peer) {

@@ -48,6 +48,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	if s.Queue.Waiting > 0 {
 		fmt.Fprintf(w, "queue\t%d waiting in this node for a free slot\n", s.Queue.Waiting)
 	}
+	writeMemberProblems(w, s)
 	writeUnhealthy(w, s)
 	writeFindings(w, s)
 	writeGroups(w, s)
@@ -80,6 +81,25 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 		}
 	}
 	return w.Flush()
+}
+
+// writeMemberProblems counts the members that have failed, and those with other settings, if there are any.
+func writeMemberProblems(w io.Writer, s *proxy.Status) {
+	var failed, differing int
+	for _, m := range s.Members {
+		switch {
+		case m.State == "suspect", m.State == "dead":
+			failed++
+		case m.State == "alive" && m.Differs != "":
+			differing++
+		}
+	}
+	if failed > 0 {
+		fmt.Fprintf(w, "members\t%d of %d are suspect or dead: see their table below\n", failed, len(s.Members))
+	}
+	if differing > 0 {
+		fmt.Fprintf(w, "settings\tdiffer on %d of %d members: see the last lines\n", differing, len(s.Members))
+	}
 }
 
 // writeRoles prints the backends that take part in split requests, if any has a role.

@@ -221,18 +221,31 @@ func checkFile(text string) error {
 
 // ComparedWithPeers returns the settings that status reports if they differ between nodes.
 func (s *Settings) ComparedWithPeers() map[string]string {
-	var models []string
-	for model, policy := range s.Router.Policies {
-		models = append(models, model+"="+policy)
-	}
-	slices.Sort(models)
 	fields := sha256.Sum256([]byte(s.fieldsText()))
-	return map[string]string{
+	settings := map[string]string{
 		"policy":             s.Router.Policy,
-		"model-policy":       strings.Join(models, ","),
+		"model-policy":       joinPairs(s.Router.Policies),
 		"ttl":                s.BlockMap.TTL.String(),
 		"max-index-bytes":    strconv.FormatInt(s.BlockMap.MaxBytes, 10),
 		"cbr-in/cbr-out":     hex.EncodeToString(fields[:4]),
 		"cbr-order defaults": strconv.Itoa(cbr.DefaultOrders),
 	}
+	// Releases up to 0.4.0 lack these, and would report even an empty one as a difference.
+	if len(s.Proxy.GroupShares) > 0 {
+		settings["group-share"] = joinPairs(s.Proxy.GroupShares)
+	}
+	if s.Proxy.MaxActive > 0 {
+		settings["max-active"] = strconv.Itoa(s.Proxy.MaxActive)
+	}
+	return settings
+}
+
+// joinPairs returns each KEY=VALUE, sorted and with commas between them.
+func joinPairs[V any](values map[string]V) string {
+	var pairs []string
+	for key, value := range values {
+		pairs = append(pairs, fmt.Sprintf("%s=%v", key, value))
+	}
+	slices.Sort(pairs)
+	return strings.Join(pairs, ",")
 }

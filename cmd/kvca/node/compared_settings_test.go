@@ -1,0 +1,63 @@
+package node
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
+	"kvca/proxy/tenant"
+)
+
+func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
+	longtest.SkipIfShort(t)
+	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\n" +
+		"group_share: [next=10]\nnode_name: %s\nkeys_file: %s\njoin: [%s]\n"
+	keys := "tenants:\n  - name: team\n    weight: 3\n    keys: [{sha256: " + strings.Repeat("a", 64) + "}]\n"
+	start := func(name, join string) (c *configured, change func()) {
+		keysFile := simtest.WriteFile(t, "keys.yaml", keys)
+		text := fmt.Sprintf(settings, name, keysFile, join)
+		c = runFile(t, text)
+		return c, func() {
+			overwrite(t, keysFile, strings.Replace(keys, "weight: 3", "weight: 1", 1))
+			c.write(t, strings.Replace(text, "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n")
+		}
+	}
+	a, changeA := start("a", "")
+	b, changeB := start("b", a.GossipAddress())
+	a.awaitDifference(t, "")
+
+	changeA()
+	a.awaitDifference(t, `group-share next=10, here next=0; keys-file \w+, here \w+; max-active unset.*, here 8; policy cost, here p2c`)
+	b.awaitDifference(t, `group-share next=0, here next=10; keys-file \w+, here \w+; max-active 8, here unset; policy p2c, here cost`)
+
+	changeB()
+	a.awaitDifference(t, "")
+	b.awaitDifference(t, "")
+}
+
+// awaitDifference waits until what status says of the only peer's settings matches a pattern.
+func (c *configured) awaitDifference(t *testing.T, pattern string) {
+	t.Helper()
+	want, got := regexp.MustCompile("^"+pattern+"$"), "no peer"
+	for end := time.Now().Add(waitLimit); !want.MatchString(got); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("%s says %q, want %q", c.Name(), got, pattern)
+		}
+		for _, m := range c.peers.Status().Members {
+			if m.Link == "up" {
+				got = m.Differs
+			}
+		}
+	}
+}
+
+func TestDigestOfTenantsIgnoresOrderAndSalts(t *testing.T) {
+	a, b, salted := &tenant.Tenant{Name: "a"}, &tenant.Tenant{Name: "b"}, &tenant.Tenant{Name: "b", CacheSalt: "secret"}
+	if one, other := digestOfTenants([]*tenant.Tenant{a, b}), digestOfTenants([]*tenant.Tenant{salted, a}); one != other {
+		t.Errorf("the digests are %s and %s", one, other)
+	}
+}
