@@ -1,0 +1,20 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+)
+
+// Facts of one version are ordered by their values, so only a change and its reversal show that versions count.
+func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
+	inBubble(t, 12, func(w *world) {
+		w.start(2, 1, func(c *Config) { c.Settings = map[string]string{"policy": "cost"} })
+		w.eventually("linked", 5*time.Second, w.together)
+		for _, policy := range []string{"p2c", "cost"} {
+			for _, n := range w.nodes {
+				n.c.SetSettings(map[string]string{"policy": policy})
+			}
+			w.eventually("agreed on "+policy, 5*time.Second, func() string { return w.nodes[0].c.Status().Members[1].Differs })
+		}
+	})
+}
