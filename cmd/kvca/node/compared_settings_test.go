@@ -17,26 +17,27 @@ func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
 	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\n" +
 		"group_share: [next=10]\nnode_name: %s\nkeys_file: %s\njoin: [%s]\n"
 	keys := "tenants:\n  - name: team\n    weight: 3\n    keys: [{sha256: " + strings.Repeat("a", 64) + "}]\n"
-	start := func(name, join string) (c *configured, change func()) {
+	start := func(name, join string) (c *configured, changeConfig, changeKeys func()) {
 		keysFile := simtest.WriteFile(t, "keys.yaml", keys)
 		text := fmt.Sprintf(settings, name, keysFile, join)
 		c = runFile(t, text)
-		return c, func() {
-			overwrite(t, keysFile, strings.Replace(keys, "weight: 3", "weight: 1", 1))
-			c.write(t, strings.Replace(text, "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n")
-		}
+		changeConfig = func() { c.write(t, strings.Replace(text, "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n") }
+		changeKeys = func() { overwrite(t, keysFile, strings.Replace(keys, "weight: 3", "weight: 1", 1)) }
+		return c, changeConfig, changeKeys
 	}
-	a, changeA := start("a", "")
-	b, changeB := start("b", a.GossipAddress())
+	a, changeConfigA, changeKeysA := start("a", "")
+	b, changeConfigB, _ := start("b", a.GossipAddress())
 	a.awaitDifference(t, "")
 
-	changeA()
-	a.awaitDifference(t, `group-share next=10, here next=0; keys-file \w+, here \w+; max-active unset.*, here 8; policy cost, here p2c`)
-	b.awaitDifference(t, `group-share next=0, here next=10; keys-file \w+, here \w+; max-active 8, here unset; policy p2c, here cost`)
+	changeConfigA()
+	a.awaitDifference(t, `group-share next=10, here next=0; max-active unset.*, here 8; policy cost, here p2c`)
+	b.awaitDifference(t, `group-share next=0, here next=10; max-active 8, here unset; policy p2c, here cost`)
 
-	changeB()
+	changeConfigB()
 	a.awaitDifference(t, "")
-	b.awaitDifference(t, "")
+
+	changeKeysA()
+	b.awaitDifference(t, `keys-file \w{8}, here \w{8}`)
 }
 
 // awaitDifference waits until what status says of the only peer's settings matches a pattern.
