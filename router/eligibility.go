@@ -164,16 +164,7 @@ func (q *selection) findEligible(members []*Backend) {
 	q.addPairable()
 	q.lastResort = false
 	for level := LastResortFailing; level < Ineligible && len(q.eligible) == 0; level++ {
-		q.addLastResorts(members, level)
-	}
-}
-
-// addLastResorts lists the members of one eligibility.
-func (q *selection) addLastResorts(members []*Backend, level Eligibility) {
-	for _, b := range members {
-		if q.req.Eligibility(b) == level && !q.needsPair(b) {
-			q.addEligible(b)
-			q.lastResort = true
-		}
+		q.addUnpaired(members, level)
+		q.lastResort = len(q.eligible) > 0
 	}
 }

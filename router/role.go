@@ -85,9 +85,20 @@ func (q *selection) addPairable() {
 		return
 	}
 	q.groups = nil
-	for _, b := range q.pairable {
-		if !q.needsPair(b) {
-			q.addEligible(b)
+	q.addUnpaired(q.pairable, Eligible)
+}
+
+// addUnpaired lists the members of one eligibility that take the request without a partner. As in countSlots,
+// prefill engines count only if no other is left. The list must be empty.
+func (q *selection) addUnpaired(members []*Backend, level Eligibility) {
+	for _, wantPrefill := range [...]bool{false, true} {
+		for _, b := range members {
+			if isPrefillEngine(b) == wantPrefill && q.req.Eligibility(b) == level && !q.needsPair(b) {
+				q.addEligible(b)
+			}
+		}
+		if len(q.eligible) > 0 {
+			return
 		}
 	}
 }

@@ -120,6 +120,28 @@ func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Gran
 	return g
 }
 
+// The queue counts only the decode engines' slots, so nothing would limit such requests on a prefill engine.
+func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
+	for _, standing := range []Standing{Available, Broken} {
+		g := newPair(t, Transfer{Group: "sglang", Required: true}, nil)
+		prefill, decode := g.members[0], g.members[1]
+		prefill.SetStanding(standing)
+		decode.SetStanding(standing)
+		for i := range 4 {
+			ticket := g.route(request(cbr.Bootstrap, text(i, 2000)))
+			t.Cleanup(ticket.Close)
+			if ticket.Backend != decode {
+				t.Errorf("%v: request %d went to the prefill engine", standing, i)
+			}
+		}
+		retry := request(cbr.Bootstrap, text(0, 2000))
+		retry.Tried = []*Backend{decode}
+		if at := g.serve(retry); at != prefill.ID {
+			t.Errorf("%v: a retry went to %s, want the prefill engine", standing, at)
+		}
+	}
+}
+
 func TestDecodeIsGivenBackWhenPrefillIsRefused(t *testing.T) {
 	g := newPair(t, Transfer{Group: "nixl"}, nil)
 	g.loads = busierAtOwner{g.loads}
