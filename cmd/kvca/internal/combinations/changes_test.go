@@ -71,9 +71,19 @@ func (w *world) checkOneGroup(turns []*request) {
 			}
 		}
 	}
-	if len(groups) > 1 {
+	if len(groups) > 1 && !w.longStepMayChangeSides() {
 		w.fail(promiseGroup, "%v", turns)
 	}
+}
+
+// longStepMayChangeSides reports whether a full side can seem to make no progress, so that the other serves. A node
+// sees the end of a step only at its next scrape, and allows a quarter of --lost-after for both.
+func (w *world) longStepMayChangeSides() bool {
+	const longestScrapeGap = 1100 * time.Millisecond
+	longestStep := stepTime + time.Duration(slowProfile.MaxBatchedTokens)*slowProfile.PerPromptToken
+	lostAfter, _ := time.ParseDuration(w.values("lost-after", "45s")[0])
+	hasSlots := slices.ContainsFunc(w.values("max-active", "0"), func(value string) bool { return value != "0" })
+	return hasSlots && longestStep+longestScrapeGap > lostAfter/4
 }
 
 // updateWeights gives vLLM new weights as a trainer does, through any nodes, for longer than --lost-after may be.
