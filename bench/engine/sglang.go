@@ -30,6 +30,7 @@ func (s *Server) addSGLangRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+generatePath, s.inference(&s.faults, scheduled((*call).generate)))
 	mux.HandleFunc("POST /abort_request", s.plain((*call).abort))
 	mux.HandleFunc("GET /ready", s.health)
+	mux.HandleFunc("GET /health_generate", s.health)
 	mux.HandleFunc("GET /model_info", s.plain((*call).modelInfo))
 	mux.HandleFunc("GET /server_info", s.plain((*call).serverInfo))
 	mux.HandleFunc("GET /v1/loads", s.plain((*call).loads))
@@ -49,7 +50,7 @@ func (s *Server) addSGLangRoutes(mux *http.ServeMux) {
 func (c *SGLang) checkKey(r *http.Request) int {
 	want := c.APIKey
 	switch path := r.URL.Path; {
-	case path == "/health", path == "/ready", path == "/metrics", strings.HasPrefix(path, "/sim/"):
+	case strings.HasPrefix(path, "/health"), path == "/ready", path == "/metrics", strings.HasPrefix(path, "/sim/"):
 		return 0
 	case path == weightsPath && c.AdminKey == "":
 		return http.StatusForbidden
