@@ -70,7 +70,8 @@ func (s *scheduler) asSGLang() {
 			w.WriteHeader(503)
 		}
 	})
-	s.route("/health", func(w http.ResponseWriter, _ *http.Request) {
+	// Its /health asks no scheduler, as with SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false.
+	s.route("/health_generate", func(w http.ResponseWriter, _ *http.Request) {
 		s.canaries.Add(1)
 		for i := 0; i < 20 && s.stopped.Load(); i++ {
 			time.Sleep(time.Second)

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// canaryTimeout exceeds the 20 s after which SGLang's /health gives up.
+	// canaryTimeout exceeds the 20 s after which SGLang's /health_generate gives up.
 	canaryTimeout = 30 * time.Second
 	// canaryGap is the least time between the end of one canary and the start of the next.
 	canaryGap = 2 * time.Second
@@ -35,8 +35,8 @@ type canary struct {
 
 // planCanary starts a canary if the engine is suspect and can be tested.
 //
-// An engine also gets one while its ReadyPath has failed for some time: after any failed /health, that
-// answers 503 until another /health succeeds. A short pause is left alone, since a /health that fails
+// An engine also gets one while its ReadyPath has failed for some time: after any failed canary, that
+// answers 503 until another one succeeds. A short pause is left alone, since a canary that fails
 // during it would cause just that.
 func (w *watcher) planCanary(ctx context.Context, suspect bool, now time.Time) {
 	if w.canary != nil || now.Before(w.nextCanary) || w.asleep || w.Dialect().Canary == nil {
@@ -45,14 +45,14 @@ func (w *watcher) planCanary(ctx context.Context, suspect bool, now time.Time) {
 	w.mu.Lock()
 	c := w.cond
 	w.mu.Unlock()
-	hasReady := w.asksReadyPath()
+	testable := w.Dialect().Canary.IsHealthCheck() || w.countsSteps
 	switch {
-	case suspect && c.health == healthy && c.lastProbe == probeOK && (hasReady || w.countsSteps):
+	case suspect && c.health == healthy && c.lastProbe == probeOK && testable:
 		if w.check.testedAt.IsZero() {
 			w.check.testedAt = now
 		}
 		w.startCanary(ctx, true)
-	case hasReady && c.health == unhealthy && c.lastProbe == probeLoading && now.Sub(c.since) >= w.pool.config.LostAfter/suspicionShare:
+	case w.asksReadyPath() && c.health == unhealthy && c.lastProbe == probeLoading && now.Sub(c.since) >= w.pool.config.LostAfter/suspicionShare:
 		w.startCanary(ctx, false)
 	}
 }
@@ -62,9 +62,7 @@ func (w *watcher) startCanary(ctx context.Context, tests bool) {
 	result := make(chan canaryResult, 1)
 	w.canary = &canary{result: result, epoch: w.check.epoch, tests: tests}
 	go func() {
-		ctx, cancel := context.WithTimeout(ctx, canaryTimeout)
-		defer cancel()
-		r := w.sendCanary(ctx, request)
+		r := w.testScheduler(ctx, request)
 		if r == canaryAnswered {
 			w.client.MarkProgress()
 		}
@@ -92,15 +90,42 @@ func (w *watcher) awaitCanary() {
 	}
 }
 
-// sendCanary asks for one token of the base model, unless the engine is paused.
-func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResult {
-	b.askPaused(ctx)
-	if p := b.pauseState(); p.excusesDrought() {
-		return canaryUnanswered
+// testScheduler asks the engine whether it is paused, and sends the canary unless it says so within
+// HealthTimeout. An engine that takes weights in parts answers only between two of them. So while the canary has
+// no answer, the question stays open for up to LostAfter.
+func (b *Backend) testScheduler(ctx context.Context, c *dialect.Canary) canaryResult {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	asked := make(chan struct{})
+	go func() {
+		defer close(asked)
+		b.askPaused(ctx, b.pool.config.LostAfter)
+		if p := b.pauseState(); p.excusesDrought() {
+			cancel()
+		}
+	}()
+	select {
+	case <-asked:
+	case <-time.After(b.pool.config.HealthTimeout):
 	}
+	result := canaryUnanswered
+	if p := b.pauseState(); !p.excusesDrought() {
+		result = b.sendCanary(ctx, c)
+	}
+	if result != canaryUnanswered {
+		cancel()
+	}
+	<-asked
+	return result
+}
+
+// sendCanary asks for one token of the base model, and waits for canaryTimeout at most.
+func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResult {
+	ctx, cancel := context.WithTimeout(ctx, canaryTimeout)
+	defer cancel()
 	method := http.MethodGet
 	var body []byte
-	if c.Body != nil {
+	if !c.IsHealthCheck() {
 		method = http.MethodPost
 		body = c.Body(b.BaseModel())
 	}
@@ -108,7 +133,7 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 	switch {
 	case status == http.StatusOK:
 		return canaryAnswered
-	case ctx.Err() != nil, c.Body == nil && status == http.StatusServiceUnavailable, dialect.ParseCause(status, text) == QueueFull:
+	case ctx.Err() != nil, c.IsHealthCheck() && status == http.StatusServiceUnavailable, dialect.ParseCause(status, text) == QueueFull:
 		return canaryUnanswered
 	}
 	return canaryRefused

@@ -54,15 +54,17 @@
 // shows in any of these, in base models that are all new or have other weights, and
 // after an outage in a start time that lies far before the known one.
 //
-// The canary is POST /v1/completions for vLLM and GET /health for SGLang. An answer that only tells of a full
+// The canary is POST /v1/completions for vLLM and GET /health_generate for SGLang. An answer that only tells of a full
 // queue counts as none. A vLLM without token counters, or one that refuses the canary, can't be tested; once
 // stalled, it gets another try after LostAfter. An evicted request moves only once, and only if another backend
 // can take it. Requests stay at a paused engine, and leave a sleeping one if they have had no output. A vLLM is
-// paused from the moment that /pause is sent, until /resume or until /is_paused denies it.
+// paused from the moment that /pause is sent, until /resume or until /is_paused denies it. That question goes
+// with each canary, and its answer counts however late it comes within LostAfter. An SGLang without /ready can't show
+// a pause, so it keeps its requests when it is stalled.
 //
 // Probes ask /ready of SGLang, and /health of others, or /v1/models if that is missing. An SGLang without /ready
 // gets three times the timeout, because its /health generates a token. Its /ready stays at 503 after a failed
-// /health, so the watcher calls /health to clear that. An empty model list, as in a rolling update, takes effect
+// canary, so the watcher sends another to clear that. An empty model list, as in a rolling update, takes effect
 // after a minute. A backend is taken to hold 8 adapters unless its metrics say otherwise.
 //
 // A background response counts as a request until this node sees its end, the engine's metrics show fewer

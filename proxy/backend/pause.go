@@ -127,20 +127,20 @@ func (b *Backend) changePause(change func(*pauseState)) {
 // checkPause asks an engine that is paused, or may be, whether that is so.
 func (w *watcher) checkPause(ctx context.Context) {
 	if p := w.pauseState(); p.paused || p.doubted {
-		w.askPaused(ctx)
+		w.askPaused(ctx, w.pool.config.HealthTimeout)
 	}
 }
 
-// askPaused asks the engine whether it is paused, and records its answer. Silence and a server's error
-// change nothing. An engine that has no such path is not paused.
-func (b *Backend) askPaused(ctx context.Context) {
+// askPaused asks the engine whether it is paused, and records an answer that comes within timeout. Silence and a
+// server's error change nothing. An engine that has no such path is not paused.
+func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 	before, d := b.pauseState(), b.Dialect()
 	if before.commands > 0 {
 		return
 	}
 	answered, paused := true, false
 	if d.PausedPath != "" {
-		ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		status, body, err := b.client.AskAside(ctx, http.MethodGet, d.PausedPath, nil)
 		answered = err == nil && status < http.StatusInternalServerError

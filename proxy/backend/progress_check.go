@@ -134,7 +134,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		switch {
 		case w.asleep && suspect:
 			d.Evict = upstream.EvictMovable
-		case found == stallHung && !w.asleep:
+		case found == stallHung && !w.asleep && w.showsPauses():
 			d.Evict = upstream.EvictBegun
 		default:
 			d.Evict = upstream.EvictNone
@@ -146,6 +146,10 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		w.nextScrape = soon // an idle backend's pace would miss its progress
 	}
 }
+
+// showsPauses reports whether the engine has a way to say that it is paused. Others keep their requests when
+// they seem to hang.
+func (w *watcher) showsPauses() bool { return w.asksReadyPath() || w.Dialect().PausedPath != "" }
 
 // noteCounters records a change of the engine's counters as progress. During a long prefill only the
 // use of its cache grows.

@@ -42,8 +42,8 @@ type Dialect struct {
 	// ownsCard recognizes a card whose owned_by is not fixed.
 	ownsCard func(ModelCard) bool
 
-	// ReadyPath is asked in place of HealthPath, which makes this engine generate a token. An engine
-	// whose HealthPath has failed may fail ReadyPath until HealthPath succeeds again.
+	// ReadyPath is asked in place of HealthPath, which may make this engine generate a token. It fails during a
+	// pause. An engine whose Canary has failed may fail ReadyPath until a Canary succeeds.
 	ReadyPath string
 	// Canary tests the engine's scheduler. Engines with slots have none: it would overwrite a cached
 	// prompt, or load a model.
@@ -109,6 +109,9 @@ type Canary struct {
 	// whenever the scheduler is seen to work, and answers 503 if it is not.
 	Body func(baseModel string) []byte
 }
+
+// IsHealthCheck reports whether the canary has no Body.
+func (c *Canary) IsHealthCheck() bool { return c.Body == nil }
 
 // Properties is what an engine says of itself outside its metrics.
 type Properties struct {

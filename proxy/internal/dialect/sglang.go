@@ -21,7 +21,8 @@ var sglang = &Dialect{
 	owner:         sglangOwner,
 
 	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
-	Canary:    &Canary{Path: HealthPath},
+	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
+	Canary: &Canary{Path: "/health_generate"},
 
 	metricPrefixes: []string{"sglang:"},
 	metrics: map[string]sampleReader{
