@@ -224,11 +224,17 @@ paths:
   /reset_prefix_cache: { $ref: "#/components/pathItems/Control" }
   /reset_mm_cache: { $ref: "#/components/pathItems/Control" }
   /reset_encoder_cache: { $ref: "#/components/pathItems/Control" }
+  /hicache/storage-backend/clear: { $ref: "#/components/pathItems/Control" }
   /update_weights_from_disk: { $ref: "#/components/pathItems/Control" }
   /update_weights_from_tensor: { $ref: "#/components/pathItems/Control" }
   /update_weights_from_distributed: { $ref: "#/components/pathItems/Control" }
   /update_weights_from_ipc: { $ref: "#/components/pathItems/Control" }
+  /plugin_weight_update: { $ref: "#/components/pathItems/Control" }
   /update_weights: { $ref: "#/components/pathItems/Control" }
+  /start_draft_weight_update: { $ref: "#/components/pathItems/Control" }
+  /collective_rpc: { $ref: "#/components/pathItems/Control" }
+  /destroy_weights_update_group: { $ref: "#/components/pathItems/Control" }
+  /shutdown_weight_transfer_engine: { $ref: "#/components/pathItems/Control" }
   /end_weight_update: { $ref: "#/components/pathItems/Control" }
   /finish_weight_update: { $ref: "#/components/pathItems/Control" }
   /begin_weight_update: { $ref: "#/components/pathItems/Control" }
@@ -247,10 +253,14 @@ paths:
   /resume: { $ref: "#/components/pathItems/Control" }
   /release_memory_occupation: { $ref: "#/components/pathItems/Control" }
   /resume_memory_occupation: { $ref: "#/components/pathItems/Control" }
+  /release_kv_cache_memory: { $ref: "#/components/pathItems/Control" }
   /sleep: { $ref: "#/components/pathItems/Control" }
   /wake_up: { $ref: "#/components/pathItems/Control" }
   /start_profile: { $ref: "#/components/pathItems/Control" }
   /stop_profile: { $ref: "#/components/pathItems/Control" }
+  /start_expert_distribution_record: { $ref: "#/components/pathItems/Control" }
+  /stop_expert_distribution_record: { $ref: "#/components/pathItems/Control" }
+  /dump_expert_distribution_record: { $ref: "#/components/pathItems/Control" }
 components:
   securitySchemes:
     adminToken: { type: http, scheme: bearer }
@@ -944,7 +954,7 @@ components:
         message: { type: string }
         results: { type: array, items: { $ref: "#/components/schemas/EngineResult" } }
         total_workers: { type: integer }
-        workers_flushed: { type: integer }
+        workers_flushed: { type: integer, description: The engines that have cleared their caches. }
         total_http_workers: { type: integer }
         error: { type: string }
         failed: { type: array, items: { $ref: "#/components/schemas/EngineResult" } }

@@ -90,7 +90,7 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 	if !isTrusted(c.r) {
 		control.Anonymize(results)
 	}
-	status, report := control.Report(command, results)
+	status, report := control.Report(results)
 	line, _ := json.Marshal(report) // one line, for Ollama's clients; the engines' parts are valid JSON
 	return c.reply(status, "application/json", append(line, '\n')), nil
 }

@@ -28,7 +28,7 @@ func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
 			t.Errorf("%s: the engine got %q, want %q", path, got, want)
 		}
 	}
-	for _, path := range []string{"/llm/collective_rpc", "/llmv1/completions", "/openai/deployments/completions", "/llm/v1/responses/../../sleep"} {
+	for _, path := range []string{"/llm/scale_elastic_ep", "/llmv1/completions", "/openai/deployments/completions", "/llm/v1/responses/../../sleep"} {
 		g.expect(404, path, chat("hi"))
 	}
 	for _, prefix := range []string{"", "/", "llm", "/llm/", "/*", "/a/*/b"} {

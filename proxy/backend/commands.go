@@ -31,6 +31,13 @@ func (b *Backend) ReportFlush() {
 	b.pool.slots.Void(b.facts)
 }
 
+// Offloads reports whether the engine's metrics show a KV connector that keeps prompts outside its own cache.
+func (b *Backend) Offloads() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.cache.offloads
+}
+
 // AwaitFirstCheck waits until the backend has been checked once, which PoolConfig.DiscoveryTimeout
 // bounds, or until it is removed or ctx ends.
 func (b *Backend) AwaitFirstCheck(ctx context.Context) {

@@ -1,11 +1,14 @@
 package control
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
+	"strings"
 	"time"
 
 	"kvca/proxy/backend"
@@ -41,6 +44,8 @@ type Result struct {
 	Error    string          `json:"error,omitempty"` // names no address
 	// OfNode marks a failure of Node itself, or of an unnamed peer. It does not count as an engine.
 	OfNode bool `json:"-"`
+
+	flushed bool // the engine has cleared its own cache
 }
 
 // Broadcast sends the request to all backends and returns their results in that order. They get it at
@@ -49,9 +54,13 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	results := make([]Result, len(backends))
+	cache := KeepsCache
+	if r.ReadCacheEffect != nil {
+		cache = r.ReadCacheEffect(r.arguments())
+	}
 	var sending panics.Group
 	for i, b := range backends {
-		sending.Go(func() { results[i] = r.sendTo(ctx, b) })
+		sending.Go(func() { results[i] = r.sendTo(ctx, b, cache) })
 	}
 	sending.Wait()
 	if r.ChangesModels {
@@ -60,7 +69,13 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 	return results
 }
 
-func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
+func (r *Request) arguments() Arguments {
+	_, rawQuery, _ := strings.Cut(r.Target, "?")
+	query, _ := url.ParseQuery(rawQuery) // has the parameters that are well-formed
+	return Arguments{Query: query, Body: r.Body}
+}
+
+func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEffect) Result {
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
 	end := b.BeginCommand(r.Effect)
 	defer func() { end(result.Success) }()
@@ -83,7 +98,8 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
 	if err != nil {
 		result.Error = "the engine's answer was incomplete, and may have run the command"
 	}
-	if r.VoidsCache && (result.Success || err != nil) {
+	result.flushed = result.Success && cache != KeepsCache
+	if cache.voids(b) && (result.Success || err != nil) {
 		b.ReportFlush()
 	}
 	return result
@@ -101,15 +117,33 @@ func (r *Result) read(resp *http.Response) error {
 	if !json.Valid(text) {
 		r.Response, _ = json.Marshal(string(text)) // a string: can't fail
 	}
-	said := struct{ Success bool }{true}
-	_ = json.Unmarshal(text, &said) // other answers are judged by their status
 	switch {
 	case r.Status/100 != 2:
 		r.Error = fmt.Sprintf("the engine answered status %d", r.Status)
-	case !said.Success:
+	case reportsFailure(text):
 		r.Error = "the engine reported a failure"
 	default:
 		r.Success = true
 	}
 	return nil
+}
+
+// reportsFailure reports whether a JSON object, which may be cut off, says that the command has failed, or that the
+// new weights don't match their checksums.
+func reportsFailure(text []byte) bool {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	if first, _ := decoder.Token(); first != json.Delim('{') {
+		return false
+	}
+	for decoder.More() {
+		name, err := decoder.Token()
+		var value json.RawMessage
+		if err != nil || decoder.Decode(&value) != nil {
+			return false
+		}
+		if (name == "success" || name == "match") && string(value) == "false" {
+			return true
+		}
+	}
+	return false
 }

@@ -1,8 +1,8 @@
 // Package control sends a request that changes an engine's state to all engines of a model, and
 // reports each engine's result.
 //
-// Of each result 16 KiB are kept. All nodes forget an engine's cache when it is flushed, gets new weights or frees
-// its memory. If the request names a model, an engine that has not listed its models counts as missed. An abort knows
+// Of each result 16 KiB are kept. All nodes forget an engine's cache when a command with its arguments clears
+// that (CacheEffect). If the request names a model, an engine that has not listed its models counts as missed. An abort knows
 // a request by its rid, request_id or X-Request-Id. Through --path a command also takes GET, and its results leave
 // out the engines' names.
 package control
@@ -15,8 +15,8 @@ import (
 
 // Command is what a control path does to an engine.
 type Command struct {
-	// VoidsCache says that the engine's cached prompts are gone, or useless, afterwards.
-	VoidsCache bool
+	// ReadCacheEffect returns what it does to the engine's cached prompts. It is nil if they always stay.
+	ReadCacheEffect func(Arguments) CacheEffect
 	// Effect is what it does to the engine's scheduler. Quick commands have none: they hang with a scheduler that
 	// hangs, and would excuse it.
 	Effect backend.Effect
@@ -35,29 +35,36 @@ type Command struct {
 }
 
 var (
-	newWeights    = Command{VoidsCache: true, NeedsModel: true, Effect: backend.Occupies}
+	sglangWeights = Command{ReadCacheEffect: sglangUpdateCacheEffect, NeedsModel: true, Effect: backend.Occupies}
+	updateStep    = Command{NeedsModel: true, Effect: backend.Occupies}
 	vllmAdapter   = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true}
 	sglangAdapter = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true, UnderBase: true}
 )
 
-// Commands are the control paths of SGLang and vLLM. Those that set up a transfer group are left out:
-// each engine needs a rank of its own there.
+// Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine are left out, such as
+// the ones that set up a transfer group. So are questions, such as for the weights' checksums.
 var Commands = map[string]Command{
-	"/flush_cache":         {VoidsCache: true, Otherwise: "/reset_prefix_cache"},
-	"/reset_prefix_cache":  {VoidsCache: true, Otherwise: "/flush_cache"},
-	"/reset_mm_cache":      {},
-	"/reset_encoder_cache": {},
+	"/flush_cache":                   {ReadCacheEffect: flushCacheEffect, Otherwise: "/reset_prefix_cache"},
+	"/reset_prefix_cache":            {ReadCacheEffect: resetCacheEffect, Otherwise: "/flush_cache"},
+	"/reset_mm_cache":                {},
+	"/reset_encoder_cache":           {},
+	"/hicache/storage-backend/clear": {},
 
-	"/update_weights_from_disk":        newWeights,
-	"/update_weights_from_tensor":      newWeights,
-	"/update_weights_from_distributed": newWeights,
-	"/update_weights_from_ipc":         newWeights,
-	"/update_weights":                  newWeights,
-	"/end_weight_update":               newWeights,
-	"/finish_weight_update":            newWeights,
-	"/begin_weight_update":             {NeedsModel: true, Effect: backend.Occupies},
-	"/start_weight_update":             {NeedsModel: true, Effect: backend.Occupies},
+	"/update_weights_from_disk":        sglangWeights,
+	"/update_weights_from_tensor":      sglangWeights,
+	"/update_weights_from_distributed": sglangWeights,
+	"/update_weights_from_ipc":         sglangWeights,
+	"/plugin_weight_update":            sglangWeights,
+	"/begin_weight_update":             updateStep,
+	"/end_weight_update":               updateStep,
+	"/start_weight_update":             updateStep,
+	"/start_draft_weight_update":       updateStep,
+	"/update_weights":                  updateStep,
+	"/finish_weight_update":            updateStep,
+	"/collective_rpc":                  updateStep,
 	"/update_weight_version":           {NeedsModel: true},
+	"/destroy_weights_update_group":    {NeedsModel: true},
+	"/shutdown_weight_transfer_engine": {NeedsModel: true},
 
 	"/load_lora_adapter":              sglangAdapter,
 	"/load_lora_adapter_from_tensors": sglangAdapter,
@@ -69,14 +76,19 @@ var Commands = map[string]Command{
 	"/abort_requests":      {ReadAbort: vllmAbort},
 	"/pause_generation":    {ReadAbort: sglangPause, Effect: backend.Pauses},
 	"/continue_generation": {Effect: backend.Resumes},
-	"/pause":               {VoidsCache: true, ReadAbort: vllmPause, Effect: backend.Pauses}, // vLLM's default
+	"/pause":               {ReadCacheEffect: vllmPauseCacheEffect, ReadAbort: vllmPause, Effect: backend.Pauses},
 	"/resume":              {Effect: backend.Resumes},
 
-	"/release_memory_occupation": {VoidsCache: true, Effect: backend.Occupies},
+	"/release_kv_cache_memory":   {ReadCacheEffect: vllmReleaseCacheEffect, Effect: backend.Occupies},
+	"/release_memory_occupation": {ReadCacheEffect: sglangReleaseCacheEffect, Effect: backend.Occupies},
 	"/resume_memory_occupation":  {Effect: backend.Occupies},
-	"/sleep":                     {VoidsCache: true, Effect: backend.Occupies},
+	"/sleep":                     {ReadCacheEffect: vllmSleepCacheEffect, Effect: backend.Occupies},
 	"/wake_up":                   {Effect: backend.Occupies},
 
 	"/start_profile": {},
 	"/stop_profile":  {Effect: backend.Occupies},
+
+	"/start_expert_distribution_record": {},
+	"/stop_expert_distribution_record":  {},
+	"/dump_expert_distribution_record":  {},
 }

@@ -10,10 +10,10 @@ import (
 // Report returns the status and the JSON members of the answer to a command with at least one result.
 // The status is 200 if all engines succeeded, theirs if all gave the same 4xx, and else 502. After a
 // success the first engine's own members stay, so a script for one engine can read the answer.
-func Report(c Command, results []Result) (status int, members map[string]any) {
+func Report(results []Result) (status int, members map[string]any) {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Success })
 	succeeded := len(results) - len(failed)
-	engines := len(slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.OfNode }))
+	engines := count(results, func(r Result) bool { return !r.OfNode })
 	message := fmt.Sprintf("The command succeeded at %d of %d engines.", succeeded, engines)
 	members = map[string]any{"success": len(failed) == 0, "status": "success", "message": message}
 	if len(failed) == 0 {
@@ -25,10 +25,9 @@ func Report(c Command, results []Result) (status int, members map[string]any) {
 	}
 	members["results"] = results
 	members["total_workers"] = engines
-	if c.VoidsCache { // sglang-router's names
-		members["workers_flushed"] = succeeded
-		members["total_http_workers"] = engines
-	}
+	// These two are sglang-router's names.
+	members["workers_flushed"] = count(results, func(r Result) bool { return r.flushed })
+	members["total_http_workers"] = engines
 	if len(failed) == 0 {
 		return http.StatusOK, members
 	}
@@ -43,6 +42,15 @@ func Report(c Command, results []Result) (status int, members map[string]any) {
 		status = http.StatusBadGateway
 	}
 	return status, members
+}
+
+func count(results []Result, matches func(Result) bool) (n int) {
+	for _, r := range results {
+		if matches(r) {
+			n++
+		}
+	}
+	return n
 }
 
 // Anonymize removes the engines' URLs and IDs, which are addresses by default, and the nodes' names.

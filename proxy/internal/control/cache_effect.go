@@ -1,0 +1,78 @@
+package control
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"kvca/proxy/backend"
+)
+
+// CacheEffect is what a command does to an engine's cached prompts.
+type CacheEffect uint8
+
+// The effects.
+const (
+	KeepsCache CacheEffect = iota
+	// SparesConnector clears the engine's own cache, and leaves what a KV connector has offloaded.
+	SparesConnector
+	// ClearsCache clears both.
+	ClearsCache
+)
+
+// voids reports whether the engine has lost its prompts.
+func (e CacheEffect) voids(b *backend.Backend) bool {
+	return e == ClearsCache || e == SparesConnector && !b.Offloads()
+}
+
+// Each of these reads a command as its engine does.
+
+func resetCacheEffect(a Arguments) CacheEffect {
+	if parseFlag(a.parameter("reset_external"), false) {
+		return ClearsCache
+	}
+	return SparesConnector
+}
+
+// flushCacheEffect holds for vLLM too, which gets a reset without arguments.
+func flushCacheEffect(Arguments) CacheEffect { return SparesConnector }
+
+func vllmPauseCacheEffect(a Arguments) CacheEffect {
+	if parseFlag(a.parameter("clear_cache"), true) {
+		return ClearsCache
+	}
+	return KeepsCache
+}
+
+// vllmSleepCacheEffect knows that level 0 only pauses the scheduler.
+func vllmSleepCacheEffect(a Arguments) CacheEffect {
+	if a.parameter("level") == "0" {
+		return KeepsCache
+	}
+	return vllmReleaseCacheEffect(a)
+}
+
+func vllmReleaseCacheEffect(a Arguments) CacheEffect {
+	if parseFlag(a.parameter("reset_connector"), true) {
+		return ClearsCache
+	}
+	return SparesConnector
+}
+
+func sglangUpdateCacheEffect(a Arguments) CacheEffect {
+	var flush json.RawMessage
+	a.member("flush_cache", &flush)
+	if parseFlag(strings.Trim(string(flush), `"`), true) {
+		return ClearsCache
+	}
+	return KeepsCache
+}
+
+func sglangReleaseCacheEffect(a Arguments) CacheEffect {
+	var tags []string
+	a.member("tags", &tags)
+	if len(tags) == 0 || slices.Contains(tags, "kv_cache") {
+		return ClearsCache
+	}
+	return KeepsCache
+}
