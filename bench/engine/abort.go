@@ -1,5 +1,7 @@
 package engine
 
+const finishAbort = "abort"
+
 // abort answers SGLang's POST /abort_request and vLLM's /abort_requests. Requests end with what they have so far, and the finish
 // reason "abort". Only an abort of all requests is simulated.
 func (c *call) abort() (any, error) {
@@ -13,10 +15,14 @@ func (c *call) abort() (any, error) {
 	if c.s.playsSGLang() && !command.All || len(command.IDs) > 0 {
 		return nil, badRequest("", "an abort of single requests is not simulated: abort all")
 	}
-	for _, r := range c.s.ranks {
+	c.s.abortAll()
+	return struct{}{}, nil
+}
+
+func (s *Server) abortAll() {
+	for _, r := range s.ranks {
 		r.driver.abortAll()
 	}
-	return struct{}{}, nil
 }
 
 // abortAll ends the requests that wait or run.
@@ -26,15 +32,21 @@ func (d *driver) abortAll() {
 	d.advance()
 	for id, t := range d.tickets {
 		d.engine.Cancel(id)
-		t.aborted = true
-		t.done = true
-		select {
-		case t.note <- struct{}{}:
-		default:
-		}
+		t.abort()
 	}
 	clear(d.tickets)
 	d.poke()
+}
+
+func (t *ticket) abort() {
+	t.aborted = true
+	t.done = true
+	t.notify()
+}
+
+// hidesAbort reports whether a stream ends without a word of the job's abort. vLLM's does if the job has no token yet.
+func (s *Server) hidesAbort(j *job) bool {
+	return j.finish == finishAbort && j.produced == 0 && !s.playsSGLang()
 }
 
 // endAsAborted cuts the answer to the tokens that were generated.
@@ -46,5 +58,5 @@ func (j *job) endAsAborted() {
 	j.text = j.text[:end]
 	j.answer = message{Role: "assistant", Content: j.text}
 	j.length = j.produced
-	j.finish = "abort"
+	j.finish = finishAbort
 }

@@ -1,12 +1,23 @@
 package engine
 
-import "kvca/state/ring"
+import (
+	"strings"
+
+	"kvca/state/ring"
+)
 
 // An answer without a requested length has from minAnswer to maxAnswer tokens.
 const (
 	minAnswer = 16
 	maxAnswer = 64
 )
+
+// endMark is a byte that answerText never writes.
+const endMark = "."
+
+// IsWhole reports whether text is a whole answer of a server with ServerConfig.MarkEnds. An answer that has reached its max_tokens
+// is whole. An answer that calls a tool has no text: it is whole if it has the call's arguments.
+func IsWhole(text string) bool { return strings.HasSuffix(text, endMark) }
 
 // answerLength is the length the model would choose for a prompt.
 func answerLength(seed uint64) int { return minAnswer + int(ring.Mix(seed)%(maxAnswer-minAnswer+1)) }

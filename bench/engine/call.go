@@ -34,6 +34,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+	if s.refuseCoreCall(w, r) {
+		return
+	}
 	s.mux.ServeHTTP(w, r)
 }
 
@@ -92,6 +95,11 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 		c := &call{s: s, w: w, r: r, anthropic: strings.HasPrefix(r.URL.Path, "/v1/messages")}
 		if !s.driver.running() {
 			c.refuse(&apiError{Status: http.StatusServiceUnavailable, Kind: "ServiceUnavailable", Message: "engine is not running"})
+			return
+		}
+		if err := c.checkStopping(); err != nil {
+			c.discardBody()
+			c.end(err)
 			return
 		}
 		if s.playsSGLang() {

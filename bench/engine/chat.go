@@ -187,7 +187,9 @@ func (a *chatReply) stream(st *stream) error {
 			st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{"role":"assistant","content":""},"logprobs":null,`+
 				`"finish_reason":null}]`, a.running(j, 0), `,"prompt_token_ids":`, ids, `,"prompt_text":null}`)
 		}
-		a.delta(st, prefix, j)
+		if !st.c.s.hidesAbort(j) {
+			a.delta(st, prefix, j)
+		}
 	})
 	if err != nil {
 		return err

@@ -104,6 +104,9 @@ func (c *call) completionWishes(q *completionRequest) ([]wish, error) {
 	}
 	wishes := make([]wish, len(list))
 	for i, p := range list {
+		if p.text != "" && c.s.terminating.Load() {
+			return nil, errNoTokenizer
+		}
 		w.prompt, w.prefix = p.ids, p.text
 		if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
 			return nil, err
@@ -173,6 +176,9 @@ func (a *completionReply) whole() any {
 func (a *completionReply) stream(st *stream) error {
 	prefix := head(a.id, "text_completion", a.created, a.model)
 	err := st.follow(a.jobs, func(j *job) {
+		if st.c.s.hidesAbort(j) {
+			return
+		}
 		text, finish := j.fresh(), "null"
 		if j.done {
 			finish = `"` + j.finish + `"`

@@ -64,7 +64,8 @@
 // the usage.
 //
 // A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go), pause (pause.go), and abort its
-// requests (abort.go).
+// requests (abort.go). Server.Stop ends it as vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like those of whole
+// answers: with ServerConfig.MarkEnds, IsWhole tells them apart by the text.
 //
 // With ServerConfig.SGLang it plays that engine: its routes, metrics and keys (sglang.go), /generate (sglang_generate.go), and the
 // forms of its errors on each API (sglang_errors.go).
@@ -86,5 +87,5 @@
 // Each file is one concept. Of the engine: profile, pool (blocks), seq (a request), schedule (what goes into a step), run
 // (steps, accounting), event, change, engine. Of the server: driver (time), tokens, render, answer and job (text), call, stream
 // and errors (HTTP), a file or two per API, preview (prompts that are not run), script (orders in the text), announce and eventsocket (events), faults,
-// disturb, metrics.
+// disturb, stop, metrics.
 package engine

@@ -24,6 +24,14 @@ type ticket struct {
 	aborted            bool
 }
 
+// notify wakes the request's handler.
+func (t *ticket) notify() {
+	select {
+	case t.note <- struct{}{}:
+	default:
+	}
+}
+
 // driver runs an Engine against the clock. Its goroutine takes the steps as they fall due; handlers enter and withdraw requests
 // under the lock and are woken through a channel of one element, so that a slow reader costs no memory.
 type driver struct {
@@ -37,6 +45,7 @@ type driver struct {
 	tickets   map[uint64]*ticket
 	lastID    uint64
 	cancelled uint64
+	core      coreState
 	stop      context.CancelFunc
 }
 
@@ -133,10 +142,7 @@ func (d *driver) deliver(ev Event) {
 	if t.done = t.bad || ev.Kind == Done; t.done {
 		delete(d.tickets, ev.ID)
 	}
-	select {
-	case t.note <- struct{}{}:
-	default:
-	}
+	t.notify()
 }
 
 // submit enters requests, all at once, and returns their tickets.
@@ -150,7 +156,11 @@ func (d *driver) submit(jobs []*job, note chan<- struct{}) []*ticket {
 		j.req.ID = d.lastID
 		list[i] = &ticket{note: note}
 		d.tickets[j.req.ID] = list[i]
-		d.engine.Submit(now, j.req)
+		if d.core == coreServing {
+			d.engine.Submit(now, j.req)
+		} else {
+			d.reject(j.req.ID)
+		}
 	}
 	d.poke()
 	return list
@@ -215,6 +225,9 @@ func (d *driver) follow(ctx context.Context, jobs []*job, step func() error) err
 			return errStopped
 		}
 		done := d.read(list, jobs)
+		if !done && d.hasCoreFailed() {
+			return errCoreLost
+		}
 		if err := step(); err != nil || done {
 			return err
 		}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ type apiError struct {
 	Kind    string
 	Param   *string
 	Message string
+
+	AnthropicKind string // replaces the type that follows from Status at Anthropic's endpoints
 }
 
 func (e *apiError) Error() string { return e.Message }
@@ -23,7 +26,8 @@ func (e *apiError) Error() string { return e.Message }
 func (e *apiError) body(anthropic bool) []byte {
 	var v any
 	if anthropic {
-		v = map[string]any{"type": "error", "error": map[string]any{"type": anthropicKind(e.Status), "message": e.Message}}
+		kind := cmp.Or(e.AnthropicKind, anthropicKind(e.Status))
+		v = map[string]any{"type": "error", "error": map[string]any{"type": kind, "message": e.Message}}
 	} else {
 		v = map[string]any{"error": struct {
 			Message string  `json:"message"`

@@ -62,6 +62,10 @@ func (s *Server) newJob(index int, w wish) *job {
 		j.lead = tokenBytes - part
 	}
 	j.compose(seed, w)
+	if s.cfg.MarkEnds && j.text != "" {
+		j.text = j.text[:len(j.text)-len(endMark)] + endMark
+		j.answer.Content = j.text
+	}
 	j.req = Request{PromptTokens: len(w.prompt), OutputTokens: j.length, Anew: w.anew}
 	if !w.nocache {
 		whole := continuation(j, w, unit)

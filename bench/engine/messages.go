@@ -121,7 +121,7 @@ func (c *call) messages() error {
 	if err := c.complete([]*job{j}); err != nil {
 		return err
 	}
-	return c.answer(reply.message(reply.blocks(), reply.stopReason()))
+	return c.answer(reply.whole())
 }
 
 func (c *call) messagesWish(q *messagesRequest) (wish, error) {

@@ -36,6 +36,18 @@ func (a *anthropicReply) message(content []any, stop *string) anthropicAnswer {
 	}
 }
 
+// whole is the unstreamed answer. vLLM leaves the stop_reason out of one that was aborted.
+func (a *anthropicReply) whole() any {
+	answer := a.message(a.blocks(), a.stopReason())
+	if answer.StopReason != nil {
+		return answer
+	}
+	return struct {
+		anthropicAnswer
+		StopReason *string `json:"stop_reason,omitempty"`
+	}{anthropicAnswer: answer}
+}
+
 func (a *anthropicReply) usage() anthropicUsage {
 	return anthropicUsage{InputTokens: len(a.job.prompt) - a.job.cached, OutputTokens: a.job.produced, CacheRead: a.job.cached}
 }
@@ -60,7 +72,11 @@ func toolUse(k toolCall, input json.RawMessage) any {
 	}{"tool_use", k.ID, k.Name, input}
 }
 
+// stopReason is nil for an aborted answer.
 func (a *anthropicReply) stopReason() *string {
+	if a.job.finish == finishAbort {
+		return nil
+	}
 	reason := map[string]string{"stop": "end_turn", "length": "max_tokens", "tool_calls": "tool_use"}[a.job.finish]
 	return &reason
 }
@@ -68,6 +84,11 @@ func (a *anthropicReply) stopReason() *string {
 func (a *anthropicReply) stream(st *stream) error {
 	begun := false
 	err := st.follow([]*job{a.job}, func(j *job) {
+		if st.c.s.hidesAbort(j) {
+			a.start(st)
+			a.stop(st, new("end_turn"))
+			return
+		}
 		if !begun {
 			begun = true
 			a.begin(st)
@@ -83,8 +104,12 @@ func (a *anthropicReply) stream(st *stream) error {
 	return err
 }
 
-func (a *anthropicReply) begin(st *stream) {
+func (a *anthropicReply) start(st *stream) {
 	st.event("message_start", `{"type":"message_start","message":`, encode(a.message([]any{}, nil)), `}`)
+}
+
+func (a *anthropicReply) begin(st *stream) {
+	a.start(st)
 	var block any = map[string]string{"type": "text", "text": ""}
 	for _, k := range a.job.answer.Calls {
 		block = toolUse(k, json.RawMessage("{}"))
@@ -98,7 +123,11 @@ func (a *anthropicReply) finish(st *stream) {
 			encode(k.Arguments), `}}`)
 	}
 	st.event("content_block_stop", `{"type":"content_block_stop","index":0}`)
-	st.event("message_delta", `{"type":"message_delta","delta":{"stop_reason":`, encode(a.stopReason()), `,"stop_sequence":null},"usage":`,
+	a.stop(st, a.stopReason())
+}
+
+func (a *anthropicReply) stop(st *stream, reason *string) {
+	st.event("message_delta", `{"type":"message_delta","delta":{"stop_reason":`, encode(reason), `,"stop_sequence":null},"usage":`,
 		encode(a.usage()), `}`)
 	st.event("message_stop", `{"type":"message_stop"}`)
 }

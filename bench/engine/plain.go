@@ -56,7 +56,7 @@ func (s *Server) health(w http.ResponseWriter, _ *http.Request) {
 	s.faults.mu.Lock()
 	unhealthy := s.faults.unhealthy
 	s.faults.mu.Unlock()
-	if unhealthy || !s.driver.running() {
+	if unhealthy || s.coreLost.Load() || !s.driver.running() {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 }

@@ -83,7 +83,9 @@ func (a *responsesReply) object(status string) responseObject {
 	if a.job.finish == "length" {
 		o.Status, o.IncompleteDetails = "incomplete", &incomplete{"max_output_tokens"}
 	}
-	o.Output = append(o.Output, a.output("completed"))
+	if !a.q.Stream || !a.c.s.hidesAbort(a.job) {
+		o.Output = append(o.Output, a.output("completed"))
+	}
 	o.KVTransfer = a.job.transferParams
 	n, m := len(a.job.prompt), a.job.produced
 	o.Usage = &responseUsage{
@@ -97,7 +99,7 @@ func (a *responsesReply) output(status string) responseItem {
 		return responseItem{ID: a.item, Type: "function_call", Status: status, CallID: k.ID, Name: k.Name, Arguments: k.Arguments}
 	}
 	it := responseItem{ID: a.item, Type: "message", Status: status, Role: "assistant", Content: []responsePart{}}
-	if status == "completed" {
+	if status == "completed" && !a.c.s.hidesAbort(a.job) {
 		it.Content = []responsePart{a.part(a.job.text)}
 	}
 	return it
@@ -133,6 +135,10 @@ func (a *responsesReply) stream(st *stream) error {
 	}
 	begun := false
 	return st.follow([]*job{a.job}, func(j *job) {
+		if a.c.s.hidesAbort(j) {
+			a.complete(st)
+			return
+		}
 		if !begun {
 			begun = true
 			a.begin(st)
@@ -165,6 +171,10 @@ func (a *responsesReply) finish(st *stream) {
 		a.event(st, "response.content_part.done", a.place(), `,"content_index":0,"part":`, encode(a.part(a.job.text)))
 	}
 	a.event(st, "response.output_item.done", `,"output_index":0,"item":`, encode(a.output("completed")))
+	a.complete(st)
+}
+
+func (a *responsesReply) complete(st *stream) {
 	o := a.keep()
 	a.event(st, "response."+o.Status, `,"response":`, encode(o))
 }

@@ -31,6 +31,8 @@ type ServerConfig struct {
 	OffloadBlocks int
 	// Seed changes all answers.
 	Seed uint64
+	// MarkEnds makes a full stop the last byte of every whole text, so that IsWhole can tell it from one that was cut.
+	MarkEnds bool
 	// Turns has users' texts order what the model does, as script.go says, and is told of each such request, from any goroutine.
 	// nil: no text orders anything.
 	Turns func(Turn)
@@ -88,6 +90,9 @@ type Server struct {
 	balanced atomic.Uint64 // requests that named no rank
 
 	asleep, paused, updating gate
+
+	terminating atomic.Bool // the API server has got SIGTERM
+	coreLost    atomic.Bool // it knows that its core has ended
 }
 
 // NewServer returns a server that has not been started.

@@ -82,6 +82,8 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 func (st *stream) fail(e *apiError) error {
 	st.c.fault = failNone
 	switch {
+	case e == errCoreLost:
+		return st.failForLostCore()
 	case st.c.s.playsSGLang():
 		st.failAsSGLang(e)
 	case e == errTransfer && st.c.r.URL.Path == responsesPath:
