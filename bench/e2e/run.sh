@@ -14,8 +14,9 @@
 #   part I  real SGLang on the CPU: five APIs, KV events, a full queue, control requests, two ranks, a prefill and decode pair
 #   part J  real vLLM engines with linear attention, sliding windows and speculative decoding, with and without KV events
 #   part K  the manual's scripts for a trial and a rolling restart, under load on three nodes and simulated engines
+#   part L  one of two real vLLM engines with scripted answers is stopped or killed under load, or its requests are aborted
 #
-# Parts B to D, F, I and J are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F, I, J and L are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 set -euo pipefail
@@ -26,7 +27,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghijk}
+parts=${E2E_PARTS:-abcdefghijkl}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 nixl_version=1.5.1
@@ -319,6 +320,11 @@ part_k() {
   checks 2000 python3 -B "$here/changes.py" --kvca "$kvca" --bench "$work/bench" --work "$work" --report "$work/part-k.md"
 }
 
+part_l() {
+  checks 1800 "$here/.venv/bin/python" "$here/stops.py" --kvca "$kvca" --work "$work" --model "$work/model" --report "$work/part-l.md" \
+    --python "$here/.vllm/bin/python"
+}
+
 # on_testbed PART SCRIPT TOOL... installs the tools, and runs the script in a network namespace with loopback only, for at most
 # $limit seconds.
 on_testbed() {
@@ -348,7 +354,7 @@ venv "$here/.venv" "$(cksum <"$here/requirements.txt")" install_clients ||
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j k; do
+for part in a b c d e f g h i j k l; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -424,6 +430,16 @@ if wanted k; then
   part_k
 fi
 
+if wanted l; then
+  reason[l]=$(no_engines)
+  if [[ -z ${reason[l]} ]]; then
+    say "part L: engines that stop"
+    part_l
+  else
+    say "part L skipped: ${reason[l]}"
+  fi
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -438,6 +454,7 @@ declare -A title=(
   [i]="SGLang 1.0.1 on the CPU, with a stand-in for the copying of KV bytes"
   [j]="two vLLM engines each for tiny models with linear attention, sliding windows and speculative decoding"
   [k]="the scripts of docs/changing-engines.md on three nodes and simulated engines"
+  [l]="two vLLM engines with scripted answers, of which one stops or aborts its requests"
 )
 
 report() {
@@ -450,7 +467,7 @@ report() {
     "$("$here/.venv/bin/python" --version)"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h i j k; do
+  for part in a b c d e f g h i j k l; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"

@@ -1,0 +1,110 @@
+"""A vLLM executor that has no model: each step takes a fixed time, and gives each request the next token of its script.
+
+A mark in the prompt chooses the script, as scripted_answers.py describes. The API server, the scheduler and the engine core are
+vLLM's own. SCRIPTED_FLAGS names the directory of the files that end answers.
+"""
+
+import os
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from itertools import chain, repeat
+from pathlib import Path
+from typing import Any
+
+import torch  # type: ignore[import-not-found]
+from scripted_answers import generate_words
+from tokenizers import Tokenizer  # type: ignore[import-not-found]
+from vllm.v1.executor.abstract import Executor  # type: ignore[import-not-found]
+from vllm.v1.kv_cache_interface import (  # type: ignore[import-not-found]
+    FullAttentionSpec,
+)
+from vllm.v1.outputs import ModelRunnerOutput  # type: ignore[import-not-found]
+
+STEP_SECONDS = 0.05
+
+
+def step_seconds(batch: Any) -> float:
+    """Returns how long the step for a SchedulerOutput takes. A model of a GPU's timing belongs here."""
+    return STEP_SECONDS if batch.num_scheduled_tokens else 0
+
+
+@dataclass
+class Answer:
+    """The progress of one request."""
+
+    length: int  # tokens of the prompt and of the answer so far
+    tokens: Iterator[int]  # the rest; it never runs out
+
+    def advance(self, computed: int) -> list[int]:
+        """Returns the tokens of a step that leaves so many tokens computed: none while a part of the prompt is left."""
+        if computed < self.length:
+            return []
+        self.length += 1
+        return [next(self.tokens)]
+
+
+class ScriptedExecutor(Executor):  # type: ignore[misc]
+    """Choose it with --distributed-executor-backend scripted_executor.ScriptedExecutor."""
+
+    def _init_executor(self) -> None:
+        self.tokenizer = Tokenizer.from_file(
+            f"{self.model_config.model}/tokenizer.json"
+        )
+        self.flags = Path(os.environ["SCRIPTED_FLAGS"])
+        self.answers: dict[str, Answer] = {}
+
+    def begin_answer(self, prompt: list[int]) -> Answer:
+        words = generate_words(self.tokenizer.decode(prompt), self.flags)
+        tokens = chain.from_iterable(self.tokenizer.encode(w).ids for w in words)
+        end = repeat(self.model_config.hf_config.eos_token_id)
+        return Answer(len(prompt), chain(tokens, end))
+
+    def execute_model(self, batch: Any, non_block: bool = False) -> Any:
+        for request in batch.finished_req_ids:
+            self.answers.pop(request, None)
+        known = batch.scheduled_cached_reqs
+        computed = dict(zip(known.req_ids, known.num_computed_tokens, strict=True))
+        for new in batch.scheduled_new_reqs:
+            self.answers[new.req_id] = self.begin_answer(new.prompt_token_ids)
+            computed[new.req_id] = new.num_computed_tokens
+        scheduled = batch.num_scheduled_tokens
+        self.output = ModelRunnerOutput(
+            list(scheduled),
+            {request: i for i, request in enumerate(scheduled)},
+            [self.answers[r].advance(computed[r] + n) for r, n in scheduled.items()],
+        )
+        time.sleep(step_seconds(batch))
+        return self.sample_tokens(None, non_block)
+
+    def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
+        if not non_block:
+            return self.output
+        future: Future[Any] = Future()
+        future.set_result(self.output)
+        return future
+
+    def collective_rpc(self, method: str, *args: Any, **kwargs: Any) -> list[Any]:
+        """Answers for one worker whose cache has a single small layer. Other calls do nothing."""
+        match method:
+            case "compile_or_warm_up_model":
+                return []
+            case "determine_available_memory":
+                return [1 << 30]
+            case "get_supported_tasks":
+                return [("generate",)]
+            case "get_supported_kv_cache_layouts":
+                return [["LBHNC"]]
+            case "get_kv_cache_spec":
+                layer = FullAttentionSpec(
+                    block_size=self.cache_config.block_size,
+                    num_kv_heads=1,
+                    head_size=32,
+                    dtype=torch.bfloat16,
+                )
+                return [{"layer": layer}]
+        return [None]
+
+    def check_health(self) -> None:
+        """There is no worker that could fail."""
