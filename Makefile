@@ -206,7 +206,7 @@ FROM ?= 0
 
 .PHONY: combinations
 combinations: ## Test whole gateways with random features, traffic and faults, for TIME=2m.
-	$(GO) test -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN)
+	$(GO) test -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 FUZZTIME ?= 60s
 

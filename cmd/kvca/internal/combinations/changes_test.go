@@ -12,9 +12,6 @@ import (
 const (
 	trialGroup = "next"
 	updating   = "updating"
-
-	promiseGroup  = "a conversation stays in its group"
-	promiseUpdate = "a pause or an update is no stall"
 )
 
 // drawGroups puts some engines into a trial. A side without a share takes no request that another has refused, so
@@ -71,8 +68,8 @@ func (w *world) checkOneGroup(turns []*request) {
 			}
 		}
 	}
-	if len(groups) > 1 && !w.longStepMayChangeSides() {
-		w.fail(promiseGroup, "%v", turns)
+	if !w.longStepMayChangeSides() {
+		w.expect(promiseSide, len(groups) <= 1, "%v", turns)
 	}
 }
 
@@ -131,7 +128,7 @@ func (w *world) hadFault(e *engineHost, since time.Duration) bool {
 // starts in the midst of one may miss it.
 func (w *world) checkUpdates() {
 	for _, r := range w.requests {
-		if len(r.visits) == 0 || !bytes.Contains(r.answer, []byte("makes no progress")) {
+		if len(r.visits) == 0 {
 			continue
 		}
 		e := r.visits[len(r.visits)-1].engine
@@ -142,7 +139,7 @@ func (w *world) checkUpdates() {
 			return (i.host == e.id || e.role != "") && i.overlaps(r.widened(recoveryTime, 0))
 		})
 		if w.hadIncident(e.id, r.span, updating) && !otherCause {
-			w.fail(promiseUpdate, "%v", r)
+			w.expect(promiseUpdate, !bytes.Contains(r.answer, []byte("makes no progress")), "%v", r)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package combinations
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"os"
 	"regexp"
@@ -40,6 +39,8 @@ func (w *world) checkHistory() {
 		}
 		w.checkLogged(r)
 		w.checkOutcome(r)
+		w.checkRetries(r)
+		w.checkIdleFleet(r)
 		if r.fresh {
 			w.checkFresh(r)
 		}
@@ -48,6 +49,10 @@ func (w *world) checkHistory() {
 	w.checkLimits()
 	w.checkTransfers()
 	w.checkUpdates()
+	if w.calm {
+		w.checkCalm()
+	}
+	w.countOutcomes()
 }
 
 // metClosedPicker reports whether Envoy had the request just as the node began to stop, or lost its stream
@@ -65,6 +70,9 @@ func (w *world) metClosedPicker(r *request) bool {
 // checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the
 // manual says.
 func (w *world) checkTransfers() {
+	if w.has("roles") {
+		w.judge(promiseTransfer)
+	}
 	err := w.fabric.Check()
 	if err == nil {
 		return
@@ -93,6 +101,7 @@ func (w *world) readLogs(g *gateway) {
 	if counted := g.sum("kvca_requests_total"); g.metrics != "" && int(counted) != lines {
 		w.fail(promiseOnce, "%s has counted %v requests and logged %d", g.name, counted, lines)
 	}
+	w.judge(promiseNoPanic)
 	for line := range strings.Lines(g.log.String()) {
 		if strings.Contains(line, "level=ERROR") && !g.killed || strings.Contains(line, "panic") {
 			w.fail(promiseNoPanic, "%s has logged %.2000s", g.name, line)
@@ -101,6 +110,7 @@ func (w *world) readLogs(g *gateway) {
 }
 
 func (w *world) checkLogged(r *request) {
+	w.judge(promiseOnce)
 	switch {
 	case len(r.lines) == 0 && r.left(): // perhaps before the node had it
 	case len(r.lines) != 1:
@@ -112,19 +122,23 @@ func (w *world) checkLogged(r *request) {
 
 // checkOutcome compares what the client got with what engines have sent.
 func (w *world) checkOutcome(r *request) {
+	if r.left() {
+		return
+	}
+	w.judge(promiseInTime, promiseAnswer)
 	switch {
-	case r.left():
 	case r.to-r.from >= patience || r.to-r.from > w.longestTime():
 		w.fail(promiseInTime, "%v", r)
 	case r.succeeded && r.refusals != nil:
 		w.fail(promiseRights, "it was not refused: %v", r)
 	case r.succeeded:
+		w.judge(promiseService)
 	case r.status == 0 && len(r.body) > 64<<10 && len(r.visits) == 0 && len(r.lines) == 1 && r.lines[0].Code != "": // refused during its upload
 	case !r.hasEnginesFailure() && r.gatewayCode() == "":
 		w.fail(promiseAnswer, "%v", r)
 	case slices.Contains(r.refusals, r.finalStatus()):
-	case w.excuse(r) == "":
-		w.fail(promiseService, "%v", r)
+	case !w.calm: // checkCalm excuses nothing
+		w.checkExcuse(r)
 	}
 }
 
@@ -218,6 +232,7 @@ func (w *world) checkVisits(r *request) {
 		}
 		json.Unmarshal(v.body, &body) // a malformed one has nothing forbidden
 		t := r.tenant
+		w.judge(promiseRights)
 		switch {
 		case t != nil && v.header.Get("Authorization") != "":
 			w.fail(promiseRights, "the engine got the tenant's key: %v", r)
@@ -245,8 +260,8 @@ func (w *world) checkControl(r *request, v *visit) {
 		return
 	}
 	for _, abort := range w.aborts {
-		if r.from < abort.from-onItsWay && v.from > abort.to+onItsWay {
-			w.fail(promiseControl, "it reached an engine after the abort of %v: %v", abort, r)
+		if r.from < abort.from-onItsWay && r.to > abort.from {
+			w.expect(promiseControl, v.from <= abort.to+onItsWay, "it reached an engine after the abort of %v: %v", abort, r)
 		}
 	}
 	for _, i := range w.incidents {
@@ -255,25 +270,4 @@ func (w *world) checkControl(r *request, v *visit) {
 			w.fail(promiseControl, "it reached an engine that was %s from %v: %v", i.what, i.span, r)
 		}
 	}
-}
-
-// countOutcomes says what a run has exercised.
-func (w *world) countOutcomes() map[string]int {
-	counts := map[string]int{}
-	for _, r := range w.requests {
-		if len(r.lines) != 1 {
-			continue
-		}
-		line := r.lines[0]
-		for what, happened := range map[string]bool{
-			"sent": true, "served": r.succeeded, "left": r.left(), "waited": line.Queued > freshWait, "retried": line.Attempts > 1,
-			"split": line.Split != "", "by a fallback": r.succeeded && line.Model != w.realModel(r.model),
-			fmt.Sprint("got ", line.Code): line.Code != "",
-		} {
-			if happened {
-				counts[what]++
-			}
-		}
-	}
-	return counts
 }

@@ -1,6 +1,7 @@
 package combinations
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -38,8 +39,8 @@ func (w *world) checkPayment() {
 					most += r.cost()
 				}
 			}
-			if paid := g.sum(fmt.Sprintf("kvca_tenant_tokens_total{tenant=%q}", t.Name)); t.Name != "" && int64(paid) > most {
-				w.fail(promisePayment, "%s has paid %v tokens at %s, and engines have worked on %d at most", t.Name, paid, g.name, most)
+			if paid := g.sum(fmt.Sprintf("kvca_tenant_tokens_total{tenant=%q}", t.Name)); t.Name != "" && paid > 0 {
+				w.expect(promisePayment, int64(paid) <= most, "%s has paid %v tokens at %s, and engines have worked on %d at most", t.Name, paid, g.name, most)
 			}
 		}
 	}
@@ -135,7 +136,8 @@ func (w *world) checkLimits() {
 		for model, l := range t.PerModel {
 			w.checkConcurrency(t, model, l.Concurrent)
 		}
-		w.checkRequestRate(t)
+		w.checkRate(promiseRequestRate, t, t.Limits.Requests, func(*request) float64 { return 1 })
+		w.checkRate(promiseTokenRate, t, t.Limits.Tokens, (*request).leastTokens)
 	}
 	for _, model := range []string{mainModel, spareModel} {
 		for _, group := range []any{anyGroup, nil, trialGroup} {
@@ -150,29 +152,43 @@ func (w *world) checkConcurrency(t *tenantSpec, model string, limit int) {
 	most, at := w.peak(func(r *request, _ *visit) bool {
 		return r.tenant == t && (model == "" || len(r.lines) == 1 && r.lines[0].Model == model)
 	})
-	if limit > 0 && most > limit {
-		w.fail(promiseLimits, "%s had %d requests for %q at %v, want %d at most", t.Name, most, model, at, limit)
+	if limit > 0 && most > 0 {
+		w.expect(promiseConcurrency, most <= limit, "%s had %d requests for %q at %v, want %d at most", t.Name, most, model, at, limit)
 	}
 }
 
-func (w *world) checkRequestRate(t *tenantSpec) {
-	var served []time.Duration
-	for _, r := range w.requests {
-		if r.tenant == t && r.succeeded && !w.nodeChanged(r.span) {
-			served = append(served, r.from)
-		}
+// leastTokens is no more than an engine has counted for a request that it has served.
+func (r *request) leastTokens() float64 {
+	if r.api == nil || !r.api.computes {
+		return 0
 	}
-	slices.Sort(served)
-	rate := t.Limits.Requests
+	return max(float64(len(r.body))/4-100, 0)
+}
+
+// checkRate compares each stretch of a tenant's served requests with a rate. It holds within 5 %, beside a second's
+// burst, a request by which each node may overdraw its part, and one more as a margin.
+func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*request) float64) {
+	served := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool { return r.tenant != t || !r.succeeded || w.nodeChanged(r.span) })
+	if rate == 0 || len(served) == 0 {
+		return
+	}
+	slices.SortFunc(served, func(a, b *request) int { return cmp.Compare(a.from, b.from) })
+	var largest float64
+	for _, r := range served {
+		largest = max(largest, use(r))
+	}
+	worstUse, worstLimit, worst := 0.0, 1.0, span{}
 	for i, first := range served {
-		for n, last := range served[i:] {
-			// Rates hold within 5 %, beside a second's burst and a request for each node's part.
-			if allowed := 1.05*rate*((last-first).Seconds()+1) + float64(w.nodes); rate > 0 && float64(n+1) > allowed {
-				w.fail(promiseLimits, "%s had %d requests served in %v, at %v a second", t.Name, n+1, span{first, last}, rate)
-				return
+		used := 0.0
+		for _, last := range served[i:] {
+			used += use(last)
+			limit := 1.05*rate*((last.from-first.from).Seconds()+1) + float64(w.nodes+1)*largest
+			if used/limit > worstUse/worstLimit {
+				worstUse, worstLimit, worst = used, limit, span{first.from, last.from}
 			}
 		}
 	}
+	w.expectAtMost(p, worstUse, worstLimit, "what %s was served from %v, at %v a second", t.Name, worst, rate)
 }
 
 // side is the engines that share slots: those of one model and group. The group is nil for the rest, and anyGroup
@@ -228,7 +244,7 @@ func (w *world) checkSlots(s side) {
 		return s.has(v.engine) && !w.tookOver(s, v) && !r.cameWithTransfer(s, v) &&
 			!w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
 	})
-	if most > slots*w.nodes {
-		w.fail(promiseLimits, "%v had %d requests at %v on %d slots", s, most, at, slots)
+	if most > 0 {
+		w.expect(promisePeak, most <= slots*w.nodes, "%v had %d requests at %v on %d slots", s, most, at, slots)
 	}
 }

@@ -38,8 +38,8 @@ func (w *world) checkReserves(s side) {
 		})
 		return r.tenant != nil && r.tenant.Reserved == 0 && s.has(v.engine) && !troubled
 	})
-	if most > left {
-		w.fail(promiseLimits, "tenants without a reserve had %d requests for %v at %v, and %v %% leave them %d slots", most, s, at, percents, left)
+	if most > 0 {
+		w.expect(promiseUnreserved, most <= left, "tenants without a reserve had %d requests for %v at %v, and %v %% leave them %d slots", most, s, at, percents, left)
 	}
 }
 

@@ -10,22 +10,6 @@ import (
 	"time"
 )
 
-// The promises, as failures name them.
-const (
-	promiseNoPanic  = "nothing panics"
-	promiseInTime   = "every request ends in time"
-	promiseAnswer   = "a client gets its own answer or a documented error"
-	promiseOnce     = "every request is logged and counted once"
-	promiseService  = "a request succeeds if an engine could serve it"
-	promiseRights   = "engines get only what a tenant may send"
-	promisePayment  = "a tenant pays only for work"
-	promiseLimits   = "no limit is passed"
-	promiseControl  = "a control request has its effect"
-	promiseRest     = "nothing is held when traffic has ended"
-	promiseFresh    = "a new request is served as by a fresh node"
-	promiseTransfer = "the legs of a split request fit together"
-)
-
 // restTime is how long a node may hold something after the last request: a paused session keeps its place
 // for a while.
 const restTime = 5 * time.Minute
@@ -46,9 +30,7 @@ func (w *world) checkRest() {
 		}
 		return len(held) == 0
 	})
-	if !atRest {
-		w.fail(promiseRest, "after %v: %s", restTime, strings.Join(held, "; "))
-	}
+	w.expect(promiseRest, atRest, "after %v: %s", restTime, strings.Join(held, "; "))
 }
 
 // holdings lists what differs from a node that has had no traffic.
@@ -62,6 +44,9 @@ func (s nodeStatus) holdings(node string, engines int) (held []string) {
 	note(s.Reservations.Held, "reservations")
 	note(s.BlockMap.Tentative, "tentative locations")
 	note(s.Queue.Waiting, "waiters")
+	for _, share := range s.Queue.Shares {
+		note(share.Held, "leases of "+share.Tenant)
+	}
 	for _, b := range s.Backends {
 		note(b.Active, "requests on "+b.ID)
 		note(b.NovelBlocks, "novel blocks on "+b.ID)
@@ -87,9 +72,7 @@ func (w *world) checkFreshRequests() {
 		for _, door := range w.doors {
 			r := w.newRequest(d)
 			r.door, r.leaveAfter, r.fresh = door, 0, true
-			if len(w.tenants) > 0 {
-				r.tenant = w.tenants[2] // which has no rates to wait for
-			}
+			r.tenant = w.unlimitedTenant()
 			r.header.Set("X-Session-Id", fmt.Sprint("fresh-", r.number))
 			r.setPrompt(d, chatAPI, []string{d.words(6000)}, nil)
 			w.sendTo(g, r, false)
@@ -98,12 +81,22 @@ func (w *world) checkFreshRequests() {
 	}
 }
 
+// unlimitedTenant returns a tenant that may use all models and has no rates to wait for, or nil without tenants.
+func (s *scenario) unlimitedTenant() *tenantSpec {
+	for _, t := range s.tenants {
+		if t.Limits == (limits{}) && t.Models == nil {
+			return t
+		}
+	}
+	return nil
+}
+
 // freshWait is the longest wait of a fresh request, which may ask another node for its turn.
 const freshWait = 0.1
 
 func (w *world) checkFresh(r *request) {
-	if len(r.lines) == 1 && r.lines[0].Queued > freshWait {
-		w.fail(promiseFresh, "it has waited: %v", r)
+	if len(r.lines) == 1 {
+		w.expect(promiseFresh, r.lines[0].Queued <= freshWait, "it has waited: %v", r)
 	}
 }
 

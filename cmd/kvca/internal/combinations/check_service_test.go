@@ -2,7 +2,6 @@ package combinations
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -55,123 +54,37 @@ func (w *world) longestTime() time.Duration {
 	return limit
 }
 
-// hadIncident reports whether a host had an incident in a span: one of those kinds, or any if none is named.
-func (w *world) hadIncident(host string, s span, kinds ...string) bool {
-	return slices.ContainsFunc(w.incidents, func(i *incident) bool {
-		return i.host == host && i.overlaps(s) && (kinds == nil || slices.Contains(kinds, i.what))
-	})
+// incidentOf returns a host's incident in a span, or nil: one of those kinds, or any if none is named.
+func (w *world) incidentOf(host string, s span, kinds ...string) *incident {
+	for _, i := range w.incidents {
+		if i.host == host && i.overlaps(s) && (kinds == nil || slices.Contains(kinds, i.what)) {
+			return i
+		}
+	}
+	return nil
 }
 
-// nodeChanged reports whether the cluster's members were changing.
-func (w *world) nodeChanged(s span) bool {
-	return slices.ContainsFunc(w.incidents, func(i *incident) bool {
-		return strings.HasPrefix(i.host, "gw-") && i.widened(0, recoveryTime).overlaps(s)
-	})
+func (w *world) hadIncident(host string, s span, kinds ...string) bool {
+	return w.incidentOf(host, s, kinds...) != nil
 }
+
+// nodeChange returns an incident by which the cluster's members were changing, or nil.
+func (w *world) nodeChange(s span) *incident {
+	for _, i := range w.incidents {
+		if strings.HasPrefix(i.host, "gw-") && i.widened(0, recoveryTime).overlaps(s) {
+			return i
+		}
+	}
+	return nil
+}
+
+func (w *world) nodeChanged(s span) bool { return w.nodeChange(s) != nil }
 
 func (w *world) realModel(name string) string {
 	if name == "famous" || name == reloadedAlias {
 		return mainModel
 	}
 	return name
-}
-
-// excuse returns what the manual gives as a reason for the request's failure, or "" if it has none.
-func (w *world) excuse(r *request) string {
-	code := r.gatewayCode()
-	aborted := w.hadIncident("", r.widened(onItsWay, 0), aborting)
-	switch {
-	case code == "request_aborted" || aborted && r.hasEnginesFailure() && strings.Contains(string(r.answer), `"abort"`):
-		return reasonIf(aborted, "an abort")
-	case code == "rate_limit_exceeded":
-		return reasonIf(w.wasNearLimit(r), "the tenant's limit")
-	case code == "model_not_allowed" || code == "model_not_found" && !mayUse(r.tenant, w.realModel(r.model)):
-		return reasonIf(!mayUse(r.tenant, w.realModel(r.model)) || r.refusals != nil, "the tenant's models")
-	case code == "no_backend" && slices.Contains(r.refusals, http.StatusNotFound) && w.tenantLostAllEngines(r):
-		return "an unknown name may be that of a model whose engines are down"
-	case code == "field_not_allowed":
-		return reasonIf(r.steers && w.ever("steering", "refuse"), "--steering")
-	case code == "gateway_busy":
-		return reasonIf(w.has("small-limits") && w.bytesBeside(r) > 64<<10, "--body-budget")
-	case code == "queue_full":
-		return reasonIf(w.mayFillQueue(r), "the queue's bounds")
-	case code == "queue_timeout":
-		return reasonIf(r.to-r.from >= w.longest("queue-wait", "30s") && !w.hadIdleEngines(r), "--queue-wait")
-	case w.retryFailedInQueue(r):
-		return "the queue's bounds hold for a retry"
-	case w.hadIncident(r.gateway.name, r.span) && (code == "shutting_down" || code == "stream_broken"):
-		return "--drain-timeout"
-	}
-	return w.enginesExcuse(r)
-}
-
-// tenantLostAllEngines reports whether each engine with a model that the request's tenant may use had an incident.
-func (w *world) tenantLostAllEngines(r *request) bool {
-	return !slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
-		return mayUse(r.tenant, e.model) && !w.hadIncident(e.id, r.widened(recoveryTime, 0))
-	})
-}
-
-// mayFillQueue reports whether enough other requests were there to fill the queue. None of them need run: an engine's
-// last metrics may count a request that has just ended.
-func (w *world) mayFillQueue(r *request) bool {
-	others := len(w.beside(r))
-	return w.ever("queue-size", 2) && others >= 2 || w.ever("queue-size", 8) && others >= 8 ||
-		w.has("small-limits") && w.bytesBeside(r) > 128<<10
-}
-
-// retryFailedInQueue reports whether an engine has refused the request, and the queue was then full or had no slot
-// in time. The client gets the engine's refusal, and not the queue's error.
-func (w *world) retryFailedInQueue(r *request) bool {
-	if len(r.visits) == 0 || len(r.lines) != 1 || !r.hasEnginesFailure() {
-		return false
-	}
-	wait := w.longest("queue-wait", "30s")
-	timedOut := r.to-r.visits[len(r.visits)-1].to >= wait && r.lines[0].Queued >= wait.Seconds()
-	return timedOut && !w.hadIdleEngines(r) || w.mayFillQueue(r)
-}
-
-func reasonIf(holds bool, reason string) string {
-	if holds {
-		return reason
-	}
-	return ""
-}
-
-// enginesExcuse is excuse for the failures that engines cause.
-func (w *world) enginesExcuse(r *request) string {
-	models := w.modelsFor(r)
-	var troubled, unfit []*engineHost
-	for _, e := range w.fleet {
-		if !slices.ContainsFunc(models, e.serves) {
-			continue
-		}
-		if w.hadIncident(e.id, r.widened(recoveryTime, 0)) {
-			troubled = append(troubled, e)
-		} else if !e.fits(r) {
-			unfit = append(unfit, e)
-		}
-	}
-	faulty := len(troubled) + len(unfit)
-	switch {
-	case r.pinned && (faulty > 0 || w.has("roles") || len(models) > 1):
-		return "only one engine has the stored response"
-	case len(troubled) > 0 && r.failedForGood():
-		return "the engine had begun its work"
-	case faulty > 0 && r.door == pickerDoor:
-		return "Envoy does not retry"
-	case faulty > 0 && len(models) > 1 && r.tenant != nil && r.tenant.PerModel != nil && w.wasNearLimit(r):
-		return "the tenant's limit for the fallback model"
-	case faulty > 1, faulty > 0 && r.brokenConnections() > 1:
-		return "attempts are limited"
-	case faulty > 0 && r.gateway.metrics == "", faulty > 0 && r.gateway.sum("kvca_retries_denied_total") > 0:
-		return "retries are limited"
-	case !w.canServe(r, models[0], nil):
-		return "a fallback model is for engines that are down, not for those that refuse the request"
-	case !slices.ContainsFunc(models, func(model string) bool { return w.canServe(r, model, troubled) }):
-		return "no engine could serve it"
-	}
-	return ""
 }
 
 // modelsFor returns the request's model, and the fallback that it may use.
@@ -224,14 +137,6 @@ func (w *world) maySplit(r *request) bool {
 	return r.door == httpDoor && r.api != nil && r.api.generates && !r.pinned
 }
 
-// failedForGood reports whether an engine has failed the request in a way that is not retried.
-func (r *request) failedForGood() bool {
-	return slices.ContainsFunc(r.visits, func(v *visit) bool {
-		disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // by SGLang
-		return disguised || v.status == http.StatusInternalServerError || v.status == http.StatusOK && len(v.answer) > 0 && (!v.whole || errorEvent.Match(v.answer))
-	})
-}
-
 // brokenConnections counts the engines' connections that ended without an answer.
 func (r *request) brokenConnections() (n int) {
 	for _, v := range r.visits {
@@ -265,20 +170,64 @@ func (w *world) bytesBeside(r *request) int {
 	return bytes
 }
 
-// hadIdleEngines reports whether all engines of the request's model were well, and idle for seconds, at the
-// end of its wait.
-func (w *world) hadIdleEngines(r *request) bool {
-	wait := span{r.to - 3*time.Second, r.to}
-	models := w.modelsFor(r)
+// checkRetries wants no second visit at an engine that has refused the request. The legs of a split request have
+// rules of their own.
+func (w *world) checkRetries(r *request) {
+	for i, v := range r.visits {
+		if v.engine.role == "" && r.door == httpDoor && !r.pinned && slices.Contains([]int{429, 502, 503, 504}, v.status) {
+			again := slices.ContainsFunc(r.visits[i+1:], func(later *visit) bool { return later.engine == v.engine })
+			w.expect(promiseRetry, !again, "%v", r)
+		}
+	}
+}
+
+// checkIdleFleet looks at the last seconds of a request's first wait, which --session-wait has no part in.
+func (w *world) checkIdleFleet(r *request) {
+	end := r.to
+	if len(r.visits) > 0 {
+		end = r.visits[0].from
+	}
+	isQueued := len(r.lines) == 1 && r.lines[0].Queued >= (end-r.from-onItsWay).Seconds() && r.lines[0].Attempts <= len(r.visits)
+	if isQueued && end-r.from > maxIdleTime+onItsWay && w.longest("session-wait", "0s") == 0 {
+		w.expect(promiseIdleFleet, w.busyEngine(r, span{end - maxIdleTime, end}.widened(onItsWay, -onItsWay)) != nil, "%v", r)
+	}
+}
+
+// busyEngine returns what may have kept a request waiting throughout a span, or nil. That is a request on a healthy
+// engine of its model. It is an incident only if the request may have had no healthy engine: on its side, in a role
+// that it needs, or with its stored response.
+func (w *world) busyEngine(r *request, s span) fmt.Stringer {
+	model := w.realModel(r.model)
+	var healthy []*engineHost
+	var trouble fmt.Stringer
 	for _, e := range w.fleet {
-		if slices.ContainsFunc(models, e.serves) && w.hadIncident(e.id, wait.widened(recoveryTime, 0)) {
-			return false
+		if !slices.ContainsFunc(w.modelsFor(r), e.serves) && (model != adapter || e.model != mainModel) {
+			continue
+		}
+		if i := w.incidentOf(e.id, s.widened(recoveryTime, 0)); i != nil {
+			trouble = i
+		} else {
+			healthy = append(healthy, e)
 		}
 	}
 	for _, other := range w.requests {
-		if slices.ContainsFunc(other.visits, func(v *visit) bool { return v.overlaps(wait) && slices.ContainsFunc(models, v.engine.serves) }) {
-			return false
+		for _, v := range other.visits {
+			if v.overlaps(s) && slices.Contains(healthy, v.engine) {
+				return v
+			}
 		}
 	}
-	return !w.nodeChanged(wait)
+	if i := w.nodeChange(s); i != nil {
+		return i
+	}
+	canGo := slices.ContainsFunc(healthy, func(e *engineHost) bool { return e.serves(model) && e.fits(r) && !r.visited(e, s.from) })
+	if !canGo || r.pinned || w.has("groups") || w.has("roles") || w.hasReserves() {
+		return trouble
+	}
+	return nil
+}
+
+// visited reports whether the request has reached an engine before a time.
+func (r *request) visited(e *engineHost, before time.Duration) bool {
+	return slices.ContainsFunc(r.visits, func(v *visit) bool { return v.engine == e && v.from < before })
 }

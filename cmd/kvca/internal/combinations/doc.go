@@ -3,7 +3,10 @@
 // A seed draws some features (features_test.go): options of kvca serve, kinds of engines and tenants, kinds of
 // traffic, and events such as faults, reloads and drains. Real nodes and simulated engines then run on an in-memory
 // network in virtual time. Clients and engines note what they see, and the checks compare that with what the manual
-// promises. No check knows of a particular fault.
+// promises (promises_test.go). No check knows of a particular fault.
+//
+// In a rough seed much goes wrong, so a failed request may have an excuse (excuses_test.go). Order, shares and waiting
+// can't be judged there. A calm seed (calm_test.go) has one steady workload and no fault, and nothing is excused.
 //
 // Each run is a process of its own, so a crash or a hang is a failure like any other. A failing seed is run again
 // with fewer and fewer features. Goroutines are scheduled freely, so a failure may need several runs to come back.

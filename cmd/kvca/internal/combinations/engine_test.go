@@ -64,7 +64,7 @@ func (v *visit) String() string {
 
 func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
-		Model: e.model, Models: e.adapters, Profile: slowProfile, MaxModelLen: e.context, Ranks: e.ranks,
+		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks,
 		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
 
 		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {

@@ -57,6 +57,15 @@ func (w *world) failForAWhile(d dice, e *engineHost) {
 	w.failAs(d, e, oneOf(d, "500", "break-stream", "error-event"))
 }
 
+// failHealthForAWhile has an engine fail its health check, while it goes on serving.
+func (w *world) failHealthForAWhile(d dice, e *engineHost) {
+	w.during("unhealthy", e.id, func() {
+		e.order(http.MethodPost, "/sim/health", `{"healthy":false}`)
+		time.Sleep(d.duration(time.Second, 25*time.Second))
+		e.order(http.MethodPost, "/sim/health", `{"healthy":true}`)
+	})
+}
+
 func (w *world) killForAWhile(d dice, e *engineHost) {
 	w.during("killed", e.id, func() {
 		e.kill()

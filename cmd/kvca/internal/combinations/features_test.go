@@ -9,7 +9,9 @@ import (
 )
 
 // features are in the order in which they draw: a later one may change what an earlier one has added.
-var features = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures)
+var features = slices.Concat(workloadFeatures(), calmFeatures, roughFeatures)
+
+var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures)
 
 var fleetFeatures = []feature{
 	{"cluster", 3, func(s *scenario, d dice) {
@@ -161,6 +163,7 @@ var optionFeatures = []feature{
 		s.set(d, "client-idle", "1s", "2m")
 	}},
 	{"small-limits", 1, func(s *scenario, d dice) {
+		s.maxBodyBytes = 128 << 10
 		s.settings["max-body-bytes"] = "128KiB"
 		s.set(d, "body-budget", "512KiB", "2MiB")
 		s.set(d, "max-websockets", 1, 1024)
@@ -227,7 +230,7 @@ var tenantFeatures = []feature{
 func (s *scenario) withTenants() []*tenantSpec {
 	if len(s.tenants) == 0 {
 		for _, name := range []string{"red", "green", "blue"} {
-			s.tenants = append(s.tenants, &tenantSpec{Name: name, Keys: []string{hashOfKey(name)}, Class: 5})
+			s.addTenant(name)
 		}
 	}
 	return s.tenants
@@ -251,6 +254,7 @@ var trafficFeatures = []feature{
 var eventFeatures = []feature{
 	{"engine-refuses", 3, starts(engineFault((*world).refuseForAWhile))},
 	{"engine-fails", 1, starts(engineFault((*world).failForAWhile))},
+	{"engine-unhealthy", 1.5, starts(engineFault((*world).failHealthForAWhile))},
 	{"engine-dies", 1.5, starts(engineFault((*world).killForAWhile))},
 	{"engine-freezes", 1, starts(engineFault((*world).freezeForAWhile))},
 	{"engine-hangs", 1, starts(engineFault((*world).hangForAWhile))},
@@ -263,7 +267,7 @@ var eventFeatures = []feature{
 		s.settings["path"] = []string{"/abort_request", "/abort_requests"}
 		s.start(d, (*world).abortAll)
 	}},
-	{"weight-update", 1.5, starts((*world).updateWeights)},
+	{"weight-update", 3, starts((*world).updateWeights)},
 	{"flush", 1, starts((*world).flushCaches)},
 	{"reload", 2, starts((*world).reloadSettings)},
 	{"node-drains", 2, func(s *scenario, d dice) {

@@ -283,8 +283,14 @@ type nodeStatus struct {
 	}
 	BlockMap     struct{ Tentative int } `json:"block_map"`
 	Reservations struct{ Held int }
-	Queue        struct{ Waiting int }
-	Limits       []struct {
+	Queue        struct {
+		Waiting int
+		Shares  []struct {
+			Tenant string
+			Held   int
+		}
+	}
+	Limits []struct {
 		Tenant string
 		Here   struct{ Concurrent int }
 	}

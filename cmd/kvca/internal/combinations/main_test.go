@@ -1,16 +1,10 @@
 package combinations
 
 import (
-	"context"
-	"encoding/json"
 	"flag"
-	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"os/signal"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -18,26 +12,24 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 )
 
 var (
-	budget    = flag.Duration("time", 10*time.Second, "for how long seeds are drawn")
+	budget    = flag.Duration("time", 9*time.Second, "for how long seeds are drawn")
+	seedCount = flag.Int("seeds", 0, "run so many seeds, whatever -time says")
 	firstSeed = flag.Uint64("seed", 1, "the first seed; 0 for a random one")
-	only      = flag.String("features", "", "run -seed once with these features, in this process, and print the logs")
+	only      = flag.String("features", "", "run -seed once with these features, in this process, and print its history")
 	workers   = flag.Int("workers", 1, "how many seeds run at a time")
 	keepGoing = flag.Bool("keep-going", false, "go on after a failure, and don't reduce its features")
 )
 
 const (
-	// runLimit bounds one run in real time. A usual one takes under a second.
-	runLimit = 2 * time.Minute
 	// triesPerFeature is how often a run without a feature must pass before that counts as needed.
-	triesPerFeature = 2
-	// childVariable marks the process of one run.
-	childVariable = "COMBINATIONS_CHILD"
-	statsPrefix   = "seen: "
+	triesPerFeature = 3
+	// runsForAllChecks is after how many runs each check must have judged something. The rarest judge in one seed
+	// of 25, so chance alone leaves one of them out of one search in 10,000.
+	runsForAllChecks = 250
 )
 
 func TestMain(m *testing.M) {
@@ -52,11 +44,11 @@ func TestCombinationsKeepTheGatewaysPromises(t *testing.T) {
 		return
 	}
 	longtest.SkipIfShort(t)
-	s := &search{t: t, next: *firstSeed, end: time.Now().Add(*budget), seen: map[string]int{}, pairs: map[[2]string]bool{}}
-	if s.next == 0 {
-		s.next = rand.Uint64N(1 << 48)
+	s := &search{t: t, first: *firstSeed, end: time.Now().Add(*budget), tally: newTally(), pairs: map[[2]string]bool{}}
+	if s.first == 0 {
+		s.first = rand.Uint64N(1 << 48)
 	}
-	t.Logf("seeds from %d", s.next)
+	t.Logf("seeds from %d", s.first)
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(s.work)
@@ -65,95 +57,75 @@ func TestCombinationsKeepTheGatewaysPromises(t *testing.T) {
 	s.report()
 }
 
-// runHere plays one scenario in this process.
-func runHere(t *testing.T, seed uint64, names []string) {
-	folder := t.TempDir()
-	simtest.Test(t, func(t *testing.T) {
-		w := newWorld(t, folder, newScenario(seed, names))
-		defer w.close()
-		w.play()
-		if os.Getenv(childVariable) == "" {
-			w.printHistory()
-		}
-		stats, _ := json.Marshal(w.countOutcomes())
-		fmt.Println(statsPrefix + string(stats))
-	})
-}
-
 // search runs one seed after another.
 type search struct {
-	t   *testing.T
-	end time.Time
+	t     *testing.T
+	first uint64
+	end   time.Time
 
 	mu    sync.Mutex
-	next  uint64
-	runs  int
-	seen  map[string]int     // outcomes, summed over the runs
+	runs  int // that have begun
+	tally tally
 	pairs map[[2]string]bool // of features that were drawn together
 }
 
-func (s *search) work() {
-	for time.Now().Before(s.end) && (*keepGoing || !s.t.Failed()) {
-		s.mu.Lock()
-		seed := s.next
-		s.next++
-		s.mu.Unlock()
-		names := drawFeatures(seed)
-		output, failure := runChild(seed, names)
-		s.count(names, output)
-		if failure == "" {
-			continue
-		}
-		s.t.Fail()
-		if !*keepGoing {
-			names, output = reduce(seed, names, output, failure)
-		}
-		s.t.Errorf("seed %d fails. Run it with\n  -seed %d -features %s\n%.12000s", seed, seed, featureList(names), withoutIdleStacks(output))
-	}
-}
-
-// idleStack is that of a goroutine which only waits for virtual time, of which a hang prints hundreds.
-var idleStack = regexp.MustCompile(`goroutine \d+ \[[^\]]*\(durable\)[^\]]*\]:\n(.+\n)+\n?`)
-
-func withoutIdleStacks(output string) string {
-	if !strings.Contains(output, "test timed out") {
-		return output
-	}
-	return idleStack.ReplaceAllString(output, "")
-}
-
-func (s *search) count(names []string, output string) {
+func (s *search) nextSeed() (seed uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	isOver := time.Now().After(s.end)
+	if *seedCount > 0 {
+		isOver = s.runs == *seedCount
+	}
+	if isOver || s.t.Failed() && !*keepGoing {
+		return 0, false
+	}
 	s.runs++
-	for i, a := range names {
-		for _, b := range names[i+1:] {
+	return s.first + uint64(s.runs-1), true
+}
+
+func (s *search) work() {
+	for seed, ok := s.nextSeed(); ok; seed, ok = s.nextSeed() {
+		first := runChild(seed, drawFeatures(seed))
+		s.count(first)
+		if first.failure == "" {
+			continue
+		}
+		s.t.Errorf("seed %d fails with -features %s\n%s", seed, featureList(first.features), first.keep())
+		if *keepGoing {
+			continue
+		}
+		if least := reduce(first); len(least.features) < len(first.features) {
+			s.t.Errorf("it fails alike with\n  -seed %d -features %s\n%s", seed, featureList(least.features), least.keep())
+		}
+	}
+}
+
+func (s *search) count(r run) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, a := range r.features {
+		for _, b := range r.features[i+1:] {
 			s.pairs[[2]string{a, b}] = true
 		}
 	}
-	var stats map[string]int
-	_, rest, _ := strings.Cut(output, statsPrefix)
-	json.NewDecoder(strings.NewReader(rest)).Decode(&stats) // a crash leaves none
-	for outcome, n := range stats {
-		s.seen[outcome] += n
-	}
+	s.tally.add(r.summary.Tally)
 }
 
 // report says what the runs have exercised.
 func (s *search) report() {
-	var outcomes, apart []string
-	for _, outcome := range slices.Sorted(maps.Keys(s.seen)) {
-		outcomes = append(outcomes, fmt.Sprintf("%s %d", outcome, s.seen[outcome]))
-	}
-	for i, a := range features {
-		for _, b := range features[i+1:] {
+	var apart []string
+	for i, a := range roughFeatures {
+		for _, b := range roughFeatures[i+1:] {
 			if !s.pairs[[2]string{a.name, b.name}] {
 				apart = append(apart, a.name+"+"+b.name)
 			}
 		}
 	}
-	s.t.Logf("%d runs with %d features; requests by what happened to them: %s", s.runs, len(features), strings.Join(outcomes, ", "))
-	s.t.Logf("%d pairs of features were never drawn together, such as: %s", len(apart), strings.Join(apart[:min(len(apart), 50)], ", "))
+	s.t.Logf("%d runs with %d features\n%v", s.runs, len(features), s.tally)
+	s.t.Logf("%d pairs of the rough seeds' features were never drawn together, such as: %s", len(apart), strings.Join(apart[:min(len(apart), 10)], ", "))
+	if idle := s.tally.idleChecks(); len(idle) > 0 && s.runs >= runsForAllChecks {
+		s.t.Errorf("in %d runs these checks have judged nothing: %q", s.runs, idle)
+	}
 }
 
 func featureList(names []string) string {
@@ -163,41 +135,19 @@ func featureList(names []string) string {
 	return strings.Join(names, ",")
 }
 
-// brokenPromise finds the name of the check that has failed first.
-var brokenPromise = regexp.MustCompile(`broken promise "[^"]*"`)
-
-// runChild plays one scenario in a new process. failure names what went wrong, "" for nothing.
-func runChild(seed uint64, names []string) (output, failure string) {
-	ctx, cancel := context.WithTimeout(context.Background(), runLimit+time.Minute)
-	defer cancel()
-	child := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestCombinations", "-test.timeout", runLimit.String(),
-		"-seed", fmt.Sprint(seed), "-features", featureList(names))
-	// One processor makes a run cheaper and more repeatable. Every fourth has two, for the faults that need them.
-	processors := 1
-	if seed%4 == 0 {
-		processors = 2
-	}
-	child.Env = append(os.Environ(), childVariable+"=1", "GOGC=400", fmt.Sprint("GOMAXPROCS=", processors))
-	text, err := child.CombinedOutput()
-	if err == nil {
-		return string(text), ""
-	}
-	if promise := brokenPromise.Find(text); promise != nil {
-		return string(text), string(promise)
-	}
-	return string(text), "crash"
-}
-
-// reduce leaves out each feature without which the seed still fails in the same way.
-func reduce(seed uint64, names []string, output, failure string) (fewest []string, lastOutput string) {
-	for _, name := range slices.Backward(slices.Clone(names)) {
-		fewer := slices.DeleteFunc(slices.Clone(names), func(other string) bool { return other == name })
+// reduce leaves out each feature without which the seed still fails in the same way. A calm seed keeps its workload.
+func reduce(failed run) run {
+	for _, name := range slices.Backward(failed.features) {
+		if isWorkload(name) {
+			continue
+		}
+		fewer := slices.DeleteFunc(slices.Clone(failed.features), func(other string) bool { return other == name })
 		for range triesPerFeature {
-			if text, again := runChild(seed, fewer); again == failure {
-				names, output = fewer, text
+			if again := runChild(failed.seed, fewer); again.failure == failed.failure {
+				failed = again
 				break
 			}
 		}
 	}
-	return names, output
+	return failed
 }

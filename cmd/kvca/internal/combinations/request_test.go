@@ -39,11 +39,14 @@ type request struct {
 	body         []byte
 	tenant       *tenantSpec // nil without a keys file
 	model        string      // as the client names it
+	system       string      // the system prompt of a chat, if it has one
 	door         door
 	// refusals are the statuses of which a mistake must get one.
 	refusals []int
 	// pinned says that only one engine can serve it. steers says that it has steeringField.
 	pinned, steers bool
+	// previous is the turn before it, in a conversation of a calm seed.
+	previous *request
 	// fresh says that it was sent alone, after all else.
 	fresh bool
 	// leaveAfter is when the client gives up, 0 for never.
@@ -58,6 +61,7 @@ type request struct {
 	succeeded bool // see hasWholeAnswer
 	visits    []*visit
 	lines     []accessLine
+	excused   excuse
 }
 
 func (r *request) String() string {
@@ -68,6 +72,9 @@ func (r *request) String() string {
 	text += fmt.Sprintf(", %d bytes, %v: status %d, error %v, %.300q; logged as %+v", len(r.body), r.span, r.status, r.err, r.answer[max(len(r.answer)-300, 0):], r.lines)
 	for _, v := range r.visits {
 		text += "\n    at " + v.String()
+	}
+	if r.excused.reason != "" {
+		text += fmt.Sprintf("\n    excused: %s: %v", r.excused.reason, r.excused.cause)
 	}
 	return text
 }
@@ -98,12 +105,16 @@ func (w *world) newRequest(d dice) *request {
 	return r
 }
 
-// setPrompt makes the body for a conversation's turns, of which the last gets the request's number.
+// setPrompt makes the body for a conversation's turns, of which the last gets the request's number. An extra
+// member that is nil is left out.
 func (r *request) setPrompt(d dice, a *api, turns []string, extra map[string]any) {
 	turns = slices.Clone(turns)
 	turns[len(turns)-1] += fmt.Sprintf(" #%d#", r.number)
 	members := a.members(turns, d.between(2, 16))
 	members["model"] = r.model
+	if r.system != "" {
+		members["messages"] = slices.Insert(messagesOf(turns), 0, map[string]string{"role": "system", "content": r.system})
+	}
 	if a.streams && d.chance(0.6) {
 		members["stream"] = true
 		if d.chance(0.5) && a.countsIfAsked {
@@ -111,6 +122,7 @@ func (r *request) setPrompt(d dice, a *api, turns []string, extra map[string]any
 		}
 	}
 	maps.Copy(members, extra)
+	maps.DeleteFunc(members, func(_ string, value any) bool { return value == nil })
 	r.api, r.path = a, a.path
 	r.body, _ = json.Marshal(members)
 }

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"kvca/bench/engine"
@@ -38,6 +39,17 @@ type scenario struct {
 	networkDelay time.Duration
 	// activities run side by side: the clients, and whatever happens to engines and nodes.
 	activities []activity
+	// maxBodyBytes is 0 unless --body-budget is small enough to be filled.
+	maxBodyBytes int
+
+	// calm says that it has a workload, which the rest describes.
+	calm   bool
+	teams  []*team
+	chats  *chatPlan
+	agents *agentPlan
+	// streaming is the share of the requests that ask for a stream.
+	streaming float64
+	share     int // of the trial, in percent
 }
 
 type activity struct {
@@ -54,6 +66,8 @@ type engineSpec struct {
 	context        int    // in tokens
 	lacks          string // a path
 	keys           map[string]any
+	profile        engine.Profile
+	addedLater     bool // to the nodes' settings
 }
 
 // tenantSpec is an entry of the keys file.
@@ -80,35 +94,42 @@ type limits struct {
 // little of the others.
 type feature struct {
 	name string
-	// odds multiplies the chance of being drawn; 0 means 1.
+	// odds multiplies the chance of being drawn.
 	odds float64
 	draw func(*scenario, dice)
 }
 
-// drawFeatures returns the names of a seed's features. Some seeds have few, and some most.
+// drawFeatures returns the names of a seed's features. Odd seeds are calm. Of the rough ones, some have few
+// features, and some most.
 func drawFeatures(seed uint64) (names []string) {
 	d := newDice(seed, "")
+	if seed%2 == 1 {
+		return drawCalmFeatures(d)
+	}
 	share := oneOf(d, 0.1, 0.2, 0.35)
-	for _, f := range features {
-		if d.chance(min(share*max(f.odds, 1), 0.8)) {
+	for _, f := range roughFeatures {
+		if d.chance(min(share*f.odds, 0.8)) {
 			names = append(names, f.name)
 		}
 	}
 	return names
 }
 
-// newScenario is one node before a few vLLM engines, with single chats, and then has the features draw in
-// the order of their table.
+// newScenario is one node before a few vLLM engines, with single chats unless it is calm. The features then
+// draw in the order of their table.
 func newScenario(seed uint64, names []string) *scenario {
 	s := &scenario{
 		seed: seed, features: names, nodes: 1, settings: map[string]any{}, files: map[string]string{},
 		models: []string{mainModel}, apis: []*api{chatAPI}, doors: []door{httpDoor},
+		calm: slices.ContainsFunc(names, isWorkload), streaming: 0.3,
 	}
 	d := newDice(seed, "base")
 	for range d.between(1, 3) {
 		s.addEngine(mainModel)
 	}
-	s.start(d, (*world).askQuestions)
+	if !s.calm {
+		s.start(d, (*world).askQuestions)
+	}
 	for _, f := range features {
 		if s.has(f.name) {
 			f.draw(s, newDice(seed, f.name))
@@ -120,7 +141,7 @@ func newScenario(seed uint64, names []string) *scenario {
 func (s *scenario) has(feature string) bool { return slices.Contains(s.features, feature) }
 
 func (s *scenario) addEngine(model string) *engineSpec {
-	e := &engineSpec{id: fmt.Sprint("gpu-", len(s.engines)), model: model, context: cacheTokens, keys: map[string]any{}}
+	e := &engineSpec{id: fmt.Sprint("gpu-", len(s.engines)), model: model, context: cacheTokens, profile: slowProfile, keys: map[string]any{}}
 	s.engines = append(s.engines, e)
 	return e
 }
@@ -160,5 +181,8 @@ func (d dice) words(bytes int) string {
 	}
 	return string(text)
 }
+
+// letters returns a word that no other call returns.
+func (d dice) letters(bytes int) string { return strings.ReplaceAll(d.words(bytes), " ", "_") }
 
 func oneOf[T any](d dice, values ...T) T { return values[d.IntN(len(values))] }

@@ -37,7 +37,11 @@ type world struct {
 	aborts    []span // of those that succeeded
 	// allSettings has each version of the settings.
 	allSettings []map[string]any
-	failures    int
+
+	// tallyMu guards these. It may be taken under mu.
+	tallyMu  sync.Mutex
+	tally    tally
+	failures map[promise]int
 }
 
 // span is a stretch of time since the world began.
@@ -58,10 +62,12 @@ type incident struct {
 	span
 }
 
+func (i *incident) String() string { return fmt.Sprintf("%s %s from %v", i.host, i.what, i.span) }
+
 func newWorld(t *testing.T, folder string, s *scenario) *world {
 	w := &world{
 		scenario: s, t: t, folder: folder, network: simtest.NewNetwork(s.seed), began: time.Now(),
-		fabric: engine.NewFabric(engine.FabricConfig{Protocol: s.protocol}),
+		fabric: engine.NewFabric(engine.FabricConfig{Protocol: s.protocol}), tally: newTally(), failures: map[promise]int{},
 	}
 	w.network.SetStreams(s.networkDelay, s.networkDelay/2)
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
@@ -74,7 +80,7 @@ func newWorld(t *testing.T, folder string, s *scenario) *world {
 // play runs the activities to their end, and makes all checks.
 func (w *world) play() {
 	for _, spec := range w.engines {
-		e := &engineHost{engineSpec: spec, w: w, host: w.network.Host(spec.id)}
+		e := &engineHost{engineSpec: spec, w: w, host: w.network.Host(spec.id), removed: spec.addedLater}
 		e.start()
 		w.fleet = append(w.fleet, e)
 	}
@@ -83,6 +89,7 @@ func (w *world) play() {
 		w.startGateway(i)
 	}
 	w.awaitReady()
+	checkBodyBudget := w.watchBodyBudget()
 	time.Sleep(spreadTime) // the tenants' budgets start empty in a new cluster
 	var running sync.WaitGroup
 	for _, a := range w.activities {
@@ -92,6 +99,7 @@ func (w *world) play() {
 	w.checkRest()
 	w.checkFreshRequests()
 	w.checkRest()
+	checkBodyBudget()
 	w.readMetrics()
 	w.stopGateways()
 	w.checkHistory()
@@ -108,21 +116,6 @@ func (w *world) close() {
 }
 
 func (w *world) now() time.Duration { return time.Since(w.began) }
-
-// maxFailures bounds what a run prints.
-const maxFailures = 5
-
-// fail reports a broken promise. The caller may hold w.mu.
-func (w *world) fail(promise, format string, args ...any) {
-	reporting.Lock()
-	defer reporting.Unlock()
-	if w.failures++; w.failures <= maxFailures {
-		w.t.Errorf("broken promise %q: %s", promise, fmt.Sprintf(format, args...))
-	}
-}
-
-// reporting guards world.failures.
-var reporting sync.Mutex
 
 func (w *world) must(err error) {
 	if err != nil {
@@ -161,26 +154,3 @@ func (w *world) write(name string, content any) {
 }
 
 func (w *world) address(host string) string { return w.network.Host(host).IP().String() }
-
-// printHistory is for the person who looks into a failure.
-func (w *world) printHistory() {
-	for _, settings := range w.allSettings {
-		fmt.Println("settings:", settings)
-	}
-	for _, e := range w.engines {
-		fmt.Printf("engine: %+v\n", *e)
-	}
-	for _, t := range w.tenants {
-		fmt.Printf("tenant: %+v\n", *t)
-	}
-	for _, i := range w.incidents {
-		fmt.Println("incident:", i.what, i.host, i.span)
-	}
-	fmt.Println("aborts:", w.aborts)
-	for _, r := range w.requests {
-		fmt.Println(r)
-	}
-	for _, g := range w.gateways {
-		fmt.Printf("--- log of %s\n%s", g.name, &g.log)
-	}
-}

@@ -1,0 +1,165 @@
+package combinations
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// agentPlan describes agents whose contexts are twice what the caches of a side hold.
+type agentPlan struct {
+	tenant       *tenantSpec
+	count, bytes int
+	tokens       int // of an answer
+	pause        time.Duration
+	// pays says that their pauses are well below two fifths of the refill time. Otherwise they are far above it.
+	pays bool
+	// The checks look at the turns of judged, which ends with the agents' work. Whatever changes does so at changeTime.
+	judged span
+}
+
+const changeTime = 15 * time.Second
+
+// drawBusyAgents has a refill time of 9 s, and pauses of 0.2 s.
+func drawBusyAgents(s *scenario, d dice) {
+	profile := calmProfile
+	profile.KVTokens, profile.PerPromptToken = 22_000, 400*time.Microsecond
+	s.setFleet(d.between(1, 2), profile)
+	s.agents = &agentPlan{
+		count: 10 * len(s.engines), bytes: 16_000, tokens: 6, pause: 200 * time.Millisecond,
+		pays: true, judged: span{50 * time.Second, 75 * time.Second},
+	}
+	s.startAgents(d)
+}
+
+// drawPausingAgents has a refill time of 0.2 s, and pauses of 1.2 s.
+func drawPausingAgents(s *scenario, d dice) {
+	profile := calmProfile
+	profile.KVTokens, profile.PerPromptToken = 48_000, 4*time.Microsecond
+	profile.PrefillStep, profile.DecodeStep = 5*time.Millisecond, 5*time.Millisecond
+	s.setFleet(1, profile)
+	s.agents = &agentPlan{count: 10, bytes: 38_000, tokens: 2, pause: 1200 * time.Millisecond, judged: span{20 * time.Second, 25 * time.Second}}
+	s.startAgents(d)
+}
+
+func (s *scenario) startAgents(d dice) {
+	s.settings["session-wait"] = "4m"
+	s.streaming = 1 // a node learns the speed of prefill from first tokens
+	s.agents.tenant = s.addTenant("agents")
+	s.start(d, (*world).runCalmAgents)
+}
+
+var agentFeatures = []feature{
+	{"new-share", 1, func(s *scenario, d dice) {
+		if !s.has("trial") {
+			drawTrial(s, d)
+		}
+		s.change(d, func(w *world) { w.setShare(100 - w.share) })
+	}},
+	{"new-engine", 1, func(s *scenario, d dice) { // it joins the side that the agents begin on
+		e := s.addEngineLike(s.engines[0])
+		e.addedLater = true
+		if s.share == 100 {
+			e.keys["group"] = trialGroup
+		}
+		s.change(d, func(w *world) {
+			for _, e := range w.fleet {
+				e.removed = false
+			}
+		})
+	}},
+	{"new-tenant", 1.5, func(s *scenario, d dice) {
+		s.addTenant("calls")
+		s.start(d, (*world).sendSingleCalls)
+	}},
+	{"tools", 2, func(*scenario, dice) {}}, // see sendSingleCalls
+}
+
+// change edits the nodes' files at changeTime.
+func (s *scenario) change(d dice, edit func(*world)) {
+	s.start(d, func(w *world, d dice) {
+		time.Sleep(changeTime + d.duration(0, time.Second))
+		w.locked(func() { edit(w) })
+		w.writeFiles()
+	})
+}
+
+func (w *world) runCalmAgents(d dice) {
+	plan := w.agents
+	var agents sync.WaitGroup
+	defer agents.Wait()
+	for i := range plan.count {
+		d := d.fork()
+		agents.Go(func() {
+			c := &conversation{tenant: plan.tenant, model: mainModel, name: fmt.Sprint("agent-", i)}
+			time.Sleep(d.duration(0, 2*time.Second))
+			for text := d.words(plan.bytes); w.now() < plan.judged.to; text = d.words(10) {
+				w.talk(d, c, text, plan.tokens)
+				time.Sleep(d.duration(plan.pause*3/4, plan.pause*5/4))
+			}
+		})
+	}
+}
+
+// sendSingleCalls sends short questions behind one system prompt. They have no second turn, and need next to no room.
+func (w *world) sendSingleCalls(d dice) {
+	common := d.words(17_000)
+	members := map[string]any{"max_tokens": 1, "stream": false, "stream_options": nil}
+	if w.has("tools") {
+		members["tools"] = []any{map[string]any{"type": "function", "function": map[string]any{"name": "label"}}}
+	}
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	for time.Sleep(changeTime); w.now() < w.agents.judged.to; time.Sleep(d.duration(0, 300*time.Millisecond)) {
+		d := d.fork()
+		clients.Go(func() {
+			r := w.newRequest(d)
+			r.tenant = w.tenants[len(w.tenants)-1]
+			r.system = common
+			r.setPrompt(d, chatAPI, []string{d.words(20)}, members)
+			w.send(d, r)
+		})
+	}
+}
+
+var (
+	promptTokens = regexp.MustCompile(`"prompt_tokens": ?(\d+)`)
+	cachedTokens = regexp.MustCompile(`"cached_tokens": ?(\d+)`)
+)
+
+// count returns a figure of the usage in an engine's answer, or 0.
+func (v *visit) count(member *regexp.Regexp) float64 {
+	match := member.FindSubmatch(v.answer)
+	if match == nil {
+		return 0
+	}
+	n, _ := strconv.ParseFloat(string(match[1]), 64)
+	return n
+}
+
+// checkAgents judges --session-wait. Agents that evict each other have nearly all of their prompts computed again.
+func (w *world) checkAgents() {
+	plan := w.agents
+	if plan == nil {
+		return
+	}
+	var prompts, cached float64
+	for _, r := range w.requests {
+		v := w.answering(r)
+		if v == nil || r.tenant != plan.tenant || r.fresh {
+			continue
+		}
+		if plan.judged.contains(v.from) {
+			prompts += v.count(promptTokens)
+			cached += v.count(cachedTokens)
+		}
+		if wait := (span{r.from, v.from}); !plan.pays && wait.overlaps(plan.judged) {
+			w.expectAtMost(promiseNotHeld, wait.within(plan.judged), 1, "seconds for which it was held within %v: %v", plan.judged, r)
+		}
+	}
+	if plan.pays {
+		w.expectAtMost(promiseCached, 1-cached/max(prompts, 1), 0.7, "the part of the agents' %.0f prompt tokens that was computed from %v", prompts, plan.judged)
+	}
+}

@@ -1,0 +1,177 @@
+package combinations
+
+import (
+	"fmt"
+	"sync"
+	"time"
+)
+
+// backlogTime is for how long the teams send requests.
+const backlogTime = 60 * time.Second
+
+// team is a tenant whose workers each send one request after another.
+type team struct {
+	*tenantSpec
+	model string
+	// workers is 0 for a team that always has a backlog, and withinReserve for one that asks for no more than that.
+	workers int
+	tokens  int // of its longest answer
+	pause   time.Duration
+	begins  time.Duration
+	// followsUp says that it holds conversations, and stores that the engines keep them for it.
+	followsUp, stores bool
+}
+
+const withinReserve = -1
+
+// drawBacklog has teams that want more than the slots, for less time than they may wait.
+func drawBacklog(s *scenario, d dice) {
+	s.setFleet(d.between(1, 3), calmProfile)
+	s.settings["max-active"] = [...]int{1: d.between(4, 8), 2: d.between(2, 4), 3: d.between(2, 3)}[len(s.engines)]
+	s.settings["queue-wait"] = "8m"
+	s.limitBodies()
+	for i := range d.between(2, 3) {
+		s.addTeam(fmt.Sprint("team-", i), team{tokens: oneOf(d, 8, 12, 16)})
+	}
+	s.start(d, (*world).runTeams)
+}
+
+func (s *scenario) addTeam(name string, t team) *team {
+	t.tenantSpec, t.model = s.addTenant(name), mainModel
+	s.teams = append(s.teams, &t)
+	return &t
+}
+
+var backlogFeatures = []feature{
+	{"team-weights", 2, func(s *scenario, d dice) {
+		for _, t := range s.teams {
+			t.Weight = d.between(1, 3)
+		}
+	}},
+	{"classes", 1.5, func(s *scenario, d dice) {
+		s.addTeam("urgent", team{workers: 2, tokens: 4, pause: 3 * time.Second}).Class = d.between(0, 4)
+		s.addTeam("batch", team{workers: 2, tokens: 8}).Class = d.between(6, 9)
+	}},
+	{"late-teams", 0.7, func(s *scenario, d dice) { // the first team has the fleet to itself for a moment
+		s.settings["max-active"] = max(14/len(s.engines), 4)
+		s.teams[0].tokens = 16
+		begins := d.duration(500*time.Millisecond, 2*time.Second)
+		for _, t := range s.teams[1:] {
+			t.begins = begins
+		}
+		for i := range d.between(2, 11) {
+			s.addTeam(fmt.Sprint("late-", i), team{tokens: 16, begins: begins})
+		}
+	}},
+	{"reserved-team", 1, func(s *scenario, d dice) {
+		t := s.addTeam("reserved", team{workers: withinReserve, tokens: 8, pause: 3 * time.Second})
+		t.Reserved, t.Class = oneOf(d, 25, 50), oneOf(d, 5, 9)
+	}},
+	{"idle-reserves", 0.5, func(s *scenario, d dice) {
+		for i := range d.between(1, 12) {
+			s.addTenant(fmt.Sprint("idle-", i)).Reserved = d.between(1, 3)
+		}
+	}},
+	{"adapter-team", 1, func(s *scenario, d dice) {
+		s.engines[0].adapters = []string{adapter}
+		t := s.addTeam("tuning", team{workers: 1, tokens: 4, pause: 8 * time.Second})
+		t.model, t.Models, t.Reserved = adapter, []string{adapter}, oneOf(d, 0, 25, 50, 50)
+	}},
+	{"old-turns", 1.5, func(s *scenario, _ dice) { // the last class gets its slots only by waiting long
+		s.settings["queue-wait"] = "56s"
+		s.addTeam("patient", team{workers: 1, tokens: 4}).Class = 9
+	}},
+	{"follow-ups", 1, func(s *scenario, _ dice) {
+		for _, t := range s.teams {
+			t.followsUp = t.workers == 0
+		}
+	}},
+	{"stored-turns", 1, func(s *scenario, _ dice) {
+		s.addTeam("storing", team{workers: 2, tokens: 2, pause: 2 * time.Second, stores: true}).Class = 0
+	}},
+	{"small-engines", 1, func(s *scenario, _ dice) { // they run no more than --max-active says
+		for _, e := range s.engines {
+			e.profile.MaxSeqs = s.slotsOf(e)
+		}
+	}},
+}
+
+// slotsOf is what --max-active gives an engine in a calm seed.
+func (s *scenario) slotsOf(e *engineSpec) int {
+	maxActive, _ := s.settings["max-active"].(int)
+	weight, _ := e.keys["weight"].(int)
+	return maxActive * max(weight, 1)
+}
+
+func (t *tenantSpec) weight() float64 { return float64(max(t.Weight, 1)) }
+
+// workersOf gives a team with a backlog twice its share of the slots and two more, or all slots if it begins alone.
+func (w *world) workersOf(t *team) int {
+	slots, weights, isAlone := 0, 0.0, true
+	for _, e := range w.engines {
+		slots += w.slotsOf(e)
+	}
+	for _, other := range w.teams {
+		if other.workers == 0 {
+			weights += other.weight()
+			isAlone = isAlone && (other == t || other.begins > t.begins)
+		}
+	}
+	switch {
+	case t.workers == withinReserve:
+		return max(slots*t.Reserved/100, 1)
+	case t.workers > 0:
+		return t.workers
+	case isAlone:
+		return slots + 2
+	}
+	return int(2*float64(slots)*t.weight()/weights) + 2
+}
+
+func (w *world) runTeams(d dice) {
+	end := w.now() + backlogTime
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	for _, t := range w.teams {
+		for range w.workersOf(t) {
+			d := d.fork()
+			workers.Go(func() {
+				time.Sleep(t.begins + d.duration(0, 400*time.Millisecond))
+				w.runWorker(d, t, end)
+			})
+		}
+	}
+}
+
+func (w *world) runWorker(d dice, t *team, end time.Duration) {
+	c := &conversation{tenant: t.tenantSpec, model: t.model}
+	for w.now() < end {
+		tokens := d.between(t.tokens/2, t.tokens)
+		switch {
+		case t.stores:
+			w.continueStored(d, c, tokens)
+		case t.followsUp && c.last == nil:
+			w.talk(d, c, d.words(12000), tokens)
+		case t.followsUp:
+			w.talk(d, c, d.words(40), tokens)
+		default:
+			w.talk(d, &conversation{tenant: t.tenantSpec, model: t.model}, d.words(100), tokens)
+		}
+		time.Sleep(t.pause/2 + d.duration(10*time.Millisecond, 50*time.Millisecond+t.pause))
+	}
+}
+
+// continueStored sends the next turn of a conversation that an engine stores.
+func (w *world) continueStored(d dice, c *conversation, tokens int) {
+	r := w.newRequest(d)
+	r.tenant, r.model = c.tenant, c.model
+	members := map[string]any{"max_output_tokens": tokens, "store": true}
+	if c.last != nil {
+		if id := responseID.FindSubmatch(c.last.answer); id != nil {
+			members["previous_response_id"], r.pinned = string(id[1]), true
+		}
+	}
+	r.setPrompt(d, responsesAPI, []string{d.words(40)}, members)
+	w.send(d, r)
+	c.last = r
+}

@@ -1,0 +1,166 @@
+package combinations
+
+import (
+	"flag"
+	"fmt"
+	"slices"
+	"testing"
+)
+
+// promise is the name of a check, as failures and the report print it.
+type promise string
+
+// promises has them all, so that the report can tell which have judged nothing.
+var promises []promise
+
+func newPromise(name string) promise {
+	promises = append(promises, promise(name))
+	return promise(name)
+}
+
+// These hold in all seeds.
+var (
+	promiseNoPanic     = newPromise("nothing panics")
+	promiseInTime      = newPromise("every request ends in time")
+	promiseAnswer      = newPromise("a client gets its own answer or a documented error")
+	promiseOnce        = newPromise("every request is logged and counted once")
+	promiseService     = newPromise("a request succeeds if an engine could serve it")
+	promiseRetry       = newPromise("a retry goes to another engine")
+	promiseIdleFleet   = newPromise("no request waits while all healthy engines are idle")
+	promiseRights      = newPromise("engines get only what a tenant may send")
+	promisePayment     = newPromise("a tenant pays only for work")
+	promiseConcurrency = newPromise("a limit on concurrent requests holds")
+	promiseRequestRate = newPromise("a rate of requests holds")
+	promiseTokenRate   = newPromise("a rate of tokens holds")
+	promisePeak        = newPromise("a burst takes no more than the slots for each node")
+	promiseUnreserved  = newPromise("other tenants leave a reserve free")
+	promiseControl     = newPromise("a control request has its effect")
+	promiseUpdate      = newPromise("a pause or an update is no stall")
+	promiseTransfer    = newPromise("the legs of a split request fit together")
+	promiseSide        = newPromise("a conversation keeps its side")
+	promiseRest        = newPromise("nothing is held when traffic has ended")
+	promiseBodyBudget  = newPromise("the whole body budget is free when traffic has ended")
+	promiseFresh       = newPromise("a new request is served as by a fresh node")
+)
+
+// These are judged in calm seeds.
+var (
+	promiseCalm        = newPromise("every request of a calm seed succeeds")
+	promiseWithinRates = newPromise("a tenant within its rates is served")
+	promiseSideSlots   = newPromise("a side runs no more requests than it has slots")
+	promiseEngineSlots = newPromise("no request waits inside an engine")
+	promiseSideBusy    = newPromise("no request waits while its side has fewer requests than slots")
+	promiseEngineBusy  = newPromise("no request waits while an engine has a free slot")
+	promiseClasses     = newPromise("classes go in order")
+	promiseWeights     = newPromise("weights divide the time of the slots")
+	promiseNoStarving  = newPromise("no tenant starves")
+	promiseReserve     = newPromise("a reserve is there for its tenant")
+	promiseReserveSize = newPromise("reserves idle no more than their size")
+	promiseShare       = newPromise("a trial gets its share")
+	promiseSameEngine  = newPromise("conversations keep their engine")
+	promiseCached      = newPromise("prompts stay cached where holding pays")
+	promiseNotHeld     = newPromise("no turn is held where holding does not pay")
+)
+
+// knownFailure switches a check off in the seeds that have all of some features, or in all seeds.
+type knownFailure struct {
+	promise  promise
+	features []string
+	reason   string
+}
+
+// switchedOff lists the checks that the gateway fails. They still judge, and the report counts their failures.
+// Delete a row together with the repair of its reason.
+var switchedOff = []knownFailure{
+	{promiseEngineSlots, nil, "The queue grants a slot of a model, and routing may then choose an engine that is full."},
+	{promiseEngineBusy, nil, "One engine's excess counts against the free slots of the others."},
+	{promiseClasses, []string{"stored-turns"}, "A stored conversation waits until its engine is below --max-active, and others may fill it beyond that."},
+	{promiseNoStarving, []string{"late-teams"}, "A tenant is charged for the slots that it took while no other waited."},
+	{promiseWeights, []string{"late-teams"}, "A tenant is charged for the slots that it took while no other waited."},
+	{promiseReserveSize, []string{"idle-reserves"}, "Each reserve is rounded up by itself."},
+	{promiseReserveSize, []string{"adapter-team"}, "A reserve counts the slots of engines that its tenant may not use."},
+	{promiseSide, []string{"no-metrics", "long-answers"}, "Without metrics a long answer looks like no progress, so the other side serves."},
+	{promiseShare, []string{"no-metrics", "long-answers"}, "Without metrics a long answer looks like no progress, so the other side serves."},
+	{promisePeak, []string{"no-metrics", "long-answers"}, "The excess of an engine that seems to make no progress is not counted."},
+	{promiseSideSlots, []string{"no-metrics", "long-answers"}, "The excess of an engine that seems to make no progress is not counted."},
+	{promiseSideBusy, []string{"trial", "no-metrics", "long-answers"}, "A request that changes sides has waited beside the free slots of its new side."},
+	{promiseCached, []string{"new-share"}, "A session's place stays under the name of its earlier side, so its turns are never held again."},
+	{promiseCached, []string{"new-tenant", "tools"}, "Single calls with tools count as sessions that don't return, which ends holding for all tenants."},
+	{promiseNotHeld, []string{"trial"}, "The speed of prefill is learned for a model, and looked up for a side."},
+}
+
+var allChecks = flag.Bool("all-checks", false, "also fail on the checks of the list switchedOff")
+
+func (k knownFailure) String() string {
+	if len(k.features) == 0 {
+		return fmt.Sprintf("%q", k.promise)
+	}
+	return fmt.Sprintf("%q with %s", k.promise, featureList(k.features))
+}
+
+// knownFailureOf returns the row that switches a check off in this scenario.
+func (s *scenario) knownFailureOf(p promise) (knownFailure, bool) {
+	for _, k := range switchedOff {
+		if k.promise == p && !slices.ContainsFunc(k.features, func(name string) bool { return !s.has(name) }) {
+			return k, true
+		}
+	}
+	return knownFailure{}, false
+}
+
+// maxFailures bounds what a run prints.
+const maxFailures = 5
+
+// fail reports a broken promise. The caller may hold w.mu, as with the functions below.
+func (w *world) fail(p promise, format string, args ...any) {
+	w.tallyMu.Lock()
+	defer w.tallyMu.Unlock()
+	if known, isOff := w.knownFailureOf(p); isOff && !*allChecks {
+		w.tally.Known[known.String()] = 1
+		return
+	}
+	w.failures[p]++
+	if w.failures[p] <= maxFailures {
+		w.t.Errorf("broken promise %q: %s", p, fmt.Sprintf(format, args...))
+	}
+}
+
+// judge counts a case that a check has looked at, and that could have failed it.
+func (w *world) judge(promises ...promise) {
+	w.tallyMu.Lock()
+	defer w.tallyMu.Unlock()
+	for _, p := range promises {
+		w.tally.Judged[p]++
+	}
+}
+
+// expect judges one case.
+func (w *world) expect(p promise, holds bool, format string, args ...any) {
+	w.judge(p)
+	if !holds {
+		w.fail(p, format, args...)
+	}
+}
+
+// expectAtMost judges a figure against a limit that has a margin, and notes how much of the limit it took.
+func (w *world) expectAtMost(p promise, figure, limit float64, format string, args ...any) {
+	w.expect(p, figure <= limit, "%.3g, want at most %.3g: "+format, append([]any{figure, limit}, args...)...)
+	w.tallyMu.Lock()
+	defer w.tallyMu.Unlock()
+	if _, isOff := w.knownFailureOf(p); !isOff {
+		w.tally.Closest[p] = max(w.tally.Closest[p], figure/limit)
+	}
+}
+
+func TestSwitchedOffChecksNameFeaturesAndAReason(t *testing.T) {
+	for _, k := range switchedOff {
+		if k.reason == "" {
+			t.Errorf("%v has no reason", k)
+		}
+		for _, name := range k.features {
+			if !slices.ContainsFunc(features, func(f feature) bool { return f.name == name }) {
+				t.Errorf("%v: there is no feature %q", k, name)
+			}
+		}
+	}
+}
