@@ -84,7 +84,9 @@ func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 		f.want(<-running, 200)
 	}, withQueue(1), with(withAbortPaths), with(func(c *rigConfig) {
 		c.AbortAtPeers = func(_ context.Context, message []byte) []string {
-			sent = message
+			if !strings.Contains(string(message), "poll") {
+				sent = message
+			}
 			return []string{"gw-2"}
 		}
 	}))

@@ -31,22 +31,23 @@ type admission struct {
 
 	demands     [2]*backend.Demand // see beginDemand
 	work        backend.Work       // of the last attempt
+	end         attempt.End        // of the last attempt
+	refusals    refusalState
 	queue       queueState
 	abort       abortState
 	query       *kvlookup.Query // nil unless the KV index was asked
 	ticket      *router.Ticket  // of the last attempt
 	holdsTicket bool            // releaseTicket is due
-	opened      bool            // the answer's pauses are limited
 	job         *backgroundJob  // nil unless the ticket may outlast the request
 	begun       bool            // the router knows that the backend has begun its answer
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
 	placePool     string // the pool in which it asked for a place
-	answered      bool   // the client has had a whole, successful answer
-	answeredEmpty bool   // but it had no text
+	answeredEmpty bool   // its whole answer had no text
 
-	hasSocketSlot bool // it counts toward Config.MaxSockets
+	heldID        string // see claimBodyID
+	hasSocketSlot bool   // it counts toward Config.MaxSockets
 
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
@@ -149,7 +150,7 @@ func (x *admission) awaitTurn(ctx context.Context) error {
 // *apierror.Error.
 func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err error) {
 	x.countAttempt()
-	out = attempt.Request{Header: x.attemptHeader(), Body: x.body.data}
+	out = attempt.Request{Header: x.attemptHeader(b), Body: x.body.data}
 	if b.Guarded() {
 		if out, err = x.caller.guardTransfers(&x.client, out); err != nil {
 			return out, err

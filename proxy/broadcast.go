@@ -21,9 +21,7 @@ func (x *admission) serveCommand() (*localReply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
 		return nil, err
 	}
-	command := x.client.endpoint.command
-	missed := append(x.abortWaiters(command), x.missedEngines()...)
-	return x.broadcast(*command, x.routing.backends, missed...)
+	return x.broadcast(*x.client.endpoint.command, x.routing.backends, x.missedEngines()...)
 }
 
 // missedEngines returns a failure for each engine that a command may be meant for and does not reach.
@@ -76,17 +74,19 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 			backends = append(backends, b)
 		}
 	}
-	if len(backends) == 0 && len(missed) == 0 {
-		return nil, noBackend(x.routing.backends)
-	}
 	x.caller.prepareHeader(c)
 	delete(c.r.Header, "Accept-Encoding")
-	results := control.Broadcast(c.r.Context(), backends, &control.Request{
-		Command: command, Method: c.r.Method, Target: x.routing.target(), Header: c.r.Header, Body: x.body.data,
-		AsAdmin: c.endpoint.command != nil, // not for what every client may ask, such as `ollama stop`
+	results := x.sendAbort(x.readAbort(&command), func() []EngineResult {
+		return control.Broadcast(c.r.Context(), backends, &control.Request{
+			Command: command, Method: c.r.Method, Target: x.routing.target(), Header: c.r.Header, Body: x.body.data,
+			AsAdmin: c.endpoint.command != nil, // not for what every client may ask, such as `ollama stop`
+		})
 	})
-	x.result.Attempts = len(results)
+	x.result.Attempts = len(backends)
 	results = append(results, missed...)
+	if len(results) == 0 {
+		return nil, noBackend(x.routing.backends)
+	}
 	if !isTrusted(c.r) {
 		control.Anonymize(results)
 	}

@@ -25,6 +25,7 @@ type client struct {
 	r        *http.Request
 	upload   readDeadline // of r.Body
 	id       string
+	ownID    bool      // the client has chosen id
 	endpoint *endpoint // nil for an unknown path
 
 	header   http.Header
@@ -43,7 +44,8 @@ type readDeadline interface {
 func (c *client) open(cfg *activeConfig) {
 	c.cfg = cfg
 	c.cfg.stripPrefix(c.r.URL)
-	c.id, c.endpoint = requestID(c.r.Header), c.cfg.endpointOf(c.r.URL.Path)
+	c.id, c.ownID = requestID(c.r.Header)
+	c.endpoint = c.cfg.endpointOf(c.r.URL.Path)
 	h := c.header
 	h["X-Request-Id"] = []string{c.id}
 	if strings.HasPrefix(c.r.URL.Path, "/v1/messages") { // Anthropic's

@@ -13,6 +13,7 @@
 //	awaitTurn  waitInQueue    until the model's backends have room   queue.go
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
 //	route                     among the backends of this moment      candidates.go, exclusion.go, groups.go
+//	judge                     whole, refused, aborted or broken      end.go, unexplained.go, abort.go
 //	note...                   what the answer teaches                learn.go, refusal.go, background.go
 //	close                     releases all, publishes the record     release.go, record.go
 //
@@ -53,7 +54,8 @@
 //
 //   - Headers: 64 KiB, 10 s from the first byte; 1,000 streams on an HTTP/2 connection.
 //   - Bodies: MaxBodyBytes each, BodyBudget together with their copies; pauses of UploadIdle, UploadLimit in all.
-//   - Held back before a stream's first output: 1 MiB.
+//   - Held back before a stream's first output, or of an unstreamed answer: 1 MiB.
+//   - An abort that no command explains: withheld for 3 s at most.
 //   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, or its last 16 KiB.
 //   - Each read from a backend after the first output: StreamIdle. Before it: see backend.ErrLost.
 //   - Each write to a client, or to a WebSocket's backend: WriteIdle.

@@ -158,8 +158,8 @@ var doorScenarios = []struct {
 		f.add("broken", answers(500, "application/json", `{"error":"CUDA error"}`))
 		f.add("good", delayed(time.Second, repeatsRequest))
 		failed := f.flood(100, 20*time.Millisecond, chatPath, func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 2000))) })
-		if failed == 0 || failed > 15 {
-			f.Errorf("%d of 100 requests failed: want the few that open the breaker", failed)
+		if (failed > 0) != f.isPicker() || failed > 15 {
+			f.Errorf("%d of 100 requests failed: want only the few that open the breaker, and only where none can move", failed)
 		}
 	}},
 	{"an engine's errors pass", nil, func(f *virtualFleet) {

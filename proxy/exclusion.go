@@ -14,6 +14,8 @@ var (
 	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
 	excludedLost       = router.Exclusion{Why: "may still work on the request"}
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
+	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
+	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
 	excludedOverfull   = router.Exclusion{Why: "far over --max-active"}
 	excludedNoProgress = router.Exclusion{Why: "at --max-active without progress"}
 	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
@@ -79,6 +81,7 @@ func (r *routing) excludeWithoutPath() {
 func (x *admission) readCandidates() {
 	x.routing.readFleet()
 	x.routing.excludeAvoided()
+	x.excludeForTest()
 	// Before the groups, since the queue admits requests for the other side's slots while an engine answers nothing.
 	x.excludeFull(excludedNoProgress, 1, (*router.Backend).NoProgress)
 	x.excludeOtherGroups()
@@ -94,14 +97,15 @@ func (r *routing) excludeAvoided() {
 	credentials := r.credentialScope()
 	client := backend.Scope{Client: r.clientName()}
 	longPrompts := backend.Scope{LongPrompts: r.request.Model}
-	avoided := pool.Avoided(credentials, client)
+	kind, clientsKind := backend.Scope{Kind: r.kind()}, backend.Scope{Kind: r.kind(), Client: client.Client}
+	avoided := pool.Avoided(credentials, client, kind, clientsKind)
 	for _, b := range pool.Avoided(longPrompts) {
 		if r.exceedsContext(b) {
 			avoided = append(avoided, b)
 		}
 	}
 	for _, b := range r.replaceable(avoided...) {
-		r.request.Exclude(b, r.avoidance(b, credentials, client, longPrompts))
+		r.request.Exclude(b, r.avoidance(b, credentials, client, kind, clientsKind, longPrompts))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/observe"
@@ -32,9 +33,10 @@ const (
 
 // countForBackend adds a finished request to the figures of its backend.
 func (x *admission) countForBackend(r *observe.Record) {
-	reached := x.answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
+	answered := x.end == attempt.Whole
+	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Decision != nil && !x.unknownSource && x.routing.request.Work != router.WorkNone {
-		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: x.answered, Empty: x.answeredEmpty, LostTokens: x.routing.lostTokens})
+		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: answered, Empty: x.answeredEmpty, LostTokens: x.routing.lostTokens})
 	}
 }
 

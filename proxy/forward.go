@@ -12,8 +12,7 @@ import (
 	"kvca/router"
 )
 
-// attempt sends the request to the ticket's backend, waits for the response's headers, and reports
-// failures to the backend's breaker.
+// attempt sends the request to the ticket's backend, and waits for the response's headers.
 func (x *exchange) attempt(ctx context.Context) (o attempt.Outcome) {
 	b := x.p.pool.Of(x.ticket.Backend)
 	if b == nil {
@@ -48,6 +47,9 @@ func (x *admission) upstreamError(err error) error {
 		}
 		list, _ := x.p.pool.Model(x.routing.parsed.Model)
 		return noBackend(list)
+	}
+	if err == attempt.ErrStopped {
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: stoppedMessage}
 	}
 	if why := stallReason(err); why != "" {
 		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: why}

@@ -195,7 +195,7 @@ func TestLightLoadSpreadsEvenly(t *testing.T) {
 	}
 }
 
-func TestA500IsPassedOnAtOnce(t *testing.T) {
+func TestA500OfEveryEngineIsTriedTwice(t *testing.T) {
 	g := newRig(t, 4)
 	total := 0
 	for _, e := range g.engines {
@@ -205,7 +205,7 @@ func TestA500IsPassedOnAtOnce(t *testing.T) {
 	for _, e := range g.engines {
 		total += int(e.served.Load())
 	}
-	if total != 1 || !strings.Contains(text, "engine says 500") {
+	if total != 2 || !strings.Contains(text, "engine says 500") {
 		t.Errorf("a 500 took %d attempts; answer %s", total, text)
 	}
 	if n := g.blocks.Stats().Locations; n != 0 {

@@ -1,10 +1,7 @@
 package proxy
 
 import (
-	"crypto/rand"
-	"encoding/hex"
 	"maps"
-	mathrand "math/rand/v2"
 	"net/http"
 	"strconv"
 	"strings"
@@ -50,28 +47,6 @@ func dropUnderscores(h http.Header) {
 			delete(h, name)
 		}
 	}
-}
-
-// requestID is the client's own id if it is fit for a log line, else a new one.
-func requestID(h http.Header) string {
-	if ids := h["X-Request-Id"]; len(ids) == 1 && validRequestID(ids[0]) {
-		return ids[0]
-	}
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	return hex.EncodeToString(b[:])
-}
-
-func validRequestID(id string) bool {
-	if id == "" || len(id) > 128 {
-		return false
-	}
-	for i := range len(id) {
-		if id[i] <= ' ' || id[i] > '~' {
-			return false
-		}
-	}
-	return true
 }
 
 // prepareHeader turns the client's header, in place, into the one that backends get.
@@ -136,19 +111,16 @@ func (x *admission) withBodyPriority(body []byte, b *backend.Backend) ([]byte, e
 	return edited, nil
 }
 
-// attemptHeader is the header of the next attempt. It has an id of its own: vLLM takes
-// X-Request-Id for its own id of the request, and two alike at once could end its engine.
-// It begins with the request's id, so that the engine's logs can be searched for that.
-// Trusted clients steer engines, and may need an id that two engines know: theirs stays.
-func (x *admission) attemptHeader() http.Header {
+// attemptHeader is the header of the next attempt, which goes to b.
+func (x *admission) attemptHeader(b *backend.Backend) http.Header {
 	if x.result.Attempts > 1 { // the attempt before may still read its own
 		x.client.r.Header = maps.Clone(x.client.r.Header)
 	}
-	id := x.client.id
-	if !x.caller.trusted {
-		id += "-" + strconv.FormatUint(mathrand.Uint64(), 36) // no secret
+	if id := x.attemptID(b); id != "" {
+		x.client.r.Header["X-Request-Id"] = []string{id}
+	} else {
+		delete(x.client.r.Header, "X-Request-Id")
 	}
-	x.client.r.Header["X-Request-Id"] = []string{id}
 	if x.span != nil {
 		x.span.Attempt(x.ticket.Backend.ID, x.client.r.Header)
 	}

@@ -34,6 +34,7 @@ type routing struct {
 	request         router.Request
 	backends        []*router.Backend
 	conversation    uint64 // hash of tenant, model and first message; 0 without messages
+	hasTools        bool
 	groupKey        groupKey
 	lostTokens      int64  // by a change of its tools or system text since the last turn
 	fingerprint     uint64 // see hashPrompt

@@ -1,9 +1,6 @@
 package proxy
 
 import (
-	"cmp"
-	"io"
-	"net/http"
 	"time"
 
 	"kvca/proxy/backend"
@@ -16,16 +13,8 @@ import (
 
 // noteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
 func (x *admission) noteOutcome(o *attempt.Outcome) {
-	o.Refused = o.Response != nil && x.noteRefusal(o.Source, o.Response)
-	x.noteFailure(o)
-}
-
-// noteFailure is the part of noteOutcome that does not look at the response.
-func (x *admission) noteFailure(o *attempt.Outcome) {
+	o.Unfit = o.Response != nil && x.noteRefusal(o.Source, o.Response)
 	o.EndSpan(x.span)
-	if o.Failure != backend.NoFailure && (o.Err == nil || x.client.r.Context().Err() == nil) {
-		o.Source.ReportEnd(o.Failure, x.routing.origin())
-	}
 }
 
 // noteHeaders takes an answer whose body is about to be scanned. One that is not streamed begins for
@@ -57,19 +46,23 @@ func (x *admission) noteResponseID(id string) {
 	}
 }
 
-// noteOutput tells the router and the pool once the backend has begun a successful response. It limits
-// the answer's pauses from its opening on, where the limit on the first output ends. An error event in
-// place of the first output is a refusal.
-func (x *admission) noteOutput(o *attempt.Outcome) {
-	if !x.begun && o.Cause == backend.UnknownCause {
-		o.Cause = o.Answer.Cause
-		x.noteCause(o)
-	}
-	if !x.opened && o.Answer.Opened() {
-		x.opened = true
+// noteOpening limits the answer's pauses from its opening on, where the limit on the first output ends.
+func (x *admission) noteOpening(o *attempt.Outcome) {
+	if o.Answer.Opened() {
 		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
 	}
-	if x.begun || !o.Answer.Began() {
+}
+
+// noteOutput tells the router and the pool once the backend has begun a successful response. An error event in
+// place of the first output is a refusal.
+func (x *admission) noteOutput(o *attempt.Outcome) {
+	a := o.Answer
+	if !a.HadOutput() && o.Cause == backend.UnknownCause {
+		o.Cause = a.Cause
+		x.noteCause(o)
+	}
+	x.noteOpening(o)
+	if x.begun || !a.HadOutput() {
 		return
 	}
 	x.begun = true
@@ -79,59 +72,8 @@ func (x *admission) noteOutput(o *attempt.Outcome) {
 		backend.MarkOutput(o.RawBody)
 	}
 	if b := x.servingBackend(); b != nil {
-		b.ReportBegin()
+		x.noteServed(b)
 	}
-}
-
-// noteClientLeft reports whether the client has left before the answer's end, and then charges what it
-// got. If it has left later, the answer counts as ended. writeErr is that of the last write to it.
-func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
-	gone := x.client.hasLeft()
-	if (writeErr != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
-		if a.Success {
-			x.chargeUsage(&a.Scanner)
-		}
-		x.result.Chunks = a.Chunks
-		x.result.Abandoned = true
-		return true
-	}
-	if gone || writeErr != nil {
-		a.Err = io.EOF
-	}
-	return false
-}
-
-// noteEnd learns from an answer that has ended; err is io.EOF unless it broke. It returns the client's
-// error for an answer that is not whole, and else nil.
-func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
-	a.End()
-	x.result.Chunks = a.Chunks
-	x.noteJobStatus(a)
-	if x.begun || a.HadOutput() {
-		x.chargeUsage(a)
-	}
-	switch {
-	case err != io.EOF || a.StoppedShort():
-		x.p.metrics.brokenStreams.Inc()
-		x.result.Broken = true
-		if x.client.isCutOff() {
-			return shuttingDown()
-		}
-		x.reportToBreaker(backend.StreamFailure)
-		return &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(err), "The backend's stream ended before it was complete.")}
-	case a.Failed:
-		if a.Cause == backend.UnknownCause || a.Cause == backend.Unavailable && x.begun {
-			x.reportToBreaker(backend.StreamFailure)
-			x.result.Broken = true
-		}
-		x.p.metrics.engineErrors.Inc()
-	case a.Success:
-		x.answered = true
-		x.reportSuccess()
-		x.learnUsage(a)
-		x.learnOutput(a)
-	}
-	return nil
 }
 
 // servingBackend is the backend whose answer the client gets; nil if that is unknown or removed.
@@ -157,25 +99,33 @@ func (x *admission) reportSuccess() {
 	}
 }
 
-// learnUsage passes the engine's token counts to the router, the KV index and metrics.
-func (x *admission) learnUsage(a *answer.Scanner) {
-	e, model := x.client.endpoint, x.routing.parsed.Model
-	u, reported := a.Usage()
-	if !reported {
-		if e.computes && e.cbr != cbr.Other {
-			x.p.metrics.noUsage.WithLabelValues(model).Inc()
-		}
-		return
+// countUsage passes the engine's token counts to the request's record and to metrics, if it has reported any.
+func (x *admission) countUsage(a *answer.Scanner) (u answer.Usage, reported bool) {
+	if u, reported = a.Usage(); !reported {
+		return u, false
 	}
 	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
 		u.Cached = min(a.PrefillUsage.Cached, u.Prompt)
 	}
 	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
-	x.p.metrics.usage(model, u)
+	x.p.metrics.usage(x.routing.parsed.Model, u)
+	return u, true
+}
+
+// learnUsage is countUsage for a whole answer, whose counts also teach the router and the KV index.
+func (x *admission) learnUsage(o *attempt.Outcome) {
+	e, a := x.client.endpoint, &o.Answer.Scanner
+	u, reported := x.countUsage(a)
+	if !reported {
+		if e.computes && e.cbr != cbr.Other {
+			x.p.metrics.noUsage.WithLabelValues(x.routing.parsed.Model).Inc()
+		}
+		return
+	}
 	if !x.isMeasuredBy(a) || x.unknownSource {
 		return
 	}
-	if a.DecodeLeg { // the cached tokens are not this engine's
+	if o.DecodeLeg { // the cached tokens are not this engine's
 		x.ticket.Observe(u.Prompt, -1)
 		return
 	}

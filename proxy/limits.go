@@ -50,19 +50,10 @@ func (r *routing) estimateTokens() int64 {
 // chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
 // estimate and a token for each event.
 func (x *admission) chargeUsage(a *answer.Scanner) {
-	a.End()
 	if u, reported := a.Usage(); reported {
 		x.caller.charged = u.Prompt + max(u.Completion, 0)
 	} else {
 		x.caller.charged = x.routing.estimateTokens() + a.Chunks
-	}
-}
-
-// chargeIfAbandoned charges the estimate if the client has left an attempt that had no answer yet. The
-// engine may have computed the prompt.
-func (x *admission) chargeIfAbandoned() {
-	if x.client.hasLeft() {
-		x.caller.charged = x.routing.estimateTokens()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/observe"
 	"kvca/state/collect"
 )
@@ -22,6 +23,7 @@ type metrics struct {
 	cached         *prometheus.CounterVec
 	completion     *prometheus.CounterVec
 	noUsage        *prometheus.CounterVec
+	attempts       [attempt.Ends]prometheus.Counter // by end; none for Open
 	retries        prometheus.Counter
 	retriesDenied  prometheus.Counter
 	brokenStreams  prometheus.Counter
@@ -34,7 +36,7 @@ type metrics struct {
 
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := collect.With(reg)
-	return &metrics{
+	m := &metrics{
 		requests: f.CounterVec("kvca_requests_total",
 			"Requests of clients by endpoint, model and status code; 499 means that the client left first.", "endpoint", "model", "code"),
 		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", observe.SecondsBuckets(), "endpoint"),
@@ -47,7 +49,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		noUsage:       f.CounterVec("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams without include_usage.", "model"),
 		retries:       f.Counter("kvca_retries_total", "Requests retried at another backend."),
 		retriesDenied: f.Counter("kvca_retries_denied_total", "Retries at another backend that were skipped because the retry budget was spent."),
-		brokenStreams: f.Counter("kvca_broken_responses_total", "Answers that broke off after they had begun."),
+		brokenStreams: f.Counter("kvca_broken_responses_total", "Answers that broke off, failed or were aborted unasked after they had begun."),
 		engineErrors:  f.Counter("kvca_engine_error_events_total", "Streams in which the engine itself reported an error."),
 		panics:        f.Counter("kvca_panics_total", "Panics recovered while serving a request."),
 		searches: f.CounterVec("kvca_response_searches_total",
@@ -55,6 +57,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		modelFallbacks: f.CounterVec("kvca_fallback_models_total", "Requests that another model answered, by the model that they were for.", "model"),
 		sockets:        f.Gauge("kvca_websockets", "WebSockets that are open."),
 	}
+	attempts := f.CounterVec("kvca_attempts_total", "Attempts at a backend by how they ended: whole, refused before any output, aborted on request, or broken.", "end")
+	for end := attempt.Whole; end < attempt.Ends; end++ {
+		m.attempts[end] = attempts.WithLabelValues(end.String())
+	}
+	return m
 }
 
 func (m *metrics) request(r *observe.Record) {

@@ -94,11 +94,14 @@ func TestSGLangsOwnPromptIsMatchedToo(t *testing.T) {
 	}
 }
 
-func TestAnErrorInALineIsCountedAndPasses(t *testing.T) {
+func TestAnErrorInALineIsCountedAndKeepsItsText(t *testing.T) {
 	g := newRig(t, 1)
 	g.engines[0].answer(ndjson([]string{ollamaChunk, `{"error":"out of memory"}`}, nil))
-	if text := g.expect(200, "/api/chat", ollamaChat("", "hi")); text != ollamaChunk+"\n"+`{"error":"out of memory"}`+"\n" {
-		t.Errorf("the stream changed to %q", text)
+	resp := g.post("/api/chat", ollamaChat("", "hi"))
+	text, _ := io.ReadAll(resp.Body) // it is cut
+	resp.Body.Close()
+	if last, _ := strings.CutPrefix(string(text), ollamaChunk+"\n"); !strings.HasPrefix(last, `{"error":"The backend failed before its stream was complete: out of memory"`) {
+		t.Errorf("the stream is %q", text)
 	}
 	if !strings.Contains(g.metrics(), "kvca_engine_error_events_total 1") {
 		t.Error("the error was not counted")

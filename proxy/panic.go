@@ -34,7 +34,7 @@ func (p *Proxy) guardHandler(h http.Handler) http.Handler {
 		if caught.Value == http.ErrAbortHandler {
 			panic(http.ErrAbortHandler)
 		}
-		id := requestID(r.Header)
+		id, _ := requestID(r.Header)
 		p.reportPanic(caught, id).Write(w, apierror.OpenAI, id)
 	})
 }

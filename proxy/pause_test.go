@@ -123,7 +123,7 @@ func TestUpdateOfSGLangGetsNoCanary(t *testing.T) {
 }
 
 func TestHangIsFoundAfterACommand(t *testing.T) {
-	for name, commands := range map[string][]string{"a pause that is over": {"/pause", "/resume"}, "a pause that fails": {"/pause"}} {
+	for name, commands := range map[string][]string{"a pause that is over": {"/pause?mode=keep", "/resume"}, "a pause that fails": {"/pause"}} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			f.openOperatorPorts()
 			s := f.addScheduler((*scheduler).asVLLM)
@@ -232,7 +232,8 @@ func TestRefusalInsideAStreamMovesOn(t *testing.T) {
 		"502":                    {"chat", 502, "no", true, 1},
 		"503":                    {"chat", 503, "no", true, 1},
 		"504":                    {"chat", 504, "no", true, 1},
-		"500":                    {"chat", 500, "no", false, 1},
+		"500":                    {"chat", 500, "no", true, 1},
+		"400":                    {"chat", 400, "no", false, 0},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			api := streamAPIs[c.api]

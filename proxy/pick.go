@@ -21,6 +21,7 @@ type pick struct {
 	admission
 	plane   dataplane.Stream
 	started bool // the client's status has been sent
+	foreign bool // see foreignResponse
 	// routePath is the client's path if it has a prefix that the data plane's route removes, and else "".
 	routePath string
 }
@@ -89,8 +90,11 @@ func (x *pick) forward(ctx context.Context) error {
 	x.body.release()
 	o := x.awaitResponse(x.withWork(ctx), offered)
 	defer o.Close()
+	x.noteEnd(&o)
+	if x.end == attempt.Aborted && o.Err != nil {
+		return x.abortedError()
+	}
 	if o.Err != nil {
-		x.chargeIfAbandoned()
 		return x.upstreamError(o.Err)
 	}
 	return x.passAnswer(&o)
@@ -116,9 +120,9 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 		return offered
 	}
 	r := &x.routing
-	named, _ := x.ticket.Rank()
+	named, ranked := x.ticket.Rank()
 	for _, facts := range r.backends {
-		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) || facts.Ranks() <= named.Local {
+		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) || ranked && !b.SharesRankNumber(chosen, named) {
 			r.ruleOut(facts, excludedNoFallback)
 		}
 	}
@@ -139,7 +143,7 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	if backend.IsIncompleteError(o.Response) {
 		return incompleteRefusal(o.Response)
 	}
-	if o.Cause == backend.NoSuchRank && x.dropRank() { // the client is not to blame, and its next try is served
+	if o.Cause == backend.NoSuchRank && x.namedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
 	a := answer.NewReader(o.Response, x.client.endpoint.api(), nil)
@@ -152,18 +156,34 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	if err == nil {
 		err = x.passUntilOutput(o)
 	}
-	for err == nil && a.Err == nil {
+	for err == nil && a.Err == nil && !a.Suspended() {
 		err = x.passChunk(o)
 	}
-	if x.noteClientLeft(a, err) {
+	rest, last := a.Take(), a.Err == io.EOF
+	fault := x.finishAnswer(o, err)
+	x.noteRefusalOnce(o)
+	if x.result.Abandoned {
 		return errClientGone
 	}
-	last := a.Err == io.EOF
-	if fault := x.noteEnd(&a.Scanner, a.Err); fault != nil {
-		a.Chunk, last = slices.Concat(a.Chunk, a.ErrorEvent(fault, x.client.id)), a.Events
+	if fault != nil {
+		rest, last = slices.Concat(rest, a.ErrorEvent(fault, x.client.id)), a.Events
 	}
-	_ = x.plane.WriteBody(a.Chunk, last) // a client that is gone loses nothing
+	_ = x.plane.WriteBody(rest, last) // a client that is gone loses nothing
 	return nil
+}
+
+// noteRefusalOnce tells the pool of an unexplained refusal. No further attempt can show whose fault it was, so an
+// engine that keeps refusing requests with a rank loses its ranks.
+func (x *pick) noteRefusalOnce(o *attempt.Outcome) {
+	if x.foreign || !x.isUnexplained(o) {
+		return
+	}
+	b, kind := o.Source, x.routing.kind()
+	repeated := b.Refuses(kind)
+	x.noteUnexplained(o)
+	if x.namedRank() && repeated && (!b.HasServed() || x.refusals.avoided) {
+		b.ReportRefusedRanks()
+	}
 }
 
 // passUntilOutput passes a stream on up to its first output, and ends it if that takes longer than
@@ -173,8 +193,8 @@ func (x *pick) passUntilOutput(o *attempt.Outcome) (err error) {
 		return nil
 	}
 	a := o.Answer
-	inTime := a.LimitFirst(x.cfg.FirstOutputTimeout)
-	for err == nil && a.Err == nil && !a.Opened() && !a.Failed {
+	inTime := a.LimitOpening(x.cfg.FirstOutputTimeout)
+	for err == nil && a.Err == nil && !a.Opened() && !a.Failed && !a.Aborted {
 		err = x.passChunk(o)
 	}
 	if !inTime() {
@@ -183,21 +203,30 @@ func (x *pick) passUntilOutput(o *attempt.Outcome) (err error) {
 	return err
 }
 
-// passChunk hands back the chunk that was read last, and reads the next. The error is that of the write.
-func (x *pick) passChunk(o *attempt.Outcome) error {
+// passChunk reads the next chunk, and hands it back unless it is the last. The error is that of a write.
+func (x *pick) passChunk(o *attempt.Outcome) (err error) {
 	a := o.Answer
-	if len(a.Chunk) > 0 {
-		if err := x.plane.WriteBody(a.Chunk, false); err != nil {
-			return err
-		}
-	}
 	a.Next()
 	if !x.begun {
 		x.result.FirstByte = time.Since(x.result.Began)
 		x.noteOutput(o)
 		x.releaseRequest()
 	}
-	return nil
+	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
+		err = x.passPiece(a.Take())
+		x.judge(o)
+	}
+	if err == nil && a.Err == nil {
+		err = x.passPiece(a.Take())
+	}
+	return err
+}
+
+func (x *pick) passPiece(piece []byte) error {
+	if len(piece) == 0 {
+		return nil
+	}
+	return x.plane.WriteBody(piece, false)
 }
 
 // fail answers an error that the gateway itself makes, unless the response has begun.

@@ -54,10 +54,10 @@ func (x *pick) moveTicket(ctx context.Context, picked *backend.Backend, served s
 
 // noteResponse learns from an outcome what the HTTP door would, as far as it is the backend's own.
 func (x *pick) noteResponse(o *attempt.Outcome) {
-	failure, foreign := x.foreignResponse(o)
-	if foreign {
+	var failure backend.Failure
+	if failure, x.foreign = x.foreignResponse(o); x.foreign {
 		o.Failure, o.Cause = failure, backend.UnknownCause
-		x.noteFailure(o)
+		o.EndSpan(x.span)
 	} else {
 		x.noteOutcome(o)
 		x.noteCause(o)

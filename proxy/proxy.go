@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"kvca/proxy/backend"
@@ -39,6 +40,8 @@ type Proxy struct {
 	sessionWaits      *sessionWaits
 	reserves          atomic.Pointer[reserveTable] // see reservedPercent
 	aborts            *control.AbortLog
+	bodyIDs           sync.Map // see claimBodyID; bounded by the requests in flight
+	enforcer          control.Enforcer
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List

@@ -59,7 +59,7 @@ func TestRefusedRankIsDropped(t *testing.T) {
 				s.ranks.Store(int64(left))
 				failed := f.flood(20, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(i, 4000))) })
 				retries := int(f.retries()) // none at the picker's door
-				if failed+retries != 1 || retries == 0 && !isPicker(f) || s.refusals.Load() != 1 || f.pool.Get("a").Facts().Ranks() != left {
+				if failed+retries != 1 || retries == 0 && !f.isPicker() || s.refusals.Load() != 1 || f.pool.Get("a").Facts().Ranks() != left {
 					f.Errorf("%d requests failed after %d refusals, and the log is\n%s", failed, s.refusals.Load(), f.log)
 				}
 				s.ranks.Store(4)
@@ -72,7 +72,7 @@ func TestRefusedRankIsDropped(t *testing.T) {
 	}
 }
 
-func isPicker(f *virtualFleet) bool { return strings.Contains(f.Name(), "/picker/") }
+func (f *virtualFleet) isPicker() bool { return strings.Contains(f.Name(), "/picker/") }
 
 func TestClientGetsTheRefusalOfItsOwnRank(t *testing.T) {
 	inVirtualFleet(t, "header", func(f *virtualFleet) {

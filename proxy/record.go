@@ -80,6 +80,7 @@ func (x *admission) finalRecord() *observe.Record {
 		r.Alias = parsed.ClientModel
 	}
 	r.Tenant = x.caller.name()
+	r.End = x.end.String()
 	if x.span != nil {
 		r.Trace = x.span.TraceID()
 	}

@@ -47,8 +47,6 @@ func (x *admission) noteCause(o *attempt.Outcome) {
 		o.Source.ReportFullQueue(x.routing.credentialScope())
 	case o.Cause == backend.Paused:
 		o.Source.SuspectPause()
-	case o.Cause == backend.Unavailable:
-		o.Source.ReportEnd(backend.BadStatus, x.routing.origin())
 	case o.Cause == backend.NoSuchRank && o.Answer != nil:
 		o.Source.ReportRankRefusal(o.Answer.ErrorText)
 	case o.Cause == backend.TooLong:

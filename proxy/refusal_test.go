@@ -68,7 +68,7 @@ func TestClientMistakesOpenNoBreaker(t *testing.T) {
 						f.Error(r)
 					}
 				}
-				if n := a.served.Load() + b.served.Load(); f.breakerOpened() || n != 10 {
+				if n := a.served.Load() + b.served.Load(); f.breakerOpened() || n > 10+4 { // each engine is tested once without the id, and once by the other
 					f.Errorf("%d attempts, breaker opened: %t", n, f.breakerOpened())
 				}
 			})
@@ -89,13 +89,13 @@ func TestFailuresOfOneClientMoveOnlyThatClient(t *testing.T) {
 			turn(0, "::1")
 			f.add("other", status(400))
 			home.answer(status(500))
-			for i, want := range []int{500, 500, 500, 400} {
-				f.want(turn(i, "::2"), want)
+			for i := range 4 {
+				f.want(turn(i, "::2"), 400)
 			}
-			if f.breakerOpened() {
-				f.Error("one client opened the breaker")
+			if tried := home.served.Load() - 1; f.breakerOpened() || tried != 3 {
+				f.Errorf("one client tried its engine %d times, want 3; breaker opened: %t", tried, f.breakerOpened())
 			}
-			if r := turn(9, "::1"); r.backend != "home" || !f.breakerOpened() {
+			if r := turn(9, "::1"); home.served.Load() != 5 || !f.breakerOpened() {
 				f.Errorf("a second client: %v; breaker opened: %t", r, f.breakerOpened())
 			}
 		}, option)

@@ -22,6 +22,7 @@ var (
 	requestReleases = []func(*admission){
 		(*admission).releasePermit,
 		(*admission).releaseSocketSlot,
+		(*admission).releaseBodyID,
 		func(x *admission) { x.body.release() },
 		(*admission).endInFlight,
 	}

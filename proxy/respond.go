@@ -8,6 +8,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 )
 
@@ -17,9 +18,8 @@ func (x *exchange) respond(o *attempt.Outcome) error {
 		return incompleteRefusal(o.Response)
 	}
 	switch x.awaitOutput(o); {
-	case o.Err == errClientGone:
-		x.chargeIfAbandoned()
-		return o.Err
+	case x.end == attempt.Aborted && (o.Err != nil || o.Retryable()):
+		return x.abortedError()
 	case o.Err != nil:
 		return x.upstreamError(o.Err)
 	case o.Status() == http.StatusSwitchingProtocols:
@@ -64,41 +64,54 @@ func (x *exchange) sendHeader(a *answer.Reader) {
 func (x *exchange) copyBody(o *attempt.Outcome) error {
 	c, a := &x.out, o.Answer
 	out := c.newWriter(a.Events || a.Response.ContentLength < 0)
-	err := c.sendChunk(a, out)
-	for err == nil && a.Err == nil {
+	err := x.sendChunk(o, out)
+	for err == nil && a.Err == nil && !a.Suspended() {
 		a.Next()
 		if !x.begun {
 			x.noteOutput(o)
 			x.releaseSpentChain()
 		}
-		err = c.sendChunk(a, out)
+		err = x.sendChunk(o, out)
 	}
 	c.keepalive.stop()
-	if x.noteClientLeft(a, err) {
+	fault := x.finishAnswer(o, err)
+	if x.result.Abandoned {
 		return errClientGone
 	}
-	x.finishResponse(a, out)
+	x.finishResponse(a, out, fault)
 	return nil
 }
 
-// sendChunk sends what was read last. Keep-alive comments may come between a stream's events.
-func (c *responder) sendChunk(a *answer.Reader, out *clientWriter) error {
-	if len(a.Chunk) == 0 {
+// sendChunk sends what was read last. What stands before an error event or an abort does not wait for the judgement.
+func (x *exchange) sendChunk(o *attempt.Outcome, out *clientWriter) error {
+	a := o.Answer
+	err := x.out.sendPiece(a, out)
+	if err != nil || !a.Suspended() {
+		return err
+	}
+	x.judge(o)
+	return x.out.sendPiece(a, out)
+}
+
+// sendPiece sends what the client may have. Keep-alive comments may come between a stream's events.
+func (c *responder) sendPiece(a *answer.Reader, out *clientWriter) error {
+	piece := a.Take()
+	if len(piece) == 0 {
 		return nil
 	}
-	if a.Err == io.EOF && len(a.Response.Trailer) == 0 { // it leaves in one write with the response's end
+	if a.Err == io.EOF && len(a.Response.Trailer) == 0 && !a.Suspended() { // it leaves in one write with the response's end
 		c.keepalive.stop()
 		out.flush = false
 	} else if c.keepalive != nil && a.TakesComments() {
-		return c.keepalive.write(a.Chunk, !a.MidEvent())
+		return c.keepalive.write(piece, !a.MidEvent())
 	}
-	return out.write(a.Chunk)
+	return out.write(piece)
 }
 
-// finishResponse ends the response as the backend did. A broken stream gets its API's error event, and
-// then its connection is cut.
-func (x *exchange) finishResponse(a *answer.Reader, out *clientWriter) {
-	if fault := x.noteEnd(&a.Scanner, a.Err); fault != nil {
+// finishResponse ends the response as the backend did. With a fault, a stream gets its API's error event, and
+// then the connection is cut.
+func (x *exchange) finishResponse(a *answer.Reader, out *clientWriter, fault *apierror.Error) {
+	if fault != nil {
 		out.write(a.ErrorEvent(fault, x.client.id)) // best effort: the connection is cut next
 		out.rc.Flush()
 		x.out.aborted = true

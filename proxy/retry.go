@@ -21,15 +21,15 @@ const (
 	retryModel               // try a fallback model
 )
 
-// maxBrokenConnections is how many connections may break under one request. The request may be
-// what kills the engines, so no further engine gets it.
-const maxBrokenConnections = 2
+// maxBroken is how many engines may fail under one request, by a broken connection or an error of their own. The
+// request may be what kills them, so no further engine gets it.
+const maxBroken = 2
 
 // retryState is what a request keeps from one attempt to the next. None of it refers to a
 // connection or to the request's body.
 type retryState struct {
 	attempts   int             // that count toward Config.Attempts
-	broken     int             // connections that broke under the request
+	broken     int             // engines that failed under the request
 	refusal    *http.Response  // a copy of the latest error response, for the client if nothing better comes
 	refusedBy  servingModel    // of refusal
 	refusedFor backend.Cause   // of refusal
@@ -72,10 +72,14 @@ func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
 // finishRetries gives the client the outcome of the last attempt. If that has no response, or only
 // shows that its backend is unfit, an earlier backend's refusal says more.
 func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
-	if s.refusal != nil && o.Err != errAborted && (o.Response == nil || o.Refused) {
+	if o.Err == errAborted {
+		x.end = attempt.Aborted
+	}
+	if s.refusal != nil && x.end != attempt.Aborted && (o.Response == nil || o.Unfit) {
 		o.Close()
 		o.Response = s.refusal
 		o.Cause = s.refusedFor
+		x.end = attempt.Refused
 		x.routing.reportModel(s.refusedBy)
 	}
 	return x.respond(o)
@@ -84,19 +88,21 @@ func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
 // tryBackend makes one attempt, and answers the client unless the request is to be routed again. The
 // attempt's connection and its use of the body end with this call.
 func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, err error) {
+	x.end = attempt.Open
 	o := x.send(x.withWork(ctx), s)
 	defer o.Close()
 	if ctx.Err() != nil {
-		x.chargeIfAbandoned()
-		return false, errClientGone
-	}
-	if o.Status()/100 == 2 {
+		o.Err = ctx.Err()
+	} else if o.Status()/100 == 2 {
 		x.awaitOutput(&o) // which may make it retryable
 	}
-	if o.Failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
-		s.broken++
+	if !o.Began() {
+		x.noteEnd(&o)
+		x.noteCause(&o)
 	}
-	x.noteCause(&o)
+	if x.end == attempt.Open || x.end == attempt.Aborted || ctx.Err() != nil {
+		return false, x.respond(&o)
+	}
 	model := x.routing.servingModel()
 	if !x.prepareRetry(&o, s) {
 		x.routing.reportModel(model) // a switch to a fallback may have failed halfway
@@ -128,14 +134,19 @@ func (x *exchange) send(ctx context.Context, s *retryState) attempt.Outcome {
 
 // prepareRetry reports whether the request goes on to another backend, and prepares that decision.
 func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
-	if o.Cause == backend.NoSuchRank {
-		return !o.Spent && x.dropRank()
+	r := &x.routing
+	suspected := x.findSuspect(o)
+	if o.Failure == backend.BrokenConnection && !x.client.endpoint.socket || suspected == suspectEngine && o.EngineFailure() != backend.NoFailure {
+		s.broken++ // a handshake is no work
+	}
+	if suspected == suspectAdditions && !o.Spent { // needs no budget: the engine has done no work, and it happens once
+		x.sendBare(o)
+		return true
 	}
 	noPair := o.Err == router.ErrNoBackend // the model has none left for a split request
-	if o.Spent || s.broken >= maxBrokenConnections || !o.Retryable() && o.Cause != backend.TooLong && !noPair {
+	if o.Spent || s.broken >= maxBroken || !o.Retryable() && o.Cause != backend.TooLong && !noPair && suspected != suspectEngine {
 		return false
 	}
-	r := &x.routing
 	x.p.pool.AwaitReplacement(x.client.r.Context(), r.request.Model)
 	r.readFleet()
 	if o.Cause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
@@ -145,9 +156,13 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	r.markTried(x.ticket.Backend, o)
 	r.readFleet() // a group without a share may be all that is left
 	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted() && !noPair)
+	if suspected == suspectEngine && (next != retryBackend || r.request.BestEligibility(r.backends) != router.Eligible) {
+		return false // only an engine that serves the same model can show whose fault it was
+	}
 	if next == noRetry || !x.spendRetry(o, next, s.attempts) {
 		return false
 	}
+	x.refusals.moved = x.refusals.moved || suspected == suspectEngine
 	if next == retryBackend {
 		return true
 	}
@@ -155,17 +170,6 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	s.split = nil // its transfer is of this model
 	r.models.failed = append(r.models.failed, r.parsed.Model)
 	return x.switchModel() == nil && r.maySwitchModel() // else the client gets its own model's failure
-}
-
-// dropRank reports whether the gateway has named a rank in the last attempt, and names none from now on. The
-// next attempt needs no budget: the engine has done no work, and would have served the client's own request.
-func (x *admission) dropRank() bool {
-	_, named := x.ticket.Rank()
-	if !named && x.ticket.Prefill != nil {
-		_, named = x.ticket.Prefill.Rank()
-	}
-	x.routing.request.AnyRank = true
-	return named
 }
 
 // markTried keeps b out of the request's retries, and narrows its last resorts. An engine's refusal
@@ -197,10 +201,18 @@ func (r *routing) decideRetry(attemptsLeft bool) step {
 }
 
 // spendRetry takes a retry from the budget, and reports whether there was one. The first move away
-// from a lost engine is never denied, nor is a fallback model after one: an engine may die with any
-// number of requests in flight, and none of their clients should notice.
+// from a lost or stopping engine is never denied, nor is a fallback model after one: an engine may die with any
+// number of requests in flight, and none of their clients should notice. What may be a client's error gets only a part of the budget.
 func (x *admission) spendRetry(o *attempt.Outcome, next step, attempts int) bool {
-	allowed := x.p.retries.allow(time.Now(), x.headroom(), o.EngineLost() && (attempts == 1 || next == retryModel))
+	first, headroom := attempts == 1 || next == retryModel, x.headroom()
+	failed := o.EngineFailure() != backend.NoFailure
+	if !failed && !o.Retryable() {
+		headroom = max(headroom, clientErrorHeadroom)
+	}
+	allowed := x.p.retries.allow(time.Now(), headroom, first && o.EngineLost())
+	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(x.client.r.Context()) {
+		allowed = x.p.retries.allow(time.Now(), headroom, true)
+	}
 	if !allowed {
 		x.p.metrics.retriesDenied.Inc()
 	}

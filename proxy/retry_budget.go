@@ -11,6 +11,8 @@ const (
 	retryShare   = 0.2
 	retryFloor   = 10 // a second
 	retrySeconds = 10 // the window
+	// clientErrorHeadroom is the part of the budget that stays free of requests whose clients may be at fault.
+	clientErrorHeadroom = 0.5
 )
 
 // retryBudget counts requests and retries over the last seconds. The zero value

@@ -48,6 +48,7 @@ func (r *routing) identifyConversation() {
 	if r.conversation = 0; n > 0 {
 		r.conversation = scope.with(opening[:n]).with(opening[len(opening)-n:]).K0
 	}
+	r.hasTools = r.parser.outline.HasTools
 	r.request.Conversation = session.Key(r.conversation)
 	r.request.Session = r.identifySession(scope)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/collect"
@@ -217,5 +218,5 @@ func waitReason(err error, place *router.Place) string {
 func (x *admission) releasePlace() {
 	place := x.routing.request.Place
 	x.routing.request.Place = nil
-	place.Close(x.answered)
+	place.Close(x.end == attempt.Whole || x.end == attempt.Aborted && x.begun && !x.result.Abandoned) // a job goes on with a turn that it has aborted
 }

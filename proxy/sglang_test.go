@@ -165,15 +165,15 @@ func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
 }
 
 // An operator's /abort_request ends a stream in that way.
-func TestAbortWithoutAStatusIsAnAnswer(t *testing.T) {
+func TestAbortWithoutAStatusWasAskedFor(t *testing.T) {
 	g := newRig(t, 0)
 	event := strings.Replace(recordedAnswers(t, "full_queue.json")["gen stream"].Body, `"status_code":503`, `"status_code":null`, 1)
 	g.addSGLang("only").answer(recordedAnswer{200, event}.serve)
 	path, body := sglangRequest("gen stream", 1)
-	g.expect(200, path, body)
+	text := g.expect(200, path, body)
 	g.atRest()
-	if !g.pool.Get("only").HasServed() {
-		t.Error("the answer counts as a failure")
+	if text != event || !strings.Contains(g.metrics(), `kvca_attempts_total{end="aborted"} 1`) {
+		t.Errorf("the client got %q, or the answer does not count as aborted", text)
 	}
 }
 

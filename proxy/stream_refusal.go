@@ -17,7 +17,7 @@ const maxRefusal = 64 << 10
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
 // as the API's error event, with the engine's own text.
 func (c *responder) refuseInStream(a *answer.Reader, cause backend.Cause) {
-	resp, first := a.Response, a.Chunk
+	resp, first := a.Response, a.Take()
 	if a.Err == nil {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
 		first = append(first[:len(first):len(first)], rest...)

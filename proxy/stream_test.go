@@ -152,9 +152,14 @@ func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
 			resp := g.post(c.path, c.body)
 			text, _ := io.ReadAll(resp.Body) // it is cut
 			resp.Body.Close()
-			rest, ok := strings.CutPrefix(string(text), c.event+c.event[:cut])
-			if separated := strings.HasPrefix(rest, c.between) || cut == len(c.event); !ok || !separated || !strings.Contains(rest, "stream_broken") {
-				t.Errorf("%s: behind %q came %q", name, c.event[:cut], rest)
+			passed := c.event // and the second one, if its data's line has ended
+			if strings.HasSuffix(c.event[:cut], "\n") {
+				passed += c.event[:cut]
+			}
+			rest, ok := strings.CutPrefix(string(text), passed)
+			rest, separated := strings.CutPrefix(rest, c.between)
+			if !ok || !separated && !strings.HasSuffix(passed, c.between) || !strings.Contains(rest, "stream_broken") || strings.Contains(rest, `"x"`) {
+				t.Errorf("%s: behind %q came %q", name, passed, rest)
 			}
 		}
 	}
@@ -189,7 +194,7 @@ func TestStreamsTellNginxNotToBufferThem(t *testing.T) {
 	}
 }
 
-func TestAnUnstreamedAnswerThatBreaksIsCut(t *testing.T) {
+func TestAnUnstreamedAnswerThatBreaksIsAnError(t *testing.T) {
 	g := newRig(t, 1)
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -198,11 +203,8 @@ func TestAnUnstreamedAnswerThatBreaksIsCut(t *testing.T) {
 		http.NewResponseController(w).Flush()
 		panic(http.ErrAbortHandler)
 	})
-	resp := g.post("/v1/chat/completions", chat("hi"))
-	text, err := io.ReadAll(resp.Body)
-	resp.Body.Close()
-	if err == nil || string(text) != `{"id":` {
-		t.Errorf("%q, %v", text, err)
+	if text := g.expect(502, chatPath, chat("hi")); codeOf(t, text) != "backend_failed" {
+		t.Error(text)
 	}
 }
 

@@ -52,7 +52,7 @@ func (x *admission) withWork(ctx context.Context) context.Context {
 	if r.request.Work == router.WorkNone {
 		return ctx
 	}
-	x.work = backend.Work{}
+	x.work = backend.Work{Target: x.abortTarget()}
 	if r.request.Pin == nil && len(r.lost) == 0 {
 		x.work.Model = r.request.Model
 		x.work.Fallbacks = r.usableFallbacks()

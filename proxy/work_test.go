@@ -2,17 +2,20 @@ package proxy
 
 import (
 	"cmp"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/attempt"
 	"kvca/router"
 )
 
@@ -108,24 +111,29 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 }
 
 func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
-	const counted = `{"usage":{"prompt_tokens":9,"completion_tokens":80}}`
+	const counted = `{"choices":[{"finish_reason":%q}],"usage":{"prompt_tokens":9,"completion_tokens":80}}`
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		f.add("a", chatAnswer)
 		for _, c := range []struct {
-			path string
-			end  error
-			want int64
-		}{{chatPath, io.EOF, 40}, {chatPath, io.ErrUnexpectedEOF, 0}, {"/v1/score", io.EOF, 0}} {
+			path, reason string
+			end          error
+			want         int64
+		}{{chatPath, "stop", io.EOF, 40}, {chatPath, "abort", io.EOF, 0}, {chatPath, "stop", io.ErrUnexpectedEOF, 0}, {"/v1/score", "stop", io.EOF, 0}} {
 			x := f.admit("POST "+c.path, "", `{"model":"m","n":2}`)
 			f.must(x.route(f.Context()))
-			a := answer.NewScanner(&http.Response{StatusCode: http.StatusOK}, x.client.endpoint.api())
-			x.noteHeaders(&a)
-			a.Feed([]byte(counted))
-			x.noteEnd(&a, c.end)
+			body := io.MultiReader(strings.NewReader(fmt.Sprintf(counted, c.reason)), iotest.ErrReader(c.end))
+			o := attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
+			o.Answer = answer.NewReader(o.Response, x.client.endpoint.api(), nil)
+			x.noteHeaders(&o.Answer.Scanner)
+			for o.Answer.Err == nil {
+				o.Answer.Next()
+			}
+			x.finishAnswer(&o, nil)
+			o.Close()
 			got := reflect.ValueOf(x.ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
 			x.close()
 			if got != c.want {
-				f.Errorf("%s, ended by %v: %d tokens, want %d", c.path, c.end, got, c.want)
+				f.Errorf("%s, ended by %s and %v: %d tokens, want %d", c.path, c.reason, c.end, got, c.want)
 			}
 		}
 	})
@@ -166,32 +174,27 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 
 const roleChunk = `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}]}` + "\n\n"
 
-func TestChunkWithOnlyTheRoleIsSentAtOnceAndIsNoOutput(t *testing.T) {
+func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	rest := api.token + "data: [DONE]\n\n"
 	inBothDoors(t, "prefill", func(f *virtualFleet) {
 		f.add("a", api.sends(roleChunk, delayed(2*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) })))
-		began := time.Now()
-		resp, err := f.http.Post("http://gateway"+chatPath, "application/json", strings.NewReader(api.body(long(1, 40_000))))
-		f.must(err)
-		first := make([]byte, len(roleChunk))
-		_, err = io.ReadFull(resp.Body, first)
-		f.must(err)
-		synctest.Wait()
-		if load := f.ledger.Load(f.facts("a").Slot); load.Novel == 0 || time.Since(began) > time.Second {
-			f.Errorf("the role came after %v, with load %+v; want it at once, and the prompt still booked", time.Since(began), load)
+		done := f.begin(chatPath, api.body(long(1, 40_000)))
+		time.Sleep(time.Second)
+		if load := f.ledger.Load(f.facts("a").Slot); load.Novel == 0 {
+			f.Errorf("load %+v behind the role; want the prompt still booked", load)
 		}
-		if all := string(first) + read(f, resp); all != roleChunk+rest {
-			f.Errorf("the client got %q", all)
+		if r := <-done; r.text != roleChunk+rest {
+			f.Error(r)
 		}
 		synctest.Wait()
 		if speed := f.prefillSpeed("a").Value; speed < 4500 || speed > 5500 {
 			f.Errorf("learned %d tokens a second, want 5,000", speed)
 		}
-	})
+	}, with(func(c *rigConfig) { c.FirstOutputTimeout = time.Second })) // which the role ends: an engine may hide its reasoning
 	inBothDoors(t, "silence", func(f *virtualFleet) {
 		f.add("a", api.sends(roleChunk, staysSilent))
-		f.want(f.ask(chatPath, api.body("hi")), 200, roleChunk, "--stream-idle")
+		f.want(f.ask(chatPath, api.body("hi")), 200, "--stream-idle")
 	})
 }

@@ -17,10 +17,11 @@ const (
 	avoidMissingPath
 	avoidShortContext
 	avoidSkipped
+	avoidRefusing
 	avoidReasons
 )
 
-var avoidReasonNames = [avoidReasons]string{"client_failures", "queue_full", "key_refused", "missing_path", "short_context", "skipped"}
+var avoidReasonNames = [avoidReasons]string{"client_failures", "queue_full", "key_refused", "missing_path", "short_context", "skipped", "refusing"}
 
 // String is the name used in status, logs and metrics.
 func (r avoidReason) String() string { return avoidReasonNames[r] }
@@ -28,6 +29,8 @@ func (r avoidReason) String() string { return avoidReasonNames[r] }
 // usualReason is the reason that the scope's fields imply.
 func (s Scope) usualReason() avoidReason {
 	switch {
+	case s.Kind != RequestKind{}:
+		return avoidRefusing
 	case s.LongPrompts != "":
 		return avoidShortContext
 	case s.Credentials != 0:
@@ -49,6 +52,8 @@ func (r avoidReason) describe(s Scope) string {
 		return fmt.Sprintf("it refuses the credentials of some requests to %s", s.Path)
 	case avoidSkipped:
 		return fmt.Sprintf("the data plane sends requests to %s elsewhere: it lacks this endpoint, or retries after its failures", s.Path)
+	case avoidRefusing:
+		return fmt.Sprintf("it keeps refusing %s, which other engines serve", s.Kind)
 	case avoidMissingPath:
 		return fmt.Sprintf("it has no path %s", s.Path)
 	}
@@ -57,7 +62,7 @@ func (r avoidReason) describe(s Scope) string {
 
 // Avoidance says that some requests go to other backends, although this one is in service.
 type Avoidance struct {
-	// Reason is client_failures, queue_full, key_refused, missing_path, short_context or skipped.
+	// Reason is client_failures, queue_full, key_refused, missing_path, short_context, skipped or refusing.
 	Reason string `json:"reason"`
 	// Detail says for people which requests were the latest to be affected.
 	Detail string `json:"detail"`

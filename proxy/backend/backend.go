@@ -31,6 +31,9 @@ type Backend struct {
 	dialect atomic.Pointer[dialect.Dialect] // see Dialect; only the watcher writes it
 	jobs    jobList
 
+	streaks   refusalStreaks
+	stopCheck stopCheck
+
 	cancel       context.CancelFunc   // ends the watcher
 	done         chan struct{}        // closed when it has ended
 	wake         chan struct{}        // asks it for a probe now
@@ -96,6 +99,7 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 		done:         make(chan struct{}),
 		wake:         make(chan struct{}, 1),
 		checked:      make(chan struct{}),
+		stopCheck:    stopCheck{turn: make(chan struct{}, 1)},
 		listRequests: make(chan chan<- struct{}, maxListRequests),
 	}
 	if c.APIKey != "" {

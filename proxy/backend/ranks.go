@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/dialect"
+	"kvca/router"
 )
 
 // rankRange is the data-parallel ranks of one engine, by its own numbers. The zero value is a single rank.
@@ -56,16 +57,23 @@ func (l rankLimit) at(now time.Time) int {
 // ReportRankRefusal drops the ranks that the engine lacks by the text of an error whose cause is NoSuchRank.
 func (b *Backend) ReportRankRefusal(text []byte) {
 	ranks, refused := dialect.ParseRankRefusal(text)
-	if !refused {
-		return
+	if refused {
+		b.limitRanks(ranks)
 	}
+}
+
+// ReportRefusedRanks says that the engine has refused a request with a rank in unknown words, and served it without. It
+// then chooses its ranks by itself for a while.
+func (b *Backend) ReportRefusedRanks() { b.limitRanks(1) }
+
+func (b *Backend) limitRanks(ranks int) {
 	b.mu.Lock()
 	before := b.engine.ranks().count
 	b.engine.rankLimit = rankLimit{ranks, time.Now().Add(rankLimitTime)}
 	b.mu.Unlock()
 	b.publishRanks()
 	if ranks < before {
-		b.pool.log.Warn("backend has fewer data-parallel ranks than it reports", "backend", b.config.ID, "ranks", ranks, "reported", before)
+		b.pool.log.Warn("backend refuses data-parallel ranks that it reports", "backend", b.config.ID, "ranks", ranks, "reported", before)
 	}
 }
 
@@ -74,6 +82,23 @@ func (b *Backend) TakesRank(path string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.engine.rankLimit.at(time.Now()) != 1 && !b.Dialect().IgnoresRank(path, b.engine.version)
+}
+
+// RankNumber returns the number by which a request names one of the engine's ranks.
+func (b *Backend) RankNumber(r router.Rank) int {
+	if dialect.NumbersRanksOverGroup(b.owner()) {
+		return r.Reported
+	}
+	return r.Local
+}
+
+// SharesRankNumber reports whether a request that names a rank of other may be sent to b unchanged.
+func (b *Backend) SharesRankNumber(other *Backend, r router.Rank) bool {
+	b.mu.Lock()
+	own := b.engine.ranks()
+	b.mu.Unlock()
+	first, number := b.RankNumber(router.Rank{Reported: own.first}), other.RankNumber(r)
+	return number >= first && number < first+b.facts.Ranks()
 }
 
 // readVersion asks an engine with several ranks for its version, if that decides where it takes a rank.

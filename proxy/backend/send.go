@@ -19,6 +19,7 @@ func (b *Backend) newClient() (*upstream.Client, error) {
 		IdleTimeout: pool.IdleTimeout, UpgradeTimeout: pool.UpgradeTimeout, LostAfter: pool.LostAfter,
 		ProbeHeader: b.probeHeader, PingPath: dialect.ModelsPath,
 		OnRefused: b.markUnreachable, HasOtherBackend: b.hasOtherBackend, Logger: b.pool.log,
+		ClosesPortLast: func() bool { return dialect.ClosesPortLast(b.owner()) },
 	}
 	if pool.Resolver != nil {
 		c.Dial = pool.Resolver.Dialer(c.Dial)
@@ -30,6 +31,16 @@ func (b *Backend) newClient() (*upstream.Client, error) {
 		}
 	}
 	return upstream.New(c), nil
+}
+
+// owner is the owned_by of the engine's first model card, "" if it has listed none.
+func (b *Backend) owner() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.engine.cards) == 0 {
+		return ""
+	}
+	return b.engine.cards[0].OwnedBy
 }
 
 // Do sends a request with the backend's key, and returns the response, whose body the caller closes.

@@ -16,6 +16,14 @@ import (
 // StatusClientGone is the status of a request whose client left before any answer, as in nginx.
 const StatusClientGone = 499
 
+// The values of Record.End.
+const (
+	EndWhole   = "whole"
+	EndRefused = "refused"
+	EndAborted = "aborted"
+	EndBroken  = "broken"
+)
+
 // Record describes one request. The request owns it, so an Observer must copy what it keeps.
 type Record struct {
 	// ID is the request's X-Request-Id.
@@ -54,6 +62,8 @@ type Record struct {
 	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
 	// it. Status is then still that of the answer's start.
 	Abandoned, Broken bool
+	// End is how the last attempt ended. It is "" without an attempt, and for a WebSocket.
+	End string
 	// Decision is how it was routed, nil where no backend was chosen. It has no
 	// candidates unless details were asked for.
 	Decision *router.Decision

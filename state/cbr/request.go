@@ -1,5 +1,7 @@
 package cbr
 
+import "bytes"
+
 // Request is what the encoder found in a body, besides its CBR.
 type Request struct {
 	Endpoint Endpoint
@@ -32,6 +34,9 @@ type Request struct {
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
 	PreviousResponseID string
+	// RequestID is the request_id by which vLLM knows the request, and RID the rid by which SGLang does: of a
+	// batch the first. One of over MaxIDBytes counts as none.
+	RequestID, RID string
 	// SkipsCache says that the engine will compute the prompt even where it holds
 	// it, since its log probabilities are wanted.
 	SkipsCache bool
@@ -63,6 +68,10 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		case "stream_options":
 			usage := field(value, "include_usage")
 			req.IncludeUsage = len(usage) > 0 && usage[0] == tagTrue
+		case "request_id":
+			req.RequestID = idOf(value)
+		case "rid":
+			req.RID = idOf(value)
 		case "prompt_logprobs":
 			req.SkipsCache = isSet(value)
 		case "cache_salt":
@@ -91,6 +100,20 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
 	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
+}
+
+// MaxIDBytes bounds Request.RequestID and Request.RID.
+const MaxIDBytes = 1024
+
+// idOf returns an encoded string, or the first one of an encoded list.
+func idOf(value []byte) string {
+	if len(value) > 0 && value[0] == tagArray {
+		value = value[1 : bytes.IndexByte(value, tagEnd)+1]
+	}
+	if id := textOf(value); len(id) <= MaxIDBytes {
+		return string(id)
+	}
+	return ""
 }
 
 // addsText reports whether a top-level member stands for tokens whose text the body lacks.

@@ -81,7 +81,7 @@ func TestChunkWithOnlyTheRoleOpensAnAnswerAndDoesNotBeginIt(t *testing.T) {
 		chatChunk(`{"role": "assistant", "content": null, "tool_calls": []}`): false,
 		role + chatChunk(`{"content":"a"}`):                                   true,
 		role + chatChunk(`{"content":""}`):                                    true,
-		role + "data: [DONE]\n\n":                                             true,
+		role + "data: [DONE]\n\n":                                             false,
 		chatChunk(`{"content":"a"}`) + role:                                   true,
 		chatChunk(`{"role":"assistant","content":","}`):                       true,
 		chatChunk(`{"role":"assistant","content":"}"}`):                       true,

@@ -29,19 +29,20 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
 	w.compressed = coding != "" && coding != "identity"
+	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && w.hasText)
 	return w
 }
 
 // Began reports whether a successful answer has begun and not failed: with its headers if it is not
 // streamed, and with its first output if it is.
-func (w *Scanner) Began() bool { return w.Opened() && !w.onlyRoles }
+func (w *Scanner) Began() bool { return w.HadOutput() && !w.Failed }
 
-// Opened is Began, except that a chunk with only the role counts as output. Such a chunk goes to the
-// client at once, but some engines send it before they have computed the prompt.
-func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
+// Opened is Began, except that a chunk with only the role counts as output. An engine may write for long behind
+// it, if it hides its reasoning.
+func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.opened) }
 
-// HadOutput is Began, but also true for a stream that has failed behind some text.
-func (w *Scanner) HadOutput() bool { return w.Began() || w.Success && w.output.events > 0 }
+// HadOutput is Began, but also true for a stream that has failed behind its first output.
+func (w *Scanner) HadOutput() bool { return w.Success && (!w.Events || w.begun) }
 
 // StoppedShort reports whether a stream that has ended lacks both its end and an error event.
 func (w *Scanner) StoppedShort() bool {
@@ -51,9 +52,6 @@ func (w *Scanner) StoppedShort() bool {
 // TakesComments reports whether the answer is a stream of server-sent events that comments can be
 // added to.
 func (w *Scanner) TakesComments() bool { return w.Success && w.Events && !w.jsonLines && !w.compressed }
-
-// MidEvent reports whether the bytes so far end inside an event.
-func (w *Scanner) MidEvent() bool { return w.midEvent }
 
 // Prefill returns how many tokens the engine says it computed, and in what time.
 func (w *Scanner) Prefill() (tokens int64, took time.Duration) { return w.nativeUsage.prefill() }
@@ -68,7 +66,7 @@ func (w *Scanner) ErrorEvent(fault *apierror.Error, requestID string) []byte {
 	if w.jsonLines {
 		separator, event = "\n", append(fault.Body(w.style, requestID), '\n')
 	}
-	if w.midEvent {
+	if w.MidEvent() {
 		return append([]byte(separator), event...)
 	}
 	return event

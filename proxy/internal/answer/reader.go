@@ -19,61 +19,93 @@ var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
 // OnRelease gets each buffer that a Reader gives up. Tests overwrite it, so that a late read fails.
 var OnRelease = func([]byte) {}
 
-// Reader reads and scans a backend's response, chunk by chunk.
+// Reader reads and scans a backend's response. Next reads, and Take returns what the client may have.
+// Do not call Next while the answer is Suspended.
 type Reader struct {
 	Scanner
 	Response *http.Response
-	// Chunk is what was read last, until the next read; Err came behind it.
-	Chunk []byte
-	Err   error
+	// Err is that of the last read.
+	Err error
 
-	body     io.Reader         // the Response's, so that a token does not touch that too
-	buf      *[chunkBytes]byte // from chunkBuffers
-	heldBack bool              // what comes before the first output is held back
-	length   int64             // bytes so far
+	body   io.Reader         // the Response's, so that a token does not touch that too
+	pooled *[chunkBytes]byte // from chunkBuffers
+	// buf[taken:] has been read and not taken. It is in pooled unless that is too small.
+	buf      []byte
+	taken    int
+	heldBack bool  // see CanMove
+	length   int64 // bytes so far
 }
 
 // NewReader prepares the reading of the response to a request with this body. Call Release at the end.
 func NewReader(resp *http.Response, api API, body []byte) *Reader {
-	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, body: resp.Body, buf: chunkBuffers.Get().(*[chunkBytes]byte)}
+	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, body: resp.Body, pooled: chunkBuffers.Get().(*[chunkBytes]byte)}
+	a.buf = a.pooled[:0]
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
-	a.heldBack = a.Success && a.Events && !a.compressed && a.knownEvents && !(api.Style == apierror.Responses && inBackground(body))
+	a.heldBack = a.guarded && !(api.Style == apierror.Responses && inBackground(body))
 	return a
 }
 
-// CanMove reports whether the request can go to another backend after ReadFirst.
-func (a *Reader) CanMove() bool { return a.heldBack || a.Success && a.Native }
+// CanMove reports whether the request can still go to another backend after ReadHeld.
+func (a *Reader) CanMove() bool { return a.heldBack && !a.begun }
 
-// Release returns the buffer to its pool. The last chunk is invalid afterwards.
+// Release returns the buffer to its pool. What was taken is invalid afterwards.
 func (a *Reader) Release() {
-	OnRelease(a.buf[:])
-	chunkBuffers.Put(a.buf)
+	OnRelease(a.pooled[:])
+	chunkBuffers.Put(a.pooled)
 }
 
 // ErrorGrace is how long a stream may stay silent behind the engine's own error event. Some
 // engines never end it, which would hold the client and the reservation.
 const ErrorGrace = time.Second
 
-// Next reads and scans the next chunk.
+// Next reads and scans the next chunk. What was taken before is invalid afterwards.
 func (a *Reader) Next() {
-	afterError := a.Failed && !a.aborted && (a.knownEvents || a.Native) && a.sawOutput && !a.midEvent
+	afterError := a.Failed && !a.batchGoesOn && a.guarded && !a.midEvent
 	if afterError {
 		defer time.AfterFunc(ErrorGrace, func() { a.Response.Body.Close() }).Stop()
 	}
-	n, err := a.body.Read(a.buf[:])
-	if a.Chunk, a.Err = a.buf[:n], err; n > 0 {
-		a.length += int64(n)
-		a.Feed(a.Chunk)
+	a.makeRoom()
+	start := len(a.buf)
+	n, err := a.body.Read(a.buf[start:cap(a.buf)])
+	a.buf, a.Err = a.buf[:start+n], err
+	a.length += int64(n)
+	if n > 0 {
+		a.Feed(a.buf[start:])
 	} else if afterError && err != nil {
 		a.Err = io.EOF // the client has its error, and needs no second one
 	}
-	if a.Err == io.EOF {
+	switch {
+	case a.Events && a.Err == io.EOF:
 		a.endStream()
+	case !a.Events && a.guarded:
+		a.scanBody(a.buf[max(start-bodyTailBytes, 0):], a.Err == io.EOF)
 	}
-	if a.Failed {
+	if a.Failed || a.Aborted {
 		upstream.MarkError(a.body)
 	}
+}
+
+// makeRoom drops what was taken, and leaves room for half a chunk or more behind the rest.
+func (a *Reader) makeRoom() {
+	rest := a.buf[a.taken:]
+	switch {
+	case len(rest) <= chunkBytes/2:
+		a.buf = append(a.pooled[:0], rest...)
+	case cap(a.buf)-len(rest) < chunkBytes/2:
+		a.buf = append(make([]byte, 0, 2*cap(a.buf)), rest...)
+	case a.taken > 0:
+		a.buf = append(a.buf[:0], rest...)
+	}
+	a.taken = 0
+}
+
+// Take returns what has been read and may go to the client, once. It is valid until Next or Release.
+func (a *Reader) Take() []byte {
+	end := max(len(a.buf)-a.withheldBytes(), a.taken)
+	piece := a.buf[a.taken:end]
+	a.taken = end
+	return piece
 }
 
 // Delivered reports whether the client has all that it waits for.
@@ -82,9 +114,9 @@ func (a *Reader) Delivered() bool {
 	return a.sawLast || length >= 0 && a.length >= length || a.Err == io.EOF && !endsByClosing(a.Response)
 }
 
-// Broken reports whether a response that has ended was cut off.
-func (a *Reader) Broken() bool {
-	return a.Err != io.EOF || a.StoppedShort()
+// CutOff reports whether the response has ended before it was complete.
+func (a *Reader) CutOff() bool {
+	return a.Err != nil && (a.Err != io.EOF || a.StoppedShort())
 }
 
 // endsByClosing reports whether only the end of the connection ends the body, so that
@@ -93,47 +125,49 @@ func endsByClosing(resp *http.Response) bool {
 	return resp.ProtoMajor == 1 && resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
 }
 
-// MaxHeldBytes bounds what is held back of a stream before its first output, in bytes. An engine
-// that repeats longer instructions in `response.created` has its stream passed on at once.
+// MaxHeldBytes bounds what ReadHeld holds back, in bytes. A longer answer, or the stream of an engine that
+// repeats longer instructions in `response.created`, is passed on and can't move.
 const MaxHeldBytes = 1 << 20
 
-// ReadFirst reads the first chunk, which of a stream is all up to its first output. If the request
-// can still move, and that takes longer than a limit above 0, it closes the response and returns false.
-func (a *Reader) ReadFirst(limit time.Duration) bool {
-	inTime := a.LimitFirst(limit)
-	a.readFirst()
+// ReadOpening reads the first chunk, and of a stream that is held back all until it has Opened. If that takes
+// longer than a limit above 0, it closes the response and returns false.
+func (a *Reader) ReadOpening(limit time.Duration) bool {
+	inTime := a.LimitOpening(limit)
+	for a.Next(); !a.Opened() && a.holdsOn(); {
+		a.Next()
+	}
 	return inTime()
 }
 
-// LimitFirst closes the response after a limit above 0, if the request can still move. The function that
-// it returns lifts the limit, and reports whether that was in time.
-func (a *Reader) LimitFirst(limit time.Duration) (inTime func() bool) {
-	if limit == 0 || !a.CanMove() {
+// LimitOpening closes the response after a limit above 0, if it is one whose first output can be awaited. The
+// function that it returns lifts the limit, and reports whether that was in time.
+func (a *Reader) LimitOpening(limit time.Duration) (inTime func() bool) {
+	if limit == 0 || !(a.heldBack && a.Events || a.Success && a.Native) {
 		return func() bool { return true }
 	}
 	return time.AfterFunc(limit, func() { a.Response.Body.Close() }).Stop
 }
 
-// readFirst reads the first chunk. If the answer is held back, that is all up to the first output.
-func (a *Reader) readFirst() {
-	var held []byte
-	for a.Next(); a.heldBack && !a.sawOutput && len(held)+len(a.Chunk) <= MaxHeldBytes && a.Err == nil; a.Next() {
-		held = append(held, a.Chunk...)
-	}
-	if held != nil {
-		a.Chunk = append(held, a.Chunk...)
+// ReadHeld follows ReadOpening. It reads what is held back so that the request can move: a stream up to its first
+// output, and an unstreamed answer to its end.
+func (a *Reader) ReadHeld() {
+	for a.holdsOn() {
+		a.Next()
 	}
 }
 
-// LostEarly reports whether the connection broke before there was anything to send.
-func (a *Reader) LostEarly() bool {
-	switch {
-	case a.Err == nil, a.heldBack && a.sawOutput, !a.heldBack && len(a.Chunk) > 0:
-		return false
-	case a.Err == io.EOF:
-		return a.Broken()
+// holdsOn reports whether more is to be read before the client gets anything. White space before an unstreamed
+// answer is there to keep the client's connection open.
+func (a *Reader) holdsOn() bool {
+	if len(a.buf) > MaxHeldBytes || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
+		a.heldBack = false
 	}
-	return true
+	return a.CanMove() && a.Err == nil && !a.suspended
+}
+
+// LostEarly reports whether the response was cut off before there was anything to send.
+func (a *Reader) LostEarly() bool {
+	return a.CutOff() && !a.suspended && (a.CanMove() || a.length == 0)
 }
 
 // inBackground reports whether a body asks for a response that is made in the background. Quotes

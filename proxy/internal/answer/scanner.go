@@ -20,8 +20,8 @@ const maxLine = 256 << 10
 // maxErrorText bounds the bytes that the scanner keeps of an error event.
 const maxErrorText = 4 << 10
 
-// Scanner inspects an answer as it passes, without delaying or changing it. It finds error
-// events, the first output, the end, the token counts, and the id of a stored response.
+// Scanner inspects an answer as it passes, without changing it. It finds error events, aborts,
+// the first output, the end, the token counts, and the id of a stored response.
 type Scanner struct {
 	Success      bool  // the status is 2xx
 	PrefillUsage Usage // what a vLLM prefill engine reported, if the request was split
@@ -35,29 +35,32 @@ type Scanner struct {
 	hasText     bool // see API.HasText
 	// WantsStatus makes it read the status of a response that is not streamed.
 	WantsStatus bool
-	// DecodeLeg makes the chunk that opens a chat no output: vLLM sends it even if the transfer
-	// has failed, and the error behind it.
-	DecodeLeg bool
 	// OnResponseID is called with the id of a stored response; may be nil.
 	OnResponseID func(id string)
 
 	streamEnd
+	withholding
 	apierror.Position
-	sawOutput  bool          // the first output of a stream went by
-	onlyRoles  bool          // but all of it were chunks with only the role
-	Failed     bool          // an error event went by
-	Cause      backend.Cause // what it says
-	ErrorText  []byte        // its error object, cut to maxErrorText
-	aborted    bool          // that error ends one answer, and the others of a batch go on
-	sawLast    bool          // the last event of a stream went by
-	cutInEvent bool          // the stream has ended inside an event
-	Chunks     int64         // pieces of a stream so far, of about a token each
+	opened      bool          // an event went by that is no prelude
+	begun       bool          // the first output of a stream went by, before any error
+	Failed      bool          // an error event went by
+	Cause       backend.Cause // what it says
+	ErrorText   []byte        // its error object, cut to maxErrorText
+	batchGoesOn bool          // that error ends one answer of a batch, and the others go on
+	Aborted     bool          // the engine has ended the answer early, in good form
+	sawLast     bool          // the last event of a stream went by
+	cutInEvent  bool          // the stream has ended inside an event
+	Chunks      int64         // pieces of a stream so far, of about a token each
 
-	midEvent    bool   // the bytes so far end inside an event
+	isMessage, hasStopReason bool // see scanBody
+
+	midEvent    bool   // the whole lines so far end inside an event
 	partialLine []byte // an event line whose end has not come yet
 	overlong    bool   // the line exceeds maxLine: scan it to its end
 	prelude     bool   // the event that is being read carries no output
 	named       bool   // the event that is being read has a name
+	awaitsData  bool   // and that name is its last line so far
+	tellsReason bool   // the event that is being read has a message's stop_reason
 	ending      bool   // the event that is being read is the last one
 	scan        usageScanner
 	nativeUsage nativeUsage
@@ -69,12 +72,15 @@ type Scanner struct {
 
 // Feed takes the next bytes of the answer. They are not kept.
 func (w *Scanner) Feed(b []byte) {
-	if w.compressed || !w.knownEvents {
-		w.sawOutput = true
+	if !w.compressed {
+		w.feedText(b)
 	}
-	if w.compressed {
-		return
+	if w.Events && !w.guarded { // it is unknown which events carry output
+		w.markOutput()
 	}
+}
+
+func (w *Scanner) feedText(b []byte) {
 	if w.style == apierror.Responses && w.ResponseID == "" {
 		if w.ResponseID = findResponseID(b); w.ResponseID != "" && w.OnResponseID != nil {
 			w.OnResponseID(w.ResponseID)
@@ -88,25 +94,36 @@ func (w *Scanner) Feed(b []byte) {
 	for len(b) > 0 {
 		end := bytes.IndexByte(b, '\n')
 		if end < 0 {
+			w.withheld += len(b)
 			w.bufferLine(b)
-			w.midEvent = true
 			return
 		}
+		w.withheld += end + 1
 		w.endLine(b[:end])
 		b = b[end+1:]
 	}
 }
 
-// endStream takes the last line, which may lack its line feed. A second call does nothing.
-func (w *Scanner) endStream() {
-	known := w.knownEvents || w.Native || w.style == apierror.Responses
-	switch {
-	case w.overlong || !isWholeLine(w.partialLine):
-		w.cutInEvent = known && !w.sawLast
-	case len(w.partialLine) > 0:
-		w.scanLine(w.partialLine)
+// markOutput takes an event with output. What follows an error or an abort is none.
+func (w *Scanner) markOutput() {
+	if !w.Failed && !w.suspended {
+		w.opened, w.begun = true, true
 	}
+}
+
+// endStream takes the last line, which may lack its line feed. A broken one stays withheld. A second call does nothing.
+func (w *Scanner) endStream() {
+	line := w.partialLine
 	w.partialLine = nil
+	if w.overlong || !isWholeLine(line) {
+		w.cutInEvent = (w.knownEvents || w.Native || w.style == apierror.Responses) && !w.sawLast
+	} else if len(line) > 0 {
+		w.scanLine(line)
+		w.midEvent = true
+	}
+	if !w.cutInEvent && (!w.awaitsData || w.sawLast) {
+		w.passLines()
+	}
 }
 
 // End takes the end of the answer.
@@ -121,8 +138,12 @@ func (w *Scanner) bufferLine(b []byte) {
 	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
 		w.feedUsage(w.partialLine)
 		w.feedUsage(b)
-		w.partialLine, w.sawOutput = nil, w.sawOutput || !w.prelude
-		w.onlyRoles = false
+		w.partialLine = nil
+		w.midEvent, w.awaitsData = true, false
+		if !w.prelude {
+			w.markOutput()
+		}
+		w.passLines()
 		return
 	}
 	w.partialLine = append(w.partialLine, b...)
@@ -140,10 +161,14 @@ func (w *Scanner) endLine(b []byte) {
 	}
 	w.midEvent = !w.jsonLines && (w.overlong || len(bytes.TrimSpace(b)) > 0)
 	w.partialLine, w.overlong = w.partialLine[:0], false
+	if !w.awaitsData {
+		w.passLines()
+	}
 }
 
 // scanLine reads one line of a stream of events.
 func (w *Scanner) scanLine(b []byte) {
+	w.awaitsData = false
 	if w.jsonLines {
 		w.scanData(bytes.TrimSpace(b))
 	} else if data, ok := bytes.CutPrefix(b, []byte("data:")); ok {
@@ -153,21 +178,22 @@ func (w *Scanner) scanLine(b []byte) {
 	} else if bytes.HasPrefix(b, []byte("error:")) { // llama.cpp's
 		w.scanError(b)
 	} else if len(b) < 2 { // the empty line behind an event
-		w.prelude, w.named = false, false
+		w.prelude, w.named, w.tellsReason = false, false, false
 		w.sawLast = w.sawLast || w.ending
 	}
 }
 
 func (w *Scanner) scanEventName(name string) {
-	w.named = true
+	w.named, w.awaitsData = true, true
 	switch name {
 	case "error", "response.failed": // its data says whether the request can move on
 		w.Failed, w.ending = true, true
 	case "ping", "message_start", "response.created", "response.in_progress", "response.queued":
 		w.prelude = true
+	case "message_delta":
+		w.tellsReason = true
 	default:
 		w.ending = w.ending || slices.Contains(lastEvents, name)
-		w.sawOutput = true
 	}
 }
 
@@ -181,9 +207,6 @@ var preludes = [][]byte{
 // isPrelude reports whether the data of an event is no output. Most engines name the event on a
 // line before.
 func (w *Scanner) isPrelude(b []byte) bool {
-	if w.DecodeLeg && w.Chunks == 0 && w.style == apierror.OpenAI {
-		return bytes.Contains(b, []byte(`"content":""`))
-	}
 	if w.prelude || w.style != apierror.Responses {
 		return w.prelude
 	}
@@ -202,64 +225,95 @@ var errorPrefixes = [][]byte{
 
 func (w *Scanner) scanData(b []byte) {
 	if string(b) == "[DONE]" {
-		w.complete, w.sawLast, w.sawOutput = true, true, true
-		w.onlyRoles = false
+		w.complete, w.sawLast = true, true
+		if !w.begun && !w.Failed {
+			w.markAborted()
+		}
 		return
 	}
-	if w.onlyRoles || !w.sawOutput {
-		w.onlyRoles = w.style == apierror.OpenAI && hasOnlyRole(b)
-	}
-	w.sawOutput = w.sawOutput || !w.isPrelude(b)
 	w.Chunks++
 	if w.hasText {
 		w.output.add(b, w.style)
 	}
-	if w.style == apierror.Responses {
-		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
-	}
 	if w.Failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
 		w.scanError(b)
-		if w.style != apierror.Responses { // response.failed may have usage
-			return
+		if w.style == apierror.Responses { // response.failed may have usage
+			w.scanUsage(b)
 		}
+		return
 	}
 	w.scanForEnd(b)
 	if w.Native {
 		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
-		w.scanAbort(b)
+		w.scanNativeAbort(b)
+	}
+	if w.style == apierror.Responses {
+		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
+	}
+	if !w.begun && !w.isPrelude(b) {
+		w.scanOpening(b)
 	}
 	w.scanUsage(b)
 }
 
-// scanAbort notices an error that an engine's own API sends as the end of an answer.
-func (w *Scanner) scanAbort(b []byte) {
-	if !w.complete || w.Failed {
-		return
+// scanOpening reads an event that may be the first output. vLLM sends a chat's role also if the request has been
+// aborted or its transfer has failed, and other engines before they have computed the prompt.
+func (w *Scanner) scanOpening(b []byte) {
+	switch {
+	case w.style != apierror.OpenAI:
+		w.markOutput()
+	case hasOnlyRole(b):
+		w.opened = true
+	case !hasMember(b, `"choices"`, "[]"):
+		w.markOutput()
 	}
-	w.Cause, w.aborted = dialect.ParseAbort(b)
-	w.Failed = w.aborted
 }
 
-// scanForEnd notes whether the stream may end behind an event with this data.
+// scanNativeAbort notices an abort at an engine's own API. One that has a status is an error.
+func (w *Scanner) scanNativeAbort(b []byte) {
+	if !w.complete || w.Failed || !w.showsAbort(b) {
+		return
+	}
+	cause, message, failed := dialect.ParseAbort(b)
+	if !failed {
+		w.markAborted()
+		return
+	}
+	w.Failed, w.Cause = true, cause
+	w.ErrorText = message[:min(len(message), maxErrorText)]
+	w.batchGoesOn = valueOf(b, `"index"`) != nil
+	if !w.batchGoesOn || !w.begun {
+		w.suspend()
+	}
+}
+
+// scanForEnd notes whether the stream may end behind an event with this data, and whether that is an abort.
 func (w *Scanner) scanForEnd(b []byte) {
+	var aborted bool
 	switch {
 	case w.ending, w.Failed:
 		w.complete = true
+		aborted = w.style == apierror.Responses && !w.begun && !w.Failed
 	case w.Native:
 		w.scanNative(b)
 	case w.style != apierror.OpenAI && w.named:
 		w.complete = false
+		aborted = w.tellsReason && (hasMember(b, `"stop_reason"`, "null") || !w.begun && hasMember(b, `"output_tokens"`, "0"))
 	case w.style != apierror.OpenAI:
 		w.scanUnnamed(b)
 	case w.knownEvents:
-		w.scanChoice(b)
+		aborted = w.scanChoice(b)
+	}
+	if aborted {
+		w.markAborted()
 	}
 }
 
 // scanError reads the data of an error event, or of one behind it. It looks at the error object only,
 // since response.failed repeats the request's instructions.
 func (w *Scanner) scanError(b []byte) {
-	w.Failed, w.sawOutput, w.complete = true, true, true
+	w.Failed, w.complete = true, true
+	w.suspend()
 	if value := valueOf(b, `"error"`); len(value) > 0 && value[0] == '{' {
 		var object json.RawMessage
 		_ = json.NewDecoder(bytes.NewReader(value)).Decode(&object) // a malformed one tells no cause

@@ -22,12 +22,12 @@ var nativeContinues = [...]struct{ member, value string }{
 	{`"done"`, "false"}, {`"stop"`, "false"}, {`"generated_text"`, "null"}, {`"finish_reason"`, "null"},
 }
 
-// scanChoice reads a chunk of a chat or completion. Some servers send no [DONE] once every choice has
-// its finish_reason.
-func (s *streamEnd) scanChoice(data []byte) {
+// scanChoice reads a chunk of a chat or completion, and reports whether it ends its choice by an abort. Some
+// servers send no [DONE] once every choice has its finish_reason.
+func (s *streamEnd) scanChoice(data []byte) (aborted bool) {
 	choices := valueOf(data, `"choices"`) // this runs for every token, so no search below starts before it
 	if bytes.HasPrefix(choices, []byte("[]")) {
-		return
+		return false
 	}
 	if choices == nil {
 		choices = data
@@ -38,10 +38,12 @@ func (s *streamEnd) scanChoice(data []byte) {
 	case len(reason) > 1 && reason[0] == '"' && reason[1] != '"':
 		s.openChoices &^= choice
 		s.complete = s.openChoices == 0
+		return bytes.HasPrefix(reason, []byte(`"abort"`))
 	case !s.complete || !bytes.Contains(data, []byte(`"usage"`)):
 		s.openChoices |= choice
 		s.complete = false
 	}
+	return false
 }
 
 // choiceIndex returns the index of the first choice, or 0 if a tool call's index comes before it.

@@ -94,6 +94,17 @@ func FromFilter(err error) error {
 	return err
 }
 
+// EngineText is the message of an engine's error, followed by its type if it has one.
+func EngineText(body []byte) string {
+	var said struct{ Type string }
+	json.Unmarshal(body, &said) // a text has none
+	message := ParseEngine(http.StatusBadGateway, body, dialect.UnknownCause).Message
+	if said.Type == "" {
+		return message
+	}
+	return message + " (" + said.Type + ")"
+}
+
 // ParseEngine reads an engine's refusal in the shapes that engines give it. Its cause decides the status
 // and the code where the engine's own would mislead a client.
 func ParseEngine(status int, body []byte, cause dialect.Cause) *Error {

@@ -1,5 +1,11 @@
 // Package attempt holds what one try at a backend sends, and how it ends.
 //
+// # How an attempt ends
+//
+// Outcome.End says it: whole, refused, aborted on request, or broken. An engine ends an aborted answer in good form, also
+// when it aborts because it is shutting down. So that end is withheld from the client until it is known that a command
+// asked for it, or that the engine is not stopping (backend.Backend.IsStopping).
+//
 // # Which failure is whose
 //
 // Each entry says what the engine does, what becomes of the request, and what of the backend. A request
@@ -10,8 +16,8 @@
 //     requests avoid the backend for 0.5 s. If all are full, the client gets the engine's refusal.
 //   - It says that it is paused. The request moves on, and the backend is asked whether it is.
 //   - Another 502, 503 or 504. The request moves on, and the breaker counts it.
-//   - 500. The client gets it, since the engine accepted the work. The breaker counts it unless the text
-//     names a client's mistake. A 500 or 503 that SGLang reports as 400 gets its true status.
+//   - 500. The request moves on only once, and only to an eligible backend of its model. The breaker counts it. One
+//     whose text names a client's mistake counts as a 4xx. A 500 or 503 that SGLang reports as 400 gets its true status.
 //   - The prompt is too long. It moves on to a backend that lists a longer context. Prompts that clearly
 //     exceed this one's avoid it for 10 minutes.
 //   - 401, or 403 before its first success. The request moves on, and that key and path avoid the backend
@@ -19,17 +25,22 @@
 //     on only to a backend that is known to need none.
 //   - 404 for the path. The request moves on, and that path avoids the backend for a minute.
 //   - 404 for the model. The request moves on, and the backend loses the model until it lists it again.
-//   - Another 4xx, even before the whole body was sent. The client gets it.
+//   - Another status, even before the whole body was sent. The client gets it, with three exceptions. A request for
+//     which the gateway has named a rank is sent again without. If the backend has also refused the last request of that
+//     kind (backend.RequestKind), this one is sent again without the gateway's id, and then moves on once. So does the
+//     first one at a backend that has never served, beside one that has. After eight refusals that no other backend has
+//     repeated, that kind avoids the backend for 10 s. No breaker counts them.
 //   - It refuses the connection. The request moves on, and the backend is unhealthy at once.
-//   - It breaks the connection before any output. The request moves on only once, since it may be what
-//     kills engines. The breaker counts it.
-//   - A later error event. The client gets it, and a stream that stays open is ended after 1 s. The breaker
-//     counts it unless the event blames the request.
-//   - A stream ends without its last event, or inside one. The client gets stream_broken, and the breaker
-//     counts it. A chat may lack [DONE] once each choice has a finish_reason.
+//   - It breaks the connection or stops, before any output or within an unstreamed answer. The request moves on only
+//     once, since it may be what kills engines. The breaker counts it.
+//   - A later error event. If it blames the request, the client gets it, and a stream that stays open is ended after
+//     1 s. Otherwise the client gets stream_broken with the engine's text. The breaker counts it unless the engine is
+//     full or paused. The error of one answer in a batch of SGLang's passes unchanged, since the others go on.
+//   - A stream ends without its last event, inside one, or by the abort of an engine that is stopping. The client gets
+//     stream_broken, and the breaker counts it. A chat may lack [DONE] once each choice has a finish_reason.
 //
-// A chat's first chunk is output, even if it has only the role. Idempotency-Key changes nothing. Retries are
-// limited to a fifth of the traffic, but at least 10 a second.
+// A chat's chunk with only the role is no output. Idempotency-Key changes nothing. Retries are
+// limited to a fifth of the traffic, but at least 10 a second. Those after a 4xx may use half of that.
 //
 // # Which backend takes a request
 //

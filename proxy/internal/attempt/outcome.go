@@ -26,9 +26,15 @@ type Outcome struct {
 	Err       error            // why there is nothing to send to the client
 	Failure   backend.Failure
 	Cause     backend.Cause // of an error status, or of an error event before any output
-	Refused   bool          // the engine lacks the model or the path, or refuses the gateway's key
+	Unfit     bool          // the engine lacks the model or the path, or refuses the gateway's key
 	DecodeLeg bool          // it belongs to a split request
 	Spent     bool          // an engine may have used the client's own transfer parameters
+	// AbortAsked says that the client or a command has ended the attempt, unless it is whole.
+	AbortAsked bool
+	// Stopping says that the engine has aborted the answer because it is shutting down.
+	Stopping bool
+	// Reported says that the backend's breaker has been told of the failure, or is not to be.
+	Reported bool
 	// CutMeansLostTransfer says that the engine reports a lost transfer by cutting its stream.
 	CutMeansLostTransfer bool
 }
@@ -86,8 +92,7 @@ func (o *Outcome) FailureName() string {
 	return o.Failure.String()
 }
 
-// Retryable reports whether another backend may do better. A 500 is not retried: the engine
-// accepted the work, and another would fail on it too.
+// Retryable reports whether the failure has a known cause, and another backend may do better.
 func (o *Outcome) Retryable() bool {
 	switch o.Status() {
 	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
@@ -97,7 +102,7 @@ func (o *Outcome) Retryable() bool {
 	case backend.QueueFull, backend.Paused, backend.Unavailable:
 		return true
 	}
-	return o.Refused || o.Err == ErrNoFirstOutput || o.EngineLost()
+	return o.Unfit || o.Err == ErrNoFirstOutput || o.EngineLost()
 }
 
 // EngineLost reports whether there was no engine to answer: the connection failed, or it led back
@@ -112,9 +117,7 @@ func (o *Outcome) BrokeUnderRequest() bool {
 }
 
 // BlamesRequest reports whether the engine finds fault with the request itself.
-func (o *Outcome) BlamesRequest() bool {
-	return o.Cause == backend.BadRequest || o.Cause == backend.TooLong || o.Cause == backend.NoSuchRank
-}
+func (o *Outcome) BlamesRequest() bool { return blamesRequest(o.Cause) }
 
 // Began reports whether the engine has begun a successful answer.
 func (o *Outcome) Began() bool {
@@ -134,6 +137,9 @@ func (o *Outcome) Why() error {
 
 // ErrNoFirstOutput says that a stream had no output within its limit.
 var ErrNoFirstOutput = errors.New("the backend sent no output in time")
+
+// ErrStopped says that an engine which is shutting down has aborted an answer, of which the client has had nothing.
+var ErrStopped = errors.New("the backend is shutting down")
 
 // ErrTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
 var ErrTransferCut = errors.New("the decode engine cut its stream before any output")

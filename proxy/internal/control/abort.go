@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"net/url"
 
-	"kvca/proxy/bodyfilter"
 	"kvca/state/session"
 )
 
@@ -16,6 +15,8 @@ type Abort struct {
 	Model string `json:"model,omitempty"`
 	// Requests are the keys of the ids that it names, maxAborted at most.
 	Requests []session.Key `json:"requests,omitempty"`
+	// Poll makes the message no abort, but a call of Enforcer.Poll. Earlier versions take it for an abort of nothing.
+	Poll bool `json:"poll,omitempty"`
 }
 
 // IsZero reports whether it ends no request.
@@ -69,20 +70,13 @@ func keysOf(ids []string) (keys []session.Key) {
 // idPrefixes are what vLLM puts before the id that a request brings.
 var idPrefixes = []string{"", "chatcmpl-", "cmpl-", "generate-tokens-"}
 
-// RequestKeys returns the keys under which an abort may name a request: those of its X-Request-Id, and of
-// the ids in its body. Of a batch only the first id counts. The list is never empty.
-func RequestKeys(requestID string, body []byte) (keys []session.Key) {
-	ids := []string{requestID}
-	values, _ := bodyfilter.Find(body, "rid", "request_id") // engines judge a malformed body
-	for _, value := range values[:min(len(values), 2)] {
-		var batch [1]string
-		if json.Unmarshal(value, &batch[0]) == nil || json.Unmarshal(value, &batch) == nil {
-			ids = append(ids, batch[0])
-		}
-	}
+// requestKeys returns the keys under which an abort may name a request with these ids.
+func requestKeys(ids []string) (keys []session.Key) {
 	for _, id := range ids {
 		for _, prefix := range idPrefixes {
-			keys = append(keys, session.NameKey(prefix+id))
+			if id != "" {
+				keys = append(keys, session.NameKey(prefix+id))
+			}
 		}
 	}
 	return keys

@@ -6,6 +6,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"kvca/proxy/backend"
 	"kvca/state/session"
 )
 
@@ -50,15 +51,19 @@ func (l *AbortLog) Add(a Abort) {
 	l.last.Store(number)
 }
 
-// Ended reports whether an abort with a number above since has ended a request. keys are its RequestKeys,
-// and sharesEngines tells the models whose engines serve it.
-func (l *AbortLog) Ended(since uint64, keys []session.Key, sharesEngines func(model string) bool) bool {
+// Ended reports whether an abort since its arrival has ended a request. sharesEngines tells the models whose engines
+// serve it.
+func (l *AbortLog) Ended(t *backend.AbortTarget, sharesEngines func(model string) bool) bool {
+	since := t.Arrival
+	if since == l.Last() {
+		return false
+	}
 	for _, model := range l.models.Keys() {
 		if number, _ := l.models.Peek(model); number > since && (model == "" || sharesEngines(model)) {
 			return true
 		}
 	}
-	for _, key := range keys {
+	for _, key := range requestKeys(t.IDs[:]) {
 		if number, _ := l.requests.Peek(key); number > since {
 			return true
 		}

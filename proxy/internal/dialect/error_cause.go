@@ -82,18 +82,21 @@ func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Caus
 }
 
 // ParseAbort reports whether an event that ends an answer at an engine's own API is an error in the shape
-// of an answer, and its cause.
-func ParseAbort(event []byte) (cause Cause, failed bool) {
+// of an answer, with its cause and its message.
+func ParseAbort(event []byte) (cause Cause, message []byte, failed bool) {
 	for _, d := range all {
 		if d.readAbort == nil {
 			continue
 		}
 		if status, text := d.readAbort(event); status != 0 {
-			return ParseEventCause(status, text), true
+			return ParseEventCause(status, text), text, true
 		}
 	}
-	return UnknownCause, false
+	return UnknownCause, nil, false
 }
+
+// MarksOwnAborts reports whether the engine gives a status to each abort that was not asked for.
+func (d *Dialect) MarksOwnAborts() bool { return d.readAbort != nil }
 
 // mentions reports whether text has one of the words, which are in lower case, in any case.
 func mentions(text []byte, words []string) bool {

@@ -12,7 +12,8 @@ import (
 var vllm = &Dialect{
 	Name:          "vllm",
 	CachingAdvice: "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",
-	owner:         "vllm",
+	owner:         vllmOwner,
+	ownsCard:      func(c ModelCard) bool { return c.OwnedBy == rustFrontendOwner },
 
 	Canary:     &Canary{Path: "/v1/completions", Body: oneTokenCompletion},
 	PausedPath: "/is_paused",
@@ -49,6 +50,30 @@ var vllm = &Dialect{
 		tooLong:    []string{"maximum model length", "max_model_len"},
 		badRequest: []string{"badrequesterror"},
 	},
+}
+
+// The owned_by of the model cards of vLLM's two API servers.
+const (
+	vllmOwner         = "vllm"
+	rustFrontendOwner = "vllm-frontend-rs"
+)
+
+// NumbersRanksOverGroup reports whether an engine whose model cards have this owned_by takes a data-parallel rank by its
+// number in the whole group, as vLLM's Rust frontend does. Others count from 0 on each host.
+func NumbersRanksOverGroup(owner string) bool { return owner == rustFrontendOwner }
+
+// ClosesPortLast reports whether an engine whose model cards have this owned_by computes nothing once it has closed its
+// port. vLLM's Python frontend then leaves its open connections silent for good. Other servers close the port first.
+func ClosesPortLast(owner string) bool { return owner == vllmOwner }
+
+// HasGenerated reports whether the answer to a Canary with a Body has its token.
+func HasGenerated(answer []byte) bool {
+	var completion struct {
+		Choices []struct {
+			Reason string `json:"finish_reason"`
+		}
+	}
+	return json.Unmarshal(answer, &completion) == nil && len(completion.Choices) > 0 && completion.Choices[0].Reason != "abort"
 }
 
 func oneTokenCompletion(model string) []byte {

@@ -162,6 +162,7 @@ func refusedFiles(f *Fleet) []Finding {
 // avoidAdvice has the advice for each reason of a backend.Avoidance that is a fault. A short context is none: a
 // fleet may keep one engine for its long prompts.
 var avoidAdvice = map[string]string{
+	"refusing":        "Compare its version and flags with those of the other engines, and read its log.",
 	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
 	"queue_full":      "Add engines, or set --max-active so that requests wait in the gateway.",
 	"key_refused":     "Give all engines of the model the same API key.",

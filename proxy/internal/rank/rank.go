@@ -6,8 +6,8 @@
 // batches of prompts and for requests that are not cached. A rank that the client names is kept, unless the body filter
 // removes it.
 //
-// If an engine refuses a rank, the request is sent again without one, and only the remaining ranks are used for five
-// minutes. Through the endpoint picker that request gets 502.
+// If an engine refuses a request that names a rank, it is sent again without one. For five minutes the engine then gets
+// only the ranks that it says it has, or none. Through the endpoint picker that request fails.
 package rank
 
 import (
@@ -54,9 +54,10 @@ func (a Attempt) Name(out attempt.Request) attempt.Request {
 	if !ok {
 		return out
 	}
-	out.Header = WithHeader(out.Header, chosen)
+	number := a.Backend.RankNumber(chosen)
+	out.Header = WithHeader(out.Header, number)
 	if name := a.Backend.Dialect().RankMember(a.Path); name != "" {
-		rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: name, Value: strconv.Itoa(chosen.Local), Raw: true}}}
+		rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: name, Value: strconv.Itoa(number), Raw: true}}}
 		if body, _, err := rules.Apply(out.Body); err == nil { // it has been parsed before
 			out.Body = body
 		}
@@ -65,9 +66,9 @@ func (a Attempt) Name(out attempt.Request) attempt.Request {
 }
 
 // WithHeader returns a copy of h that names the rank.
-func WithHeader(h http.Header, chosen router.Rank) http.Header {
+func WithHeader(h http.Header, number int) http.Header {
 	h = maps.Clone(h)
-	h[dialect.RankHeader] = []string{strconv.Itoa(chosen.Local)}
+	h[dialect.RankHeader] = []string{strconv.Itoa(number)}
 	return h
 }
 

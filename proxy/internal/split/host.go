@@ -33,7 +33,7 @@ type Host interface {
 	SendWhole(ctx context.Context) attempt.Outcome
 	// AwaitOutput reads a response up to its first output, and notes a failure in o.
 	AwaitOutput(o *attempt.Outcome)
-	// NoteRefusal tells the pool what a response shows of its backend. Its result is Outcome.Refused.
+	// NoteRefusal tells the pool what a response shows of its backend. Its result is Outcome.Unfit.
 	NoteRefusal(o *attempt.Outcome) bool
 	// Cancelled reports whether the request's context has ended.
 	Cancelled() bool

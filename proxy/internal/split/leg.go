@@ -68,11 +68,12 @@ func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 	o := l.post(ctx)
 	o.DecodeLeg = true
-	o.Refused = o.Response != nil && s.host.NoteRefusal(&o)
+	o.Unfit = o.Response != nil && s.host.NoteRefusal(&o)
 	o.EndSpan(s.request.Span)
 	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.Status() != http.StatusInternalServerError {
 		l.reportFailure(ctx, &o)
 	}
+	o.Reported = o.Failure != backend.NoFailure
 	s.countDecode(&o)
 	return o
 }
@@ -104,6 +105,7 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	}
 	if !r.ok {
 		l.reportFailure(ctx, &r.Outcome)
+		r.Reported = r.Failure != backend.NoFailure
 		return r
 	}
 	l.ticket.Begin()

@@ -71,7 +71,7 @@ func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt
 	id := s.request.ID + "-" + rand.Text()
 	prefill := s.newLeg(s.host.Ticket().Prefill, out, id)
 	if hasRank {
-		prefill.Header = rank.WithHeader(prefill.Header, chosen)
+		prefill.Header = rank.WithHeader(prefill.Header, b.RankNumber(chosen))
 	}
 	run, ctx := startPrefill(ctx, prefill)
 	s.running = run

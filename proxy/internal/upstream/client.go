@@ -15,6 +15,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,8 +112,8 @@ func (c *Client) attempt(ctx context.Context, method, target string, header http
 	}
 	err = e.stallError(err)
 	e.end()
-	if ctx.Err() != nil {
-		return nil, false, ctx.Err()
+	if ctx.Err() != nil || err == ErrAborted {
+		return nil, false, cmp.Or(ctx.Err(), err)
 	}
 	failure := e.failure(err)
 	if failure == ConnectFailure && IsRefused(err) {

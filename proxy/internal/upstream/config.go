@@ -39,6 +39,8 @@ type Config struct {
 	// HasOtherBackend reports whether another backend could take a request for the model. It is called
 	// under the stall watch's lock, and must not call the Client.
 	HasOtherBackend func(model string) bool
+	// ClosesPortLast reports whether a refused connect shows that the engine will finish none of its requests.
+	ClosesPortLast func() bool
 
 	Logger *slog.Logger
 }

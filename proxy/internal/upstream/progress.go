@@ -16,6 +16,8 @@ type Work struct {
 	Model string
 	// Fallbacks are further models that may take it. The slice must not change.
 	Fallbacks []string
+	// Target is for Client.Abort.
+	Target AbortTarget
 }
 
 type workKey struct{}
@@ -35,7 +37,7 @@ func MarkOutput(body io.Reader) {
 	}
 }
 
-// MarkError says that a response of status 2xx reports an error, so that its end is no progress. body is as
+// MarkError says that a response of status 2xx reports an error or an abort, so that its end is no progress. body is as
 // for LimitPauses.
 func MarkError(body io.Reader) {
 	if e, ok := body.(*roundTrip); ok {
@@ -132,7 +134,7 @@ func (w *stallWatch) countAbandoned(e *roundTrip) {
 	if e.ticks < abandonAfterTicks || e.hasOutput.Load() {
 		return
 	}
-	if cause := context.Cause(e.ctx); cause != nil && cause != ErrLost {
+	if cause := context.Cause(e.ctx); cause != nil && cause != ErrLost && cause != ErrAborted {
 		w.currentDrought().Abandoned++
 	}
 }

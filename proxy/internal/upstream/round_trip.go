@@ -35,6 +35,7 @@ type roundTrip struct {
 	computes  bool         // see Work
 	work      Work
 	succeeded bool        // its status is 2xx
+	hasLength atomic.Bool // its response has told its length, so the engine is done with it
 	hasOutput atomic.Bool // see MarkOutput
 	hasError  atomic.Bool // see MarkError
 	whole     atomic.Bool // its response has been read to the end
@@ -142,6 +143,7 @@ func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*
 func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
 	e.succeeded = resp.StatusCode/100 == 2
+	e.hasLength.Store(resp.ContentLength >= 0)
 	e.comments = newCommentFilter(resp.Header)
 	e.responseBody, resp.Body = resp.Body, e
 	if resp.StatusCode >= http.StatusBadRequest {

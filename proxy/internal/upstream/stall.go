@@ -156,11 +156,14 @@ func (w *stallWatch) startPing() {
 }
 
 // ignoresPing asks for Config.PingPath on a new connection. Any status is an answer. So is a refused
-// connect: an engine that shuts down closes its port first, and then finishes its requests.
+// connect, since most engines that shut down close their port first, and then finish their requests.
 func (c *Client) ignoresPing(ctx context.Context) bool {
 	status, _, err := c.AskAside(ctx, http.MethodGet, c.config.PingPath, nil)
 	if status != 0 {
 		return false
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return c.config.ClosesPortLast()
 	}
 	if _, lookupFailed := errors.AsType[*net.DNSError](err); lookupFailed {
 		return false
@@ -187,9 +190,9 @@ func (e *roundTrip) checkStall(step time.Duration, backendLost bool) {
 	}
 }
 
-// stallError returns ErrLost or ErrPaused if the watch has ended the request, and else err.
+// stallError returns ErrLost, ErrPaused or ErrAborted if the watch has ended the request, and else err.
 func (e *roundTrip) stallError(err error) error {
-	if cause := context.Cause(e.ctx); cause == ErrLost || cause == ErrPaused {
+	if cause := context.Cause(e.ctx); cause == ErrLost || cause == ErrPaused || cause == ErrAborted {
 		return cause
 	}
 	return err

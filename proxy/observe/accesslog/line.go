@@ -32,6 +32,7 @@ func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
 	e.text("tenant", r.Tenant)
 	e.number("status", int64(r.Status))
 	e.text("code", r.Code)
+	e.text("end", r.End)
 	e.outcome(r)
 	if r.Decision != nil {
 		e.decision(r)

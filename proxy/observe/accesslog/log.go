@@ -68,7 +68,7 @@ const (
 
 // reasonToLog returns why the request is logged, or "" to skip it.
 func (l *Log) reasonToLog(r *observe.Record) string {
-	failed := r.Status < 100 || r.Status >= 400 || r.Code != ""
+	failed := r.Status < 100 || r.Status >= 400 || r.Code != "" || r.End == observe.EndRefused || r.End == observe.EndBroken
 	switch {
 	case failed && (!refusedUnread(r) || l.unread.allow(time.Now())):
 		return keptError

@@ -1,0 +1,132 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func withBodyID(id, body string) string {
+	return strings.Replace(body, "{", `{"request_id":"`+id+`",`, 1)
+}
+
+func TestAbortEndsTheRequestsThatTheEngineLeavesRunning(t *testing.T) {
+	api := streamAPIs["chat"]
+	for body, ends := range map[string]string{`{}`: "yyy", `{"request_ids":["chatcmpl-0","chatcmpl-1"]}`: "yyn"} {
+		atBothDoors(t, body, func(f *virtualFleet) {
+			var running atomic.Int64
+			runs := func(_ http.ResponseWriter, r *http.Request) {
+				io.Copy(io.Discard, r.Body)
+				running.Add(1)
+				defer running.Add(-1)
+				select {
+				case <-r.Context().Done():
+				case <-time.After(time.Minute):
+				}
+			}
+			e := f.add("a", api.sends(api.token, runs))
+			e.route("/abort_requests", status(200))
+			stream := f.begin(chatPath, withBodyID("0", api.body("hi")))
+			time.Sleep(time.Second)
+			e.answer(runs)
+			whole, other := f.begin(chatPath, withBodyID("1", chat("hi"))), f.begin(chatPath, withBodyID("2", chat("hi")))
+			f.want(f.ask("/abort_requests", body), 200)
+			if n, want := running.Load(), strings.Count(ends, "n"); n != int64(want) {
+				f.Errorf("the engine runs %d requests when the command has answered, want %d", n, want)
+			}
+			f.want(<-stream, 200, api.token, "request_aborted")
+			f.want(<-whole, 410, "request_aborted")
+			f.want(<-other, map[byte]int{'y': 410, 'n': 200}[ends[2]])
+			f.wantCounts(0, fmt.Sprint(`kvca_attempts_total{end="aborted"} `, strings.Count(ends, "y")))
+		}, with(withAbortPaths))
+	}
+}
+
+func TestAbortWaitsForAnEngineThatEndsItsRequestsOneByOne(t *testing.T) {
+	const partial = `{"choices":[{"message":{"content":"Half"},"finish_reason":"abort"}]}`
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		aborted := make(chan struct{})
+		var turns atomic.Int64
+		f.add("a", func(w http.ResponseWriter, r *http.Request) {
+			<-aborted
+			delayed(time.Duration(turns.Add(1))*time.Second, answersJSON(partial))(w, r)
+		}).route("/abort_requests", func(http.ResponseWriter, *http.Request) { close(aborted) })
+		pending := f.beginMany(5, "m")
+		f.want(f.ask("/abort_requests", `{}`), 200)
+		for _, done := range pending {
+			if r := <-done; r.text != partial || r.took > 5100*time.Millisecond {
+				f.Errorf("%v, want the engine's answer without delay", r)
+			}
+		}
+	}, with(withAbortPaths))
+}
+
+func TestAbortThatNoEngineTakesEndsNoRunningRequest(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", delayed(time.Minute, chatAnswer)).route("/abort_requests", status(404))
+		done := f.begin(chatPath, chat("hi"))
+		f.want(f.ask("/abort_requests", `{}`), 404)
+		f.want(<-done, 200, "fine")
+	}, with(withAbortPaths))
+}
+
+func TestAbortFailsWhileAPeerRunsItsRequests(t *testing.T) {
+	var messages [][]byte
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", staysSilent).route("/abort_requests", status(200))
+		f.want(f.ask("/abort_requests", `{}`), 502, "still run")
+		done := f.begin(chatPath, chat("hi"))
+		for _, message := range messages { // as the peer gets them
+			f.proxy.HandleAbort(message)
+			time.Sleep(50 * time.Millisecond)
+		}
+		f.want(<-done, 410)
+	}, with(withAbortPaths), with(func(c *rigConfig) {
+		c.AbortAtPeers = func(_ context.Context, message []byte) []string {
+			if messages = append(messages, message); len(messages) == 1 {
+				return nil
+			}
+			return []string{"gw-2"}
+		}
+	}))
+}
+
+func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
+	atBothDoors(t, "", func(f *virtualFleet) {
+		var mu sync.Mutex
+		var headers []string
+		f.add("a", func(w http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			headers = append(headers, r.Header.Get("X-Request-Id"))
+			mu.Unlock()
+			delayed(time.Second, chatAnswer)(w, r)
+		})
+		body := withBodyID("ep-1", chat("hi"))
+		first, twin := f.begin(chatPath, body), f.begin(chatPath, body)
+		<-first
+		<-twin
+		f.atRest()
+		f.ask(chatPath, body)
+		f.ask(chatPath, body, "X-Request-Id", "own")
+		mu.Lock()
+		defer mu.Unlock()
+		if headers[0] != "" || headers[1] == "" || headers[2] != "" || !strings.HasPrefix(headers[3], "own-") {
+			f.Errorf("X-Request-Id was %q: want none, unless the id is in use or the client has sent that header", headers)
+		}
+	})
+}
+
+func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", func(w http.ResponseWriter, r *http.Request) { answersJSON(r.Header.Get("X-Request-Id"))(w, r) })
+		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !strings.HasPrefix(r.text, r.header.Get("X-Request-Id")+"-") {
+			f.Errorf("the engine got the id %q", r.text)
+		}
+	}, with(func(c *rigConfig) { c.Steering.Headers = true }))
+}

@@ -1,0 +1,72 @@
+package answer
+
+import (
+	"bytes"
+
+	"kvca/proxy/internal/apierror"
+)
+
+// An engine ends an aborted answer in good form, whether the abort was asked for or the engine stops:
+//
+//   - chats, completions and token ids: the finish_reason is "abort"
+//   - messages: there is no stop_reason
+//   - responses: the status is "cancelled". vLLM says that only for some models, and else "completed".
+//   - SGLang's /generate: the finish_reason has the type "abort"
+//   - any of them, if it still waited in the engine: it ends without a single token
+
+// bodyTailBytes is how much of an unstreamed answer waits for its end. A member that shows an abort is shorter.
+const bodyTailBytes = 64
+
+// markAborted takes the first sign of an abort. Further ones have the same cause.
+func (w *Scanner) markAborted() {
+	if !w.Aborted && w.guarded {
+		w.Aborted = true
+		w.suspend()
+	}
+}
+
+// scanBody takes the latest bytes of an unstreamed answer, behind up to bodyTailBytes of those before. last says
+// that the answer ends with them.
+func (w *Scanner) scanBody(b []byte, last bool) {
+	switch {
+	case w.style == apierror.Anthropic:
+		w.isMessage = w.isMessage || hasMember(b, `"type"`, `"message"`)
+		w.hasStopReason = w.hasStopReason || hasMember(b, `"stop_reason"`, `"`)
+		if last && w.isMessage && !w.hasStopReason {
+			w.markAborted()
+		}
+	case w.style == apierror.Responses:
+		if !w.WantsStatus && (hasMember(b, `"status"`, `"cancelled"`) || hasMember(b, `"output_tokens"`, "0")) {
+			w.markAborted()
+		}
+	case w.showsAbort(b):
+		w.markAborted()
+	}
+	switch {
+	case w.suspended:
+		w.withheld = len(b)
+	case last:
+		w.withheld = 0
+	default:
+		w.withheld = min(len(bytes.TrimLeft(b, " \t\r\n")), bodyTailBytes)
+	}
+}
+
+// showsAbort reports whether a text has an abort as its finish_reason.
+func (w *Scanner) showsAbort(b []byte) bool {
+	if !bytes.Contains(b, []byte(`bort"`)) { // from a rare byte on
+		return false
+	}
+	return hasMember(b, `"finish_reason"`, `"abort"`) || w.Native && hasMember(b, `"type"`, `"abort"`)
+}
+
+// hasMember reports whether a JSON text has a member of that name, at any depth, whose value begins so. name
+// includes its quotes.
+func hasMember(b []byte, name, value string) bool {
+	for b = valueOf(b, name); b != nil; b = valueOf(b, name) {
+		if bytes.HasPrefix(b, []byte(value)) {
+			return true
+		}
+	}
+	return false
+}
