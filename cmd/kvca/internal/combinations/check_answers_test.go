@@ -39,6 +39,8 @@ func (w *world) checkHistory() {
 		}
 		w.checkLogged(r)
 		w.checkOutcome(r)
+		w.checkWhole(r)
+		w.checkMovedOn(r)
 		w.checkRetries(r)
 		w.checkIdleFleet(r)
 		if r.fresh {
@@ -154,14 +156,15 @@ func (r *request) finalStatus() int {
 }
 
 var (
-	errorEvent = regexp.MustCompile(`data: \{"error"|event: error|event: response.failed|"status_code": ?[45]|"type": ?"abort"|"finish_reason": ?"abort"`)
+	errorEvent = regexp.MustCompile(`data: \{"error"|event: error|event: response.failed|"status_code": ?[45]`)
+	abortedEnd = regexp.MustCompile(`"type": ?"abort"|"finish_reason": ?"abort"`)
 	answerID   = regexp.MustCompile(`"id": ?"[^"]+"`)
 )
 
 // hasWholeAnswer reports whether the client has the whole of a good answer that an engine gave to this request.
 // The answer of a decode engine loses its transfer parameters on the way.
 func (r *request) hasWholeAnswer() bool {
-	if r.status != http.StatusOK || r.err != nil || errorEvent.Match(r.answer) {
+	if r.status != http.StatusOK || r.err != nil || errorEvent.Match(r.answer) || abortedEnd.Match(r.answer) {
 		return false
 	}
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
@@ -201,6 +204,9 @@ func (r *request) gatewayCode() string {
 		if slices.Contains(statuses, r.status) || len(statuses) > 0 && (r.status == http.StatusOK || string(code[1]) == "backend_refused") {
 			return string(code[1])
 		}
+	}
+	if r.api == responsesAPI && len(r.lines) == 1 && bytes.Contains(r.answer, []byte(`"code":"invalid_prompt"`)) {
+		return r.lines[0].Code // it stands for any refusal that a client must not repeat
 	}
 	if r.err != nil && len(r.lines) == 1 && r.lines[0].Status == http.StatusOK && !bytes.Contains(r.answer, []byte("data:")) {
 		return "stream_broken" // of an answer that is no stream

@@ -137,16 +137,6 @@ func (w *world) maySplit(r *request) bool {
 	return r.door == httpDoor && r.api != nil && r.api.generates && !r.pinned
 }
 
-// brokenConnections counts the engines' connections that ended without an answer.
-func (r *request) brokenConnections() (n int) {
-	for _, v := range r.visits {
-		if len(v.answer) == 0 && !v.whole {
-			n++
-		}
-	}
-	return n
-}
-
 // retriedByEnvoy reports whether Envoy went on to another address, which it got earlier, without asking.
 func (r *request) retriedByEnvoy() bool {
 	return r.door == pickerDoor && (len(r.visits) > 1 || len(r.lines) == 1 && r.lines[0].Attempts > 1)

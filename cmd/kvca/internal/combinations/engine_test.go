@@ -41,6 +41,7 @@ type engineHost struct {
 
 	// w.mu guards these.
 	server   *engine.Server // nil while it is dead
+	door     *http.Server
 	stop     func()
 	removed  bool // from the nodes' settings
 	commands []time.Duration
@@ -64,7 +65,7 @@ func (v *visit) String() string {
 
 func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
-		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks,
+		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks, MarkEnds: true,
 		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
 
 		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {
@@ -89,7 +90,7 @@ func (e *engineHost) start() {
 	door := &http.Server{Handler: e.observe(server), IdleTimeout: 5 * time.Second}
 	e.w.servers.Go(func() { door.Serve(port) })
 	e.w.locked(func() {
-		e.server = server
+		e.server, e.door = server, door
 		e.stop = func() {
 			server.Close()
 			door.Close()
@@ -149,6 +150,9 @@ func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 	defer w.mu.Unlock()
 	if isFlush(r.URL.Path) {
 		e.commands = append(e.commands, w.now())
+	}
+	if strings.HasPrefix(r.URL.Path, "/abort_request") { // a frozen engine gets it long after its node has given up
+		w.incidents = append(w.incidents, &incident{aborting, "", span{w.now(), w.now()}})
 	}
 	number := r.Header.Get(numberHeader)
 	if at := bytes.LastIndex(body, []byte(" #")); at >= 0 {

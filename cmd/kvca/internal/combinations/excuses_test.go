@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"kvca/bench/engine"
 )
 
 // excuse is what the manual gives as the reason for one request's failure. The zero value is no excuse.
@@ -119,9 +121,11 @@ func (w *world) enginesExcuse(r *request) excuse {
 		return excuse{"the tenant's limit for the fallback model", faults}
 	case len(met) == 0:
 		return excuse{}
+	case r.failedEngines() > 0 && r.hasEnginesFailure() && !w.canServe(r, r.visits[len(r.visits)-1].engine.model, troubled):
+		return excuse{"an engine's own error moves a request only within its model", met}
 	case r.door == pickerDoor:
 		return excuse{"Envoy does not retry", met}
-	case r.attempts() >= maxAttempts && len(faults) > 1, r.brokenConnections() > 1:
+	case r.attempts() >= maxAttempts && len(faults) > 1, r.failedEngines() > 1:
 		return excuse{"attempts are limited", met}
 	}
 	return excuseIf(w.mayLackRetry(r), "retries are limited", met)
@@ -194,13 +198,31 @@ func (w *world) mayLackRetry(r *request) bool {
 	return float64(excused) < r.gateway.sum("kvca_retries_denied_total")
 }
 
-// failedForGood returns the visit in which an engine has failed the request in a way that is not retried, or nil.
+// failedForGood returns the visit in which an engine has failed the request in a way that is not retried, or nil:
+// after a stream's first output, or at any time in a leg of a split request.
 func (r *request) failedForGood() *visit {
 	for _, v := range slices.Backward(r.visits) {
-		disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // by SGLang
-		if disguised || v.status == http.StatusInternalServerError || v.status == http.StatusOK && len(v.answer) > 0 && (!v.whole || errorEvent.Match(v.answer)) {
+		if r.failedAt(v) && (r.hadOutputFrom(v) || v.engine.role != "") {
 			return v
 		}
 	}
 	return nil
+}
+
+// failedAt reports whether an engine has failed under the request, by an error of its own or a broken connection.
+func (r *request) failedAt(v *visit) bool {
+	disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // by SGLang
+	isCut := r.api != nil && r.api.generates && v.engine.role != engine.RolePrefill && !isWhole(v.answer)
+	return !v.whole || disguised || v.status == http.StatusInternalServerError ||
+		v.status == http.StatusOK && (isCut || errorEvent.Match(v.answer) || abortedEnd.Match(v.answer))
+}
+
+// failedEngines counts the visits that failed so. After two the request may be what kills them, and gets no third.
+func (r *request) failedEngines() (n int) {
+	for _, v := range r.visits {
+		if r.failedAt(v) {
+			n++
+		}
+	}
+	return n
 }

@@ -256,6 +256,7 @@ var eventFeatures = []feature{
 	{"engine-fails", 1, starts(engineFault((*world).failForAWhile))},
 	{"engine-unhealthy", 1.5, starts(engineFault((*world).failHealthForAWhile))},
 	{"engine-dies", 1.5, starts(engineFault((*world).killForAWhile))},
+	{"engine-stops", 2.5, starts(engineFault((*world).stopForAWhile))},
 	{"engine-freezes", 1, starts(engineFault((*world).freezeForAWhile))},
 	{"engine-hangs", 1, starts(engineFault((*world).hangForAWhile))},
 	{"engine-sleeps", 1, starts(engineFault((*world).sleepForAWhile))},

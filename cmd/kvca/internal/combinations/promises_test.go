@@ -25,6 +25,8 @@ var (
 	promiseAnswer      = newPromise("a client gets its own answer or a documented error")
 	promiseOnce        = newPromise("every request is logged and counted once")
 	promiseService     = newPromise("a request succeeds if an engine could serve it")
+	promiseWhole       = newPromise("an answer without an error is whole")
+	promiseMovesOn     = newPromise("a request without output moves on from an engine that stops")
 	promiseRetry       = newPromise("a retry goes to another engine")
 	promiseIdleFleet   = newPromise("no request waits while all healthy engines are idle")
 	promiseRights      = newPromise("engines get only what a tenant may send")
@@ -72,6 +74,7 @@ type knownFailure struct {
 // switchedOff lists the checks that the gateway fails. They still judge, and the report counts their failures.
 // Delete a row together with the repair of its reason.
 var switchedOff = []knownFailure{
+	{promisePayment, []string{"abort"}, "A stream that an abort ends before any output is charged its whole prompt."},
 	{promiseEngineSlots, nil, "The queue grants a slot of a model, and routing may then choose an engine that is full."},
 	{promiseEngineBusy, nil, "One engine's excess counts against the free slots of the others."},
 	{promiseClasses, []string{"stored-turns"}, "A stored conversation waits until its engine is below --max-active, and others may fill it beyond that."},

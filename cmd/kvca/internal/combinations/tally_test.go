@@ -66,7 +66,7 @@ func (t tally) String() string {
 		}
 		fmt.Fprintln(&text)
 	}
-	fmt.Fprintln(&text, "failed requests of rough seeds that each excuse has covered:")
+	fmt.Fprintln(&text, "requests of rough seeds that each excuse has covered:")
 	for _, reason := range slices.Sorted(maps.Keys(t.Excused)) {
 		fmt.Fprintf(&text, "%9d  %s\n", t.Excused[reason], reason)
 	}
