@@ -45,6 +45,8 @@ def fork_engine_cores() -> None:
         os.environ["VLLM_WORKER_MULTIPROC_METHOD"] = "fork"
 
     CpuPlatform.check_and_update_config = staticmethod(configure_and_fork)
+    # Else the core would pass each of its signals on to the API server's event loop.
+    os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))
 
 
 def become_engine(work: Path, name: str, arguments: list[str]) -> NoReturn:
