@@ -118,7 +118,11 @@ func (x *admission) finishAnswer(o *attempt.Outcome, writeErr error) *apierror.E
 		x.learnUsage(o)
 		x.learnOutput(&a.Scanner)
 	case attempt.Aborted:
-		x.countUsage(&a.Scanner)
+		if !x.result.Abandoned { // else the counts are those of its beginning
+			x.countUsage(&a.Scanner)
+		}
+	case attempt.Refused:
+		x.result.Broken = a.Success && o.EngineFailure() != backend.NoFailure // its status does not show that
 	case attempt.Broken:
 		x.result.Broken = true
 		x.p.metrics.brokenStreams.Inc()

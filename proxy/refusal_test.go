@@ -68,7 +68,7 @@ func TestClientMistakesOpenNoBreaker(t *testing.T) {
 						f.Error(r)
 					}
 				}
-				if n := a.served.Load() + b.served.Load(); f.breakerOpened() || n > 10+4 { // each engine is tested once without the id, and once by the other
+				if n := a.served.Load() + b.served.Load(); f.breakerOpened() || n != 10 {
 					f.Errorf("%d attempts, breaker opened: %t", n, f.breakerOpened())
 				}
 			})

@@ -153,7 +153,11 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 		return r.requireLongerContext(o.Source.Facts())
 	}
 	s.attempts++
-	r.markTried(x.ticket.Backend, o)
+	tried := x.ticket.Backend
+	if suspected == suspectEngine {
+		tried = o.Source.Facts() // which may be the prefill engine
+	}
+	r.markTried(tried, o)
 	r.readFleet() // a group without a share may be all that is left
 	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted() && !noPair)
 	if suspected == suspectEngine && (next != retryBackend || r.request.BestEligibility(r.backends) != router.Eligible) {

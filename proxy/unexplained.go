@@ -52,9 +52,10 @@ func (x *admission) findSuspect(o *attempt.Outcome) suspect {
 }
 
 // isUnexplained reports whether an engine has refused to compute the request, and no other rule says what follows.
+// At a path of the operator's, a request that has failed may have had an effect.
 func (x *admission) isUnexplained(o *attempt.Outcome) bool {
 	q := &x.routing.request
-	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || q.Work == router.WorkNone || q.Pin != nil {
+	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || q.Work == router.WorkNone || q.Pin != nil || x.client.endpoint.custom {
 		return false
 	}
 	if o.Retryable() || o.Status() == http.StatusUnauthorized || o.Status()/100 == 2 && (o.Answer == nil || !o.Answer.CanMove()) {
@@ -63,40 +64,45 @@ func (x *admission) isUnexplained(o *attempt.Outcome) bool {
 	return o.Cause == backend.UnknownCause || o.Cause == backend.BadRequest
 }
 
+// longStreak is after how many refusals in a row a backend is tested although no other one is seen to serve.
+const longStreak = 16
+
 // noteUnexplained tells the pool of such a refusal, and returns its first suspect. An engine's own failure is not the
-// request's, unless it fails again. A client's error is believed, unless the backend refuses what others may serve.
+// request's, unless it fails again. A client's error is believed, unless the backend keeps refusing while others serve.
 func (x *admission) noteUnexplained(o *attempt.Outcome) suspect {
 	s, b, kind := &x.refusals, o.Source, x.routing.kind()
 	ranked := x.namedRank()
 	refusal := b.ReportRefusal(kind, !ranked && !s.hasID)
-	serving := x.servingOthers(b)
+	others := x.othersNotRefusing(b)
+	long := refusal.InARow >= longStreak
+	othersServe := slices.ContainsFunc(others, func(other *backend.Backend) bool { return long || other.IsServing(refusal.Since) })
 	switch {
 	case s.blamed != nil && s.blamed != b:
 		s.blamed.ExcuseRefusals(kind)
 		return suspectRequest
-	case len(serving) == 0:
+	case len(others) == 0:
 		b.ExcuseRefusals(kind)
-	case s.blamed == nil:
+	case s.blamed == nil && othersServe:
 		s.blamed = b
 		s.avoided = b.BlameRefusal(kind, x.routing.clientName())
 	}
-	failed := o.EngineFailure() != backend.NoFailure
-	doubted := refusal.Repeated || !b.HasServed() && slices.ContainsFunc(serving, (*backend.Backend).HasServed)
+	doubted := othersServe && (refusal.InARow > 1 || !b.HasServed())
+	suspectsID := s.hasID && (doubted || long || o.MentionsID())
 	switch {
-	case failed:
+	case o.EngineFailure() != backend.NoFailure:
 		return suspectEngine
 	case s.moved:
 		return suspectRequest
-	case !s.bare && !refusal.AlsoBare && (ranked || s.hasID && (doubted || b.HasRefusedID())):
+	case !s.bare && !refusal.AlsoBare && (ranked || suspectsID):
 		return suspectAdditions
-	case len(serving) > 0 && doubted:
+	case doubted:
 		return suspectEngine
 	}
 	return suspectRequest
 }
 
-// servingOthers lists the eligible backends beside b that have not refused the last request of this kind.
-func (x *admission) servingOthers(b *backend.Backend) (list []*backend.Backend) {
+// othersNotRefusing lists the eligible backends beside b that have not refused the last request of this kind.
+func (x *admission) othersNotRefusing(b *backend.Backend) (list []*backend.Backend) {
 	r := &x.routing
 	r.readFleet()
 	for _, facts := range r.backends {
@@ -155,6 +161,11 @@ func (x *admission) sendBare(o *attempt.Outcome) {
 func (x *admission) noteServed(b *backend.Backend) {
 	b.ReportBegin()
 	b.ReportServed(x.routing.kind())
+	if leg := x.ticket.Prefill; leg != nil {
+		if prefill := x.p.pool.Of(leg.Backend); prefill != nil {
+			prefill.ReportServed(x.routing.kind())
+		}
+	}
 	switch s := &x.refusals; {
 	case s.bareFor != b:
 	case s.hadRank:

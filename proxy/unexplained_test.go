@@ -43,12 +43,12 @@ func TestBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, code := range []int{307, 400, 403, 409, 422, 500, 501} {
 		atBothDoors(t, fmt.Sprint(code), func(f *virtualFleet) {
-			bad := f.add("bad", chatAnswer)
-			f.ask(chatPath, chat("hi"))
-			bad.answer(answers(code, plainJSON, `{"error":"not like this"}`))
+			bad := f.add("bad", delayed(time.Second, chatAnswer))
 			f.add("good", delayed(time.Second, chatAnswer))
+			f.beginMany(4, "m") // so that both serve when one of them turns bad
+			bad.answer(answers(code, plainJSON, `{"error":"not like this"}`))
 			failed := f.floodChats(200)
-			if most := map[bool]int{false: 1, true: 20}[f.isPicker()]; failed > most || bad.served.Load() > 25 {
+			if most := map[bool]int{false: 1, true: 20}[f.isPicker()]; failed > most || bad.served.Load() > 30 {
 				f.Errorf("%d of 200 requests failed, and the backend got %d", failed, bad.served.Load())
 			}
 			if code != 500 && (f.breakerOpened() || !f.foundRefusing()) {
@@ -68,7 +68,7 @@ func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		f.add("good", delayed(time.Second, chatAnswer))
-		f.ask(chatPath, chat("hi"))
+		f.begin(chatPath, chat("hi"))
 		f.add("bad1", status(400))
 		f.add("bad2", status(400))
 		if failed := f.floodChats(100); failed > 2 {
@@ -80,8 +80,9 @@ func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
 func TestOnlyTheRefusedKindAvoidsABackend(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "no parser for tools", func(f *virtualFleet) {
-		a := f.add("a", refusesWord("tools"))
 		f.add("b", delayed(time.Second, chatAnswer))
+		f.begin(chatPath, chat("hi"))
+		a := f.add("a", refusesWord("tools"))
 		failed := f.flood(100, 100*time.Millisecond, "fine", func(i int) <-chan reply {
 			return f.begin(chatPath, strings.Replace(chat(long(i, 2000)), "{", []string{"{", `{"tools":[{"type":"function"}],`}[min(i%4, 1)], 1))
 		})
@@ -158,13 +159,42 @@ func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
 	})
 }
 
-func TestIDIsASuspectOfRepeatedRefusals(t *testing.T) {
+func TestIDIsASuspectOfRefusals(t *testing.T) {
+	for text, most := range map[string]int{"X-Request-Id must be a UUID": 0, "not like this": longStreak - 1} {
+		inVirtualFleet(t, text, func(f *virtualFleet) {
+			f.add("a", func(w http.ResponseWriter, r *http.Request) {
+				if r.Header["X-Request-Id"] != nil {
+					badRequest(text)(w, r)
+					return
+				}
+				chatAnswer(w, r)
+			})
+			if failed := f.floodChats(30); failed != most || f.retries() != 1 {
+				f.Errorf("%d of 30 requests failed, after %v retries", failed, f.retries())
+			}
+		})
+	}
+}
+
+func TestFailureAtAnOperatorsPathIsNotRepeated(t *testing.T) {
 	inVirtualFleet(t, "", func(f *virtualFleet) {
-		f.add("a", refusesIf(func(r *http.Request, _ []byte) bool { return r.Header["X-Request-Id"] != nil }))
-		if failed := f.floodChats(30); failed > 1 || f.retries() > 11 {
-			f.Errorf("%d of 30 requests failed, after %v retries", failed, f.retries())
+		a, b := f.add("a", status(500)), f.add("b", status(500))
+		f.want(f.ask("/custom", `{"model":"m"}`), 500)
+		if n := a.served.Load() + b.served.Load(); n != 1 {
+			f.Errorf("it was sent %d times", n)
 		}
-		time.Sleep(6 * time.Minute)
-		f.want(f.ask(chatPath, chat("later")), 200)
+	}, withCustomPath)
+}
+
+func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		home := f.add("home", chatAnswer)
+		f.ask(chatPath, chat(long(0, 8000)))
+		f.add("other", chatAnswer)
+		home.answer(status(400))
+		failed := f.flood(30, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(0, 8000), "fine", long(i, 20))) })
+		if failed >= longStreak {
+			f.Errorf("%d of 30 turns failed", failed)
+		}
 	})
 }

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -37,14 +38,15 @@ const (
 	// maxStreaks bounds the kinds for which a backend has one. Further refusals count as first ones.
 	maxStreaks = 64
 	// idRefusedTime is how long an engine gets no request id of the gateway's once it has refused one.
-	idRefusedTime = 5 * time.Minute
+	idRefusedTime = time.Hour
 )
 
 // streak is a backend's refusals of one kind of request since it last served one.
 type streak struct {
-	refusals int       // that are not known to be the requests' fault
-	client   string    // of all those; "" if there are several
-	last     time.Time // of the latest refusal
+	length      int
+	first, last time.Time
+	blamed      int    // refusals that are not known to be the requests' fault
+	client      string // of all those; "" if there are several
 	// bareRefused is when the engine last refused a request that had nothing of the gateway's.
 	bareRefused time.Time
 }
@@ -52,8 +54,9 @@ type streak struct {
 // refusalStreaks finds an engine that refuses what others serve, whatever its status and its words. Such an engine
 // has the least load, so it would draw most requests.
 type refusalStreaks struct {
-	count       atomic.Int32 // of byKind; written under mu
-	idRefusedAt atomic.Int64 // Unix nanoseconds; 0 for never
+	count atomic.Int32 // of byKind; written under mu
+	// When the engine last began an answer, and refused an id, in Unix nanoseconds; 0 for never.
+	servedAt, idRefusedAt atomic.Int64
 
 	mu     sync.Mutex
 	byKind map[RequestKind]streak
@@ -67,7 +70,7 @@ func (r *refusalStreaks) update(kind RequestKind, change func(*streak)) {
 	s := r.byKind[kind]
 	change(&s)
 	delete(r.byKind, kind)
-	if !s.last.IsZero() && len(r.byKind) < maxStreaks {
+	if s.length > 0 && len(r.byKind) < maxStreaks {
 		if r.byKind == nil {
 			r.byKind = make(map[RequestKind]streak)
 		}
@@ -78,8 +81,9 @@ func (r *refusalStreaks) update(kind RequestKind, change func(*streak)) {
 
 // Refusal is what a backend's earlier answers say of one that it has just refused.
 type Refusal struct {
-	// Repeated says that it has also refused the last request of this kind.
-	Repeated bool
+	// InARow counts the requests of this kind that it has refused since it last served one, and Since is the first one's time.
+	InARow int
+	Since  time.Time
 	// AlsoBare says that it has lately refused one that had neither a rank nor an id of the gateway's.
 	AlsoBare bool
 }
@@ -87,8 +91,10 @@ type Refusal struct {
 // ReportRefusal records a refusal that has no known cause. bare says that the request had nothing of the gateway's.
 func (b *Backend) ReportRefusal(kind RequestKind, bare bool) (r Refusal) {
 	b.streaks.update(kind, func(s *streak) {
-		r.Repeated = !s.last.IsZero()
+		s.length++
 		s.last = time.Now()
+		s.first = cmp.Or(s.first, s.last)
+		r.InARow, r.Since = s.length, s.first
 		if bare {
 			s.bareRefused = s.last
 		}
@@ -101,12 +107,12 @@ func (b *Backend) ReportRefusal(kind RequestKind, bare bool) (r Refusal) {
 // avoid it. If all that it has refused were of one client, only that client's do.
 func (b *Backend) BlameRefusal(kind RequestKind, client string) (avoided bool) {
 	b.streaks.update(kind, func(s *streak) {
-		if s.refusals > 0 && client != s.client {
+		if s.blamed > 0 && client != s.client {
 			client = ""
 		}
 		s.client = client
-		s.refusals++
-		avoided = s.refusals >= refusalsToAvoid
+		s.blamed++
+		avoided = s.blamed >= refusalsToAvoid
 	})
 	if avoided {
 		b.pool.avoid(b.facts, Scope{Kind: kind, Client: client}, avoidRefusing, refusingTime)
@@ -119,9 +125,9 @@ func (b *Backend) ExcuseRefusals(kind RequestKind) {
 	var before streak
 	b.streaks.update(kind, func(s *streak) {
 		before = *s
-		s.refusals = 0
+		s.blamed = 0
 	})
-	if before.refusals >= refusalsToAvoid {
+	if before.blamed >= refusalsToAvoid {
 		b.pool.avoided.expire(b.facts, Scope{Kind: kind, Client: before.client}, avoidRefusing)
 	}
 }
@@ -129,16 +135,22 @@ func (b *Backend) ExcuseRefusals(kind RequestKind) {
 // Refuses reports whether the backend has refused the last request of a kind. It takes no lock while there is none.
 func (b *Backend) Refuses(kind RequestKind) (refuses bool) {
 	if b.streaks.count.Load() > 0 {
-		b.streaks.update(kind, func(s *streak) { refuses = !s.last.IsZero() })
+		b.streaks.update(kind, func(s *streak) { refuses = s.length > 0 })
 	}
 	return refuses
 }
 
 // ReportServed ends the backend's refusals of a kind. It takes no lock while there are none.
 func (b *Backend) ReportServed(kind RequestKind) {
+	b.streaks.servedAt.Store(time.Now().UnixNano())
 	if b.streaks.count.Load() > 0 {
 		b.streaks.update(kind, func(s *streak) { *s = streak{} })
 	}
+}
+
+// IsServing reports whether the engine runs requests, or has begun an answer since a time.
+func (b *Backend) IsServing(since time.Time) bool {
+	return b.pool.slots.Active(b.facts) > 0 || b.streaks.servedAt.Load() > since.UnixNano()
 }
 
 // ReportRefusedID says that the engine has refused a request with the gateway's X-Request-Id, and served it without.
@@ -148,9 +160,6 @@ func (b *Backend) ReportRefusedID() {
 	}
 	b.streaks.idRefusedAt.Store(time.Now().UnixNano())
 }
-
-// HasRefusedID reports whether ReportRefusedID has ever been called.
-func (b *Backend) HasRefusedID() bool { return b.streaks.idRefusedAt.Load() != 0 }
 
 // TakesID reports whether a request may have an X-Request-Id of the gateway's.
 func (b *Backend) TakesID() bool {

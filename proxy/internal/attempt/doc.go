@@ -25,10 +25,10 @@
 //     on only to a backend that is known to need none.
 //   - 404 for the path. The request moves on, and that path avoids the backend for a minute.
 //   - 404 for the model. The request moves on, and the backend loses the model until it lists it again.
-//   - Another status, even before the whole body was sent. The client gets it, with three exceptions. A request for
-//     which the gateway has named a rank is sent again without. If the backend has also refused the last request of that
-//     kind (backend.RequestKind), this one is sent again without the gateway's id, and then moves on once. So does the
-//     first one at a backend that has never served, beside one that has. After eight refusals that no other backend has
+//   - Another status, even before the whole body was sent. The client gets it, with two exceptions. The request is
+//     sent there again without the gateway's rank and id if it had a rank, or the refusal speaks of an id. And if other
+//     backends are serving while this one has refused the last request of that kind too (backend.RequestKind), or has never
+//     served, it is sent again without them, and then moves on once. After eight refusals that no other backend has
 //     repeated, that kind avoids the backend for 10 s. No breaker counts them.
 //   - It refuses the connection. The request moves on, and the backend is unhealthy at once.
 //   - It breaks the connection or stops, before any output or within an unstreamed answer. The request moves on only

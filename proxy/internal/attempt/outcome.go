@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/upstream"
 	"kvca/proxy/observe"
 )
 
@@ -118,6 +120,18 @@ func (o *Outcome) BrokeUnderRequest() bool {
 
 // BlamesRequest reports whether the engine finds fault with the request itself.
 func (o *Outcome) BlamesRequest() bool { return blamesRequest(o.Cause) }
+
+// idMention is how errors name a request's id.
+var idMention = regexp.MustCompile(`(?i)request[-_ ]id[^"]`)
+
+// MentionsID reports whether a refusal speaks of the request's id. One that only has it as a member does not.
+func (o *Outcome) MentionsID() bool {
+	text, _ := upstream.ErrorText(o.Response)
+	if o.Answer != nil && o.Answer.Failed {
+		text = o.Answer.ErrorText
+	}
+	return idMention.Match(text)
+}
 
 // Began reports whether the engine has begun a successful answer.
 func (o *Outcome) Began() bool {
