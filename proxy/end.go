@@ -109,7 +109,7 @@ func (x *admission) finishAnswer(o *attempt.Outcome, writeErr error) *apierror.E
 	if !x.result.Abandoned {
 		x.noteJobStatus(&a.Scanner)
 	}
-	if a.HadOutput() || a.Success && x.end == attempt.Aborted {
+	if a.HadOutput() || a.Success && x.result.Abandoned {
 		x.chargeUsage(&a.Scanner)
 	}
 	switch x.end {
