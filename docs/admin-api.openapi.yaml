@@ -424,7 +424,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs or refused_file." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs or refused_file." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -943,6 +943,7 @@ components:
         node: { type: string, description: "A peer that routes to the engine, if this node does not." }
         success: { type: boolean }
         status: { type: integer }
+        unchanged: { type: boolean, description: "It had the adapter to load from the same path, or lacked the one to unload." }
         response: { description: "The engine's JSON, or its text as a string." }
         error: { type: string }
     ControlReport:

@@ -13,7 +13,7 @@ import (
 // checkAdapterCommand lets a tenant with a model list load and unload only adapters that are on it. model
 // is the one whose engines get the command. The error is a 403.
 func (m *modelResolver) checkAdapterCommand(command *control.Command, model string, body []byte) error {
-	if !command.NamesAdapter || !m.caller.hasModelList() {
+	if !command.NamesAdapter() || !m.caller.hasModelList() {
 		return nil
 	}
 	names := findTexts(body, "lora_name")

@@ -80,6 +80,7 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 		return control.Broadcast(c.r.Context(), backends, &control.Request{
 			Command: command, Method: c.r.Method, Target: x.routing.target(), Header: c.r.Header, Body: x.body.data,
 			AsAdmin: c.endpoint.command != nil, // not for what every client may ask, such as `ollama stop`
+			State:   &x.p.engineState,
 		})
 	})
 	x.result.Attempts = len(backends)

@@ -72,6 +72,7 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 	blocks := m.Stats()
 	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
 	fleet.EmptyGroups, fleet.UnsharedGroups = p.unmatchedGroups()
+	fleet.Losses = p.engineState.Losses()
 	fleet.UndividedModels = p.undividedModels()
 	if p.services.RefusedFiles != nil {
 		fleet.RefusedFiles = p.services.RefusedFiles()

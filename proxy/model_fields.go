@@ -26,7 +26,7 @@ func (m *modelResolver) checkModelFields(e *endpoint, body []byte) error {
 	if len(models) > 1 {
 		return apierror.BadRequest("ambiguous_model", "The request names its model more than once, counting other spellings: send one \"model\".", "model")
 	}
-	if e.command != nil && e.command.NamesAdapter { // its lora_path is a file's: see checkAdapterCommand
+	if e.command != nil && e.command.NamesAdapter() { // its lora_path is a file's: see checkAdapterCommand
 		return nil
 	}
 	adapters, err := bodyfilter.Find(body, adapterFields...)

@@ -42,6 +42,7 @@ type Proxy struct {
 	aborts            *control.AbortLog
 	bodyIDs           sync.Map // see claimBodyID; bounded by the requests in flight
 	enforcer          control.Enforcer
+	engineState       control.StateTracker
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List

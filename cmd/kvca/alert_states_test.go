@@ -57,6 +57,7 @@ var alertStates = []alertState{
 		n.repeatUntil(t, "kvca_backend_breaker_opens_total", func() { n.Chat(t, distinctChat(1000)) })
 	}},
 	{name: "an engine fails one client", fires: []string{"KVCABackendFailsClient"}, enter: enterFailingClient},
+	{name: "an engine lacks an adapter that another node has loaded", fires: []string{"KVCABackendLostState"}, enter: enterLostAdapter},
 	{name: "an engine breaks answers off", fires: []string{"KVCABrokenResponses"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
@@ -199,6 +200,23 @@ func enterFailingClient(t *testing.T, watch func(...*running)) {
 	io.Copy(io.Discard, answer.Body)
 	answer.Body.Close()
 	n.repeatUntil(t, "kvca_backend_avoided_total", func() { n.Chat(t, distinctChat(1000)) })
+}
+
+// enterLostAdapter has one node load an adapter, and watches one that joins later with a further engine.
+func enterLostAdapter(t *testing.T, watch func(...*running)) {
+	holder := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"data":[{"id":"sim"},{"id":"sql","parent":"sim"}]}`)
+	}))
+	t.Cleanup(holder.Close)
+	first := runMember(t, "gw-0", nil, flagValues{"simulate": nil, "backend": {"old=" + holder.URL}})
+	_, err := adminClient{base: first.AdminURL()}.call(t.Context(), http.MethodPost, "/v1/load_lora_adapter", strings.NewReader(`{"lora_name":"sql"}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	second := runMember(t, "gw-1", []*running{first}, flagValues{"backend": {"old=" + holder.URL, "new=" + stubEngine(t, nil).URL}})
+	second.waitLinked(t, 2)
+	watch(first, second)
+	second.repeatUntil(t, `kvca_backend_lost_state{backend="new",kind="adapters"}`, func() {})
 }
 
 func enterNodeWithoutEngines(t *testing.T, watch func(...*running)) {

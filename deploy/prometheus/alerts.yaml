@@ -83,6 +83,14 @@ groups:
           summary: "{{ $labels.backend }} keeps failing the requests of a client"
           meaning: "The breaker stays closed, since only one client has failed. Either that client sends bad requests, or it sends most of the traffic and the engine is broken."
           action: "The gateway's log names the client. Read the engine's log, and drain the backend if the engine is at fault."
+      - alert: KVCABackendLostState
+        expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through the gateway"
+          meaning: "An engine that restarts or joins has only what its start line loads. It answers from its old weights, and an adapter's clients get 404 once no engine has it."
+          action: "`kvca status` names the model and the adapters. Send the load or the update again; see docs/troubleshoot.md."
       - alert: KVCARetriesDenied
         expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
         for: 5m

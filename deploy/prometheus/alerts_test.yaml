@@ -163,6 +163,8 @@ tests:
       - { series: 'kvca_backend_breaker_opens_total{job="kvca",instance="a",backend="g1",reason="broken"}', values: '0+1x20' }
       - { series: 'kvca_backend_avoided_total{job="kvca",instance="a",backend="g2",reason="client_failures"}', values: '0+1x20' }
       - { series: 'kvca_backend_avoided_total{job="kvca",instance="a",backend="g1",reason="queue_full"}', values: '0+1x20' }
+      - { series: 'kvca_backend_lost_state{job="kvca",instance="a",backend="g2",kind="weights"}', values: '1+0x20' }
+      - { series: 'kvca_backend_lost_state{job="kvca",instance="a",backend="g2",kind="adapters"}', values: '0+0x20' }
       - { series: 'kvca_requests_total{job="kvca",instance="a",model="m",code="200"}', values: '0+900x20' }
       - { series: 'kvca_requests_total{job="kvca",instance="a",model="m",code="503"}', values: '0+100x20' }
       - { series: 'kvca_retries_denied_total{job="kvca",instance="a"}', values: '0+10x20' }
@@ -180,6 +182,7 @@ tests:
           - { labels: '{alertname="KVCABackendViewsDiffer",backend="g2"}', value: 1 }
           - { labels: '{alertname="KVCABreakerOpens",backend="g1"}', value: 1 }
           - { labels: '{alertname="KVCABackendFailsClient",backend="g2"}', value: 1 }
+          - { labels: '{alertname="KVCABackendLostState",backend="g2"}', value: 1 }
           - { labels: '{alertname="KVCAErrors"}', value: 1 }
           - { labels: '{alertname="KVCANoBackendOfModel",model="m"}', value: 1 }
           - { labels: '{alertname="KVCARetriesDenied"}', value: 1 }

@@ -118,6 +118,8 @@ func (w *watcher) applyMetrics(load dialect.Load) process {
 	if p == processNew {
 		w.markNewProcess("metrics")
 	}
+	w.noteFirstStart()
+	w.scrapedAt = time.Now()
 	w.publishLoad(load)
 	w.byMetrics = load.Dialect
 	w.detectDialect(w.cards())

@@ -142,7 +142,7 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 // BaseModel is the first model of the engine that is no adapter, "" if it lists none.
 func (b *Backend) BaseModel() string {
 	cards := b.servedCards()
-	if i := slices.IndexFunc(cards, func(c ModelCard) bool { return c.Parent == "" || c.Parent == c.ID }); i >= 0 {
+	if i := slices.IndexFunc(cards, func(c ModelCard) bool { return !isAdapter(c) }); i >= 0 {
 		return cards[i].ID
 	}
 	return ""

@@ -44,6 +44,7 @@ type watcher struct {
 	returning       bool // is being inspected after an outage
 
 	probedAt   time.Time
+	scrapedAt  time.Time // of the last scrape that had metrics
 	nextHealth time.Time
 	nextScrape time.Time
 	nextModels time.Time
@@ -236,6 +237,7 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 	w.mu.Lock()
 	suspect := w.cond.wasRefused && w.cond.wasAvailable
 	w.returning = w.cond.wasAvailable
+	w.engine.history.unbroken = false
 	w.mu.Unlock()
 	same := w.scrape(ctx)
 	w.returning = false
@@ -283,7 +285,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	if !fresh && w.isOtherEngine(cards) {
 		w.markRestarted("other models")
 	}
-	names, bases := w.setCards(cards)
+	names, bases := w.setCards(cards, w.modelsAt)
 	if bases {
 		w.pool.updateModels(w.Backend)
 	}

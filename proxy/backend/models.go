@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"kvca/proxy/internal/dialect"
 )
@@ -70,9 +71,9 @@ func (b *Backend) cards() []ModelCard {
 	return b.engine.cards
 }
 
-// setCards records what the engine lists, and reports whether the names changed, and
+// setCards records what the engine listed when it was asked at a time, and reports whether the names changed, and
 // whether they or what they stand on did. A configured list is the list, whatever the engine says.
-func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
+func (b *Backend) setCards(cards []ModelCard, at time.Time) (names, bases bool) {
 	b.mu.Lock()
 	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
@@ -81,6 +82,7 @@ func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	if !configured {
 		b.engine.forgetUnloadedAdapters(cards)
 	}
+	b.engine.history.noteList(b.engine.cards, cards, at)
 	b.engine.cards = cards
 	b.mu.Unlock()
 	names = !configured && b.setModels(cardNames(cards))
@@ -92,7 +94,7 @@ func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 func (e *engineState) forgetUnloadedAdapters(cards []ModelCard) {
 	listed := distinct(cardNames(cards))
 	for _, c := range e.cards {
-		if _, stays := slices.BinarySearch(listed, c.ID); !stays && c.Parent != "" && c.Parent != c.ID {
+		if _, stays := slices.BinarySearch(listed, c.ID); !stays && isAdapter(c) {
 			delete(e.everServed, c.ID)
 		}
 	}
@@ -124,7 +126,7 @@ func (b *Backend) isOtherEngine(cards []ModelCard) bool {
 func baseModels(cards []ModelCard) map[string]string {
 	roots := make(map[string]string)
 	for _, c := range cards {
-		if c.Parent == "" || c.Parent == c.ID {
+		if !isAdapter(c) {
 			roots[c.ID] = c.Root
 		}
 	}

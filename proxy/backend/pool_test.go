@@ -112,10 +112,10 @@ func TestNewModelsAreDiscovered(t *testing.T) {
 
 func TestModelCardsAreMerged(t *testing.T) {
 	a := &Backend{config: Config{ID: "a"}, facts: &router.Backend{ID: "a"}}
-	a.setCards([]ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}})
+	a.setCards([]ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}}, time.Now())
 	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}, facts: &router.Backend{ID: "b"}}
 	b.setModels(b.config.Models)
-	b.setCards([]ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}})
+	b.setCards([]ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}}, time.Now())
 	p := &Pool{}
 	p.directory.add(b)
 	p.directory.add(a)

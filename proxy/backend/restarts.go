@@ -46,8 +46,39 @@ func (w *watcher) markNewProcess(sign string) {
 	if !w.cond.isOutagePlanned(now) && !w.maySleep {
 		w.engine.restarts.add(now)
 	}
+	w.engine.history = processHistory{startedAt: w.estimateStart(now), listedAt: w.engine.history.listedAt}
 	w.mu.Unlock()
 	w.markRestarted(sign)
+}
+
+// estimateStart returns Inventory.StartedAt for a process that has just been found to be new. The engine's clock counts
+// only within what this node has seen. w.mu is held.
+func (w *watcher) estimateStart(now time.Time) time.Time {
+	told := w.toldStart(now)
+	switch {
+	case w.cond.health == unhealthy && told.Before(w.cond.since):
+		return w.cond.since
+	case told.IsZero():
+		return w.scrapedAt
+	}
+	return told
+}
+
+// toldStart returns the start of the process by the engine's metrics, and now at the latest. It is zero if they don't tell.
+func (w *watcher) toldStart(now time.Time) time.Time {
+	if w.start <= 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(int64(min(w.start*1000, float64(now.UnixMilli()))))
+}
+
+// noteFirstStart records the start of a process that ran before this node first saw it.
+func (w *watcher) noteFirstStart() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if h := &w.engine.history; h.startedAt.IsZero() {
+		h.startedAt = w.toldStart(time.Now())
+	}
 }
 
 // noteProcess counts a scrape that has reached a far older process than the one before. start is 0 if unknown.

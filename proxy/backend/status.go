@@ -115,7 +115,7 @@ func (b *Backend) Status() Status {
 func (e *engineState) withoutAdapters() []string {
 	adapters := make(map[string]bool)
 	for _, c := range e.cards {
-		if c.Parent != "" && c.Parent != c.ID {
+		if isAdapter(c) {
 			adapters[c.ID] = true
 		}
 	}

@@ -25,6 +25,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work.Go(func() { n.observers.history.Run(background) })
 	work.Go(func() { n.reloadLoop(background) })
 	work.Go(func() { n.diagnose(background) })
+	work.Go(func() { n.watchEngineState(background) })
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}
@@ -65,6 +66,15 @@ func (n *Node) diagnose(ctx context.Context) {
 		return
 	}
 	n.proxy.Diagnose(ctx, n.locations, n.peers.traffic.AskBackends)
+}
+
+// watchEngineState looks for engines that have lost adapters or weights, until ctx ends.
+func (n *Node) watchEngineState(ctx context.Context) {
+	if n.peers == nil {
+		n.proxy.WatchEngineState(ctx, nil)
+		return
+	}
+	n.proxy.WatchEngineState(ctx, n.peers.traffic.AskEngineState)
 }
 
 // addBackends makes the backends known before the first client is served.

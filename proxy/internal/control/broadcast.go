@@ -30,6 +30,8 @@ type Request struct {
 	Body           []byte
 	// AsAdmin sends it with each backend's admin key.
 	AsAdmin bool
+	// State records the adapters and weights that it sets. It must not be nil.
+	State *StateTracker
 }
 
 // Result is what one engine made of a command.
@@ -39,6 +41,8 @@ type Result struct {
 	Node    string `json:"node,omitempty"`   // a peer that routes to it, if this node does not
 	Success bool   `json:"success"`
 	Status  int    `json:"status,omitempty"` // 0 if it did not answer
+	// Unchanged marks a success of an engine that refused the command because it was in the wanted state already.
+	Unchanged bool `json:"unchanged,omitempty"`
 	// Response is the engine's JSON, or its text as a JSON string.
 	Response json.RawMessage `json:"response,omitempty"`
 	Error    string          `json:"error,omitempty"` // names no address
@@ -53,20 +57,40 @@ type Result struct {
 func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []Result {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	results := make([]Result, len(backends))
-	cache := KeepsCache
+	arguments, cache := r.arguments(), KeepsCache
 	if r.ReadCacheEffect != nil {
-		cache = r.ReadCacheEffect(r.arguments())
+		cache = r.ReadCacheEffect(arguments)
 	}
+	results := make([]Result, len(backends))
+	targets := make([]target, len(backends))
 	var sending panics.Group
 	for i, b := range backends {
+		targets[i] = target{b, b.BaseNames()}
 		sending.Go(func() { results[i] = r.sendTo(ctx, b, cache) })
 	}
 	sending.Wait()
+	switch {
+	case r.Adapter == LoadsAdapter:
+		r.State.finishLoad(context.WithoutCancel(ctx), targets, readAdapter(arguments), results)
+	case r.Adapter == UnloadsAdapter:
+		r.State.finishUnload(targets, readAdapter(arguments), results)
+	case r.ReadWeights != nil:
+		r.State.noteWeights(succeeded(targets, results), r.ReadWeights(arguments), time.Now())
+	}
 	if r.ChangesModels {
 		backend.ReadModels(backends)
 	}
 	return results
+}
+
+// succeeded returns the targets whose results are successes.
+func succeeded(targets []target, results []Result) (done []target) {
+	for i, b := range targets {
+		if results[i].Success {
+			done = append(done, b)
+		}
+	}
+	return done
 }
 
 func (r *Request) arguments() Arguments {

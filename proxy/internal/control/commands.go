@@ -5,6 +5,9 @@
 // that (CacheEffect). If the request names a model, an engine that has not listed its models counts as missed. An abort knows
 // a request by its rid, request_id or X-Request-Id. Through --path a command also takes GET, and its results leave
 // out the engines' names.
+//
+// A StateTracker remembers which adapters and weights commands have set, and finds the engines that lack them. It
+// repeats no command.
 package control
 
 import (
@@ -24,8 +27,10 @@ type Command struct {
 	ChangesModels bool
 	// NeedsModel says that it would harm the engines of another model.
 	NeedsModel bool
-	// NamesAdapter says that the body's lora_name is an adapter to load or unload.
-	NamesAdapter bool
+	// ReadWeights returns the weights that it sets. It is nil if it never sets any.
+	ReadWeights func(Arguments) *WeightsUpdate
+	// Adapter is what it does with the adapter that its body names.
+	Adapter AdapterAction
 	// UnderBase says that the engine serves that adapter as BASE:NAME, as SGLang does.
 	UnderBase bool
 	// Otherwise is the path of the same command at an engine that lacks this one; "" for none.
@@ -34,11 +39,14 @@ type Command struct {
 	ReadAbort func(query url.Values, body []byte) Abort
 }
 
+// NamesAdapter reports whether the body's lora_name is an adapter to load or unload.
+func (c *Command) NamesAdapter() bool { return c.Adapter != NoAdapter }
+
 var (
-	sglangWeights = Command{ReadCacheEffect: sglangUpdateCacheEffect, NeedsModel: true, Effect: backend.Occupies}
-	updateStep    = Command{NeedsModel: true, Effect: backend.Occupies}
-	vllmAdapter   = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true}
-	sglangAdapter = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true, UnderBase: true}
+	sglangWeights  = Command{ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies}
+	updateStep     = Command{NeedsModel: true, Effect: backend.Occupies}
+	lastUpdateStep = Command{ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies}
+	sglangLoad     = Command{ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter, UnderBase: true}
 )
 
 // Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine are left out, such as
@@ -56,21 +64,21 @@ var Commands = map[string]Command{
 	"/update_weights_from_ipc":         sglangWeights,
 	"/plugin_weight_update":            sglangWeights,
 	"/begin_weight_update":             updateStep,
-	"/end_weight_update":               updateStep,
+	"/end_weight_update":               lastUpdateStep,
 	"/start_weight_update":             updateStep,
 	"/start_draft_weight_update":       updateStep,
-	"/update_weights":                  updateStep,
-	"/finish_weight_update":            updateStep,
-	"/collective_rpc":                  updateStep,
-	"/update_weight_version":           {NeedsModel: true},
+	"/update_weights":                  {ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/finish_weight_update":            lastUpdateStep,
+	"/collective_rpc":                  {ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/update_weight_version":           {ReadWeights: finishedWeights, NeedsModel: true},
 	"/destroy_weights_update_group":    {NeedsModel: true},
 	"/shutdown_weight_transfer_engine": {NeedsModel: true},
 
-	"/load_lora_adapter":              sglangAdapter,
-	"/load_lora_adapter_from_tensors": sglangAdapter,
-	"/unload_lora_adapter":            sglangAdapter,
-	"/v1/load_lora_adapter":           vllmAdapter,
-	"/v1/unload_lora_adapter":         vllmAdapter,
+	"/load_lora_adapter":              sglangLoad,
+	"/load_lora_adapter_from_tensors": sglangLoad,
+	"/unload_lora_adapter":            {ChangesModels: true, NeedsModel: true, Adapter: UnloadsAdapter, UnderBase: true},
+	"/v1/load_lora_adapter":           {ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter},
+	"/v1/unload_lora_adapter":         {ChangesModels: true, NeedsModel: true, Adapter: UnloadsAdapter},
 
 	"/abort_request":       {ReadAbort: sglangAbort},
 	"/abort_requests":      {ReadAbort: vllmAbort},

@@ -9,16 +9,19 @@ import (
 
 // Report returns the status and the JSON members of the answer to a command with at least one result.
 // The status is 200 if all engines succeeded, theirs if all gave the same 4xx, and else 502. After a
-// success the first engine's own members stay, so a script for one engine can read the answer.
+// success the own members of the first engine that ran it stay, so a script for one engine can read the answer.
 func Report(results []Result) (status int, members map[string]any) {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Success })
 	succeeded := len(results) - len(failed)
 	engines := count(results, func(r Result) bool { return !r.OfNode })
 	message := fmt.Sprintf("The command succeeded at %d of %d engines.", succeeded, engines)
+	if n := count(results, func(r Result) bool { return r.Unchanged }); n > 0 {
+		message += fmt.Sprintf(" It changed nothing at %d of them.", n)
+	}
 	members = map[string]any{"success": len(failed) == 0, "status": "success", "message": message}
-	if len(failed) == 0 {
+	if first := slices.IndexFunc(results, func(r Result) bool { return !r.Unchanged }); len(failed) == 0 && first >= 0 {
 		var own map[string]json.RawMessage
-		_ = json.Unmarshal(results[0].Response, &own) // a text has no members
+		_ = json.Unmarshal(results[first].Response, &own) // a text has no members
 		for name, value := range own {
 			members[name] = value
 		}
@@ -38,7 +41,7 @@ func Report(results []Result) (status int, members map[string]any) {
 		members["status"] = "failure"
 	}
 	status = failed[0].Status
-	if status/100 != 4 || slices.ContainsFunc(results, func(r Result) bool { return r.Status != status }) {
+	if status/100 != 4 || slices.ContainsFunc(results, func(r Result) bool { return r.Success || r.Status != status }) {
 		status = http.StatusBadGateway
 	}
 	return status, members

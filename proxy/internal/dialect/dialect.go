@@ -51,6 +51,8 @@ type Dialect struct {
 	// PausedPath is where it says whether it is paused, and IsPaused reads that answer.
 	PausedPath string
 	IsPaused   func(body []byte) bool
+	// WeightsPath is where it names its weights, in the JSON members model_path or weight_version.
+	WeightsPath string
 
 	// metricsPath is where it has Prometheus metrics, if not at /metrics.
 	metricsPath string

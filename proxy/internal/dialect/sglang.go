@@ -24,6 +24,8 @@ var sglang = &Dialect{
 	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
 	Canary: &Canary{Path: "/health_generate"},
 
+	WeightsPath: "/model_info",
+
 	metricPrefixes: []string{"sglang:"},
 	metrics: map[string]sampleReader{
 		"sglang:num_running_reqs":          func(s *scraper, rest []byte) { s.running.add(rest) },

@@ -14,6 +14,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/control"
 )
 
 // The kinds of finding.
@@ -32,12 +33,14 @@ const (
 	EmptyGroup        = "empty_group"
 	GroupModelDiffers = "group_model_differs"
 	RefusedFile       = "refused_file"
+	LostWeights       = "lost_weights"
+	LostAdapter       = "lost_adapter"
 )
 
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
-		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts,
+		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, RefusedFile,
 	}
@@ -60,6 +63,8 @@ type Finding struct {
 // Fleet is what a node knows.
 type Fleet struct {
 	Backends []Backend
+	// Losses are the engines that lack adapters or weights that commands have set.
+	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
 	Overloads []Overload
 	// Changes are the recent changes of tools or system texts, the latest first.
@@ -98,7 +103,7 @@ func Diagnose(f *Fleet) []Finding {
 	balancing := balancers(f.Backends)
 	missing := slices.Concat(off, balancing)
 	return mergeAlike(slices.Concat(
-		failingEngines(f.Backends), restartingEngines(f.Backends, balancing),
+		failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), refusedFiles(f),
 	))

@@ -111,6 +111,19 @@ groups:
       > 3
     labels:
       severity: warning
+  - alert: KVCABackendLostState
+    annotations:
+      action: '`kvca status` names the model and the adapters. Send the load or the
+        update again; see docs/troubleshoot.md.'
+      meaning: An engine that restarts or joins has only what its start line loads.
+        It answers from its old weights, and an adapter's clients get 404 once no
+        engine has it.
+      summary: '{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through
+        the gateway'
+    expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
+    for: 2m
+    labels:
+      severity: warning
   - alert: KVCARetriesDenied
     annotations:
       action: 'Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and

@@ -1,0 +1,197 @@
+package control
+
+import (
+	"cmp"
+	"encoding/json"
+	"hash/fnv"
+	"maps"
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+// Bounds of a stateRecord. With them its JSON stays below the 1 MiB that one node can send to another.
+const (
+	maxAdapters      = 1024 // beyond, unloaded ones go first, and then the oldest
+	maxUpdatedModels = 64   // beyond, the oldest go
+	maxUpdatedIDs    = 8192 // beyond, the oldest go
+	maxNameBytes     = 200  // as JSON; what has a longer name is not recorded
+	maxFilesBytes    = 512  // as JSON; a longer path counts as unknown
+)
+
+// stamp is a time in Unix milliseconds. Nodes compare theirs, so their clocks must agree within seconds.
+type stamp int64
+
+func stampOf(t time.Time) stamp { return stamp(t.UnixMilli()) }
+
+// stateRecord is the engine state that commands have set: adapters, and weights. It is a plain table: its owner
+// holds the lock and brings the time. Of two entries with one key the later wins, so nodes can merge their records in
+// any order.
+type stateRecord struct {
+	Adapters []adapterEntry `json:"adapters,omitempty"`
+	Weights  []weightsEntry `json:"weights,omitempty"`
+	// Updated says when each engine last took weights, by the hash of its ID.
+	Updated map[uint64]stamp `json:"updated,omitempty"`
+}
+
+// adapterEntry is the last load or unload of an adapter.
+type adapterEntry struct {
+	Model    string `json:"model"`
+	Name     string `json:"name"`
+	Unloaded bool   `json:"unloaded,omitempty"`
+	At       stamp  `json:"at"`
+
+	listedAt stamp // when this node last saw an engine list it
+}
+
+// weightsEntry is the last update of a model's weights.
+type weightsEntry struct {
+	// Model is its name before any update. ListedAs is the last path that an update named, since SGLang lists the model
+	// under that from then on.
+	Model    string `json:"model"`
+	ListedAs string `json:"listed_as,omitempty"`
+	backend.Weights
+	At stamp `json:"at"`
+}
+
+func hashOf(data []byte) uint64 {
+	h := fnv.New64a()
+	h.Write(data)
+	return h.Sum64()
+}
+
+func engineKey(id string) uint64 { return hashOf([]byte(id)) }
+
+func fits(text string, maxBytes int) bool {
+	encoded, _ := json.Marshal(text) // a string: can't fail
+	return len(encoded) <= maxBytes
+}
+
+// modelOf returns the name under which the record knows the model of an engine with these base names, "" for none.
+func (r *stateRecord) modelOf(bases []string) string {
+	for _, w := range r.Weights {
+		if slices.Contains(bases, w.Model) || slices.Contains(bases, w.ListedAs) {
+			return w.Model
+		}
+	}
+	if len(bases) == 0 {
+		return ""
+	}
+	return bases[0]
+}
+
+// adapter returns the entry of an adapter, which has At 0 if there is none.
+func (r *stateRecord) adapter(model, name string) adapterEntry {
+	if i := slices.IndexFunc(r.Adapters, func(e adapterEntry) bool { return e.Model == model && e.Name == name }); i >= 0 {
+		return r.Adapters[i]
+	}
+	return adapterEntry{Model: model, Name: name}
+}
+
+// weights returns the entry of a model, which has At 0 if there is none.
+func (r *stateRecord) weights(model string) weightsEntry {
+	if i := slices.IndexFunc(r.Weights, func(e weightsEntry) bool { return e.Model == model }); i >= 0 {
+		return r.Weights[i]
+	}
+	return weightsEntry{Model: model}
+}
+
+func (r *stateRecord) setAdapter(model, name string, unloaded bool, now stamp) {
+	e := r.adapter(model, name)
+	e.Unloaded = unloaded
+	e.At = max(now, e.At+1)
+	r.merge(&stateRecord{Adapters: []adapterEntry{e}})
+}
+
+func (r *stateRecord) setWeights(model string, u *WeightsUpdate, now stamp) {
+	e, given := r.weights(model), u.Weights
+	if !fits(given.Files, maxFilesBytes) {
+		given.Files = ""
+	}
+	if !fits(given.Version, maxNameBytes) {
+		given.Version = ""
+	}
+	if !u.Amends {
+		e.Weights = backend.Weights{}
+	}
+	e.Files = cmp.Or(given.Files, e.Files)
+	e.Version = cmp.Or(given.Version, e.Version)
+	e.ListedAs = cmp.Or(given.Files, e.ListedAs)
+	e.At = max(now, e.At+1)
+	r.merge(&stateRecord{Weights: []weightsEntry{e}})
+}
+
+// setUpdated records that the engines with these IDs have the weights of their model.
+func (r *stateRecord) setUpdated(ids []string, now stamp) {
+	updated := make(map[uint64]stamp, len(ids))
+	for _, id := range ids {
+		updated[engineKey(id)] = now
+	}
+	r.mergeUpdated(updated)
+}
+
+// merge takes the later of each entry, and keeps the bounds. Equal contents end in the same order.
+func (r *stateRecord) merge(other *stateRecord) {
+	if len(other.Adapters) > 0 {
+		r.Adapters = mergeAdapters(r.Adapters, other.Adapters)
+	}
+	r.Weights = mergeWeights(r.Weights, other.Weights)
+	r.mergeUpdated(other.Updated)
+}
+
+func mergeAdapters(own, other []adapterEntry) []adapterEntry {
+	other = slices.DeleteFunc(slices.Clone(other), func(e adapterEntry) bool {
+		return e.Model == "" || e.Name == "" || !fits(e.Model, maxNameBytes) || !fits(e.Name, maxNameBytes)
+	})
+	all := slices.Concat(own, other)
+	byKey := func(a, b adapterEntry) int { return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Name, b.Name)) }
+	// Of equal entries the own one stays, with its listedAt.
+	slices.SortStableFunc(all, func(a, b adapterEntry) int { return cmp.Or(byKey(a, b), cmp.Compare(b.At, a.At), loadedFirst(a, b)) })
+	all = slices.CompactFunc(all, func(a, b adapterEntry) bool { return byKey(a, b) == 0 })
+	slices.SortStableFunc(all, func(a, b adapterEntry) int { return cmp.Or(loadedFirst(a, b), cmp.Compare(b.At, a.At)) })
+	return all[:min(len(all), maxAdapters)]
+}
+
+func loadedFirst(a, b adapterEntry) int {
+	switch {
+	case a.Unloaded == b.Unloaded:
+		return 0
+	case b.Unloaded:
+		return -1
+	}
+	return 1
+}
+
+func mergeWeights(own, other []weightsEntry) []weightsEntry {
+	other = slices.DeleteFunc(slices.Clone(other), func(e weightsEntry) bool {
+		return e.Model == "" || !fits(e.Model, maxNameBytes) || !fits(e.Version, maxNameBytes) ||
+			!fits(e.Files, maxFilesBytes) || !fits(e.ListedAs, maxFilesBytes)
+	})
+	all := slices.Concat(own, other)
+	slices.SortFunc(all, func(a, b weightsEntry) int {
+		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(b.At, a.At),
+			cmp.Compare(a.Version, b.Version), cmp.Compare(a.Files, b.Files), cmp.Compare(a.ListedAs, b.ListedAs))
+	})
+	all = slices.CompactFunc(all, func(a, b weightsEntry) bool { return a.Model == b.Model })
+	slices.SortStableFunc(all, func(a, b weightsEntry) int { return cmp.Compare(b.At, a.At) })
+	return all[:min(len(all), maxUpdatedModels)]
+}
+
+func (r *stateRecord) mergeUpdated(other map[uint64]stamp) {
+	if r.Updated == nil {
+		r.Updated = make(map[uint64]stamp)
+	}
+	for key, at := range other {
+		r.Updated[key] = max(r.Updated[key], at)
+	}
+	if len(r.Updated) <= maxUpdatedIDs {
+		return
+	}
+	latestFirst := slices.SortedFunc(maps.Keys(r.Updated), func(a, b uint64) int {
+		return cmp.Or(cmp.Compare(r.Updated[b], r.Updated[a]), cmp.Compare(a, b))
+	})
+	for _, key := range latestFirst[maxUpdatedIDs:] {
+		delete(r.Updated, key)
+	}
+}
