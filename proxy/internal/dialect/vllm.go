@@ -19,6 +19,8 @@ var vllm = &Dialect{
 	PausedPath: "/is_paused",
 	IsPaused:   vllmIsPaused,
 
+	WeightsPath: "/weight_info",
+
 	metricPrefixes: []string{"vllm:", "lmcache:"},
 	metrics: map[string]sampleReader{
 		"vllm:num_requests_running":                 (*scraper).addRunning,
