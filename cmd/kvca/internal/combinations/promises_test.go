@@ -74,7 +74,6 @@ type knownFailure struct {
 // switchedOff lists the checks that the gateway fails. They still judge, and the report counts their failures.
 // Delete a row together with the repair of its reason.
 var switchedOff = []knownFailure{
-	{promisePayment, []string{"abort"}, "A stream that an abort ends before any output is charged its whole prompt."},
 	{promiseEngineSlots, nil, "The queue grants a slot of a model, and routing may then choose an engine that is full."},
 	{promiseEngineBusy, nil, "One engine's excess counts against the free slots of the others."},
 	{promiseClasses, []string{"stored-turns"}, "A stored conversation waits until its engine is below --max-active, and others may fill it beyond that."},
