@@ -198,3 +198,23 @@ func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
 		}
 	})
 }
+
+func TestEngineIsNotBlamedForItsOnlyClientsMistakes(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		turn := func(conversation int, text string) reply {
+			return f.ask(chatPath, chat(long(conversation, 8000), "fine", text))
+		}
+		f.add("a", refusesWord("wrong"))
+		first := f.begin(chatPath, chat(long(0, 8000)))
+		f.add("b", refusesWord("wrong"))
+		turn(1, "hi")
+		<-first
+		for i := range 12 {
+			f.want(turn(0, fmt.Sprint("wrong", i)), 400)
+			f.want(turn(1, fmt.Sprint(i)), 200)
+		}
+		if f.foundRefusing() {
+			f.Errorf("the log is\n%s", f.log)
+		}
+	})
+}

@@ -74,14 +74,14 @@ func (b *Backend) awaitStopSign(ctx context.Context, since time.Time) stopSign {
 }
 
 // checkStopping asks for the engine's health, and then for one token: a vLLM with --shutdown-timeout passes its health
-// check to the end, and fails each new prompt.
+// check to the end, and fails each new prompt. An engine that a command has paused or put to sleep gets no prompt.
 func (b *Backend) checkStopping(ctx context.Context) stopSign {
 	sign, _ := b.askForStopSign(ctx, http.MethodGet, dialect.HealthPath, nil)
 	if sign == signOfStop {
 		b.probeNow()
 	}
-	canary := b.Dialect().Canary
-	if sign == signOfStop || canary == nil || canary.Body == nil {
+	canary, pause := b.Dialect().Canary, b.pauseState()
+	if sign == signOfStop || canary == nil || canary.Body == nil || pause.excusesDrought() {
 		return sign
 	}
 	sign, text := b.askForStopSign(ctx, http.MethodPost, canary.Path, canary.Body(b.BaseModel()))

@@ -43,7 +43,7 @@ func full() *observe.Record {
 		Method: "POST", Endpoint: "/v1/chat/completions", Model: "llama", Alias: "best", Tenant: "acme",
 		Began: time.Date(2026, 1, 2, 3, 4, 5, 678e6, time.FixedZone("", 3600)), Duration: 1500 * time.Millisecond,
 		FirstByte: 61 * time.Millisecond, Gateway: 120 * time.Microsecond, Queued: 2 * time.Millisecond,
-		Status: 200, Code: "stream_broken", BodyBytes: 2048, Attempts: 2, PromptTokens: 500, CachedTokens: 400, OutputTokens: 100, Streamed: true,
+		Status: 200, Code: "stream_broken", End: observe.EndBroken, BodyBytes: 2048, Attempts: 2, PromptTokens: 500, CachedTokens: 400, OutputTokens: 100, Streamed: true,
 		Decision: &router.Decision{
 			Phase: "follow-up", Policy: "cost", Reason: router.ReasonHit, ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2, Backend: "gpu-1",
 			Owner: "gw-2", Degraded: true, BlockUnit: "cbr", Index: "fallback", Fallback: "deadline", PredictedTokens: 300,
@@ -99,7 +99,7 @@ func lineOf(t testing.TB, r *observe.Record, change func(*Config)) string {
 
 func TestLineHasAllThatIsKnown(t *testing.T) {
 	const want = `{"time":"2026-01-02T02:04:05.678Z","kept":"error","request_id":"req-1","trace_id":"0af7651916cd43dd8448eb211c80319c",` +
-		`"client":"192.0.2.0/24","method":"POST","endpoint":"/v1/chat/completions","model":"llama","alias":"best","tenant":"acme","status":200,"code":"stream_broken",` +
+		`"client":"192.0.2.0/24","method":"POST","endpoint":"/v1/chat/completions","model":"llama","alias":"best","tenant":"acme","status":200,"code":"stream_broken","end":"broken",` +
 		`"duration":1.5,"first_byte":0.061,"gateway":0.00012,"queued":0.002,"body_bytes":2048,"attempts":2,"prompt_tokens":500,"cached_tokens":400,"output_tokens":100,"streamed":true,` +
 		`"backend":"gpu-1","owner":"gw-2","phase":"follow-up","policy":"cost","reason":"hit","chain_blocks":10,"matched_blocks":8,"novel_blocks":2,"block_unit":"cbr","degraded":true,` +
 		`"index":"fallback","fallback":"deadline","predicted_cached_tokens":300}` + "\n"
@@ -114,7 +114,7 @@ func TestLineHasAllThatIsKnown(t *testing.T) {
 
 func TestTextLine(t *testing.T) {
 	r := full()
-	r.Model, r.Decision, r.Code = "two words\nkept=sample", nil, ""
+	r.Model, r.Decision, r.Code, r.End = "two words\nkept=sample", nil, "", ""
 	const want = `time=2026-01-02T02:04:05.678Z kept=sample request_id=req-1 trace_id=0af7651916cd43dd8448eb211c80319c client=192.0.2.0/24 method=POST endpoint=/v1/chat/completions model="two words\nkept=sample" alias=best tenant=acme status=200 ` +
 		"duration=1.5 first_byte=0.061 gateway=0.00012 queued=0.002 body_bytes=2048 attempts=2 prompt_tokens=500 cached_tokens=400 output_tokens=100 streamed=true\n"
 	if got := lineOf(t, r, func(c *Config) { c.Format = Text }); got != want {
@@ -207,6 +207,15 @@ func TestErrorsAndSlowRequestsAreAlwaysKept(t *testing.T) {
 		l.random = func() float64 { return c.random }
 		if got := l.reasonToLog(&observe.Record{Status: c.status, Code: c.code, Duration: c.duration}); got != c.want {
 			t.Errorf("%+v: kept as %q", c, got)
+		}
+	}
+}
+
+func TestStreamWithAnEnginesErrorIsAlwaysKept(t *testing.T) {
+	l := begin(t, io.Discard, func(c *Config) { c.Ratio = 0 })
+	for end, want := range map[string]string{observe.EndWhole: "", observe.EndAborted: "", observe.EndRefused: keptError, observe.EndBroken: keptError} {
+		if got := l.reasonToLog(&observe.Record{Status: 200, End: end}); got != want {
+			t.Errorf("%s: kept as %q", end, got)
 		}
 	}
 }
