@@ -25,7 +25,7 @@ var nativeContinues = [...]struct{ member, value string }{
 // scanChoice reads a chunk of a chat or completion, and reports whether it ends its choice by an abort. Some
 // servers send no [DONE] once every choice has its finish_reason.
 func (s *streamEnd) scanChoice(data []byte) (aborted bool) {
-	choices := valueOf(data, `"choices"`) // this runs for every token, so no search below starts before it
+	choices := valueOf(data, `hoices"`) // this runs for every token: it starts at a rare byte, and no search below starts before it
 	if bytes.HasPrefix(choices, []byte("[]")) {
 		return false
 	}
@@ -48,6 +48,9 @@ func (s *streamEnd) scanChoice(data []byte) (aborted bool) {
 
 // choiceIndex returns the index of the first choice, or 0 if a tool call's index comes before it.
 func choiceIndex(choices []byte) int64 {
+	if bytes.HasPrefix(choices, []byte(`[{"index":0,`)) { // as for nearly every token
+		return 0
+	}
 	before, after, _ := bytes.Cut(choices, []byte(`index"`))
 	if bytes.Contains(before, []byte(`_calls":`)) {
 		return 0
