@@ -68,9 +68,10 @@ func (x *admission) readAbort(command *control.Command) (abort control.Abort) {
 	return abort
 }
 
-// sendAbort calls send, which gives the engines a command, and ends the requests that it aborts on all nodes. Those that wait in the gateway end before
-// the engines get it, or the room that the engines free would let them in. Those that run end afterwards, unless no
-// engine has taken the command. The results have a failure for each node that may still hold some.
+// sendAbort calls send, which gives the engines a command, and ends the requests that it aborts on all nodes. Those
+// that wait in the gateway end before the engines get it, or the room that the engines free would let them in. Those
+// that run end afterwards, unless no engine has taken the command. The results have a failure for each node that may
+// still hold some.
 func (x *admission) sendAbort(abort control.Abort, send func() []EngineResult) []EngineResult {
 	if abort.IsZero() {
 		return send()

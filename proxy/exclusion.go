@@ -81,7 +81,7 @@ func (r *routing) excludeWithoutPath() {
 func (x *admission) readCandidates() {
 	x.routing.readFleet()
 	x.routing.excludeAvoided()
-	x.excludeForTest()
+	x.excludeForSuspect()
 	// Before the groups, since the queue admits requests for the other side's slots while an engine answers nothing.
 	x.excludeFull(excludedNoProgress, 1, (*router.Backend).NoProgress)
 	x.excludeOtherGroups()

@@ -161,7 +161,7 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	}
 	rest, last := a.Take(), a.Err == io.EOF
 	fault := x.finishAnswer(o, err)
-	x.noteRefusalOnce(o)
+	x.noteFinalRefusal(o)
 	if x.result.Abandoned {
 		return errClientGone
 	}
@@ -172,9 +172,9 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	return nil
 }
 
-// noteRefusalOnce tells the pool of an unexplained refusal. No further attempt can show whose fault it was, so an
+// noteFinalRefusal tells the pool of an unexplained refusal. No further attempt can show whose fault it was, so an
 // engine that keeps refusing requests with a rank loses its ranks.
-func (x *pick) noteRefusalOnce(o *attempt.Outcome) {
+func (x *pick) noteFinalRefusal(o *attempt.Outcome) {
 	if x.foreign || !x.isUnexplained(o) {
 		return
 	}

@@ -136,8 +136,9 @@ func (x *exchange) send(ctx context.Context, s *retryState) attempt.Outcome {
 func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	r := &x.routing
 	suspected := x.findSuspect(o)
-	if o.Failure == backend.BrokenConnection && !x.client.endpoint.socket || suspected == suspectEngine && o.EngineFailure() != backend.NoFailure {
-		s.broken++ // a handshake is no work
+	brokeConnection := o.Failure == backend.BrokenConnection && !x.client.endpoint.socket // a handshake is no work
+	if brokeConnection || suspected == suspectEngine && o.EngineFailure() != backend.NoFailure {
+		s.broken++
 	}
 	if suspected == suspectAdditions && !o.Spent { // needs no budget: the engine has done no work, and it happens once
 		x.sendBare(o)
@@ -152,6 +153,12 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	if o.Cause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
 		return r.requireLongerContext(o.Source.Facts())
 	}
+	return x.prepareMove(o, s, suspected)
+}
+
+// prepareMove is the part of prepareRetry that counts toward the request's attempts and the retry budget.
+func (x *exchange) prepareMove(o *attempt.Outcome, s *retryState, suspected suspect) bool {
+	r, noPair := &x.routing, o.Err == router.ErrNoBackend
 	s.attempts++
 	tried := x.ticket.Backend
 	if suspected == suspectEngine {

@@ -114,9 +114,9 @@ func (x *admission) othersNotRefusing(b *backend.Backend) (list []*backend.Backe
 	return list
 }
 
-// excludeForTest makes the next attempt test its suspect. A bare request goes to the backend that has refused it. One that
+// excludeForSuspect makes the next attempt test its suspect. A bare request goes to the backend that has refused it. One that
 // moves on passes over those that have refused the last request of its kind.
-func (x *admission) excludeForTest() {
+func (x *admission) excludeForSuspect() {
 	r, s := &x.routing, &x.refusals
 	if s.bareFor != nil && x.ticket.Prefill == nil && slices.Contains(r.backends, s.bareFor.Facts()) && r.request.Eligibility(s.bareFor.Facts()) == router.Eligible {
 		for _, b := range r.backends {
