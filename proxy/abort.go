@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"slices"
 	"time"
@@ -101,7 +100,7 @@ func (x *admission) endRunning(silent []string) (missed []EngineResult) {
 	defer cancel()
 	var pending []string
 	for first := true; (first || len(pending) > 0) && timing.Sleep(ctx, control.PollGap); first = false {
-		pending = slices.DeleteFunc(x.p.tellPeers(ctx, control.Abort{Poll: true}), func(node string) bool { return slices.Contains(silent, node) })
+		pending = slices.DeleteFunc(x.p.tellPeers(ctx, commandMessage{Poll: true}), func(node string) bool { return slices.Contains(silent, node) })
 		if !x.p.enforcer.Poll(x.p.pool, x.p.hasAborted) {
 			pending = append(pending, x.cfg.Node)
 		}
@@ -119,32 +118,10 @@ func (x *admission) abortAtPeers(abort control.Abort) (silent []string) {
 		n := min(len(rest), abortKeysPerMessage)
 		abort.Requests = rest[:n]
 		rest = rest[n:]
-		silent = append(silent, x.p.tellPeers(x.client.r.Context(), abort)...)
+		silent = append(silent, x.p.tellPeers(x.client.r.Context(), commandMessage{Abort: abort})...)
 	}
 	slices.Sort(silent)
 	return slices.Compact(silent)
-}
-
-// tellPeers returns the nodes whose HandleAbort has not confirmed the message.
-func (p *Proxy) tellPeers(ctx context.Context, abort control.Abort) (silent []string) {
-	if p.services.AbortAtPeers == nil {
-		return nil
-	}
-	message, _ := json.Marshal(abort) // numbers and a string: can't fail
-	return p.services.AbortAtPeers(ctx, message)
-}
-
-// HandleAbort takes a message of another node's Services.AbortAtPeers, and reports whether it has had its effect. It does not wait.
-func (p *Proxy) HandleAbort(message []byte) bool {
-	var abort control.Abort
-	if json.Unmarshal(message, &abort) != nil {
-		return false
-	}
-	if abort.Poll {
-		return p.enforcer.Poll(p.pool, p.hasAborted)
-	}
-	p.addAbort(abort)
-	return true
 }
 
 func (p *Proxy) addAbort(abort control.Abort) {

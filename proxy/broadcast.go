@@ -83,6 +83,9 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 			State:   &x.p.engineState,
 		})
 	})
+	if command.Effect == backend.Resumes {
+		x.awaitResumed(results)
+	}
 	x.result.Attempts = len(backends)
 	results = append(results, missed...)
 	if len(results) == 0 {

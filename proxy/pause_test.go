@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -266,4 +267,30 @@ func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
 			f.wantReason("")
 		})
 	}
+}
+
+func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
+	var peerKnows time.Time
+	var message []byte
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.openOperatorPorts()
+		s := f.addScheduler((*scheduler).asVLLM)
+		s.takeCommands()
+		peerKnows = time.Now().Add(time.Second)
+		if r := f.command("/resume"); r.status != 200 || r.took < time.Second || r.took >= maxResumeWait {
+			f.Errorf("%v, want it when the peer knows", r)
+		}
+		f.pool.Get("a").SetPeersEffect(backend.Pauses) // this node as the peer
+		knew := f.proxy.HandleAbort(message)
+		if time.Sleep(200 * time.Millisecond); knew || !f.proxy.HandleAbort(message) {
+			f.Errorf("a peer confirms at once: %t; want it to confirm after its check", knew)
+		}
+	}, with(func(c *rigConfig) {
+		c.AbortAtPeers = func(_ context.Context, m []byte) []string {
+			if message = m; time.Now().Before(peerKnows) {
+				return []string{"gw-2"}
+			}
+			return nil
+		}
+	}))
 }

@@ -15,8 +15,6 @@ type Abort struct {
 	Model string `json:"model,omitempty"`
 	// Requests are the keys of the ids that it names, maxAborted at most.
 	Requests []session.Key `json:"requests,omitempty"`
-	// Poll makes the message no abort, but a call of Enforcer.Poll. Earlier versions take it for an abort of nothing.
-	Poll bool `json:"poll,omitempty"`
 }
 
 // IsZero reports whether it ends no request.
