@@ -32,6 +32,7 @@ type admission struct {
 	demands     [2]*backend.Demand // see beginDemand
 	work        backend.Work       // of the last attempt
 	end         attempt.End        // of the last attempt
+	sentAt      time.Time          // of the last attempt
 	refusals    refusalState
 	queue       queueState
 	abort       abortState

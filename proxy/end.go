@@ -43,7 +43,7 @@ func (x *admission) wasAbortAsked(o *attempt.Outcome) bool {
 	case a.Failed, !a.Aborted:
 		return false
 	}
-	o.Stopping = o.Source != nil && o.Source.IsStopping(x.client.r.Context())
+	o.Stopping = o.Source != nil && o.Source.IsStopping(x.client.r.Context(), x.sentAt)
 	return !o.Stopping
 }
 
@@ -69,6 +69,10 @@ func (x *admission) noteFailure(o *attempt.Outcome) {
 		return
 	}
 	o.Reported = true
+	if x.refusals.moved && x.isUnexplained(o) { // the error has followed the request from another engine
+		x.p.backendStats.CountError(o.Source.ID(), failure)
+		return
+	}
 	o.Source.ReportEnd(failure, x.routing.origin())
 }
 

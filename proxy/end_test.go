@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/backend"
 	"kvca/proxy/observe"
 )
 
@@ -219,6 +220,26 @@ func TestEngineThatHasLeftThePoolIsFoundStopping(t *testing.T) {
 		done := f.begin(a.path, a.request)
 		f.must(f.pool.Remove("a"))
 		f.want(<-done, 200, "stream_broken")
+	})
+}
+
+// A client that reads slowly reaches the abort when another process already answers at that address.
+func TestAbortOfAnEngineThatHasRestartedSinceIsBroken(t *testing.T) {
+	a := abortedStreams["chat"]
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		startedAt := func(at time.Time) http.HandlerFunc {
+			return answers(200, "text/plain", fmt.Sprintf("vllm:num_requests_running 1\nprocess_start_time_seconds %d\n", at.Unix()))
+		}
+		var e *virtualEngine
+		e = f.start("a", a.serve(func() {
+			time.Sleep(5 * time.Second)
+			e.route("/metrics", startedAt(time.Now()))
+			time.Sleep(5 * time.Second)
+		}))
+		e.route("/metrics", startedAt(time.Now().Add(-time.Hour)))
+		e.route("/v1/completions", answersJSON(`{"choices":[{"finish_reason":"length"}]}`))
+		f.register(backend.Config{ID: "a"})
+		f.want(f.ask(a.path, a.request), 200, "stream_broken")
 	})
 }
 

@@ -13,9 +13,10 @@ import (
 // countAttempt counts an attempt. The first one ends the gateway's own time.
 func (x *admission) countAttempt() {
 	x.notePrompt()
+	x.sentAt = time.Now()
 	if x.result.Attempts++; x.result.Attempts == 1 {
-		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
-		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
+		x.result.Gateway = x.sentAt.Sub(x.result.Began) - x.result.Queued
+		x.p.metrics.gateway(x.sentAt.Sub(x.routing.parsedAt) - x.result.Queued)
 	}
 }
 

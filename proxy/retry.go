@@ -221,7 +221,7 @@ func (x *admission) spendRetry(o *attempt.Outcome, next step, attempts int) bool
 		headroom = max(headroom, clientErrorHeadroom)
 	}
 	allowed := x.p.retries.allow(time.Now(), headroom, first && o.EngineLost())
-	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(x.client.r.Context()) {
+	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(x.client.r.Context(), x.sentAt) {
 		allowed = x.p.retries.allow(time.Now(), headroom, true)
 	}
 	if !allowed {

@@ -218,3 +218,18 @@ func TestEngineIsNotBlamedForItsOnlyClientsMistakes(t *testing.T) {
 		}
 	})
 }
+
+func TestErrorThatFollowsARequestCountsForNoSecondBreaker(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		home := f.add("home", chatAnswer)
+		f.ask(chatPath, chat(long(0, 8000)))
+		home.answer(status(500))
+		other := f.add("other", status(500))
+		for i := range 3 {
+			f.want(f.ask(chatPath, chat(long(0, 8000), "fine", long(i, 20))), 500)
+		}
+		if s := f.pool.Get("other").Status(); other.served.Load() != 3 || s.Reason != "" || s.Breaker != "closed" {
+			f.Errorf("after %d requests: %+v", other.served.Load(), s)
+		}
+	})
+}

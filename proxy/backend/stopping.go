@@ -35,12 +35,15 @@ type stopCheck struct {
 	sign    stopSign
 }
 
-// IsStopping reports whether the engine is shutting down or has lost its core. That tells an abort of its own
-// from one that was sent to it directly. It waits up to stopGrace and one check, and also works for a backend that has
-// left the pool. Without a sign in that time, or when ctx ends, it returns false.
-func (b *Backend) IsStopping(ctx context.Context) bool {
+// IsStopping reports whether the engine process that got a request at a time is shutting down, has lost its core, or is
+// gone. That tells an abort of its own from one that was sent to it directly. It waits up to stopGrace and one check, and
+// also works for a backend that has left the pool. Without a sign in that time, or when ctx ends, it returns false.
+func (b *Backend) IsStopping(ctx context.Context, sentAt time.Time) bool {
 	if b.Dialect().MarksOwnAborts() { // and its health check fails during a pause too
 		return false
+	}
+	if b.Inventory().StartedAt.After(sentAt) { // a slow client reaches the abort long after it was sent
+		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, stopGrace)
 	defer cancel()

@@ -52,6 +52,19 @@ func (w *Scanner) scanBody(b []byte, last bool) {
 	}
 }
 
+// feedOverlong takes the next piece of a line that is too long to keep. vLLM joins the tokens of a slow reader into one event.
+func (w *Scanner) feedOverlong(b []byte) {
+	w.feedUsage(b)
+	w.lineTail = append(w.lineTail, b[:min(len(b), bodyTailBytes)]...)
+	if (w.style == apierror.OpenAI || w.Native) && (w.showsAbort(w.lineTail) || w.showsAbort(b)) {
+		w.markAborted()
+	}
+	if len(b) <= bodyTailBytes {
+		b = w.lineTail
+	}
+	w.lineTail = append(w.lineTail[:0], b[max(len(b)-bodyTailBytes, 0):]...)
+}
+
 // showsAbort reports whether a text has an abort as its finish_reason.
 func (w *Scanner) showsAbort(b []byte) bool {
 	if !bytes.Contains(b, []byte(`bort"`)) { // from a rare byte on

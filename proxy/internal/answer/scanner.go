@@ -14,7 +14,7 @@ import (
 	"kvca/proxy/internal/dialect"
 )
 
-// maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
+// maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage and an abort.
 const maxLine = 256 << 10
 
 // maxErrorText bounds the bytes that the scanner keeps of an error event.
@@ -57,6 +57,7 @@ type Scanner struct {
 	midEvent    bool   // the whole lines so far end inside an event
 	partialLine []byte // an event line whose end has not come yet
 	overlong    bool   // the line exceeds maxLine: scan it to its end
+	lineTail    []byte // the last bytes of such a line
 	prelude     bool   // the event that is being read carries no output
 	named       bool   // the event that is being read has a name
 	awaitsData  bool   // and that name is its last line so far
@@ -136,8 +137,8 @@ func (w *Scanner) End() {
 
 func (w *Scanner) bufferLine(b []byte) {
 	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
-		w.feedUsage(w.partialLine)
-		w.feedUsage(b)
+		w.feedOverlong(w.partialLine)
+		w.feedOverlong(b)
 		w.partialLine = nil
 		w.midEvent, w.awaitsData = true, false
 		if !w.prelude {

@@ -56,3 +56,20 @@ func TestClientGetsAllBeforeAnAbortAndNothingOfItHoweverItIsCut(t *testing.T) {
 		}
 	})
 }
+
+func TestAbortInAnOverlongEventIsWithheld(t *testing.T) {
+	stream := `data: {"choices":[{"text":"` + strings.Repeat("a", 3*maxLine) + `","finish_reason":"abort"}]}` + "\n\ndata: [DONE]\n\n"
+	for cut := len(stream) - 60; cut < len(stream); cut++ {
+		body := io.MultiReader(strings.NewReader(stream[:cut]), strings.NewReader(stream[cut:]))
+		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, chatAPI, nil)
+		var got []byte
+		for a.Err == nil && !a.Suspended() {
+			a.Next()
+			got = append(got, a.Take()...)
+		}
+		if !a.Aborted || strings.Contains(string(got), `"abort"`) || !a.MidEvent() {
+			t.Errorf("cut at %d: aborted %t, and the client's part ends in %q", cut, a.Aborted, got[len(got)-40:])
+		}
+		a.Release()
+	}
+}

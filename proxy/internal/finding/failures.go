@@ -77,7 +77,7 @@ var failureRules = []failureRule{
 		kind: EngineErrors, spread: stats.ErrorSlices,
 		count:   func(t *stats.Tally) int64 { return t[stats.Errors] - t[stats.CutAnswers] },
 		problem: "%s failed %.0f of %.0f requests in the last minute",
-		cost:    "Clients get its errors of status 500. Other failures are retried, and lose time and their cache.",
+		cost:    "Most of these requests are retried elsewhere, and lose time and their cache.",
 		advice:  "Read the engine's log, and drain it meanwhile.",
 	},
 	{
