@@ -13,11 +13,14 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"strings"
+
+	"kvca/internal/memfiles"
 )
 
 // Read returns a file's content, or an error if it has more than maxBytes.
 func Read(path string, maxBytes int64) ([]byte, error) {
-	f, err := os.Open(path)
+	f, err := open(path)
 	if err != nil {
 		return nil, err
 	}
@@ -27,6 +30,13 @@ func Read(path string, maxBytes int64) ([]byte, error) {
 		return nil, fmt.Errorf("%s is longer than %d bytes: want a smaller file", path, maxBytes)
 	}
 	return content, err
+}
+
+func open(path string) (io.ReadCloser, error) {
+	if content, found := memfiles.Read(path); found {
+		return io.NopCloser(strings.NewReader(content)), nil
+	}
+	return os.Open(path)
 }
 
 // ReadSetting is Read for a message that names the file already: its error continues the

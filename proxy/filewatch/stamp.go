@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/memfiles"
 	"kvca/proxy/timing"
 )
 
@@ -21,7 +22,7 @@ type Stamp []fs.FileInfo
 func StampOf(paths ...string) Stamp {
 	s := make(Stamp, len(paths))
 	for i, path := range paths {
-		s[i], _ = os.Stat(path) // reading the file reports the error
+		s[i], _ = memfiles.Stat(os.Stat, path) // reading the file reports the error
 	}
 	return s
 }
@@ -32,7 +33,7 @@ func (s Stamp) Equal(other Stamp) bool {
 		if a == nil || b == nil {
 			return a == b
 		}
-		return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+		return a == b || os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 	})
 }
 

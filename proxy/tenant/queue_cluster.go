@@ -1,9 +1,9 @@
 package tenant
 
 import (
-	"math/rand/v2"
 	"time"
 
+	"kvca/internal/random"
 	"kvca/state/queuemsg"
 )
 
@@ -196,7 +196,7 @@ func (s *remoteQueue) pollEvery() time.Duration {
 	if s.peers == nil {
 		return pollRoomEvery
 	}
-	return pollRoomEvery/2 + rand.N(pollRoomEvery)
+	return pollRoomEvery/2 + random.N(pollRoomEvery)
 }
 
 // inFallback reports whether this node schedules a pool in place of its scheduler. Free slots then go

@@ -4,8 +4,9 @@ package timing
 import (
 	"context"
 	"iter"
-	"math/rand/v2"
 	"time"
+
+	"kvca/internal/random"
 )
 
 // Sleep waits for d. It returns false if ctx ends first.
@@ -35,5 +36,5 @@ func Ticks(ctx context.Context, interval time.Duration) iter.Seq[int] {
 
 // Jitter returns 0.9 to 1.1 times d, which keeps periodic work out of step.
 func Jitter(d time.Duration) time.Duration {
-	return time.Duration((0.9 + 0.2*rand.Float64()) * float64(d))
+	return time.Duration((0.9 + 0.2*random.Float64()) * float64(d))
 }
