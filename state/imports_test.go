@@ -17,7 +17,7 @@ var mayImport = map[string][]string{
 	"state":    {},
 	"internal": {},
 	"router":   {"state"},
-	"cluster":  {"state"},
+	"cluster":  {"state", "internal"},
 	"proxy":    {"router", "state", "internal"},
 	"bench":    {"state", "internal", "router", "cluster", "proxy"},
 	"cmd":      {"state", "router", "cluster", "proxy", "bench"},

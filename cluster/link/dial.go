@@ -3,8 +3,9 @@ package link
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"time"
+
+	"kvca/internal/random"
 )
 
 const (
@@ -74,7 +75,7 @@ func (l *Links) dialOnce(ctx context.Context, t Target) error {
 }
 
 func jitter(least, most time.Duration) time.Duration {
-	return least + rand.N(most-least+1)
+	return least + random.N(most-least+1)
 }
 
 func sleep(ctx context.Context, d time.Duration) {

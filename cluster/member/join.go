@@ -3,12 +3,13 @@ package member
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"kvca/internal/random"
 )
 
 const (
@@ -66,7 +67,7 @@ func (j *joiner) pause() time.Duration {
 
 // jitter spreads d over d/2 to 3d/2.
 func jitter(d time.Duration) time.Duration {
-	return d/2 + rand.N(d)
+	return d/2 + random.N(d)
 }
 
 // firstRound calls a few addresses, and then all others that have not turned out to be members. Nodes
@@ -138,7 +139,7 @@ func (j *joiner) syncTargets(live []string) []string {
 }
 
 func shuffle(s []string) {
-	rand.Shuffle(len(s), func(a, b int) { s[a], s[b] = s[b], s[a] })
+	random.Shuffle(s)
 }
 
 // resolve returns the current join addresses, and whether every name resolved.

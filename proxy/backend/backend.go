@@ -3,13 +3,13 @@ package backend
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/random"
 	"kvca/proxy/internal/dialect"
 	"kvca/proxy/internal/upstream"
 	"kvca/router"
@@ -213,4 +213,4 @@ func (b *Backend) logTransition(before, after router.Standing, reason, why strin
 }
 
 // spread is a random number from 0 to 1 that keeps backends out of step.
-func spread() float64 { return rand.Float64() }
+func spread() float64 { return random.Float64() }

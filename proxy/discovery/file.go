@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/memfiles"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
 	"kvca/state"
@@ -48,7 +49,7 @@ func (s *fileSource) Run(ctx context.Context, found func([]backend.Config)) {
 
 // lookup returns the current list, rereading the file if it changed.
 func (s *fileSource) lookup(ctx context.Context) ([]backend.Config, error) {
-	info, err := os.Stat(s.path)
+	info, err := memfiles.Stat(os.Stat, s.path)
 	if err != nil {
 		s.read = nil
 		return nil, err

@@ -5,10 +5,10 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 
+	"kvca/internal/random"
 	"kvca/proxy/engine/feed"
 	"kvca/proxy/timing"
 	"kvca/state/kvindex"
@@ -46,7 +46,7 @@ func (g *subscription) run(ctx context.Context) {
 		if g.setProblem(err.Error()) {
 			log.Warn("kv cache events can't be read", "error", err)
 		}
-		if !timing.Sleep(ctx, wait*4/5+rand.N(wait*2/5)) {
+		if !timing.Sleep(ctx, wait*4/5+random.N(wait*2/5)) {
 			return
 		}
 	}

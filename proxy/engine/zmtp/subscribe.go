@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
+	"kvca/internal/random"
 	"kvca/proxy/timing"
 )
 
@@ -77,7 +77,7 @@ func (s *subscriber) retryLoop(ctx context.Context, attempt func(context.Context
 		if time.Since(start) > maxBackoff+handshakeTimeout {
 			most = 2 * minBackoff
 		}
-		timing.Sleep(ctx, minBackoff+rand.N(most-minBackoff+1))
+		timing.Sleep(ctx, minBackoff+random.N(most-minBackoff+1))
 		most = min(2*most, maxBackoff)
 	}
 }

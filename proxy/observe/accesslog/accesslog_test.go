@@ -73,7 +73,7 @@ func (b *buffer) text() string {
 func begin(t testing.TB, out io.Writer, change func(*Config)) *Log {
 	t.Helper()
 	cfg := DefaultConfig()
-	cfg.Path, cfg.standard, cfg.Logger = Stdout, out, slog.New(slog.DiscardHandler)
+	cfg.Path, cfg.Output, cfg.Logger = Stdout, out, slog.New(slog.DiscardHandler)
 	if change != nil {
 		change(&cfg)
 	}
@@ -430,7 +430,7 @@ func BenchmarkEnded(b *testing.B) {
 		{"json", func(c *Config) { c.MaxBytes = 64 << 20 }},
 		{"text", func(c *Config) { c.Format, c.MaxBytes = Text, 64<<20 }},
 		{"left out", func(c *Config) { c.Ratio = 0 }},
-		{"full buffer", func(c *Config) { c.MaxBytes, c.standard = 2*maxLine, make(hung) }},
+		{"full buffer", func(c *Config) { c.MaxBytes, c.Output = 2*maxLine, make(hung) }},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			l := begin(b, io.Discard, c.change)
@@ -442,7 +442,7 @@ func BenchmarkEnded(b *testing.B) {
 					l.Ended(r)
 				}
 			})
-			if h, ok := l.cfg.standard.(hung); ok {
+			if h, ok := l.cfg.Output.(hung); ok {
 				close(h)
 			}
 		})

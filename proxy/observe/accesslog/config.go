@@ -47,8 +47,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer takes the metrics; nil for none.
 	Registerer prometheus.Registerer
-
-	standard io.Writer // in place of standard output, in tests
+	// Output takes the place of standard output, in tests.
+	Output io.Writer
 }
 
 // DefaultConfig returns the defaults. Path must still be set.

@@ -33,7 +33,7 @@ type Log struct {
 
 // Open begins to log.
 func Open(cfg Config) (*Log, error) {
-	s, err := openSink(cfg.Path, cfg.standard)
+	s, err := openSink(cfg.Path, cfg.Output)
 	if err != nil {
 		return nil, fmt.Errorf("open access log: %w", err)
 	}
