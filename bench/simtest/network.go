@@ -46,6 +46,13 @@ func NewNetwork(seed uint64) *Network {
 	}
 }
 
+// SetSource replaces the generator of the network's faults and delays.
+func (n *Network) SetSource(source rand.Source) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rng = rand.New(source)
+}
+
 // Host is one machine. Its fields are guarded by the network's mutex.
 type Host struct {
 	net  *Network

@@ -90,7 +90,7 @@ func (w *world) checkTransfers() {
 // readLogs gives each request its lines of a node's access log, and looks for errors in the other log.
 func (w *world) readLogs(g *gateway) {
 	lines := 0
-	for text := range strings.Lines(g.accessLog) {
+	for text := range strings.Lines(g.accessLog.String()) {
 		var line accessLine
 		w.must(json.Unmarshal([]byte(text), &line))
 		lines++

@@ -9,7 +9,7 @@
 // can't be judged there. A calm seed (calm_test.go) has one steady workload and no fault, and nothing is excused.
 //
 // Each run is a process of its own, so a crash or a hang is a failure like any other. A failing seed is run again
-// with fewer and fewer features. Goroutines are scheduled freely, so a failure may need several runs to come back.
+// with fewer and fewer features. Most seeds repeat (seedProcess), but a failure may need several runs to come back.
 //
 //	make combinations TIME=30m
 //	go test ./cmd/kvca/internal/combinations -run Combinations -seed 7 -features queue,fallback -v

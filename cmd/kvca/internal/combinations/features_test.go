@@ -93,7 +93,7 @@ var fleetFeatures = []feature{
 		oneOf(d, s.engines...).lacks = oneOf(d, chatAPI.path, "/v1/responses", "/v1/messages")
 	}},
 	{"discovery", 1, func(s *scenario, _ dice) {
-		s.settings["discover"] = []string{"file:" + folderMark + "/" + backendsFile}
+		s.settings["discover"] = []string{"file:" + folder + backendsFile}
 	}},
 }
 
@@ -188,7 +188,7 @@ var optionFeatures = []feature{
 // file adds a file, and returns its name for a setting.
 func (s *scenario) file(name, content string) string {
 	s.files[name] = content
-	return folderMark + "/" + name
+	return folder + name
 }
 
 var tenantFeatures = []feature{

@@ -1,18 +1,13 @@
 package combinations
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -37,14 +32,13 @@ const (
 
 // gateway is one run of a node, with the Envoy that asks its picker.
 type gateway struct {
-	index int
-	name  string
-	log   simtest.Log
-	envoy string // HOST:PORT
-	stop  context.CancelFunc
-	done  chan struct{}
-	// accessLog is the file of this run.
-	accessLog string
+	index     int
+	name      string
+	log       simtest.Log
+	envoy     string // HOST:PORT
+	stop      context.CancelFunc
+	done      chan struct{}
+	accessLog simtest.Log
 
 	// world.mu guards these.
 	ready, stopping, killed bool
@@ -64,7 +58,7 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 	host := address(nodeName(index))
 	settings := map[string]any{
 		"node-name": nodeName(index), "listen": host + clientPort, "admin": host + adminPort, "trusted-listen": host + trustedPort,
-		"admin-token-file": folderMark + "/admin.token", "access-log": folderMark + "/" + nodeName(index) + ".log",
+		"admin-token-file": folder + "admin.token", "access-log": "-",
 		"gossip": "off", "max-index-bytes": "4MiB", "max-kv-index-bytes": "16MiB",
 	}
 	if s.nodes > 1 {
@@ -78,7 +72,7 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 		settings["picker"] = host + pickerPort
 	}
 	if len(s.tenants) > 0 {
-		settings["keys-file"] = folderMark + "/keys.yaml"
+		settings["keys-file"] = folder + "keys.yaml"
 	}
 	if !s.has("discovery") {
 		settings["backend"] = nil // see writeFiles
@@ -147,9 +141,11 @@ func (w *world) startGateway(index int) *gateway {
 	g := &gateway{index: index, name: nodeName(index), done: make(chan struct{})}
 	host := w.network.Host(g.name)
 	host.Restart()
-	sources := config.Sources{File: filepath.Join(w.folder, g.name+".yaml")}
+	sources := config.Sources{File: folder + g.name + ".yaml"}
 	settings, err := config.Load(sources)
 	w.must(err)
+	settings.Telemetry.AccessLog.Output = &g.accessLog
+	settings.Router.Rand = simtest.NewSource(newDice(w.seed, g.name).Uint64()).Uint64
 	level := new(slog.LevelVar)
 	level.Set(settings.LogLevel)
 	n, err := node.NewOn(hostNetwork{host}, settings, slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level})))
@@ -162,22 +158,12 @@ func (w *world) startGateway(index int) *gateway {
 		if err := n.Run(ctx); err != nil && ctx.Err() == nil {
 			w.fail(promiseNoPanic, "%s has ended: %v", g.name, err)
 		}
-		g.accessLog = w.takeFile(g.name + ".log")
 		close(g.done)
 		time.Sleep(time.Second) // its clients read their last bytes
 		closeEnvoy()
 	})
 	w.locked(func() { w.gateways = append(w.gateways, g) })
 	return g
-}
-
-// takeFile reads and removes a file.
-func (w *world) takeFile(name string) string {
-	path := filepath.Join(w.folder, name)
-	text, err := os.ReadFile(path)
-	w.must(err)
-	w.must(os.Remove(path))
-	return string(text)
 }
 
 func (w *world) startEnvoy(g *gateway) (stop func()) {
@@ -246,78 +232,6 @@ func (w *world) stopGateways() {
 	for _, g := range w.gateways {
 		<-g.done
 	}
-}
-
-// askAdmin returns status 0 if the node does not answer.
-func (w *world) askAdmin(g *gateway, method, path, body string) (status int, answer []byte) {
-	return w.ask(method, "http://"+w.address(g.name)+adminPort+path, body, adminToken)
-}
-
-func (w *world) ask(method, url, body, key string) (status int, answer []byte) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
-	w.must(err)
-	r.Header.Set("Content-Type", "application/json")
-	if key != "" {
-		r.Header.Set("Authorization", "Bearer "+key)
-	}
-	resp, err := w.client.Do(r)
-	if err != nil {
-		return 0, []byte(err.Error())
-	}
-	defer resp.Body.Close()
-	answer, _ = io.ReadAll(resp.Body)
-	return resp.StatusCode, answer
-}
-
-// nodeStatus is what the checks read of /cluster/status.
-type nodeStatus struct {
-	Ready    bool
-	InFlight int `json:"in_flight"`
-	Members  []struct{ Name, Link string }
-	Backends []struct {
-		ID, Health  string
-		Active      int
-		NovelBlocks int `json:"novel_blocks"`
-	}
-	BlockMap     struct{ Tentative int } `json:"block_map"`
-	Reservations struct{ Held int }
-	Queue        struct {
-		Waiting int
-		Shares  []struct {
-			Tenant string
-			Held   int
-		}
-	}
-	Limits []struct {
-		Tenant string
-		Here   struct{ Concurrent int }
-	}
-	Sessions struct {
-		Models []struct {
-			Model            string
-			Running, Waiting int
-		}
-	}
-}
-
-func (w *world) status(g *gateway) (s nodeStatus) {
-	if status, answer := w.askAdmin(g, http.MethodGet, "/cluster/status", ""); status == http.StatusOK {
-		w.must(json.NewDecoder(bytes.NewReader(answer)).Decode(&s))
-	}
-	return s
-}
-
-// whole reports whether the node is ready, and linked with all others.
-func (s nodeStatus) whole(nodes int) bool {
-	linked := 1
-	for _, m := range s.Members {
-		if m.Link == "up" {
-			linked++
-		}
-	}
-	return s.Ready && linked == nodes
 }
 
 // hostNetwork is a node.Network.

@@ -21,6 +21,7 @@ var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed; 0 for a random one")
 	only      = flag.String("features", "", "run -seed once with these features, in this process, and print its history")
 	workers   = flag.Int("workers", 1, "how many seeds run at a time")
+	twice     = flag.Bool("twice", false, "run each seed twice, and count those with the same statuses and engines")
 	keepGoing = flag.Bool("keep-going", false, "go on after a failure, and don't reduce its features")
 )
 
@@ -63,10 +64,11 @@ type search struct {
 	first uint64
 	end   time.Time
 
-	mu    sync.Mutex
-	runs  int // that have begun
-	tally tally
-	pairs map[[2]string]bool // of features that were drawn together
+	mu        sync.Mutex
+	runs      int // that have begun
+	tally     tally
+	differing []uint64           // the seeds whose second run took another course
+	pairs     map[[2]string]bool // of features that were drawn together
 }
 
 func (s *search) nextSeed() (seed uint64, ok bool) {
@@ -87,6 +89,9 @@ func (s *search) work() {
 	for seed, ok := s.nextSeed(); ok; seed, ok = s.nextSeed() {
 		first := runChild(seed, drawFeatures(seed))
 		s.count(first)
+		if *twice {
+			s.compare(first, runChild(seed, first.features))
+		}
 		if first.failure == "" {
 			continue
 		}
@@ -111,6 +116,17 @@ func (s *search) count(r run) {
 	s.tally.add(r.summary.Tally)
 }
 
+func (s *search) compare(first, second run) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if second.failure != "" && first.failure == "" {
+		s.t.Errorf("seed %d fails in its second run, with -features %s\n%s", second.seed, featureList(second.features), second.keep())
+	}
+	if first.summary.Course != second.summary.Course || first.summary.Course == 0 {
+		s.differing = append(s.differing, first.seed)
+	}
+}
+
 // report says what the runs have exercised.
 func (s *search) report() {
 	var apart []string
@@ -123,6 +139,9 @@ func (s *search) report() {
 	}
 	s.t.Logf("%d runs with %d features\n%v", s.runs, len(features), s.tally)
 	s.t.Logf("%d pairs of the rough seeds' features were never drawn together, such as: %s", len(apart), strings.Join(apart[:min(len(apart), 10)], ", "))
+	if *twice {
+		s.t.Logf("%d of %d seeds gave the same statuses and engines twice. These did not: %v", s.runs-len(s.differing), s.runs, s.differing)
+	}
 	if idle := s.tally.idleChecks(); len(idle) > 0 && s.runs >= runsForAllChecks {
 		s.t.Errorf("in %d runs these checks have judged nothing: %q", s.runs, idle)
 	}

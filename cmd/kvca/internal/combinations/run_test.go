@@ -3,14 +3,18 @@ package combinations
 import (
 	"encoding/json"
 	"fmt"
+	"hash/fnv"
+	oldrand "math/rand"
 	"os"
 	"os/exec"
 	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/cryptotest"
 
 	"kvca/bench/simtest"
+	"kvca/internal/random"
 )
 
 const (
@@ -24,6 +28,8 @@ const (
 // summary is what a run tells the search.
 type summary struct {
 	Tally tally
+	// Course is a hash of the status and the engines of each request; 0 after a crash.
+	Course uint64
 }
 
 // runHere plays one scenario in this process. A child prints its history only if it fails, hangs or leaves a goroutine.
@@ -41,17 +47,38 @@ func runHere(t *testing.T, seed uint64, names []string) {
 			printHistory()
 		}
 	}()
-	folder := t.TempDir()
+	seedProcess(t, seed)
 	simtest.Test(t, func(t *testing.T) {
-		w := newWorld(t, folder, newScenario(seed, names))
+		w := newWorld(t, newScenario(seed, names))
 		playing.Store(w)
 		defer w.close()
 		w.play()
-		text, err := json.Marshal(summary{Tally: w.tally})
+		text, err := json.Marshal(summary{Tally: w.tally, Course: w.course()})
 		w.must(err)
 		fmt.Println(summaryPrefix + string(text))
 	})
 	passed = !t.Failed()
+}
+
+// seedProcess gives the seed to all generators that Go lets a program seed. Those of the runtime stay random: for the
+// order of a map, of the cases of a select, and of timers that are due together.
+func seedProcess(t *testing.T, seed uint64) {
+	random.Replace(simtest.MomentSource(seed))
+	cryptotest.SetGlobalRandom(t, seed)
+	t.Setenv("GODEBUG", os.Getenv("GODEBUG")+",randseednop=0")
+	//lint:ignore SA1019 memberlist draws from the global generator of math/rand
+	oldrand.Seed(int64(seed))
+}
+
+func (w *world) course() uint64 {
+	h := fnv.New64a()
+	for _, r := range w.requests {
+		fmt.Fprintln(h, r.status)
+		for _, v := range r.visits {
+			fmt.Fprintln(h, v.engine.id)
+		}
+	}
+	return h.Sum64()
 }
 
 // run is a scenario that a process of its own has played.

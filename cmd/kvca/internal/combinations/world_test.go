@@ -7,21 +7,19 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/internal/memfiles"
 )
 
 // world plays a scenario, and keeps its history.
 type world struct {
 	*scenario
 	t       *testing.T
-	folder  string
 	network *simtest.Network
 	fabric  *engine.Fabric
 	client  *http.Client
@@ -64,18 +62,22 @@ type incident struct {
 
 func (i *incident) String() string { return fmt.Sprintf("%s %s from %v", i.host, i.what, i.span) }
 
-func newWorld(t *testing.T, folder string, s *scenario) *world {
+func newWorld(t *testing.T, s *scenario) *world {
 	w := &world{
-		scenario: s, t: t, folder: folder, network: simtest.NewNetwork(s.seed), began: time.Now(),
+		scenario: s, t: t, network: simtest.NewNetwork(s.seed), began: time.Now(),
 		fabric: engine.NewFabric(engine.FabricConfig{Protocol: s.protocol}), tally: newTally(), failures: map[promise]int{},
 	}
 	w.network.SetStreams(s.networkDelay, s.networkDelay/2)
+	w.network.SetSource(simtest.MomentSource(s.seed))
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
 		return w.network.Host("client").Dial(ctx, address)
 	}
 	w.client = &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true, DisableCompression: true}}
 	return w
 }
+
+// startGap keeps the timers of two nodes from being due together, when Go would fire them in a random order.
+const startGap = 1234567 * time.Nanosecond
 
 // play runs the activities to their end, and makes all checks.
 func (w *world) play() {
@@ -86,6 +88,7 @@ func (w *world) play() {
 	}
 	w.writeFiles()
 	for i := range w.nodes {
+		time.Sleep(startGap)
 		w.startGateway(i)
 	}
 	w.awaitReady()
@@ -137,20 +140,19 @@ func (w *world) locked(f func()) {
 	f()
 }
 
-// folderMark stands for the world's folder in settings.
-const folderMark = "$FOLDER"
+// folder has the nodes' files, which are in memory. A node takes the path of a key for the key itself unless its first
+// directory exists on disk.
+var folder = os.TempDir() + "/kvca-in-memory/"
 
-// write replaces a file in one step. A value other than a string is written as JSON, which is YAML too.
+// write replaces a file. A value other than a string is written as JSON, which is YAML too.
 func (w *world) write(name string, content any) {
 	text, isText := content.(string)
 	if !isText {
 		encoded, err := json.Marshal(content)
 		w.must(err)
-		text = strings.ReplaceAll(string(encoded), folderMark, w.folder)
+		text = string(encoded)
 	}
-	path := filepath.Join(w.folder, name)
-	w.must(os.WriteFile(path+".new", []byte(text), 0o600))
-	w.must(os.Rename(path+".new", path))
+	memfiles.Write(folder+name, text)
 }
 
 func (w *world) address(host string) string { return w.network.Host(host).IP().String() }
