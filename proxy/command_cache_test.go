@@ -25,8 +25,6 @@ func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
 			{"/pause?mode=keep&clear_cache=false", "", ""},
 			{"/pause?clear_cache=1&clear_cache=False", "", ""},
 			{"/start_draft_weight_update", "", ""},
-			{"/update_weights", "{}", ""},
-			{"/finish_weight_update", "{}", ""},
 			{"/collective_rpc", `{"method":"reload_weights"}`, ""},
 			{"/sleep", "", "plain tiered"},
 			{"/sleep?level=0", "", ""},
@@ -55,6 +53,26 @@ func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
 			f.want(r, 200, fmt.Sprintf(`"workers_flushed":%d`, 2*min(len(voided), 1)))
 		}
 	})
+}
+
+func TestNewWeightsKeepTheCacheOnlyDuringAPause(t *testing.T) {
+	for _, path := range []string{"/update_weights", "/finish_weight_update"} {
+		inVirtualFleet(t, path, func(f *virtualFleet) {
+			f.openOperatorPorts()
+			s := f.addScheduler((*scheduler).asVLLM)
+			s.takeCommands()
+			s.route(path, status(200))
+			for _, c := range []struct {
+				command    string
+				generation uint64
+			}{{"/pause?mode=keep&clear_cache=false", 0}, {path, 0}, {"/resume", 0}, {path, 1}} {
+				f.want(f.command(c.command), 200, `"workers_flushed":0`)
+				if got := f.pool.Get("a").Status().Generation; got != c.generation {
+					f.Errorf("generation %d after %s, want %d", got, c.command, c.generation)
+				}
+			}
+		})
+	}
 }
 
 func TestCommandFailsIfOneEngineReportsAFailureUnder200(t *testing.T) {

@@ -114,6 +114,9 @@ func (b *Backend) SuspectPause() {
 	b.probeNow()
 }
 
+// IsPaused reports whether the engine has said that it is paused, or has been told to by any node.
+func (b *Backend) IsPaused() bool { return b.pauseState().paused }
+
 func (b *Backend) pauseState() pauseState {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -122,7 +122,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 	if err != nil {
 		result.Error = "the engine's answer was incomplete, and may have run the command"
 	}
-	result.flushed = result.Success && cache != KeepsCache
+	result.flushed = result.Success && (cache == ClearsCache || cache == SparesConnector)
 	if cache.voids(b) && (result.Success || err != nil) {
 		b.ReportFlush()
 	}

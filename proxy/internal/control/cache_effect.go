@@ -18,11 +18,14 @@ const (
 	SparesConnector
 	// ClearsCache clears both.
 	ClearsCache
+	// FollowsPause is that of new weights without an argument for the cache. During a pause, the pause's argument has decided.
+	// Otherwise what was computed with the old weights counts as gone.
+	FollowsPause
 )
 
 // voids reports whether the engine has lost its prompts.
 func (e CacheEffect) voids(b *backend.Backend) bool {
-	return e == ClearsCache || e == SparesConnector && !b.Offloads()
+	return e == ClearsCache || e == SparesConnector && !b.Offloads() || e == FollowsPause && !b.IsPaused()
 }
 
 // Each of these reads a command as its engine does.
@@ -36,6 +39,8 @@ func resetCacheEffect(a Arguments) CacheEffect {
 
 // flushCacheEffect holds for vLLM too, which gets a reset without arguments.
 func flushCacheEffect(Arguments) CacheEffect { return SparesConnector }
+
+func vllmUpdateCacheEffect(Arguments) CacheEffect { return FollowsPause }
 
 func vllmPauseCacheEffect(a Arguments) CacheEffect {
 	if parseFlag(a.parameter("clear_cache"), true) {

@@ -43,10 +43,9 @@ type Command struct {
 func (c *Command) NamesAdapter() bool { return c.Adapter != NoAdapter }
 
 var (
-	sglangWeights  = Command{ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies}
-	updateStep     = Command{NeedsModel: true, Effect: backend.Occupies}
-	lastUpdateStep = Command{ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies}
-	sglangLoad     = Command{ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter, UnderBase: true}
+	sglangWeights = Command{ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies}
+	updateStep    = Command{NeedsModel: true, Effect: backend.Occupies}
+	sglangLoad    = Command{ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter, UnderBase: true}
 )
 
 // Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine are left out, such as
@@ -64,11 +63,11 @@ var Commands = map[string]Command{
 	"/update_weights_from_ipc":         sglangWeights,
 	"/plugin_weight_update":            sglangWeights,
 	"/begin_weight_update":             updateStep,
-	"/end_weight_update":               lastUpdateStep,
+	"/end_weight_update":               {ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/start_weight_update":             updateStep,
 	"/start_draft_weight_update":       updateStep,
-	"/update_weights":                  {ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
-	"/finish_weight_update":            lastUpdateStep,
+	"/update_weights":                  {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/finish_weight_update":            {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/collective_rpc":                  {ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/update_weight_version":           {ReadWeights: finishedWeights, NeedsModel: true},
 	"/destroy_weights_update_group":    {NeedsModel: true},
