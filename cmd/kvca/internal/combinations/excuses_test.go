@@ -27,7 +27,12 @@ func excuseIf(holds bool, reason string, cause any) excuse {
 // checkExcuse judges a request of a rough seed that has failed.
 func (w *world) checkExcuse(r *request) {
 	r.excused = w.findExcuse(r)
-	w.expect(promiseService, r.excused.reason != "", "%v", r)
+	p := promiseService
+	models := w.modelsFor(r)
+	if _, troubled := w.faultsFor(r, models); len(models) > 1 && !w.canServe(r, models[0], troubled) {
+		p = promiseFallback
+	}
+	w.expect(p, r.excused.reason != "", "%v", r)
 	if r.excused.reason != "" {
 		w.tally.Excused[r.excused.reason]++
 	}

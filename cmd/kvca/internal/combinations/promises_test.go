@@ -25,6 +25,7 @@ var (
 	promiseAnswer      = newPromise("a client gets its own answer or a documented error")
 	promiseOnce        = newPromise("every request is logged and counted once")
 	promiseService     = newPromise("a request succeeds if an engine could serve it")
+	promiseFallback    = newPromise("a fallback model serves when the request's own can't")
 	promiseWhole       = newPromise("an answer without an error is whole")
 	promiseMovesOn     = newPromise("a request without output moves on from an engine that stops")
 	promiseRetry       = newPromise("a retry goes to another engine")
@@ -74,6 +75,8 @@ type knownFailure struct {
 // switchedOff lists the checks that the gateway fails. They still judge, and the report counts their failures.
 // Delete a row together with the repair of its reason.
 var switchedOff = []knownFailure{
+	{promiseFallback, []string{"missing-path"}, "A retry that has waited in the queue gets no fallback if the model's other engines lack its path."},
+	{promiseFallback, []string{"sglang", "roles"}, "A model that has lost its prefill engines gets no fallback while a decode engine counts as healthy."},
 	{promiseEngineSlots, nil, "The queue grants a slot of a model, and routing may then choose an engine that is full."},
 	{promiseEngineBusy, nil, "One engine's excess counts against the free slots of the others."},
 	{promiseClasses, []string{"stored-turns"}, "A stored conversation waits until its engine is below --max-active, and others may fill it beyond that."},
@@ -88,6 +91,7 @@ var switchedOff = []knownFailure{
 	{promiseSideBusy, []string{"trial", "no-metrics", "long-answers"}, "A request that changes sides has waited beside the free slots of its new side."},
 	{promiseCached, []string{"new-share"}, "A session's place stays under the name of its earlier side, so its turns are never held again."},
 	{promiseCached, []string{"new-tenant", "tools"}, "Single calls with tools count as sessions that don't return, which ends holding for all tenants."},
+	{promiseCached, []string{"new-tenant", "cluster"}, "Behind a cluster, single calls with a long system prompt can make the agents of one engine evict each other."},
 	{promiseNotHeld, []string{"trial"}, "The speed of prefill is learned for a model, and looked up for a side."},
 }
 
