@@ -101,13 +101,13 @@ func (x *admission) noteUnexplained(o *attempt.Outcome) suspect {
 	return suspectRequest
 }
 
-// othersNotRefusing lists the eligible backends beside b that have not refused the last request of this kind.
+// othersNotRefusing lists the eligible backends of b's role, beside b, that have not refused the last request of this kind.
 func (x *admission) othersNotRefusing(b *backend.Backend) (list []*backend.Backend) {
 	r := &x.routing
 	r.readFleet()
 	for _, facts := range r.backends {
 		other := x.p.pool.Of(facts)
-		if other != nil && other != b && r.request.Eligibility(facts) == router.Eligible && canReplace(facts, b.Facts()) && !other.Refuses(r.kind()) {
+		if other != nil && other != b && r.request.Eligibility(facts) == router.Eligible && sameRole(facts, b.Facts()) && !other.Refuses(r.kind()) {
 			list = append(list, other)
 		}
 	}
