@@ -142,6 +142,18 @@ func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 	}
 }
 
+func TestShortRankingThatBreaksMovesOn(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
+			answersJSON(`{"id":`)(w, r)
+			panic(http.ErrAbortHandler)
+		}))
+		done := f.begin("/v1/rerank", `{"model":"m"}`)
+		f.add("b", chatAnswer)
+		f.want(<-done, 200, "fine")
+	})
+}
+
 func TestAnswerTooLongToHoldIsCutAtAnAbort(t *testing.T) {
 	longtest.SkipIfShort(t)
 	a := abortedUnsent["whole chat"]

@@ -205,5 +205,8 @@ func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }
 
 // api is what the reader of answers needs to know of the path.
 func (e *endpoint) api() answer.API {
-	return answer.API{Style: e.style, Native: e.native, KnownEvents: e.knownEvents(), Resumes: e.hasResponseID, HasText: e.cbr != cbr.Other && e.computes}
+	return answer.API{
+		Style: e.style, Native: e.native, KnownEvents: e.knownEvents(), Resumes: e.hasResponseID,
+		HasText: e.cbr != cbr.Other && e.computes, PromptOnly: e.promptOnly,
+	}
 }

@@ -19,6 +19,8 @@ type API struct {
 	Resumes bool
 	// HasText says that answers are generated text, whose length in tokens can be estimated.
 	HasText bool
+	// PromptOnly says that answers are one JSON value computed from the prompt, such as embeddings.
+	PromptOnly bool
 }
 
 // NewScanner returns the scanner for a response. It does not read its body.
@@ -29,7 +31,7 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
 	w.compressed = coding != "" && coding != "identity"
-	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && w.hasText)
+	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.PromptOnly))
 	return w
 }
 

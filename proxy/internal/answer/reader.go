@@ -159,7 +159,11 @@ func (a *Reader) ReadHeld() {
 // holdsOn reports whether more is to be read before the client gets anything. White space before an unstreamed
 // answer is there to keep the client's connection open.
 func (a *Reader) holdsOn() bool {
-	if len(a.buf) > MaxHeldBytes || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
+	most := MaxHeldBytes
+	if !a.Events && !a.hasText { // embeddings are often long, and are not worth a larger buffer
+		most = chunkBytes / 2
+	}
+	if len(a.buf) > most || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
 		a.heldBack = false
 	}
 	return a.CanMove() && a.Err == nil && !a.suspended
