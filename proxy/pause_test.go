@@ -282,7 +282,8 @@ func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 		}
 		f.pool.Get("a").SetPeersEffect(backend.Pauses) // this node as the peer
 		knew := f.proxy.HandleAbort(message)
-		if time.Sleep(200 * time.Millisecond); knew || !f.proxy.HandleAbort(message) {
+		time.Sleep(700 * time.Millisecond) // an idle backend is checked on a beat of 0.5 s
+		if knew || !f.proxy.HandleAbort(message) {
 			f.Errorf("a peer confirms at once: %t; want it to confirm after its check", knew)
 		}
 	}, with(func(c *rigConfig) {
