@@ -73,9 +73,11 @@ type Waiter struct {
 	Deadline time.Time
 	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.
 	Since time.Time
-	// Requeue reports whether the request should wait elsewhere; nil means never. Enter calls it four
-	// times a second, on its caller's goroutine.
+	// Requeue reports whether the request should wait elsewhere; nil means never. Wait calls it on its caller's
+	// goroutine: for each value from Changed, or without that four times a second.
 	Requeue func() bool
+	// Changed signals that the answer of Requeue may be another.
+	Changed <-chan struct{}
 	// Lease gets the slot of an admitted request. Without one, the queue can't know for how long the slot is
 	// held, so the tenant is charged alike for each request.
 	Lease *Lease
@@ -230,7 +232,7 @@ func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 // awaitAdmission returns when e has left the queue, for whatever reason.
 func (q *Queue) awaitAdmission(ctx context.Context, e *entry) error {
 	var ask <-chan time.Time
-	if e.Requeue != nil {
+	if e.Requeue != nil && e.Changed == nil {
 		ticker := time.NewTicker(askRequeueEvery)
 		defer ticker.Stop()
 		ask = ticker.C
@@ -242,9 +244,10 @@ func (q *Queue) awaitAdmission(ctx context.Context, e *entry) error {
 		case <-ctx.Done():
 			return q.cancelWaiter(e, ctx.Err())
 		case <-ask:
-			if e.Requeue() {
-				return q.cancelWaiter(e, ErrRequeue)
-			}
+		case <-e.Changed:
+		}
+		if e.Requeue != nil && e.Requeue() {
+			return q.cancelWaiter(e, ErrRequeue)
 		}
 	}
 }

@@ -17,6 +17,9 @@ type Candidate struct {
 	Novel int64
 	// Bypass is how many requests its engine runs beyond those booked here.
 	Bypass int64
+	// MaxActive is the number of its slots: with so many active requests, Bypass included, it is full and gets no
+	// further one. 0 is no limit.
+	MaxActive int32
 	// Ref is for the caller's use; the ledger ignores it.
 	Ref  int32
 	Slot state.Slot
@@ -53,6 +56,8 @@ type Grant struct {
 	Owner string
 	// Degraded is true where the owner could not be asked in time.
 	Degraded bool
+	// Full is true where no candidate has a free slot. Nothing is booked then, and Index is any candidate's.
+	Full bool
 }
 
 // Reserve chooses the candidate with the least score and books the request on it for this node,
@@ -82,7 +87,8 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 		}
 	}
 	g := l.choose(o)
-	if g.Score > bound {
+	g.Full = math.IsInf(g.Score, 1) && isFull(l.views, &o.Candidates[g.Index])
+	if g.Full || g.Score > bound {
 		return g, false
 	}
 	c := &o.Candidates[g.Index]
@@ -123,8 +129,16 @@ func (l *Ledger) choose(o *Order) Grant {
 	return Grant{Index: best, Score: least}
 }
 
-// score is the candidate's cost and its load's.
+// isFull reports whether the candidate has no free slot.
+func isFull(views []Load, c *Candidate) bool {
+	return c.MaxActive > 0 && at(views, c.Slot).Active+c.Bypass >= int64(c.MaxActive)
+}
+
+// score is the candidate's cost and its load's, and +Inf for a full one.
 func score(views []Load, o *Order, c *Candidate) float64 {
+	if isFull(views, c) {
+		return math.Inf(1)
+	}
 	load := at(views, c.Slot)
 	load.Active += c.Bypass
 	weight := float64(load.Active)
