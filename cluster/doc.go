@@ -27,6 +27,9 @@
 // without an answer. Every answer, even a refusal, carries current loads. Before the router places a
 // large unknown prompt, it calls [Loads.Claim].
 //
+// A backend with a limit (ledger.Candidate.MaxActive) is booked only by its owner, as long as that
+// answers in time. If no owner has a free slot, the grant is Full: see reserve_slots.go.
+//
 // The routing node is the authority on its reservations, and owners have copies. It sends changes
 // with each flush, and the full set on each new link, when owners change, and every two seconds.
 // A lost message therefore affects balance briefly, but never leaks a reservation.
@@ -88,6 +91,7 @@
 //   - 4 MiB of a peer's frames wait to be applied. More are dropped, counted and repaired later.
 //   - 512 KiB of pages are in flight. A routine repair fetches at most 16,384 locations.
 //   - A call to an owner has its 64 cheapest candidates. The thirteenth call for an order has no bound.
+//     Calls that find backends full are not counted: each takes at least one out of the order.
 //   - 2 MiB of open announcements, and 4 MiB of each peer's.
 //   - 256 departed peers are remembered, so that their return is no first link.
 //   - A peer's list has 16,384 backends.
@@ -98,4 +102,7 @@
 // for up to one lease. Both sides of a partition own and serve all backends; each sees only its
 // own load and the engines' metrics. Repair can bring back a location that one node dropped, until
 // it expires.
+//
+// A backend can get more requests than its limit while it has two owners, while its owner does not
+// answer, or if its owner or the routing node is of a release without slots.
 package cluster

@@ -42,10 +42,13 @@ type scratch struct {
 
 	scores       []float64
 	alternatives []alternative
+
+	open     ledger.Order // the copy of an order with limits
+	excluded []state.Slot // its backends that have no slot for the request
 }
 
-// Reserve chooses a candidate and books the request. It never fails. It uses the first of these
-// strategies that applies:
+// Reserve chooses a candidate and books the request. It fails only if all candidates are full: see
+// reserve_slots.go. It uses the first of these strategies that applies:
 //
 //   - Clear winner: one candidate leads by so much that its owner is only notified.
 //   - Local: a backend that this node owns is nearly as good as the best.
@@ -59,7 +62,8 @@ func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 
 // ReserveUpTo is Reserve, unless the cheapest of several candidates has more than maxNovel bytes of
 // novel work and the node has peers. It then books nothing, and returns that candidate and false.
-// After a pause it calls reprice, which may rewrite the order's candidates.
+// After a pause it calls reprice, which may rewrite the order's candidates. A grant that is Full comes
+// with true.
 func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64, reprice func()) (ledger.Grant, bool) {
 	v := l.owners.view.Load()
 	if v.alone() {
@@ -68,12 +72,21 @@ func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64
 		return g, true
 	}
 	defer state.Wake(l.flushDue) // loads have changed
+	limited := hasLimits(o)
 	if len(o.Candidates) == 1 {
-		return l.bookAndNotify(v, o, 0, ""), true // nothing is to be decided
+		if !limited {
+			return l.bookAndNotify(v, o, 0, ""), true // nothing is to be decided
+		}
+		maxNovel = math.MaxInt64
 	}
 	s := l.scratches.Get().(*scratch)
 	defer l.scratches.Put(s)
-	a := &attempt{loads: l, v: v, o: o, s: s, maxNovel: maxNovel, reprice: reprice, deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget}
+	a := &attempt{
+		loads: l, v: v, o: o, original: o, s: s, limited: limited, maxNovel: maxNovel, reprice: reprice,
+		deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget,
+	}
+	s.excluded = s.excluded[:0]
+	a.copyOrder()
 	a.survey()
 	if i, ok := a.clearWinner(); ok {
 		return l.bookAndNotify(v, o, i, ""), true
@@ -84,14 +97,18 @@ func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64
 	a.bytes = max(o.Candidates[a.cheapest().Index].Novel, 0) + int64(o.ActiveBytes) + 1
 	l.contenders.enter(a.bytes)
 	defer l.contenders.leave(a.bytes)
-	return a.reserve(ctx)
+	g, decided := a.reserve(ctx)
+	a.releaseUncertain(g, decided)
+	return g, decided
 }
 
 // attempt is one reservation in progress.
 type attempt struct {
 	loads    *Loads
 	v        *View
-	o        *ledger.Order
+	o        *ledger.Order // original, or its copy if limited
+	original *ledger.Order // the caller's
+	limited  bool          // a candidate has MaxActive
 	s        *scratch
 	maxNovel int64
 	reprice  func()
@@ -101,18 +118,20 @@ type attempt struct {
 	lastCall time.Duration // how long the latest answer took
 	// reported is the score with which each owner has refused since the last pause.
 	reported [ledger.MaxHolders]float64
-	// uncertain did not answer in time and may have booked the request.
-	uncertain *Peer
+	// uncertain has a bit for each owner that did not answer in time and may have booked the request.
+	uncertain uint64
 }
 
-// reserve asks owners until one grants the request or is unavailable.
+// reserve asks owners until one grants the request or is unavailable, or all candidates are full.
 func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 	limit := a.validUpTo()
-	for refusals := 0; ; refusals++ {
-		outdated := a.cheapest().Score > limit
-		if outdated || refusals > 0 && refusals%refusalsPerPause == 0 {
+	for refusals, pauseDue := 0, false; ; {
+		if outdated := a.cheapest().Score > limit; (outdated || pauseDue) && !a.looksFull() {
 			a.backOff(ctx, outdated)
 			limit = a.validUpTo()
+		}
+		if a.looksFull() {
+			return a.askRemainingOwners(ctx), true
 		}
 		best := a.cheapest()
 		if a.o.Candidates[best.Index].Novel > a.maxNovel {
@@ -123,14 +142,44 @@ func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 			bound = math.Inf(1)
 		}
 		a.collectForOwner(place)
-		g, done, why := a.askOwner(ctx, place, bound)
-		switch {
-		case done:
+		excluded := len(a.s.excluded)
+		if g, done := a.reserveWithOwner(ctx, place, bound); done {
 			return g, true
-		case why != "":
-			return a.reserveDegraded(why), true
+		}
+		pauseDue = false
+		if len(a.s.excluded) == excluded { // a full owner is no reason to wait, and is not asked again
+			refusals++
+			pauseDue = refusals%refusalsPerPause == 0
 		}
 		a.survey()
+	}
+}
+
+// reserveWithOwner asks an owner for one of the collected candidates, and decides without it if it is
+// unavailable. It reports whether the request has a backend.
+func (a *attempt) reserveWithOwner(ctx context.Context, place int, bound float64) (ledger.Grant, bool) {
+	g, done, why := a.askOwner(ctx, place, bound)
+	switch {
+	case why == "":
+		return g, done
+	case a.limited:
+		return a.reserveDegradedSlot(why)
+	}
+	return a.reserveDegraded(why), true
+}
+
+// releaseUncertain releases the request at the owners that did not answer, except that of its backend.
+func (a *attempt) releaseUncertain(g ledger.Grant, decided bool) {
+	if a.uncertain == 0 {
+		return
+	}
+	if decided && !g.Full {
+		a.uncertain &^= 1 << a.v.owner(a.o.Candidates[g.Index].Slot)
+	}
+	for place, p := range a.v.peers {
+		if a.uncertain&(1<<place) != 0 {
+			a.loads.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
+		}
 	}
 }
 
@@ -192,8 +241,8 @@ func (a *attempt) collectForOwner(place int) {
 	s.order = *a.o
 	s.order.Candidates, s.index = candidates, s.index[:0]
 	for i := range a.o.Candidates {
-		if a.v.owner(a.o.Candidates[i].Slot) == place && a.o.Candidates[i].Novel <= a.maxNovel {
-			s.order.Candidates = append(s.order.Candidates, a.o.Candidates[i])
+		if c := &a.o.Candidates[i]; a.v.owner(c.Slot) == place && c.Novel <= a.maxNovel && !isExcluded(c) {
+			s.order.Candidates = append(s.order.Candidates, *c)
 			s.index = append(s.index, int32(i))
 		}
 	}
@@ -202,6 +251,10 @@ func (a *attempt) collectForOwner(place int) {
 // reserveLocal reserves on a backend of this node's own.
 func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 	g, ok := a.loads.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
+	if g.Full {
+		a.excludeCollected()
+		return g, false
+	}
 	if !ok {
 		a.reported[a.v.self] = g.Score
 		return g, false
@@ -219,12 +272,17 @@ func (l *Loads) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) 
 	g.Booked = l.cfg.Ledger.Adopt(ledger.Self, h)
 	l.notifyHeld(v, h)
 	if degraded != "" {
-		g.Degraded, g.Owner = true, l.cfg.Node
-		l.metrics.reservations.degraded.WithLabelValues(degraded).Inc()
-		l.count.degraded.Add(1)
-		return g
+		return l.markDegraded(g, degraded)
 	}
 	l.metrics.reservations.clear.Inc()
+	return g
+}
+
+// markDegraded marks and counts a grant that this node decided in place of the owner.
+func (l *Loads) markDegraded(g ledger.Grant, why string) ledger.Grant {
+	g.Degraded, g.Owner = true, l.cfg.Node
+	l.metrics.reservations.degraded.WithLabelValues(why).Inc()
+	l.count.degraded.Add(1)
 	return g
 }
 
@@ -246,11 +304,7 @@ func (a *attempt) reserveDegraded(why string) ledger.Grant {
 	if a.loads.cfg.Ledger.Score(a.o, second) < a.loads.cfg.Ledger.Score(a.o, first) {
 		first = second
 	}
-	g := a.loads.bookAndNotify(a.v, a.o, first, why)
-	if p := a.uncertain; p != nil && p != a.v.peer(a.o.Candidates[first].Slot) {
-		a.loads.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
-	}
-	return g
+	return a.loads.bookAndNotify(a.v, a.o, first, why)
 }
 
 // Peek chooses by what is known here and books nothing.

@@ -105,7 +105,7 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 }
 
 // askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
-// (why is set), or refused (neither), which also updates the owner's score.
+// (why is set), or refused (neither), which also updates the owner's score or excludes its full backends.
 func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
 	if place == a.v.self {
 		g, done = a.reserveLocal(bound)
@@ -117,18 +117,26 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 		return g, false, ReasonDown
 	}
 	far, tooFar := p.MinWait()
+	deadline := a.deadline
+	if a.limited { // a slow owner must not use up the time of the next, whose limits would then go unchecked
+		deadline = now + max(HealthyFactor*a.loads.cfg.OwnerBudget, far)
+	}
 	switch {
 	case tooFar:
 		return g, false, ReasonTimeout
 	case p.health.Hung(now):
 		return g, false, ReasonHung
-	case now >= a.deadline:
+	case now >= deadline:
 		return g, false, ReasonTimeout
 	}
 	if far > a.deadline-now && !a.extended {
 		a.deadline, a.extended = now+2*far, true // once: further owners share what is left
+		deadline = max(deadline, a.deadline)
 	}
-	limit := min(max(p.health.Timeout(a.loads.cfg.OwnerBudget), far), a.deadline-now)
+	limit := min(max(p.health.Timeout(a.loads.cfg.OwnerBudget), far), deadline-now)
+	if a.limited {
+		p.changes.flush(p) // the owner must know of the slots that this node has released
+	}
 	a.encodeRequest(bound)
 	if !p.calls.begin(p, a.o.ID, k, a.s.frame) {
 		return g, false, ReasonBusy
@@ -144,7 +152,7 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 		}
 	}
 	if why != "" && !p.calls.end(a.o.ID, k) {
-		if a.uncertain = p; why == ReasonTimeout {
+		if a.uncertain |= 1 << place; why == ReasonTimeout {
 			p.health.RecordMiss(now, a.loads.cfg.Now())
 		}
 		return g, false, why
@@ -166,6 +174,9 @@ func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, wh
 	if !k.granted {
 		a.loads.metrics.refusals.Inc()
 		a.loads.count.refused.Add(1)
+		if k.answer.Refusal == wire.Full && a.excludeRefused(k.figures) {
+			return g, false, ""
+		}
 		if k.answer.Refusal != wire.AboveBound {
 			return g, false, ReasonDisputed
 		}
@@ -212,6 +223,11 @@ func (a *attempt) encodeRequest(bound float64) {
 		b = wire.AppendOffer(b, &wire.Offer{
 			Key: key, Cost: cand.Cost, Slowness: cand.Slowness, Bypass: cand.Bypass, Novel: cand.Novel,
 		})
+	}
+	if a.limited {
+		for i := range offers {
+			b = wire.AppendMaxActive(b, offers[i].MaxActive)
+		}
 	}
 	a.s.frame = b
 }

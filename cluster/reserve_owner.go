@@ -6,7 +6,8 @@ import (
 	"kvca/state/ledger"
 )
 
-// maxFigures bounds the current loads that an answer carries.
+// maxFigures bounds the current loads that an answer carries. A refusal as full has up to maxOffers,
+// since they name the backends that it is about.
 const maxFigures = 16
 
 // handleReserve answers a Reserve frame as the owner. It runs on the link's reader and takes one pass over
@@ -19,16 +20,19 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	}
 	p.keys = p.keys[:0]
 	v, now := l.owners.view.Load(), l.cfg.Now()
-	for range n {
+	for i := range n {
 		o := r.Offer()
 		e := l.backends.withKey(o.Key)
 		if e == nil || !l.owners.answersFor(v, e, now) {
 			continue
 		}
 		p.order.Candidates = append(p.order.Candidates, ledger.Candidate{
-			Slot: e.slot, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel,
+			Slot: e.slot, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel, Ref: int32(i),
 		})
 		p.keys = append(p.keys, e)
+	}
+	if r.Rest() > 0 {
+		readLimits(r, n, p.order.Candidates)
 	}
 	if r.Bad() {
 		p.Malformed(wire.Reserve)
@@ -36,6 +40,17 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	}
 	kind, answer := l.reserveForPeer(p, &ask)
 	l.sendAnswer(p, conn, kind, &answer)
+}
+
+// readLimits reads the limits of n offers into the candidates that were kept of them. A candidate's Ref
+// is its place among the offers.
+func readLimits(r *wire.Reader, n int, kept []ledger.Candidate) {
+	for i := range n {
+		if limit := r.MaxActive(); len(kept) > 0 && int(kept[0].Ref) == i {
+			kept[0].MaxActive = limit
+			kept = kept[1:]
+		}
+	}
 }
 
 // reserveForPeer reserves among the candidates in the peer's scratch.
@@ -48,6 +63,9 @@ func (l *Loads) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answer
 	g, ok := l.cfg.Ledger.ReserveFor(p.holder, &p.order, ask.Bound)
 	a.Key, a.Score = p.keys[g.Index].key, g.Score
 	switch {
+	case g.Full:
+		a.Refusal = wire.Full
+		return wire.Refused, a
 	case !ok:
 		a.Refusal = wire.AboveBound
 		return wire.Refused, a
@@ -60,6 +78,9 @@ func (l *Loads) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answer
 
 func (l *Loads) sendAnswer(p *Peer, conn peerLink, kind byte, a *wire.Answer) {
 	n := min(len(p.keys), maxFigures)
+	if a.Refusal == wire.Full {
+		n = min(len(p.keys), maxOffers)
+	}
 	b := wire.AppendAnswer(p.reply[:0], a, n)
 	for _, e := range p.keys[:n] {
 		b = wire.AppendFigure(b, &wire.Figure{Key: e.key, Load: l.cfg.Ledger.Others(p.holder, e.slot)})

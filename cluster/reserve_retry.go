@@ -38,6 +38,7 @@ func (a *attempt) backOff(ctx context.Context, outdated bool) {
 	jitter := time.Duration(cfg.Rand() % uint64(maxJitter))
 	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff)+jitter)
 	a.reprice()
+	a.copyOrder()
 	clear(a.reported[:])
 	a.survey()
 	a.deadline = cfg.Now() + HealthyFactor*cfg.OwnerBudget
@@ -47,7 +48,7 @@ func (a *attempt) backOff(ctx context.Context, outdated bool) {
 // validUpTo returns the score up to which the order's costs can be trusted. Requests that this node
 // has not heard of may share the prefix, which makes a replica cheaper than the order says.
 func (a *attempt) validUpTo() float64 {
-	if a.maxNovel == math.MaxInt64 {
+	if a.maxNovel == math.MaxInt64 || a.looksFull() {
 		return math.Inf(1)
 	}
 	best := a.cheapest()

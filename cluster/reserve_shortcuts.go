@@ -19,11 +19,15 @@ const (
 	clearMargin = 3
 )
 
-// clearWinner returns the candidate whose lead would last if every node did the same.
+// clearWinner returns the candidate whose lead would last if every node did the same. A candidate
+// with a limit is none, since only its owner knows whether a slot is free.
 func (a *attempt) clearWinner() (index int, ok bool) {
 	place, next := a.cheapestOwner()
 	best := &a.s.best[place]
 	cand := &a.o.Candidates[best.Index]
+	if cand.MaxActive > 0 {
+		return 0, false
+	}
 	step, nodes := a.step(cand), float64(a.v.Size())
 	spare := min(next, best.Next) - best.Score - cachedMargin*step
 	if spare < 0 || a.o.Contested || cand.Novel > a.maxNovel {
@@ -93,9 +97,12 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.o.ByRequests {
 		unit = 1
 	}
-	if place == a.v.self || a.o.Candidates[own.Index].Novel > a.o.Candidates[best.Index].Novel || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
+	if place == a.v.self || math.IsInf(own.Score, 1) || a.o.Candidates[own.Index].Novel > a.o.Candidates[best.Index].Novel || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
 		return g, false
 	}
 	a.collectForOwner(a.v.self)
-	return a.reserveLocal(math.Inf(1))
+	if g, ok = a.reserveLocal(math.Inf(1)); !ok {
+		a.survey() // another request took the last slot
+	}
+	return g, ok
 }

@@ -134,6 +134,9 @@ func (a *attempt) collectAlternatives(best int) (ceiling float64) {
 		c := &a.o.Candidates[i]
 		owner := a.v.owner(c.Slot)
 		score, step := max(s.scores[i], s.best[owner].Score), a.step(c)
+		if math.IsInf(score, 1) {
+			continue // it is full
+		}
 		if step > 0 && c.Novel <= lead.Novel && 2*c.Novel >= lead.Novel && c.Cost <= lead.Cost+step {
 			s.alternatives = append(s.alternatives, alternative{score, step, owner})
 		} else if owner != a.v.owner(lead.Slot) || c.Novel > a.maxNovel {

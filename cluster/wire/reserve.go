@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"math"
 
 	"kvca/state/ledger"
 )
@@ -63,6 +64,13 @@ func (r *Reader) Offer() Offer {
 	return Offer{Key: r.U64(), Cost: r.F64(), Slowness: r.F64(), Bypass: r.Amount(), Novel: r.Amount()}
 }
 
+// AppendMaxActive appends one candidate's number of slots, 0 for no limit. A Reserve frame may end with
+// one for each of its candidates, in their order. Releases without slots send none, and skip them.
+func AppendMaxActive(b []byte, maxActive int32) []byte { return appendAmount(b, int64(maxActive)) }
+
+// MaxActive reads one candidate's number of slots, capped at the largest int32.
+func (r *Reader) MaxActive() int32 { return int32(min(r.Amount(), math.MaxInt32)) }
+
 // Refusal says why an owner booked nothing.
 type Refusal byte
 
@@ -74,6 +82,8 @@ const (
 	NotOwner
 	// Released: the id was released before, or the ledger is full.
 	Released
+	// Full: no backend among the answer's figures has a free slot. It only answers a frame with limits.
+	Full
 )
 
 // Answer is a Granted or a Refused frame without its figures.

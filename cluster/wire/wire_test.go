@@ -128,6 +128,9 @@ func read(kind byte, body []byte) {
 		for range n {
 			r.Offer()
 		}
+		for range n {
+			r.MaxActive()
+		}
 	case Granted, Refused:
 		_, n := r.Answer()
 		for range n {

@@ -10,6 +10,10 @@
 // holder and released at most once, so no counter goes below zero and none
 // leaks.
 //
+// A candidate with MaxActive is full once its view and its Bypass have so many active requests. It
+// then scores +Inf, and Reserve books nothing on it. Adopt and Replace know no limit, since they
+// record requests that already run.
+//
 // # Holders
 //
 // A hold is one live reservation. It belongs to the node that routed the request: Self, or a peer

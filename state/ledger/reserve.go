@@ -56,23 +56,24 @@ type Grant struct {
 	Owner string
 	// Degraded is true where the owner could not be asked in time.
 	Degraded bool
-	// Full is true where no candidate has a free slot. Nothing is booked then, and Index is any candidate's.
+	// Full is true where no candidate has a free slot. Nothing is booked then, Index is any candidate's,
+	// and Score is +Inf.
 	Full bool
 }
 
 // Reserve chooses the candidate with the least score and books the request on it for this node,
 // atomically. An id that is already held gets the same answer again and is not booked twice; where
 // its backend is no longer among the candidates, the hold moves to the one that is chosen now.
-// There must be at least one candidate.
+// There must be at least one candidate. If all are full, it books nothing and sets Grant.Full.
 func (l *Ledger) Reserve(o *Order) Grant {
 	g, _ := l.ReserveFor(Self, o, math.Inf(1))
 	return g
 }
 
-// ReserveFor is Reserve for holder h, if the least score is at most bound. Otherwise it returns
-// false and books nothing. It does the same, with an Index of -1, if there is no candidate or h is
-// out of range. True says that the request may go to the candidate, whether or not it could be
-// booked.
+// ReserveFor is Reserve for holder h, if a candidate has a free slot and the least score is at most
+// bound. Otherwise it returns false and books nothing. It does the same, with an Index of -1, if there
+// is no candidate or h is out of range. True says that the request may go to the candidate, whether or
+// not it could be booked.
 func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	if len(o.Candidates) == 0 || h >= MaxHolders {
 		return Grant{Index: -1}, false
@@ -87,7 +88,6 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 		}
 	}
 	g := l.choose(o)
-	g.Full = math.IsInf(g.Score, 1) && isFull(l.views, &o.Candidates[g.Index])
 	if g.Full || g.Score > bound {
 		return g, false
 	}
@@ -126,7 +126,7 @@ func (l *Ledger) choose(o *Order) Grant {
 			best = i
 		}
 	}
-	return Grant{Index: best, Score: least}
+	return Grant{Index: best, Score: least, Full: isFull(views, &o.Candidates[best])}
 }
 
 // isFull reports whether the candidate has no free slot.

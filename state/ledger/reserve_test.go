@@ -194,3 +194,32 @@ func TestChoosingAllocatesNothing(t *testing.T) {
 		t.Errorf("%g allocations", n)
 	}
 }
+
+func TestReserveFillsEachSlotOnce(t *testing.T) {
+	l := New()
+	limited := func(id uint64) *Order {
+		o := order(id, 0, 1)
+		o.LoadScale = 0
+		o.Candidates[0].MaxActive = 2
+		o.Candidates[1].MaxActive, o.Candidates[1].Bypass, o.Candidates[1].Cost = 3, 2, 1e9
+		return o
+	}
+	for id, want := range []int{0, 0, 1} {
+		if g, ok := l.ReserveFor(Holder(id), limited(uint64(id)), math.Inf(1)); !ok || g.Full || g.Index != want {
+			t.Fatalf("request %d: %+v, %v, want candidate %d", id, g, ok, want)
+		}
+	}
+	if g := l.Peek(limited(3)); !g.Full {
+		t.Errorf("Peek without a free slot: %+v", g)
+	}
+	if g := l.Reserve(limited(3)); !g.Full || g.Booked || l.Held() != 1 {
+		t.Errorf("without a free slot: %+v, %d held", g, l.Held())
+	}
+	if g := l.Reserve(limited(0)); g.Full || !g.Booked {
+		t.Errorf("a request that has a slot asks again: %+v", g)
+	}
+	l.ReleaseFor(1, limited(1).ID)
+	if g := l.Reserve(limited(3)); g.Full || !g.Booked || g.Index != 0 {
+		t.Errorf("after a release: %+v", g)
+	}
+}
