@@ -40,3 +40,10 @@ func TestReservesOfAHundredPercentChangeNoReserve(t *testing.T) {
 	reload(80, 30)
 	want(12.5, 40, "reserve 110 % together")
 }
+
+func TestReserveMayHaveAPercentSign(t *testing.T) {
+	d, log := openLogged(t, withKeys("tenants:\n- {name: acme, keys: [$k1], reserved_percent: 25%}\n"))
+	if acme := d.Roster().Named("acme"); acme == nil || acme.ReservedPercent != 25 {
+		t.Errorf("got %+v, logged %s", acme, log.take())
+	}
+}

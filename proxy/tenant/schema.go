@@ -46,7 +46,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"class":            r.integer(&t.Class, 0, lowestClass),
 		"priority":         r.scalar("0 or 100", t.setPriority),
 		"weight":           r.number(&t.Weight, minWeight, maxWeight),
-		"reserved_percent": noting(&e.reserve, r.number(&t.ReservedPercent, 0, 100)),
+		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
 		"trusted":          r.boolean(&t.Trusted),
 		"limits":           func(n document.Value, p position) { t.Limits = r.limits(n, p) },
 		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },

@@ -175,6 +175,13 @@ func (f *decoder) number(into *float64, least, most float64) decodeFunc {
 	return inRange(f, into, least, most, "a number from %v to %v", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
 }
 
+// percent returns a decoder for a number from 0 to 100, with or without a percent sign.
+func (f *decoder) percent(into *float64) decodeFunc {
+	return inRange(f, into, 0, 100, "a number from %v to %v", func(s string) (float64, error) {
+		return strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(s, "%")), 64)
+	})
+}
+
 func (f *decoder) integer(into *int, least, most int) decodeFunc {
 	return inRange(f, into, least, most, "a whole number from %d to %d", document.Int)
 }
