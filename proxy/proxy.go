@@ -38,7 +38,7 @@ type Proxy struct {
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
 	sessionWaits      *sessionWaits
-	reserves          atomic.Pointer[reserveTable] // see reservedPercent
+	reserves          atomic.Pointer[reserveTable] // see currentReserves
 	aborts            *control.AbortLog
 	bodyIDs           sync.Map // see claimBodyID; bounded by the requests in flight
 	enforcer          control.Enforcer
@@ -70,6 +70,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	if s.Queue != nil {
 		s.Queue.SetGroups(p.groupOf)
 		s.Queue.SetReserves(p.reservesOf)
+		s.Queue.SetReserveScopes(p.reserveScope)
 	}
 	return p, nil
 }

@@ -44,7 +44,7 @@ func (p *Proxy) queueStatus() queueStatus {
 	if p.services.Queue == nil || p.config().MaxActive == 0 {
 		return s
 	}
-	usage, percent, backends := p.services.Queue.Usage(), p.reservedPercent(), p.backendsByGroup()
+	usage, backends := p.services.Queue.Usage(), p.backendsByGroup()
 	var shares []SlotShare
 	for group, members := range backends {
 		for _, side := range p.config().shares().Divide(slices.Collect(maps.Keys(members))) {
@@ -53,7 +53,7 @@ func (p *Proxy) queueStatus() queueStatus {
 				continue
 			}
 			slots, _ := p.router.Slots(side.Backends, p.config().MaxActive)
-			shares = append(shares, p.slotShares(group, side.Name, tenant.Reserves{Slots: slots, Percent: percent[group]}, used)...)
+			shares = append(shares, p.slotShares(group, side.Name, p.groupReserves(group, side.Name, slots), used)...)
 		}
 	}
 	slices.SortFunc(shares, func(a, b SlotShare) int {
@@ -85,10 +85,12 @@ func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
 
 // slotShares returns the shares of one group of models on one side.
 func (p *Proxy) slotShares(group, side string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
-	for name := range reserves.Percent {
-		if !slices.ContainsFunc(usage, func(u tenant.TenantUsage) bool { return u.Tenant == name }) {
-			usage = append(usage, tenant.TenantUsage{Tenant: name})
-		}
+	idle := maps.Clone(reserves.Percent)
+	for _, u := range usage {
+		delete(idle, u.Tenant)
+	}
+	for name := range idle {
+		usage = append(usage, tenant.TenantUsage{Tenant: name})
 	}
 	shares, demands := make([]SlotShare, len(usage)), make([]waitlist.Demand, len(usage))
 	for i, u := range usage {

@@ -2,14 +2,12 @@ package proxy
 
 import (
 	"slices"
-	"time"
 
+	"kvca/internal/waitlist"
+	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
-
-// reserveTableTTL is how long a change of the fleet's models may take to reach the reserves.
-const reserveTableTTL = time.Second
 
 // roster returns the tenants, or nil if Services.Tenants does not list them.
 func (p *Proxy) roster() *tenant.Roster {
@@ -22,68 +20,210 @@ func (p *Proxy) roster() *tenant.Roster {
 // headroom is the part of the node's shared limits that the request must leave to more important tenants.
 func (x *admission) headroom() float64 { return x.p.roster().Headroom(x.caller.tenant) }
 
-// reserveTable has the tenants' reserved percent for each group of models that share backends. A tenant has
-// its reserve in the groups of the models that it may use. The table is immutable.
+// reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has its reserve in the
+// sets of the models that it may use. The table is immutable.
 type reserveTable struct {
 	roster  *tenant.Roster
-	expires time.Time
-	percent map[string]map[string]float64 // by group and tenant
+	sharing *backend.SharingTable
+	sets    map[string]*reserveSet // by SlotSharing.Pool
+	// narrow has, by SlotSharing.Group, the sets whose field only is not nil.
+	narrow map[string][]*reserveSet
 }
 
-// reservedPercent returns the table's percent, or nil if no tenant has a reserve.
-func (p *Proxy) reservedPercent() map[string]map[string]float64 {
+// reserveSet is the reserves in the backends of one model, and of all models that have the same.
+type reserveSet struct {
+	model    string
+	backends map[string]bool // by ID
+	all      *waitlist.ReserveTable
+	// only has the tenants that may not use the group's first model, such as those of one adapter. It is nil for none.
+	only *waitlist.ReserveTable
+	// within has the other sets that have all of these backends, and nested those that have only some of them. They list
+	// the group's first set and the narrow ones.
+	within, nested []*reserveSet
+}
+
+// currentReserves returns the table, or nil if no tenant has a reserve. The first call after a change of the tenants or
+// the models builds it.
+func (p *Proxy) currentReserves() *reserveTable {
 	roster := p.roster()
 	if len(roster.Reserving()) == 0 {
 		return nil
 	}
-	table := p.reserves.Load()
-	if table == nil || table.roster != roster || !time.Now().Before(table.expires) {
-		table = p.buildReserveTable(roster)
+	table, sharing := p.reserves.Load(), p.pool.SharingTable()
+	if table == nil || table.roster != roster || table.sharing != sharing {
+		table = p.buildReserveTable(roster, sharing)
 		p.reserves.Store(table)
 	}
-	return table.percent
+	return table
 }
 
-func (p *Proxy) buildReserveTable(roster *tenant.Roster) *reserveTable {
-	table := &reserveTable{roster: roster, expires: time.Now().Add(reserveTableTTL), percent: make(map[string]map[string]float64)}
-	resolver := modelResolver{pool: p.pool}
-	for _, model := range p.pool.Models() {
-		group := p.groupOf(model)
-		if table.percent[group] == nil {
-			table.percent[group] = make(map[string]float64)
+func (p *Proxy) buildReserveTable(roster *tenant.Roster, sharing *backend.SharingTable) *reserveTable {
+	table := &reserveTable{roster: roster, sharing: sharing, sets: make(map[string]*reserveSet), narrow: make(map[string][]*reserveSet)}
+	models := make(map[string][]string) // by pool
+	for model, s := range *sharing {
+		models[s.Pool] = append(models[s.Pool], model)
+	}
+	resolver, tables := modelResolver{pool: p.pool}, make(reserveTables)
+	mayUse := func(t *tenant.Tenant, pool string) bool {
+		return slices.ContainsFunc(models[pool], func(model string) bool { return resolver.allows(t, model) })
+	}
+	for pool := range models {
+		group := (*sharing)[pool].Group
+		set := &reserveSet{model: pool, backends: make(map[string]bool)}
+		members, _ := p.pool.Model(pool)
+		for _, b := range members {
+			set.backends[b.ID] = true
 		}
-		for _, t := range roster.Reserving() {
-			if resolver.allows(t, model) {
-				table.percent[group][t.Name] = t.ReservedPercent
-			}
+		set.all = tables.of(roster, func(t *tenant.Tenant) bool { return mayUse(t, pool) })
+		set.only = tables.of(roster, func(t *tenant.Tenant) bool { return !mayUse(t, group) && mayUse(t, pool) })
+		table.sets[pool] = set
+		if set.only != nil {
+			table.narrow[group] = append(table.narrow[group], set)
+		}
+	}
+	for pool, set := range table.sets {
+		group := (*sharing)[pool].Group
+		set.relateTo(table.sets[group])
+		for _, other := range table.narrow[group] {
+			set.relateTo(other)
 		}
 	}
 	return table
 }
 
-// reservesOf is the function of tenant.Queue.SetReserves. A request must leave free the reserves of its model,
-// and those of the group's first model if all its backends serve that too, as an adapter's do. Each side of a
-// trial has its own.
-func (p *Proxy) reservesOf(pool string) (all []tenant.Reserves) {
-	byGroup, most := p.reservedPercent(), p.config().MaxActive
-	if byGroup == nil || most == 0 {
-		return nil
-	}
-	model, side, _ := parsePool(pool)
-	sharing := p.pool.SlotSharing(model)
-	add := func(members []*router.Backend) {
-		if slots, free := p.router.Slots(members, most); slots > 0 && len(byGroup[sharing.Group]) > 0 {
-			all = append(all, tenant.Reserves{Slots: slots, Free: free, Percent: byGroup[sharing.Group]})
+// reserveTables lets sets with the same tenants share a table. A key has one byte for each tenant with a reserve.
+type reserveTables map[string]*waitlist.ReserveTable
+
+// of returns the table of the tenants with a reserve that pass a test, or nil if none does.
+func (known reserveTables) of(roster *tenant.Roster, test func(*tenant.Tenant) bool) *waitlist.ReserveTable {
+	passed := make([]byte, len(roster.Reserving()))
+	for i, t := range roster.Reserving() {
+		if test(t) {
+			passed[i] = 1
 		}
 	}
-	own := p.backendsOnSide(model, side)
-	add(own)
-	if sharing.Pool == sharing.Group {
-		return all
+	if known[string(passed)] == nil && slices.Contains(passed, 1) {
+		percent := make(map[string]float64)
+		for i, t := range roster.Reserving() {
+			if passed[i] == 1 {
+				percent[t.Name] = t.ReservedPercent
+			}
+		}
+		known[string(passed)] = waitlist.NewReserveTable(percent)
 	}
-	first := p.backendsOnSide(sharing.Group, side)
-	if !slices.ContainsFunc(own, func(b *router.Backend) bool { return !slices.Contains(first, b) }) {
-		add(first)
+	return known[string(passed)]
+}
+
+func (s *reserveSet) relateTo(other *reserveSet) {
+	switch {
+	case s == other:
+	case s.isPartOf(other):
+		s.within = append(s.within, other)
+	case other.only != nil && other.isPartOf(s):
+		s.nested = append(s.nested, other)
+	}
+}
+
+func (s *reserveSet) isPartOf(other *reserveSet) bool {
+	for id := range s.backends {
+		if !other.backends[id] {
+			return false
+		}
+	}
+	return true
+}
+
+// reserveSetOf returns the reserves in a model's backends. It returns nil if no tenant has a reserve, no backend serves
+// the model, or slots are not limited.
+func (p *Proxy) reserveSetOf(model string) *reserveSet {
+	table := p.currentReserves()
+	if table == nil || p.config().MaxActive == 0 {
+		return nil
+	}
+	return table.sets[(*table.sharing)[model].Pool]
+}
+
+// reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
+func (p *Proxy) reservesIn(table *waitlist.ReserveTable, model, side string) tenant.Reserves {
+	slots, free := p.router.Slots(p.backendsOnSide(model, side), p.config().MaxActive)
+	if table == nil {
+		table = noReserves
+	}
+	return table.Reserves(slots, free)
+}
+
+var noReserves = waitlist.NewReserveTable(nil)
+
+// reservesOf is the function of tenant.Queue.SetReserves. A request must leave free the reserves of its model, and
+// those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
+// some of its backends are Nested. Each side of a trial has its own.
+func (p *Proxy) reservesOf(pool string) []tenant.Reserves {
+	model, side, pin := parsePool(pool)
+	set := p.reserveSetOf(model)
+	if set == nil {
+		return nil
+	}
+	all := []tenant.Reserves{p.reservesIn(set.all, model, side)}
+	for _, other := range set.within {
+		all = append(all, p.reservesIn(other.all, other.model, side))
+	}
+	for _, other := range set.nested {
+		r := p.reservesIn(other.only, other.model, side)
+		r.Nested = true
+		all = append(all, r)
+		if other.backends[pin] {
+			all = append(all, p.reservesIn(other.all, other.model, side))
+		}
+	}
+	all = slices.DeleteFunc(all, func(r tenant.Reserves) bool { return r.Slots == 0 })
+	if !slices.ContainsFunc(all, func(r tenant.Reserves) bool { return len(r.Percent) > 0 }) {
+		return nil
 	}
 	return all
+}
+
+// reserveScope is the function of tenant.Queue.SetReserveScopes. It names all that reservesOf reads of a pool.
+func (p *Proxy) reserveScope(pool string) string {
+	model, side, pin := parsePool(pool)
+	if set := p.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(s *reserveSet) bool { return s.backends[pin] }) {
+		return pool
+	}
+	return sidePool(model, side)
+}
+
+// reservedBackends returns those of a pool's backends whose free slots are all kept for tenants that can use no others.
+// The queue leaves that many slots free, but can't choose which. So an admitted request should take another backend if
+// one has a free slot.
+func (p *Proxy) reservedBackends(pool string) (reserved []*router.Backend) {
+	model, side, _ := parsePool(pool)
+	set := p.reserveSetOf(model)
+	if set == nil {
+		return nil
+	}
+	for _, other := range set.nested {
+		if p.services.Queue.IsReserved(pool, p.reservesIn(other.only, other.model, side)) {
+			reserved = append(reserved, p.backendsOnSide(other.model, side)...)
+		}
+	}
+	return reserved
+}
+
+// groupReserves returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
+// in several of its sets has the largest.
+func (p *Proxy) groupReserves(group, side string, slots int) tenant.Reserves {
+	whole := tenant.Reserves{Slots: slots, Percent: make(map[string]float64)}
+	table := p.currentReserves()
+	if table == nil || table.sets[group] == nil || slots == 0 {
+		return whole
+	}
+	add := func(r tenant.Reserves) {
+		for name, percent := range r.Percent {
+			whole.Percent[name] = max(whole.Percent[name], percent*float64(r.Slots)/float64(slots))
+		}
+	}
+	add(p.reservesIn(table.sets[group].all, group, side))
+	for _, set := range table.narrow[group] {
+		add(p.reservesIn(set.only, set.model, side))
+	}
+	return whole
 }

@@ -79,10 +79,10 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 }
 
 // Slots also shrink when an engine that served as a last resort begins its slow start, or turns out to be slow.
-func TestReserveIsServedWhenSlotsShrinkUnderOthers(t *testing.T) {
+func TestReserveTakesNoSlotBeyondThoseOfAShrunkFleet(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	for maxActive, want := range map[int][]string{
-		4: {"m: job holds 6 of 4, reserved 0, waiting 2, due 2", "m: team holds 1 of 4, reserved 1, waiting 2, due 2"},
+		4: {"m: job holds 6 of 4, reserved 0, waiting 2, due 2", "m: team holds 0 of 4, reserved 1, waiting 3, due 2"},
 		1: {"m: job holds 6 of 1, reserved 0, waiting 2, due 0", "m: team holds 0 of 1, reserved 1, waiting 3, due 1"}, // a lone slot is in no reserve
 	} {
 		inVirtualFleet(t, fmt.Sprint("from 8 to ", maxActive), func(f *virtualFleet) {
@@ -110,6 +110,26 @@ func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
 		defer f.beginAs(4, "job", "lora")()
 		time.Sleep(15 * time.Second)
 		f.wantShares("m: job holds 9 of 12, reserved 0, waiting 7, due 9", "m: team holds 0 of 12, reserved 3, waiting 0, due 0")
+	}, withQueue(4), tenants)
+}
+
+func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
+	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "job"})
+	inVirtualFleet(t, "on one of three engines", func(f *virtualFleet) {
+		f.add("a", delayed(answerTime, chatAnswer))
+		f.add("b", delayed(answerTime, chatAnswer))
+		f.wantShares()
+		f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
+		if reserved := f.proxy.reservedBackends("m"); len(reserved) > 0 {
+			f.Errorf("all free slots of the idle %s are reserved", reserved[0].ID)
+		}
+		defer f.beginAs(5, "job", "lora")()
+		f.wantShares("m: job holds 2 of 12, reserved 0, waiting 3, due 5", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
+		if reserved := f.proxy.reservedBackends("m"); len(reserved) != 1 || reserved[0].ID != "c" {
+			f.Errorf("the free slots of %v are reserved, want those of c", reserved)
+		}
+		defer f.beginAs(6, "job", "m")()
+		f.wantShares("m: job holds 8 of 12, reserved 0, waiting 3, due 10", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
 	}, withQueue(4), tenants)
 }
 

@@ -224,15 +224,24 @@ func TestReserveHoldsOverAllNodes(t *testing.T) {
 	})
 }
 
-func TestOverrunReserveIsServedAndNotExceeded(t *testing.T) {
+func TestOverrunReserveGetsTheNextFreeSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, map[string]float64{"team": 50}, func(f *sharedFleet) {
 		for i := range uint64(fleetSlots) { // as if nodes had admitted them at once, while they had no scheduler
 			f.nodes[0].Core.Loads().Reserve(f.ctx, &ledger.Order{ID: ledger.ID{i + 1}, Candidates: []ledger.Candidate{{Slowness: 1}}})
 		}
 		time.Sleep(time.Second)
-		f.start(30, tenant.Waiter{Tenant: "team"}, 200*time.Millisecond, 0)
+		f.start(30, tenant.Waiter{Tenant: "team", Class: 9}, 200*time.Millisecond, 0)
 		f.start(5, tenant.Waiter{Tenant: "job"}, 200*time.Millisecond, 0)
+		time.Sleep(time.Second)
+		f.locked(func() {
+			if len(f.most) > 0 {
+				f.t.Errorf("held %v slots while none was free", f.most)
+			}
+		})
+		for i := range uint64(fleetSlots / 2) {
+			f.nodes[0].Core.Loads().Release(ledger.ID{i + 1})
+		}
 		time.Sleep(queueWait)
 		f.locked(func() {
 			if f.most["team"] != 4 || f.seconds["team"] < 0.8*4*queueWait.Seconds() || f.most["job"] > 0 {

@@ -11,12 +11,17 @@
 //   - A request is old after half of the longest wait. A class that has an old request, and was passed
 //     over nine times, gets an old turn: one out of order. In a group such turns are at most one in ten,
 //     and take about a tenth of the slots' time at most (old_turns.go).
-//   - The tenants of a class share the time of the slots by their weights (fair_queue.go). Between the
-//     pools of a group, the tenant that holds the fewest slots for its weight goes first.
+//   - The tenants of a class share the time of the slots by their weights (account.go). Their accounts belong
+//     to the group, so the order is the same within a pool and between pools.
+//   - A slot is charged only if another tenant of the class waited when it was taken. A tenant that waits for
+//     full backends saves up one usual answer on each slot of the group at most.
 //   - A tenant's old requests go before its others. Apart from that they go by arrival, less their
 //     HeadStart.
-//   - A tenant is passed over while the only free slots are reserved for others. One whose reserve
-//     others have overrun is admitted without a free slot (reserves.go).
+//   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused
+//     reserves are added up, and then rounded up. A tenant below its reserve may take any free slot, so it
+//     gets the next ones if others have overrun the reserve.
+//
+// Each pool offers its own first waiter, so a pool without room blocks no other.
 //
 // # Eviction
 //
@@ -26,6 +31,7 @@
 //
 // # Cost
 //
-// An arrival and an admission each look at the tenants that wait in the pool. The shares of at most
-// maxIdle tenants without waiters are kept for each class of a pool.
+// A step looks at each pool of its group once. Waiters and tenants are in heaps, and add only their logarithm.
+// That needs Reserves from a ReserveTable; a new table or number of slots costs one pass over the tenants. At
+// most maxIdle accounts without waiters are kept for each class of a group.
 package waitlist

@@ -13,14 +13,14 @@ type Demand struct {
 // A tenant is due its reserve first, and never more than its Requests. r.Free is not read.
 func Due(r Reserves, demands []Demand) []float64 {
 	due := make([]float64, len(demands))
-	requests := make(map[string]int, len(demands))
+	use := newReserveUse(r)
 	left := float64(r.Slots)
 	for i, d := range demands {
-		requests[d.Tenant] = d.Requests
+		use.change(d.Tenant, 0, d.Requests)
 		due[i] = float64(min(d.Requests, r.Of(d.Tenant)))
 		left -= due[i]
 	}
-	left -= float64(r.unused(func(tenant string) int { return requests[tenant] }))
+	left -= float64(use.kept(0))
 	for class := range Classes {
 		left -= shareOut(max(left, 0), class, demands, due)
 	}

@@ -28,26 +28,51 @@ type Entry struct {
 	// Owner is the caller's.
 	Owner any
 
-	seq         uint64 // in the order of arrival
-	old         bool
-	tenantCount *int  // how many of its tenant wait
-	flow        *flow // where it waits, nil once it doesn't
-	prev, next  *Entry
+	seq  uint64 // in the order of arrival
+	old  bool
+	flow *flow // where it waits, nil once it doesn't
+	// index is its position in each heap.
+	index struct{ turn, eviction, arrival, deadline int }
 }
 
 // Waits reports whether the entry is in a List.
 func (e *Entry) Waits() bool { return e.flow != nil }
 
-// goesBefore reports whether e is served before another waiter of the same flow.
+// goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {
 	if e.old != other.old {
 		return e.old
 	}
+	return e.isAheadOf(other)
+}
+
+// isAheadOf compares two waiters by arrival, less their HeadStart.
+func (e *Entry) isAheadOf(other *Entry) bool {
 	if lead := other.Since.Sub(e.Since) + e.HeadStart - other.HeadStart; lead != 0 {
 		return lead > 0
 	}
 	return e.seq < other.seq
 }
+
+// The orders of the heaps of entries.
+type (
+	byTurn     struct{}
+	lastFirst  struct{}
+	byArrival  struct{}
+	byDeadline struct{}
+)
+
+func (byTurn) before(a, b *Entry) bool { return a.goesBefore(b) }
+func (byTurn) position(e *Entry) *int  { return &e.index.turn }
+
+func (lastFirst) before(a, b *Entry) bool { return b.isAheadOf(a) }
+func (lastFirst) position(e *Entry) *int  { return &e.index.eviction }
+
+func (byArrival) before(a, b *Entry) bool { return a.Since.Before(b.Since) }
+func (byArrival) position(e *Entry) *int  { return &e.index.arrival }
+
+func (byDeadline) before(a, b *Entry) bool { return a.Deadline.Before(b.Deadline) }
+func (byDeadline) position(e *Entry) *int  { return &e.index.deadline }
 
 // HeadStart is by how much a waiter counts as having arrived earlier than the others of its tenant.
 // precedence is clamped to 0 to 1, so no waiter is passed for more than half of maxWait.

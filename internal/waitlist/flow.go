@@ -1,85 +1,95 @@
 package waitlist
 
-import "time"
+import "slices"
 
-// flow is one tenant in one class of a pool: its waiters, in the order of Entry.goesBefore, and what it
-// has had of the slots.
+// flowKind is a set of properties that let a flow go out of order.
+type flowKind int
+
+const (
+	hasOld       flowKind = 1 << iota // its first waiter is old
+	belowReserve                      // its tenant holds less than one of the pool's reserves
+	flowKinds                         // the number of such sets
+)
+
+// flow is the waiters of one tenant in one class of a pool.
 type flow struct {
-	tenant      string
-	first, last *Entry
-	index       int // in fairQueue.busy
-
-	weight  float64
-	held    int       // the tenant's slots in the pool's group
-	tag     float64   // slot-seconds for each unit of weight, on the scale of fairQueue.clock
-	settled time.Time // up to when tag counts
+	account *account
+	pool    *pool
+	line    *line
+	waiters heap[*Entry, byTurn]
+	kind    flowKind
+	index   int // in line.byKind[kind]
 }
 
-// link puts e where it belongs among the waiters: behind before, or further ahead.
-func (f *flow) link(e, before *Entry) {
-	for before != nil && e.goesBefore(before) {
-		before = before.prev
+type byRank struct{}
+
+func (byRank) before(a, b *flow) bool { return a.account.compare(b.account) < 0 }
+func (byRank) position(f *flow) *int  { return &f.index }
+
+// refile moves f to its place in its line, after its account or its first waiter has changed.
+func (f *flow) refile() {
+	var kind flowKind
+	if f.waiters[0].old {
+		kind |= hasOld
 	}
-	e.flow, e.prev = f, before
-	if before == nil {
-		e.next, f.first = f.first, e
-	} else {
-		e.next, before.next = before.next, e
+	if slices.ContainsFunc(f.pool.reserves, f.account.isBelow) {
+		kind |= belowReserve
 	}
-	if e.next == nil {
-		f.last = e
-	} else {
-		e.next.prev = e
+	if kind == f.kind {
+		f.line.byKind[kind].fix(f)
+		return
 	}
+	f.line.byKind[f.kind].remove(f)
+	f.kind = kind
+	f.line.byKind[kind].push(f)
 }
 
-func (f *flow) unlink(e *Entry) {
-	if e.prev == nil {
-		f.first = e.next
-	} else {
-		e.prev.next = e.next
-	}
-	if e.next == nil {
-		f.last = e.prev
-	} else {
-		e.next.prev = e.prev
-	}
-	e.flow, e.prev, e.next = nil, nil, nil
+// line is the flows of one class of a pool. Each kind has its own heap, so that the search for an old request or for a
+// tenant below its reserve passes over no others.
+type line struct {
+	byKind   [flowKinds]heap[*flow, byRank]
+	flows    int
+	lastTurn uint64 // the group's count of turns at the last admission
 }
 
-// lastBounded returns the last waiter that is not Exempt, or nil.
-func (f *flow) lastBounded() *Entry {
-	e := f.last
-	for e != nil && e.Exempt {
-		e = e.prev
+// next returns the first waiter of the first flow that has the properties of kind, and that no bar stops. It returns nil
+// if there is none.
+func (l *line) next(kind flowKind, bar reserveBar, at moment) *Entry {
+	if l.flows == 0 {
+		return nil
 	}
-	return e
-}
-
-// promote marks the waiters that arrived by cutoff as old, and moves them ahead of the others. It returns
-// the earliest arrival among those others, or now if there is none.
-func (f *flow) promote(cutoff, now time.Time) time.Time {
-	earliest := now
-	for next := f.first; next != nil; {
-		e := next
-		next = e.next
-		switch {
-		case e.old:
-		case e.Since.After(cutoff):
-			earliest = earlier(earliest, e.Since)
-		default:
-			before := e.prev
-			f.unlink(e)
-			e.old = true
-			f.link(e, before)
+	if len(bar.tight) > 0 {
+		kind |= belowReserve
+	}
+	var best *flow
+	for k := range flowKinds {
+		if k&kind == kind {
+			l.settleFirst(k, at)
+			best = firstAllowed(l.byKind[k], 0, bar, best)
 		}
 	}
-	return earliest
+	if best == nil {
+		return nil
+	}
+	return best.waiters[0]
 }
 
-func earlier(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
+// settleFirst brings accounts up to date until the first of a kind is. Time only raises a rank, so the others can wait.
+func (l *line) settleFirst(kind flowKind, at moment) {
+	for len(l.byKind[kind]) > 0 && l.byKind[kind][0].account.isStale(at) {
+		a := l.byKind[kind][0].account
+		a.settle(at)
+		a.rerank(at)
 	}
-	return a
+}
+
+// firstAllowed returns the first flow at or below position i that bar allows, or best if that goes before it.
+func firstAllowed(flows []*flow, i int, bar reserveBar, best *flow) *flow {
+	switch {
+	case i >= len(flows) || best != nil && best.account.compare(flows[i].account) < 0:
+		return best
+	case bar.allows(flows[i].account):
+		return flows[i]
+	}
+	return firstAllowed(flows, 2*i+2, bar, firstAllowed(flows, 2*i+1, bar, best))
 }

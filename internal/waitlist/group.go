@@ -1,32 +1,53 @@
 package waitlist
 
-import (
-	"cmp"
-	"slices"
-	"time"
+import "time"
+
+const (
+	// A group's usualHold starts at firstHold and stays above minHold, in seconds. It is a mean over as many
+	// answers as there are slots, and over minHoldSamples at least.
+	firstHold      = 1.0
+	minHold        = 0.001
+	minHoldSamples = 32
 )
 
-// minMemory is the least time for which a tenant's use of all slots counts against it. A longer wait
-// replaces it. Without a bound, a tenant would be kept out for hours after a stream of hours.
-const minMemory = time.Minute
-
-// group is the pools that share backends, and their slots. It lasts while it has waiters or holders.
+// group is the pools that share backends, their slots, and the tenants' accounts. It lasts while it has waiters or
+// holders.
 type group struct {
 	name     string
 	pools    []*pool
+	class    [Classes]class
 	holdings map[string]holding // by tenant; only those that hold slots
 	held     int                // by all tenants
 	turns    uint64             // admissions so far
 	old      oldTurns
+	inUse    map[reserveKey]*reserveUse // at most maxReserveUses
+
+	seen      time.Time // of the last step that had a time
+	usualHold float64   // for how many seconds a request holds its slot
+	heldTime  float64   // slot-seconds from the last end of an answer to seen
 }
 
-// holding is one tenant's slots, and how many of them it has by old turns.
-type holding struct{ slots, old int }
+// holding is one tenant's slots. It has old of them by old turns, and took charged of them while another tenant waited.
+type holding struct{ slots, old, charged int }
+
+// withTurn adds a slot. A tenant that gets one in order does not starve, so its old turns are forgotten.
+func (h holding) withTurn(isOld, isCharged bool) holding {
+	h.slots++
+	if isOld {
+		h.old++
+	} else {
+		h.old = 0
+	}
+	if isCharged {
+		h.charged++
+	}
+	return h
+}
 
 func (l *List) groupNamed(name string) *group {
 	g := l.groups[name]
 	if g == nil {
-		g = &group{name: name, holdings: make(map[string]holding)}
+		g = &group{name: name, holdings: make(map[string]holding), usualHold: firstHold}
 		l.groups[name] = g
 	}
 	return g
@@ -38,45 +59,69 @@ func (l *List) forgetIfEmpty(g *group) {
 	}
 }
 
-func (l *List) joinGroup(p *pool, name string) {
-	p.group = l.groupNamed(name)
-	p.group.pools = append(p.group.pools, p)
+func (g *group) addPool(name string) *pool {
+	p := &pool{name: name, group: g, index: len(g.pools)}
+	g.pools = append(g.pools, p)
+	return p
 }
 
-func (l *List) leaveGroup(p *pool) {
-	p.group.pools = slices.DeleteFunc(p.group.pools, func(other *pool) bool { return other == p })
-	l.forgetIfEmpty(p.group)
+func (g *group) removePool(p *pool) {
+	end := len(g.pools) - 1
+	g.pools[p.index] = g.pools[end]
+	g.pools[p.index].index = p.index
+	g.pools[end] = nil
+	g.pools = g.pools[:end]
 }
 
-// Regroup moves a pool with its waiters to a group. Slots that are held stay with the group that gave them.
+// Regroup moves a pool with its waiters to a group. Slots that are held, and accounts, stay with the group that has them.
 func (l *List) Regroup(pool, group string, now time.Time) {
-	p := l.pools[pool]
-	if p == nil || p.group.name == group {
+	if p := l.pools[pool]; p == nil || p.group.name == group {
 		return
 	}
-	l.leaveGroup(p)
-	l.joinGroup(p, group)
-	for c := range p.class {
-		q := &p.class[c]
-		q.lastTurn = 0
-		for tenant := range q.flows {
-			q.setHeld(tenant, p.group.holdings[tenant].slots, l.momentOf(p.group, now))
-		}
+	all := l.Entries(pool)
+	for _, e := range all {
+		l.remove(e)
+	}
+	for _, e := range all {
+		l.insert(e, group, now)
 	}
 }
 
-func (l *List) momentOf(g *group, now time.Time) moment {
-	return moment{now: now, maxLead: float64(g.held+1) * max(l.maxWait, minMemory).Seconds()}
+// advance brings a group's sums up to now.
+func (l *List) advance(g *group, now time.Time) moment {
+	slots := float64(g.held + 1)
+	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds(), maxLag: slots * g.usualHold}
+	if now.After(g.seen) {
+		seconds := now.Sub(g.seen).Seconds()
+		g.heldTime += float64(g.held) * seconds
+		g.old.settle(g.held, seconds, at.maxLead)
+		g.seen = now
+	}
+	return at
+}
+
+// learnHold takes the end of so many answers as samples. By Little's law a slot is held for the time between two ends,
+// times the slots in use.
+func (g *group) learnHold(ended int) {
+	excess := g.heldTime - float64(ended)*g.usualHold
+	g.usualHold = max(g.usualHold+excess/float64(max(g.held, minHoldSamples)), minHold)
+	g.heldTime = 0
 }
 
 // AddHeld changes how many of a group's slots a tenant holds, to no less than 0. Admit has counted the
-// slot of a Timed entry already.
+// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt. Such slots
+// count as the first to end.
 func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	g := l.groupNamed(group)
+	at := l.advance(g, now)
 	h := g.holdings[tenant]
+	if ended := min(-slots, h.slots); ended > 0 {
+		g.learnHold(ended)
+	}
 	h.slots = max(h.slots+slots, 0)
 	h.old = min(h.old, h.slots)
-	g.setHolding(tenant, h, l.momentOf(g, now))
+	h.charged = min(h.charged, h.slots)
+	g.setHolding(tenant, h, at)
 	l.forgetIfEmpty(g)
 }
 
@@ -89,53 +134,24 @@ func (l *List) Held(group, tenant string) int {
 }
 
 func (g *group) setHolding(tenant string, h holding, at moment) {
-	g.old.settle(g.held, at)
-	was := g.holdings[tenant]
-	g.held += h.slots - was.slots
-	g.old.held += h.old - was.old
+	before := g.holdings[tenant]
+	g.held += h.slots - before.slots
+	g.old.held += h.old - before.old
 	if h.slots == 0 {
 		delete(g.holdings, tenant)
 	} else {
 		g.holdings[tenant] = h
 	}
-	for _, p := range g.pools {
-		for c := range p.class {
-			p.class[c].setHeld(tenant, h.slots, at)
+	for _, use := range g.inUse {
+		use.change(tenant, before.slots, h.slots)
+	}
+	for c := range g.class {
+		if a := g.class[c].accounts[tenant]; a != nil {
+			a.settle(at)
+			a.holding = h
+			a.rerank(at)
 		}
 	}
-}
-
-// Candidates returns the waiters of a group that may be next, the first one first. The caller admits the
-// first that has room, and asks again. reserves returns those that bind a pool.
-func (l *List) Candidates(group string, now time.Time, reserves func(pool string) []Reserves) []*Entry {
-	g := l.groups[group]
-	if g == nil {
-		return nil
-	}
-	at := l.momentOf(g, now)
-	g.old.settle(g.held, at)
-	var outOfOrder, inOrder []*Entry
-	for _, p := range g.pools {
-		p.promote(now, l.oldAfter())
-		mayTake := g.reserveFilter(reserves(p.name))
-		outOfOrder = p.appendOldTurns(outOfOrder, at, mayTake)
-		if e := p.next(at, mayTake); e != nil {
-			inOrder = append(inOrder, e)
-		}
-	}
-	slices.SortStableFunc(outOfOrder, func(a, b *Entry) int { return cmp.Compare(l.queueOf(a).lastTurn, l.queueOf(b).lastTurn) })
-	slices.SortFunc(inOrder, compareAcrossPools)
-	return append(outOfOrder, inOrder...)
-}
-
-// compareAcrossPools orders the next waiters of a group's pools.
-func compareAcrossPools(a, b *Entry) int {
-	return cmp.Or(
-		cmp.Compare(a.Class, b.Class),
-		cmp.Compare(float64(a.flow.held)/a.Weight, float64(b.flow.held)/b.Weight),
-		a.Since.Compare(b.Since),
-		cmp.Compare(a.seq, b.seq),
-	)
 }
 
 // Admit removes e and charges its tenant. It returns false if e no longer waits.
@@ -143,25 +159,16 @@ func (l *List) Admit(e *Entry, now time.Time) bool {
 	if !e.Waits() {
 		return false
 	}
-	p := l.pools[e.Pool]
+	p := e.flow.pool
 	g := p.group
-	at := l.momentOf(g, now)
-	p.class[e.Class].advance(at)
-	isOldTurn := p.countTurn(e)
+	at := l.advance(g, now)
+	isOld := p.countTurn(e)
+	isCharged := e.flow.account.chargeTurn(e, at)
+	h := g.holdings[e.Tenant]
 	if e.Timed {
-		g.setHolding(e.Tenant, g.holdings[e.Tenant].withTurn(isOldTurn), at)
-		p.learnHold(now)
-	} else {
-		e.flow.tag += p.usualHold / e.Weight
+		h = h.withTurn(isOld, isCharged)
 	}
+	g.setHolding(e.Tenant, h, at)
 	l.remove(e)
 	return true
-}
-
-// withTurn adds a slot. A tenant that gets one in order does not starve, so its old turns are forgotten.
-func (h holding) withTurn(isOld bool) holding {
-	if isOld {
-		return holding{slots: h.slots + 1, old: h.old + 1}
-	}
-	return holding{slots: h.slots + 1}
 }

@@ -4,13 +4,9 @@ import (
 	"cmp"
 	"iter"
 	"maps"
-	"math"
 	"slices"
 	"time"
 )
-
-// maxEvictions bounds the waiters that one arrival can evict.
-const maxEvictions = 8
 
 // List holds the waiters of any number of pools. It is not safe for concurrent use.
 type List struct {
@@ -18,15 +14,18 @@ type List struct {
 	maxBytes   int64
 	maxWait    time.Duration
 
-	pools        map[string]*pool // those that have waiters
-	groups       map[string]*group
-	tenants      map[string]*int // how many wait, over all pools
-	byClass      [Classes]int    // how many wait
-	waiting      int
-	bounded      int   // those that are not Exempt
-	bytes        int64 // of those
-	seq          uint64
-	nextDeadline time.Time // no deadline is earlier
+	pools   map[string]*pool // those that have waiters
+	groups  map[string]*group
+	tenants map[string]*backlog
+	byClass [Classes]int // how many wait
+	waiting int
+	bounded int   // those that are not Exempt
+	bytes   int64 // of those
+	seq     uint64
+
+	deadlines heap[*Entry, byDeadline]
+	young     heap[*Entry, byArrival] // the waiters that are not old
+	victims   heap[*evictable, worstFirst]
 }
 
 // New returns a list for at most maxWaiting entries of maxBytes together. maxWait is the longest wait that
@@ -34,7 +33,7 @@ type List struct {
 func New(maxWaiting int, maxBytes int64, maxWait time.Duration) *List {
 	return &List{
 		maxWaiting: maxWaiting, maxBytes: maxBytes, maxWait: maxWait,
-		pools: make(map[string]*pool), groups: make(map[string]*group), tenants: make(map[string]*int),
+		pools: make(map[string]*pool), groups: make(map[string]*group), tenants: make(map[string]*backlog),
 	}
 }
 
@@ -60,10 +59,28 @@ func (l *List) CountInPool(pool string) int {
 
 // CountOfTenant returns the number of a tenant's waiters, in all pools.
 func (l *List) CountOfTenant(tenant string) int {
-	if n := l.tenants[tenant]; n != nil {
-		return *n
+	if b := l.tenants[tenant]; b != nil {
+		return b.waiting
 	}
 	return 0
+}
+
+// CountInFlow returns the number of a tenant's waiters of a class in a pool.
+func (l *List) CountInFlow(pool, tenant string, class int) int {
+	p := l.pools[pool]
+	if p == nil {
+		return 0
+	}
+	if a := p.group.class[class].accounts[tenant]; a != nil && a.flows[p] != nil {
+		return len(a.flows[p].waiters)
+	}
+	return 0
+}
+
+// HasWaiters reports whether any pool of a group has waiters.
+func (l *List) HasWaiters(group string) bool {
+	g := l.groups[group]
+	return g != nil && len(g.pools) > 0
 }
 
 // Pools yields the pools that have waiters, in no particular order.
@@ -86,13 +103,13 @@ func (l *List) Add(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 	}
 	l.seq++
 	e.seq = l.seq
-	l.insert(e, now)
+	l.insert(e, e.Group, now)
 	for l.bounded > l.maxWaiting || l.bytes > l.maxBytes {
 		victim := l.evictionVictim()
 		if victim == e || len(evicted) == maxEvictions {
 			l.remove(e)
 			for _, victim := range evicted {
-				l.insert(victim, now)
+				l.insert(victim, victim.Group, now)
 			}
 			return nil, false
 		}
@@ -100,23 +117,6 @@ func (l *List) Add(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 		evicted = append(evicted, victim)
 	}
 	return evicted, true
-}
-
-// evictionVictim returns the waiter to evict: in the last class, the last of the tenant with the most
-// waiters.
-func (l *List) evictionVictim() (worst *Entry) {
-	class, most := -1, 0
-	for _, p := range l.pools {
-		for c := Classes - 1; c >= max(class, 0); c-- {
-			for _, f := range p.class[c].busy {
-				last, n := f.lastBounded(), *f.last.tenantCount
-				if last != nil && (c > class || n > most || n == most && last.seq > worst.seq) {
-					class, most, worst = c, n, last
-				}
-			}
-		}
-	}
-	return worst
 }
 
 // Drop removes e without charging its tenant. It returns false if e no longer waits.
@@ -130,71 +130,62 @@ func (l *List) Drop(e *Entry) bool {
 
 // Expire removes and returns the waiters whose deadline has passed.
 func (l *List) Expire(now time.Time) (late []*Entry) {
-	if l.waiting == 0 || now.Before(l.nextDeadline) {
-		return nil
-	}
-	l.nextDeadline = now.Add(math.MaxInt64)
-	for _, p := range l.pools {
-		for e := range p.entries {
-			if !e.Deadline.After(now) {
-				late = append(late, e)
-			} else {
-				l.nextDeadline = earlier(l.nextDeadline, e.Deadline)
-			}
-		}
-	}
-	for _, e := range late {
-		l.remove(e)
+	for len(l.deadlines) > 0 && !l.deadlines[0].Deadline.After(now) {
+		late = append(late, l.deadlines[0])
+		l.remove(l.deadlines[0])
 	}
 	return late
 }
 
-func (l *List) queueOf(e *Entry) *fairQueue { return &l.pools[e.Pool].class[e.Class] }
+// promote marks the waiters that have waited for oldAfter as old.
+func (l *List) promote(now time.Time) {
+	for len(l.young) > 0 && now.Sub(l.young[0].Since) >= l.oldAfter() {
+		e := l.young[0]
+		l.young.remove(e)
+		e.old = true
+		e.flow.waiters.fix(e)
+		e.flow.refile()
+	}
+}
 
-func (l *List) insert(e *Entry, now time.Time) {
-	becomesOld := e.Since.Add(l.oldAfter())
+// insert makes e wait. A pool that has no waiters yet joins the group.
+func (l *List) insert(e *Entry, group string, now time.Time) {
 	p := l.pools[e.Pool]
 	if p == nil {
-		p = &pool{name: e.Pool, nextPromotion: becomesOld, usualHold: firstHold, lastAdmission: now}
+		p = l.groupNamed(group).addPool(e.Pool)
 		l.pools[e.Pool] = p
-		l.joinGroup(p, e.Group)
 	}
-	p.nextPromotion = earlier(p.nextPromotion, becomesOld)
-	p.waiting++
-	p.class[e.Class].insert(e, p.group.holdings[e.Tenant].slots, l.momentOf(p.group, now))
-	if l.waiting == 0 {
-		l.nextDeadline = e.Deadline
+	p.insert(e, l.advance(p.group, now))
+	l.deadlines.push(e)
+	if !e.old {
+		l.young.push(e)
 	}
-	l.nextDeadline = earlier(l.nextDeadline, e.Deadline)
-	l.waiting++
-	if !e.Exempt {
-		l.bounded++
-		l.bytes += e.Bytes
-	}
-	l.byClass[e.Class]++
-	if l.tenants[e.Tenant] == nil {
-		l.tenants[e.Tenant] = new(int)
-	}
-	e.tenantCount = l.tenants[e.Tenant]
-	*e.tenantCount++
+	l.addToBacklog(e)
+	l.count(e, 1)
 }
 
 func (l *List) remove(e *Entry) {
-	l.queueOf(e).remove(e)
-	l.waiting--
-	if !e.Exempt {
-		l.bounded--
-		l.bytes -= e.Bytes
-	}
-	l.byClass[e.Class]--
-	*e.tenantCount--
-	if *e.tenantCount == 0 {
-		delete(l.tenants, e.Tenant)
-	}
-	p := l.pools[e.Pool]
-	p.waiting--
+	p := e.flow.pool
+	p.remove(e)
 	if p.waiting == 0 {
 		delete(l.pools, e.Pool)
-		l.leaveGroup(p)
+		p.group.removePool(p)
+		l.forgetIfEmpty(p.group)
+	}
+	l.deadlines.remove(e)
+	if !e.old {
+		l.young.remove(e)
+	}
+	l.removeFromBacklog(e)
+	l.count(e, -1)
+}
+
+// count adds e to the list's counts n times.
+func (l *List) count(e *Entry, n int) {
+	l.waiting += n
+	l.byClass[e.Class] += n
+	if !e.Exempt {
+		l.bounded += n
+		l.bytes += int64(n) * e.Bytes
 	}
 }

@@ -1,6 +1,7 @@
 package waitlist
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -58,6 +59,9 @@ func (l *List) audit() error {
 			return fmt.Errorf("group %s is left over", name)
 		}
 	}
+	if !l.victims.isOrdered() || !l.young.isOrdered() || !l.deadlines.isOrdered() || len(l.deadlines) != waiting {
+		return errors.New("a heap of the list is out of order")
+	}
 	counted := make(map[string]int)
 	for tenant := range l.tenants {
 		counted[tenant] = l.CountOfTenant(tenant)
@@ -71,24 +75,37 @@ func (l *List) audit() error {
 	return nil
 }
 
+func (h heap[T, O]) isOrdered() bool {
+	var o O
+	for i, item := range h {
+		if *o.position(item) != i || o.before(item, h[max(i-1, 0)/2]) {
+			return false
+		}
+	}
+	return true
+}
+
 func (p *pool) audit() error {
 	waiting := 0
 	for c := range p.class {
-		q := &p.class[c]
-		for i, f := range q.busy {
-			if f.index != i || f.first == nil || q.flows[f.tenant] != f || f.last.next != nil || f.first.prev != nil || f.held != p.group.holdings[f.tenant].slots {
-				return fmt.Errorf("flow of %s in class %d is torn", f.tenant, c)
-			}
-			for e := f.first; e != nil; e = e.next {
-				if e.Pool != p.name || e.Tenant != f.tenant || e.Class != c || e.flow != f || e.next != nil && (e.next.goesBefore(e) || e.next.prev != e) {
-					return fmt.Errorf("entry %d is out of order", e.seq)
-				}
-				waiting++
+		if idle := len(p.group.class[c].accounts) - p.group.class[c].waiting; idle < 0 || idle > maxIdle {
+			return fmt.Errorf("%d idle accounts", idle)
+		}
+		for _, flows := range p.class[c].byKind {
+			if !flows.isOrdered() {
+				return fmt.Errorf("the flows of class %d are out of order", c)
 			}
 		}
-		if idle := len(q.flows) - len(q.busy); idle < 0 || idle > maxIdle {
-			return fmt.Errorf("%d idle flows", idle)
+	}
+	for f := range p.flows {
+		a := f.account
+		if a.flows[p] != f || a.class.accounts[a.tenant] != a || a.holding != p.group.holdings[a.tenant] || f.waiters[0].old != (f.kind&hasOld != 0) {
+			return fmt.Errorf("the flow of %s is torn", a.tenant)
 		}
+		if !f.waiters.isOrdered() {
+			return fmt.Errorf("the waiters of %s are out of order", a.tenant)
+		}
+		waiting += len(f.waiters)
 	}
 	if waiting != p.waiting || waiting == 0 {
 		return fmt.Errorf("%d wait, counted %d", p.waiting, waiting)

@@ -1,34 +1,22 @@
 package waitlist
 
-import "time"
-
-const (
-	// A pool's usualHold starts at firstHold and stays above minHold, in seconds. It is a mean over as many
-	// admissions as there are slots, and over minHoldSamples at least.
-	firstHold      = 1.0
-	minHold        = 0.001
-	minHoldSamples = 32
-)
-
-// pool holds the waiters of one pool. It ends with its last waiter, and the tenants' shares with it: they
-// matter only while requests wait.
+// pool holds the waiters of one pool. It ends with its last waiter.
 type pool struct {
-	name          string
-	group         *group
-	class         [Classes]fairQueue
-	waiting       int
-	nextPromotion time.Time // no waiter becomes old before this
-
-	usualHold     float64 // for how many seconds a request holds its slot
-	lastAdmission time.Time
+	name    string
+	group   *group
+	index   int // in group.pools
+	class   [Classes]line
+	waiting int
+	// reserves are those by which its flows are filed.
+	reserves []Reserves
 }
 
-// entries yields the pool's waiters, in no particular order.
-func (p *pool) entries(yield func(*Entry) bool) {
+// flows yields the pool's flows, in no particular order.
+func (p *pool) flows(yield func(*flow) bool) {
 	for c := range p.class {
-		for _, f := range p.class[c].busy {
-			for e := f.first; e != nil; e = e.next {
-				if !yield(e) {
+		for _, flows := range p.class[c].byKind {
+			for _, f := range flows {
+				if !yield(f) {
 					return
 				}
 			}
@@ -36,35 +24,55 @@ func (p *pool) entries(yield func(*Entry) bool) {
 	}
 }
 
-// promote marks the waiters that have waited for oldAfter as old.
-func (p *pool) promote(now time.Time, oldAfter time.Duration) {
-	if now.Before(p.nextPromotion) {
-		return
-	}
-	earliest := now
-	for c := range p.class {
-		for _, f := range p.class[c].busy {
-			earliest = earlier(earliest, f.promote(now.Add(-oldAfter), now))
+// entries yields the pool's waiters, in no particular order.
+func (p *pool) entries(yield func(*Entry) bool) {
+	for f := range p.flows {
+		for _, e := range f.waiters {
+			if !yield(e) {
+				return
+			}
 		}
 	}
-	p.nextPromotion = earliest.Add(oldAfter)
 }
 
-// next returns the pool's next waiter by class and share among those that accepts takes, or nil.
-func (p *pool) next(at moment, accepts func(*Entry) bool) *Entry {
+func (p *pool) insert(e *Entry, at moment) {
+	a := p.group.class[e.Class].open(e, p.group.holdings[e.Tenant], at)
+	f := a.flows[p]
+	if f == nil {
+		f = &flow{account: a, pool: p, line: &p.class[e.Class]}
+		a.flows[p] = f
+		f.line.byKind[f.kind].push(f)
+		f.line.flows++
+	}
+	e.flow = f
+	f.waiters.push(e)
+	f.refile()
+	p.waiting++
+}
+
+func (p *pool) remove(e *Entry) {
+	f := e.flow
+	e.flow = nil
+	f.waiters.remove(e)
+	p.waiting--
+	if len(f.waiters) > 0 {
+		f.refile()
+		return
+	}
+	f.line.byKind[f.kind].remove(f)
+	f.line.flows--
+	delete(f.account.flows, p)
+	if len(f.account.flows) == 0 {
+		f.account.class.close(f.account, p.group.seen)
+	}
+}
+
+// next returns the pool's next waiter by class and share among those that bar allows, or nil.
+func (p *pool) next(bar reserveBar, at moment) *Entry {
 	for c := range p.class {
-		if e := p.class[c].next(at, p.usualHold, accepts); e != nil {
+		if e := p.class[c].next(0, bar, at); e != nil {
 			return e
 		}
 	}
 	return nil
-}
-
-// learnHold takes an admission as a sample. By Little's law a slot is held for the time between two
-// admissions, times the slots in use.
-func (p *pool) learnHold(now time.Time) {
-	slots := float64(p.group.held)
-	sample := slots * now.Sub(p.lastAdmission).Seconds()
-	p.usualHold = max(p.usualHold+(sample-p.usualHold)/max(slots, minHoldSamples), minHold)
-	p.lastAdmission = now
 }

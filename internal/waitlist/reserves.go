@@ -5,51 +5,157 @@ import (
 	"slices"
 )
 
-// Reserves are the parts of one model's slots that are kept for tenants.
+// maxReserveUses bounds the sums that a group keeps up to date, one for each ReserveTable and number of slots.
+const maxReserveUses = 64
+
+// Reserves are the parts of one model's slots that are kept for tenants. In the list of those that bind a pool, the first
+// are of the pool's own model.
 type Reserves struct {
 	// Slots is how many the model has, and Free how many of them no request holds or is about to take.
 	Slots, Free int
 	// Percent is each tenant's part.
 	Percent map[string]float64
+	// Nested says that these slots are only some of those that the pool can take, such as an adapter's. They stop no
+	// request by themselves. What they keep free comes on top of the pool's other Reserves.
+	Nested bool
+
+	table *ReserveTable // nil unless they are from one
+}
+
+// ReserveTable is each tenant's reserved percent. It is immutable, so a List can keep sums for it. Reserves that are
+// not from a table are summed up anew at each step.
+type ReserveTable struct {
+	percent map[string]float64
+	sum     float64
+}
+
+// NewReserveTable returns a table that owns percent.
+func NewReserveTable(percent map[string]float64) *ReserveTable {
+	t := &ReserveTable{percent: percent}
+	for _, p := range percent {
+		t.sum += p
+	}
+	return t
+}
+
+// Reserves returns the table's reserves of so many slots.
+func (t *ReserveTable) Reserves(slots, free int) Reserves {
+	return Reserves{Slots: slots, Free: free, Percent: t.percent, table: t}
 }
 
 // Of returns the number of slots that are kept for a tenant, rounded up.
-func (r Reserves) Of(tenant string) int {
+func (r Reserves) Of(tenant string) int { return roundUp(r.slotsOf(r.Percent[tenant])) }
+
+func (r Reserves) slotsOf(percent float64) float64 { return percent * float64(r.Slots) / 100 }
+
+func roundUp(slots float64) int {
 	const rounding = 1e-9 // 8.8 % of 375 is 33, and a little more in floating point
-	return int(math.Ceil(r.Percent[tenant]*float64(r.Slots)/100 - rounding))
+	return int(math.Ceil(slots - rounding))
 }
 
-// unused returns how many reserved slots their tenants do not hold. One slot is never reserved, or
-// rounding would lock all other tenants out of a small fleet.
-func (r Reserves) unused(held func(tenant string) int) int {
-	reserved, used := 0, 0
-	for tenant := range r.Percent {
-		reserved += r.Of(tenant)
-		used += min(held(tenant), r.Of(tenant))
+// reserveKey stands for Reserves apart from their free slots.
+type reserveKey struct {
+	table *ReserveTable
+	slots int
+}
+
+func (r Reserves) key() reserveKey { return reserveKey{r.table, r.Slots} }
+
+// reserveUse sums up what the tenants hold of some Reserves.
+type reserveUse struct {
+	reserves Reserves
+	unused   float64 // slots, not rounded
+	held     int     // whole slots
+}
+
+func newReserveUse(r Reserves) *reserveUse {
+	table := r.table
+	if table == nil {
+		table = NewReserveTable(r.Percent)
 	}
-	return max(min(reserved, r.Slots-1)-used, 0)
+	return &reserveUse{reserves: r, unused: r.slotsOf(table.sum)}
 }
 
-// reserveFilter returns whether a waiter may take a free slot: one of its tenant's reserve, or one that is
-// in no reserve.
-func (g *group) reserveFilter(all []Reserves) (mayTake func(*Entry) bool) {
-	var tight []Reserves // those that leave no free slot to others
+// change records that a tenant holds another number of slots.
+func (u *reserveUse) change(tenant string, from, to int) {
+	exact := u.reserves.slotsOf(u.reserves.Percent[tenant])
+	u.unused -= min(float64(to), exact) - min(float64(from), exact)
+	u.held += min(to, roundUp(exact)) - min(from, roundUp(exact))
+}
+
+// kept returns how many slots must stay free for these reserves and for so many nested ones. Only the sum is rounded.
+// One slot is never reserved, or rounding would lock all other tenants out of a small fleet.
+func (u *reserveUse) kept(nested float64) int {
+	const drift = 1e-6 // of a sum that has been changed billions of times
+	return max(min(roundUp(u.unused+nested-drift), u.reserves.Slots-1-u.held), 0)
+}
+
+func (g *group) useOf(r Reserves) *reserveUse {
+	if use := g.inUse[r.key()]; use != nil {
+		return use
+	}
+	use := newReserveUse(r)
+	for tenant, h := range g.holdings {
+		use.change(tenant, 0, h.slots)
+	}
+	if r.table != nil {
+		if g.inUse == nil || len(g.inUse) == maxReserveUses {
+			g.inUse = make(map[reserveKey]*reserveUse)
+		}
+		g.inUse[r.key()] = use
+	}
+	return use
+}
+
+// Kept returns how many of r's slots must stay free, for the tenants that do not use their reserves in a group.
+func (l *List) Kept(group string, r Reserves) int {
+	if g := l.groups[group]; g != nil {
+		return g.useOf(r).kept(0)
+	}
+	return newReserveUse(r).kept(0)
+}
+
+// reserveBar stops the tenants that may not take a free slot of a pool. The zero value stops none.
+type reserveBar struct {
+	own   Reserves   // of the pool's own model
+	tight []Reserves // those that leave no free slot to other tenants
+}
+
+func (g *group) barOf(all []Reserves) (bar reserveBar) {
+	nested := 0.0
 	for _, r := range all {
-		if r.Free <= r.unused(func(tenant string) int { return g.holdings[tenant].slots }) {
-			tight = append(tight, r)
+		if r.Nested {
+			nested += min(g.useOf(r).unused, float64(max(r.Free, 0)))
 		}
 	}
-	return func(e *Entry) bool {
-		return !slices.ContainsFunc(tight, func(r Reserves) bool { return e.flow.held >= r.Of(e.Tenant) })
+	for _, r := range all {
+		if !r.Nested && r.Free <= g.useOf(r).kept(nested) {
+			bar.own = all[0]
+			bar.tight = append(bar.tight, r)
+		}
 	}
+	return bar
 }
 
-// IsOwedSlot reports whether a waiter lacks a slot of its tenant's reserve because others hold more than the
-// reserves leave them. That happens when slots shrink under running requests. Such a waiter needs no room.
-// Any of the unbooked requests may be its tenant's, since a peer's count of slots lags behind its admissions.
-func (l *List) IsOwedSlot(e *Entry, all []Reserves, unbooked int) bool {
-	held := func(tenant string) int { return l.Held(l.pools[e.Pool].group.name, tenant) }
-	return e.Timed && slices.ContainsFunc(all, func(r Reserves) bool {
-		return r.Free <= 0 && r.unused(held) > unbooked && held(e.Tenant)+unbooked < r.Of(e.Tenant)
-	})
+func (b reserveBar) allows(a *account) bool {
+	for _, r := range b.tight {
+		if !a.isBelow(r) {
+			return a.isBelow(b.own)
+		}
+	}
+	return true
+}
+
+func (a *account) isBelow(r Reserves) bool { return a.holding.slots < r.Of(a.tenant) }
+
+// setReserves files the pool's flows anew, unless the tenants' reserves are known to be the same as before.
+func (p *pool) setReserves(all []Reserves) {
+	same := slices.EqualFunc(p.reserves, all, func(a, b Reserves) bool { return a.table != nil && a.key() == b.key() })
+	p.reserves = all
+	if same {
+		return
+	}
+	for _, f := range slices.Collect(p.flows) {
+		f.refile()
+	}
 }

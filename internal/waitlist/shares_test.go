@@ -15,6 +15,9 @@ import (
 
 const testMaxWait = 30 * time.Second
 
+// fullPool never has room.
+const fullPool = "full"
+
 // client sends its next request as soon as the last one has ended.
 type client struct {
 	tenant, pool string
@@ -72,6 +75,7 @@ func (f *fleet) fill() {
 		next := f.list.Candidates("g", f.now, func(string) []Reserves {
 			return []Reserves{{Slots: f.slots, Free: f.slots - len(f.running), Percent: f.reserves}}
 		})
+		next = slices.DeleteFunc(next, func(e *Entry) bool { return e.Pool == fullPool })
 		if len(next) == 0 {
 			return
 		}
@@ -127,6 +131,8 @@ func TestWeightsShareTheTimeOfSlots(t *testing.T) {
 			f.add(f.slots+2, client{tenant: fmt.Sprint(i), weight: weight, answer: answer})
 			sum += weight
 		}
+		f.run(10 * time.Second) // the first tenant has found the fleet idle
+		f.resetFigures()
 		f.run(20 * time.Minute / time.Duration(f.slots))
 		for i, weight := range weights {
 			f.wantShare(t, fmt.Sprint(i), weight/sum)
@@ -228,6 +234,8 @@ func TestReservesStayFreeAndAllOtherSlotsAreUsed(t *testing.T) {
 		"rounded up":                 {10, map[string]float64{"team": 11}, 8},
 		"exact":                      {375, map[string]float64{"team": 8.8}, 342},
 		"two tenants":                {10, map[string]float64{"team": 20, "other": 30}, 5},
+		"a quarter of six":           {6, map[string]float64{"team": 25}, 4},
+		"rounded up together":        {16, map[string]float64{"team": 1, "a": 1, "b": 1, "c": 1, "d": 1, "e": 1, "f": 1}, 14},
 		"the job's own":              {8, map[string]float64{"job": 50, "team": 25}, 6},
 		"one slot is never reserved": {2, map[string]float64{"team": 10, "other": 10}, 1},
 	} {

@@ -22,8 +22,8 @@ type directory struct {
 	owners sync.Map // *router.Backend to its *Backend
 	models sync.Map // model name to its *backendSet
 
-	sourceModels atomic.Pointer[map[string]bool]        // see Pool.SetSourceModels
-	sharing      atomic.Pointer[map[string]SlotSharing] // by model; nil after a change of models
+	sourceModels atomic.Pointer[map[string]bool] // see Pool.SetSourceModels
+	sharing      atomic.Pointer[SharingTable]    // by model; nil after a change of models
 }
 
 // backendSet is the backends of one model, or all. A model that no backend serves now

@@ -109,7 +109,7 @@ func (p *Pool) publishModels(b *Backend) {
 		roles := b.modelRoles()
 		p.directory.setModels(b, b.published, roles)
 		b.published = roles
-		p.spellings.Store(nil)
+		p.forgetSpellings()
 	}
 }
 

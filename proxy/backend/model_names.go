@@ -57,3 +57,10 @@ func (p *Pool) BaseModels() []string {
 	}
 	return bases
 }
+
+// forgetSpellings drops the table. The SharingTable goes too, since its users keep what they have derived from ListedName
+// until that changes.
+func (p *Pool) forgetSpellings() {
+	p.spellings.Store(nil)
+	p.directory.sharing.Store(nil)
+}

@@ -239,7 +239,7 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 	p.leaving[id] = make(chan struct{})
 	p.directory.setModels(b, b.published, nil)
 	p.directory.remove(b)
-	p.spellings.Store(nil)
+	p.forgetSpellings()
 	return b, nil
 }
 

@@ -16,17 +16,24 @@ type SlotSharing struct {
 	Group string
 }
 
-// SlotSharing returns the model's pool and group. Both are its own name if no backend serves it. The
-// first call after a change of models builds a table; it takes no lock but the directory's.
+// SharingTable has the SlotSharing of each model that a backend serves. It must not be changed.
+type SharingTable map[string]SlotSharing
+
+// SlotSharing returns the model's pool and group. Both are its own name if no backend serves it.
 func (p *Pool) SlotSharing(model string) SlotSharing {
-	table := p.directory.sharing.Load()
-	if table == nil {
-		table = p.directory.buildSharing()
-	}
-	return cmp.Or((*table)[model], SlotSharing{Pool: model, Group: model})
+	return cmp.Or((*p.SharingTable())[model], SlotSharing{Pool: model, Group: model})
 }
 
-func (d *directory) buildSharing() *map[string]SlotSharing {
+// SharingTable returns the same table until the models or their backends change. The first call after that builds
+// another; it takes no lock but the directory's.
+func (p *Pool) SharingTable() *SharingTable {
+	if table := p.directory.sharing.Load(); table != nil {
+		return table
+	}
+	return p.directory.buildSharing()
+}
+
+func (d *directory) buildSharing() *SharingTable {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if table := d.sharing.Load(); table != nil {
@@ -50,7 +57,7 @@ func (d *directory) buildSharing() *map[string]SlotSharing {
 			}
 		}
 	}
-	table := make(map[string]SlotSharing, len(models))
+	table := make(SharingTable, len(models))
 	for i, m := range models {
 		table[m.name] = SlotSharing{Pool: models[firstOfSet[m.set.fingerprint]].name, Group: models[groups.first(i)].name}
 	}

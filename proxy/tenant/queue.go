@@ -115,8 +115,15 @@ func ownersOf(list []*waitlist.Entry) []*entry {
 	return owners
 }
 
-// Room returns how many more requests a pool can take. The queue calls it from any goroutine, even
-// shortly after Enter has returned. It must not block, panic or call the queue.
+// byOwner turns a test of waiters into one of a list's entries.
+func byOwner(test func(*entry) bool) func(*waitlist.Entry) bool {
+	return func(e *waitlist.Entry) bool { return test(e.Owner.(*entry)) }
+}
+
+func (e *entry) hasRoom() bool { return e.room() > 0 }
+
+// Room returns how many more requests a pool can take. The queue calls it from any goroutine, also under its
+// lock. It must not block, panic or call the queue.
 type Room func() int
 
 // Queue lets requests in as their pool has room.
@@ -133,10 +140,11 @@ type Queue struct {
 	timer      *time.Timer
 	running    bool // the timer is set, or poll is running
 	remote     remoteQueue
-	admitted   admittedCounts
+	unbooked   unbookedCounts
 	usage      slotUsage
 	groupOf    func(pool string) string     // see SetGroups
 	reservesOf func(pool string) []Reserves // see SetReserves
+	scopeOf    func(pool string) string     // see SetReserveScopes
 }
 
 // NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
@@ -147,9 +155,10 @@ func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 		local:      waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
 		scheduled:  waitlist.New(math.MaxInt, math.MaxInt64, c.MaxWait),
 		remote:     newRemoteQueue(),
-		admitted:   admittedCounts{entered: make(map[string]int), waited: make(map[string][]time.Time)},
+		unbooked:   unbookedCounts{ofPool: newAdmittedCounts(), ofGroup: newAdmittedCounts()},
 		groupOf:    func(pool string) string { return pool },
 		reservesOf: func(string) []Reserves { return nil },
+		scopeOf:    func(pool string) string { return pool },
 		usage:      newSlotUsage(),
 	}
 	q.maxWait.Store(int64(c.MaxWait))
@@ -168,7 +177,8 @@ func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (ti
 
 // Freed reports that a request of the pool has ended. Without waiters it costs one atomic load.
 func (q *Queue) Freed(pool string) {
-	if q.active.Load() > 0 && !q.freedElsewhere(pool) {
+	if q.active.Load() > 0 {
+		q.notifyScheduler(pool)
 		q.wakeWaiters(pool)
 	}
 }
@@ -180,7 +190,7 @@ func (q *Queue) Booked(pool string) {
 		return
 	}
 	q.mu.Lock()
-	q.admitted.markBooked(q.groupOf(pool))
+	q.unbooked.markBooked(pool, q.groupOf(pool))
 	q.mu.Unlock()
 	q.wakeWaiters(pool)
 }
@@ -199,11 +209,6 @@ func (q *Queue) SetMaxWait(d time.Duration) {
 
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
-
-// hasWaiters reports whether any node has a waiter for the pool. q.mu is held.
-func (q *Queue) hasWaiters(pool string, now time.Time) bool {
-	return q.local.CountInPool(pool) > 0 || q.scheduled.CountInPool(pool) > 0 || q.remote.isContended(pool, now)
-}
 
 // Wait queues a request and blocks until it is admitted, or returns ErrQueueFull, ErrWaited, ErrRequeue or the
 // context's error. An admitted request counts against the room until the caller calls Booked.
@@ -286,7 +291,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 	e.Since = cmp.Or(e.Since, now)
 	e.listed = e.listEntry(q.groupOf(e.pool))
 	e.listed.Bytes = e.Bytes
-	e.listed.Exempt = q.hasFreeSlot(e)
+	e.listed.Exempt = q.hasFreeSlot(e, now)
 	evicted, ok := q.local.Add(&e.listed, now)
 	out := ownersOf(evicted)
 	for _, e := range out {

@@ -1,68 +1,68 @@
 package tenant
 
 import (
-	"slices"
 	"time"
 
 	"kvca/state/queuemsg"
 )
 
-// wakeWaiters admits the next waiters, unless the pool is in fallback, where only poll does.
+// wakeWaiters admits the next waiters of the pool's group. Those in fallback are left to poll.
 func (q *Queue) wakeWaiters(pool string) {
-	if !q.inFallback(pool) {
-		q.admitWaiters(pool)
-	}
+	q.admitWaiters(pool, func(e *entry) bool { return !q.remote.inFallback(e.pool) && e.hasRoom() })
 }
 
-// admitWaiters drops expired waiters and admits the next ones of the pool's group while they have room.
-// Requests that are admitted but not yet booked count against the room.
-func (q *Queue) admitWaiters(pool string) {
-	for {
-		q.mu.Lock()
-		now := time.Now()
-		late := ownersOf(q.local.Expire(now))
-		for _, e := range late {
-			q.withdrawWaiter(e)
-		}
-		q.expireScheduled(now)
-		group := q.groupOf(pool)
-		q.scheduled.Regroup(pool, group, now) // it changes with the fleet
-		taken, admissions := q.admitted.count(group, now), q.admitted.waiters
-		reserves := func(pool string) []Reserves { return q.reservesBeside(pool, taken) }
-		next := ownersOf(q.scheduled.Candidates(group, now, reserves))
-		i := slices.IndexFunc(next, func(e *entry) bool { return q.scheduled.IsOwedSlot(&e.scheduled, reserves(e.pool), taken) })
-		q.updateState()
-		q.mu.Unlock()
-		q.failWaiters(late, shedDeadline, ErrWaited)
-		if i < 0 {
-			i = slices.IndexFunc(next, func(e *entry) bool { return e.room() > taken })
-		}
-		if i < 0 {
-			return
-		}
-		q.mu.Lock()
-		if q.admitted.waiters == admissions && q.admitted.count(group, now) <= taken { // else that room may be gone
-			q.admitWaiter(next[i], time.Now())
-		}
-		q.mu.Unlock()
+// admitWaiters drops expired waiters and admits the next ones of the pool's group while there is room.
+func (q *Queue) admitWaiters(pool string, hasRoom func(*entry) bool) {
+	q.mu.Lock()
+	now := time.Now()
+	late := ownersOf(q.local.Expire(now))
+	for _, e := range late {
+		q.withdrawWaiter(e)
 	}
+	q.expireScheduled(now)
+	group := q.regroup(pool, now)
+	for e := q.nextWaiter(group, now, hasRoom); e != nil; e = q.nextWaiter(group, now, hasRoom) {
+		q.admitWaiter(e, group, now)
+	}
+	q.updateState()
+	q.mu.Unlock()
+	q.failWaiters(late, shedDeadline, ErrWaited)
 }
 
-// admitWaiter admits a scheduled entry, unless it has left. q.mu is held.
-func (q *Queue) admitWaiter(e *entry, now time.Time) {
-	group := q.groupOf(e.pool)
-	q.scheduled.Regroup(e.pool, group, now)
-	if !q.scheduled.Admit(&e.scheduled, now) {
-		return
+// nextWaiter returns the waiter to admit, or nil. q.mu is held.
+//
+// The group's unbooked requests may take any of its slots, so one pool must have room beyond them all. The slot then
+// goes to the first waiter whose room its own pool has not taken. Otherwise the waiters for one backend would be
+// passed whenever a request is on its way to another.
+func (q *Queue) nextWaiter(group string, now time.Time, hasRoom func(*entry) bool) *entry {
+	if !q.scheduled.HasWaiters(group) {
+		return nil
 	}
-	q.admitted.addWaiter(group, now)
+	unbooked := q.unbooked.ofGroup.count(group, now)
+	var first *entry
+	for _, listed := range q.scheduled.CandidatesWithRoom(group, now, q.reservesBeside(unbooked), byOwner(hasRoom)) {
+		e := listed.Owner.(*entry)
+		room := e.room()
+		if first == nil && room > q.unbooked.ofPool.count(e.pool, now) {
+			first = e
+		}
+		if room > unbooked {
+			return first
+		}
+	}
+	return nil
+}
+
+// admitWaiter admits a scheduled entry. q.mu is held.
+func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
+	q.scheduled.Admit(&e.scheduled, now)
+	q.unbooked.addWaiter(e.pool, group, now)
 	if e.node != "" {
 		q.admitRemote(e, group, now)
 	} else {
 		q.metrics.turns.WithLabelValues("own").Inc()
 		q.admitLocal(e, group)
 	}
-	q.updateState()
 }
 
 // admitLocal admits a local waiter, whose lease q.scheduled has counted. q.mu is held.
@@ -124,10 +124,10 @@ func (q *Queue) poll() {
 	pools := q.poolPerGroup(time.Now())
 	q.mu.Unlock()
 	if len(pools) == 0 {
-		q.admitWaiters("") // to expire local waiters
+		q.admitWaiters("", (*entry).hasRoom) // to expire local waiters
 	}
 	for _, pool := range pools {
-		q.admitWaiters(pool)
+		q.admitWaiters(pool, (*entry).hasRoom)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -51,8 +51,14 @@ type remoteQueue struct {
 	remoteWaiters map[remoteID]*entry
 	announced     map[string]time.Time
 
-	// contended is when another scheduler last announced waiters for each pool.
-	contended map[string]time.Time
+	// contended has the pools for which another scheduler has announced waiters.
+	contended map[string]announcement
+}
+
+// announcement is when a pool was last said to have waiters, and its group at that time.
+type announcement struct {
+	group string
+	at    time.Time
 }
 
 // remoteID identifies a waiter on another node.
@@ -71,7 +77,7 @@ type scheduler struct {
 func newRemoteQueue() remoteQueue {
 	return remoteQueue{
 		schedulers: make(map[string]*scheduler), localByID: make(map[uint64]*entry), remoteWaiters: make(map[remoteID]*entry),
-		announced: make(map[string]time.Time), contended: make(map[string]time.Time), admittedBy: make(map[string][]string),
+		announced: make(map[string]time.Time), contended: make(map[string]announcement), admittedBy: make(map[string][]string),
 	}
 }
 
@@ -201,19 +207,9 @@ func (s *remoteQueue) pollEvery() time.Duration {
 
 // inFallback reports whether this node schedules a pool in place of its scheduler. Free slots then go
 // to the node that polls first; otherwise a node that has all slots would keep them.
-func (q *Queue) inFallback(pool string) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	p := q.remote.schedulers[pool]
-	return p != nil && p.node == "" && time.Now().Before(p.fallbackUntil)
-}
-
-// freedElsewhere notifies a remote scheduler that a request of a contended pool ended, and reports
-// whether it did.
-func (q *Queue) freedElsewhere(pool string) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return (q.remote.schedulers[pool] != nil || q.remote.isContended(pool, time.Now())) && q.notifyScheduler(pool)
+func (s *remoteQueue) inFallback(pool string) bool {
+	p := s.schedulers[pool]
+	return p != nil && p.node == "" && !p.fallbackUntil.IsZero() && time.Now().Before(p.fallbackUntil)
 }
 
 // noteAdmission records that a peer has admitted a local waiter. q.mu is held.
@@ -240,26 +236,26 @@ func (q *Queue) bookedElsewhere(pool string) bool {
 	return true
 }
 
-// notifyScheduler tells the pool's scheduler that a request has ended. It returns false if that is this node or
-// unreachable. q.mu is held.
-func (q *Queue) notifyScheduler(pool string) bool {
-	node := ""
-	if p := q.remote.schedulers[pool]; p != nil {
-		node = p.node
-	} else {
-		node = q.lookupScheduler(pool)
+// notifyScheduler tells another node that a request has ended, if that schedules waiters of the pool's group.
+func (q *Queue) notifyScheduler(pool string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if node := q.lookupScheduler(pool); node != "" && q.hasWaiters(q.groupOf(pool), time.Now()) {
+		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool}) // if this fails, the scheduler's poll finds the room
 	}
-	return node != "" && q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool})
 }
 
-// isContended reports whether another scheduler has waiters for the pool. q.mu is held.
-func (s *remoteQueue) isContended(pool string, now time.Time) bool {
-	at, ok := s.contended[pool]
-	if ok && now.Sub(at) > announceTTL {
-		delete(s.contended, pool)
-		return false
+// hasContended reports whether another scheduler has waiters in a pool of the group that passes a test. q.mu is held.
+func (s *remoteQueue) hasContended(group string, now time.Time, test func(pool string) bool) bool {
+	expired := now.Add(-announceTTL)
+	for pool, a := range s.contended {
+		if a.at.Before(expired) {
+			delete(s.contended, pool)
+		} else if a.group == group && test(pool) {
+			return true
+		}
 	}
-	return ok
+	return false
 }
 
 // announce broadcasts which of the pools scheduled here have waiters. q.mu is held.

@@ -25,25 +25,52 @@ type Slot struct {
 	group string
 }
 
-// TryEnter admits a request without a wait, if the pool has room and no node has waiters for it. The
+// TryEnter admits a request without a wait, if the pool has room and no waiter on any node could take that. The
 // slot counts against the room until it is released, so that requests which arrive together do not all
 // take the same one. A pool with reserves admits no request this way: only its scheduler can keep them.
 func (q *Queue) TryEnter(pool string, room Room) (s Slot, ok bool) {
 	now := time.Now()
 	q.mu.Lock()
-	if q.hasWaiters(pool, now) || len(q.reservesOf(pool)) > 0 {
+	s = Slot{queue: q, pool: pool, group: q.groupOf(pool)}
+	if len(q.reservesOf(pool)) > 0 || q.wouldOvertake(pool, s.group, now) {
 		q.mu.Unlock()
 		return Slot{}, false
 	}
-	s = Slot{queue: q, pool: pool, group: q.groupOf(pool)}
-	taken := q.admitted.count(s.group, now)
-	q.admitted.entered[s.group]++
+	taken := q.unbooked.ofGroup.count(s.group, now)
+	q.unbooked.addEntered(pool, s.group, 1)
 	q.mu.Unlock()
 	if room() <= taken {
 		s.Release()
 		return Slot{}, false
 	}
 	return s, true
+}
+
+// hasWaiters reports whether any node has a waiter in the group. q.mu is held.
+func (q *Queue) hasWaiters(group string, now time.Time) bool {
+	return q.local.HasWaiters(group) || q.scheduled.HasWaiters(group) || q.remote.hasContended(group, now, func(string) bool { return true })
+}
+
+// wouldOvertake reports whether any node has a waiter in the pool, or one with room in another pool of its group. q.mu
+// is held.
+func (q *Queue) wouldOvertake(pool, group string, now time.Time) bool {
+	if q.local.CountInPool(pool) > 0 || q.scheduled.CountInPool(pool) > 0 {
+		return true
+	}
+	hasRoom := byOwner((*entry).hasRoom)
+	if q.local.HasRoomForWaiter(group, now, hasRoom) {
+		return true
+	}
+	if len(q.remote.remoteWaiters) > 0 && q.scheduled.HasRoomForWaiter(group, now, hasRoom) {
+		return true
+	}
+	return q.remote.hasContended(group, now, func(other string) bool {
+		if other == pool {
+			return true
+		}
+		free, known := q.remote.room(other, 0, 0)
+		return known && free > 0
+	})
 }
 
 // Release reports that the request shows in the pool's load, or never will. A second call does nothing.
@@ -54,24 +81,45 @@ func (s *Slot) Release() {
 	}
 	s.queue = nil
 	q.mu.Lock()
-	q.admitted.release(s.group)
+	q.unbooked.addEntered(s.pool, s.group, -1)
 	q.mu.Unlock()
 	if q.active.Load() > 0 {
 		q.wakeWaiters(s.pool)
 	}
 }
 
-// admittedCounts counts, by group, the admitted requests that may not show in any load yet. It has
-// entries only while there are such requests.
+// unbookedCounts counts the admitted requests that may not show in any load yet.
+type unbookedCounts struct{ ofPool, ofGroup admittedCounts }
+
+func (u *unbookedCounts) addEntered(pool, group string, n int) {
+	u.ofPool.addEntered(pool, n)
+	u.ofGroup.addEntered(group, n)
+}
+
+func (u *unbookedCounts) addWaiter(pool, group string, now time.Time) {
+	u.ofPool.addWaiter(pool, now)
+	u.ofGroup.addWaiter(group, now)
+}
+
+func (u *unbookedCounts) markBooked(pool, group string) {
+	u.ofPool.markBooked(pool)
+	u.ofGroup.markBooked(group)
+}
+
+// admittedCounts counts unbooked requests by the name of a pool or a group. It has entries only while there are such
+// requests.
 type admittedCounts struct {
 	entered map[string]int // by TryEnter
 	// waited has when each admission after a wait expires, the oldest first. The request may be on another node.
-	waited  map[string][]time.Time
-	waiters uint64 // how many were ever admitted after a wait
+	waited map[string][]time.Time
 }
 
-func (c *admittedCounts) count(group string, now time.Time) int {
-	return c.entered[group] + len(unexpired(c.waited[group], now))
+func newAdmittedCounts() admittedCounts {
+	return admittedCounts{entered: make(map[string]int), waited: make(map[string][]time.Time)}
+}
+
+func (c *admittedCounts) count(name string, now time.Time) int {
+	return c.entered[name] + len(unexpired(c.waited[name], now))
 }
 
 // unexpired returns those of a sorted list of times that are after now.
@@ -83,48 +131,53 @@ func unexpired(times []time.Time, now time.Time) []time.Time {
 	return times[first:]
 }
 
-func (c *admittedCounts) release(group string) {
-	c.entered[group]--
-	if c.entered[group] == 0 {
-		delete(c.entered, group)
+func (c *admittedCounts) addEntered(name string, n int) {
+	c.entered[name] += n
+	if c.entered[name] == 0 {
+		delete(c.entered, name)
 	}
 }
 
 // addWaiter counts a waiter that has just been admitted.
-func (c *admittedCounts) addWaiter(group string, now time.Time) {
+func (c *admittedCounts) addWaiter(name string, now time.Time) {
 	c.removeExpired(now)
-	c.waiters++
-	c.waited[group] = append(c.waited[group], now.Add(bookingTimeout))
+	c.waited[name] = append(c.waited[name], now.Add(bookingTimeout))
 }
 
 // markBooked records that an admitted waiter shows in the load. It ends the latest admission, so that a lost one
 // expires however many follow it.
-func (c *admittedCounts) markBooked(group string) {
-	times := c.waited[group]
-	c.setWaited(group, times[:max(len(times)-1, 0)])
+func (c *admittedCounts) markBooked(name string) {
+	times := c.waited[name]
+	c.setWaited(name, times[:max(len(times)-1, 0)])
 }
 
 func (c *admittedCounts) removeExpired(now time.Time) {
-	for group, times := range c.waited {
-		c.setWaited(group, unexpired(times, now))
+	for name, times := range c.waited {
+		c.setWaited(name, unexpired(times, now))
 	}
 }
 
-func (c *admittedCounts) setWaited(group string, times []time.Time) {
+func (c *admittedCounts) setWaited(name string, times []time.Time) {
 	if len(times) == 0 {
-		delete(c.waited, group)
+		delete(c.waited, name)
 	} else {
-		c.waited[group] = times
+		c.waited[name] = times
 	}
 }
 
-// poolPerGroup returns one scheduled pool of each group. q.mu is held.
+// regroup moves a pool's waiters to its group, which changes with the fleet, and returns that. q.mu is held.
+func (q *Queue) regroup(pool string, now time.Time) string {
+	group := q.groupOf(pool)
+	q.local.Regroup(pool, group, now)
+	q.scheduled.Regroup(pool, group, now)
+	return group
+}
+
+// poolPerGroup regroups all pools, and returns one of each group. q.mu is held.
 func (q *Queue) poolPerGroup(now time.Time) map[string]string {
 	pools := make(map[string]string)
-	for pool := range q.scheduled.Pools() {
-		group := q.groupOf(pool)
-		q.scheduled.Regroup(pool, group, now)
-		pools[group] = pool
+	for _, pool := range slices.AppendSeq(slices.Collect(q.local.Pools()), q.scheduled.Pools()) {
+		pools[q.regroup(pool, now)] = pool
 	}
 	return pools
 }

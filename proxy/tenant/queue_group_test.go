@@ -36,8 +36,8 @@ func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
 		slot.Release()
 		slot.Release()
 		synctest.Wait()
-		if waiter.waits() || len(q.admitted.entered) != 1 || len(q.admitted.waited) != 0 {
-			t.Errorf("still waits: %t; counts %+v", waiter.waits(), q.admitted)
+		if waiter.waits() || len(q.unbooked.ofGroup.entered) != 1 || len(q.unbooked.ofPool.waited) != 0 {
+			t.Errorf("still waits: %t; counts %+v", waiter.waits(), q.unbooked)
 		}
 	})
 }

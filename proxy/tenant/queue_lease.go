@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"slices"
 	"time"
 
 	"kvca/internal/waitlist"
@@ -48,7 +49,7 @@ func (l *Lease) Release() {
 	defer q.mu.Unlock()
 	q.scheduled.AddHeld(l.group, l.tenant, -1, now)
 	q.usage.addLocal(l.group, l.tenant, -1)
-	if !l.waited && !q.hasWaiters(l.pool, now) {
+	if !l.waited && !q.hasWaiters(l.group, now) {
 		return // the next whole report will do
 	}
 	if node := q.lookupScheduler(l.pool); node != "" {
@@ -67,24 +68,54 @@ func (q *Queue) SetReserves(reserves func(pool string) []Reserves) {
 	q.reservesOf = reserves
 }
 
-// reservesBeside returns a pool's reserves while so many admitted requests are not booked. q.mu is held, so
-// no lease ends between the count of free slots and that of leases.
-func (q *Queue) reservesBeside(pool string, unbooked int) []Reserves {
-	all := q.reservesOf(pool)
-	for i := range all {
-		all[i].Free -= unbooked
-	}
-	return all
+// SetReserveScopes tells the queue which pools have the same reserves: scope returns the same name for them. A step
+// then asks for those only once. scope follows the rules of [Room]. Call it before Enter.
+func (q *Queue) SetReserveScopes(scope func(pool string) string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.scopeOf = scope
 }
 
-// hasFreeSlot reports whether an arrival waits only because its pool has reserves: a slot is free for it, or
-// one of its tenant's reserve. A full queue must not refuse it. q.mu is held.
-func (q *Queue) hasFreeSlot(e *entry) bool {
-	for _, r := range q.reservesOf(e.pool) {
-		wanted := q.scheduled.Held(e.listed.Group, e.Tenant) + q.local.CountOfTenant(e.Tenant)
-		if wanted < r.Of(e.Tenant) || q.local.CountInPool(e.pool) < r.Free {
-			return true
+// reservesBeside returns the pools' reserves for one step, while so many admitted requests are not booked. q.mu is held,
+// so no lease ends between the count of free slots and that of leases.
+func (q *Queue) reservesBeside(unbooked int) func(pool string) []Reserves {
+	byScope := make(map[string][]Reserves)
+	return func(pool string) []Reserves {
+		scope := q.scopeOf(pool)
+		all, known := byScope[scope]
+		if known {
+			return all
 		}
+		all = q.reservesOf(pool)
+		for i := range all {
+			if !all[i].Nested { // what those keep free must not shrink by requests that go elsewhere
+				all[i].Free -= unbooked
+			}
+		}
+		byScope[scope] = all
+		return all
 	}
-	return false
+}
+
+// IsReserved reports whether all free slots of r are kept for tenants that do not use their reserves in the pool's group.
+// Leases on other nodes count up to a second late.
+func (q *Queue) IsReserved(pool string, r Reserves) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return r.Free <= q.scheduled.Kept(q.groupOf(pool), r)
+}
+
+// hasFreeSlot reports whether a slot is free for an arrival, or one of its tenant's reserve is due to it. A full queue
+// must not refuse it. q.mu is held.
+func (q *Queue) hasFreeSlot(e *entry, now time.Time) bool {
+	room := e.room()
+	if room > q.local.CountInPool(e.pool)+q.unbooked.ofPool.count(e.pool, now) {
+		return true
+	}
+	ahead := q.local.CountOfTenant(e.Tenant)
+	if room > 0 { // its tenant's waiters for other backends do not take that slot
+		ahead = q.local.CountInFlow(e.pool, e.Tenant, e.Class)
+	}
+	wanted := q.scheduled.Held(e.listed.Group, e.Tenant) + ahead
+	return slices.ContainsFunc(q.reservesOf(e.pool), func(r Reserves) bool { return wanted < r.Of(e.Tenant) })
 }

@@ -22,7 +22,7 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	case queuemsg.Leave:
 		look = q.handleLeave(node, m)
 	case queuemsg.Started:
-		q.admitted.markBooked(q.groupOf(m.Pool))
+		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool))
 		look = true
 	case queuemsg.Finished:
 		look = true
@@ -82,7 +82,7 @@ func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
 	at := remoteID{node, m.ID}
 	e := q.remote.remoteWaiters[at]
 	if e == nil {
-		q.admitted.markBooked(q.groupOf(m.Pool))
+		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool))
 		return true
 	}
 	delete(q.remote.remoteWaiters, at)
@@ -114,7 +114,7 @@ func (q *Queue) handleNonEmpty(node, pool string, now time.Time) {
 		p.lastSeen = now
 	}
 	if _, ok := q.remote.contended[pool]; ok || len(q.remote.contended) < maxContended {
-		q.remote.contended[pool] = now
+		q.remote.contended[pool] = announcement{group: q.groupOf(pool), at: now}
 	}
 }
 

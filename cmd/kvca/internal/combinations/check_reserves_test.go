@@ -45,9 +45,9 @@ func (w *world) checkReserves(s side) {
 
 // unreserved returns how many slots the reserves leave: one at least.
 func unreserved(slots int, percents []int) int {
-	left := slots
+	sum := 0
 	for _, percent := range percents {
-		left -= (slots*percent + 99) / 100
+		sum += percent
 	}
-	return max(left, 1)
+	return max(slots-(slots*sum+99)/100, 1)
 }

@@ -1,0 +1,98 @@
+package tenant
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kvca/bench/simtest"
+)
+
+// waitIn calls Wait on a goroutine of its own and lets it come to rest. An admitted request stays unbooked.
+func waitIn(t *testing.T, q *Queue, pool string, w Waiter, room Room) *pendingEnter {
+	g := &pendingEnter{done: make(chan struct{})}
+	go func() {
+		defer close(g.done)
+		g.waited, g.err = q.Wait(t.Context(), pool, w, room)
+	}()
+	synctest.Wait()
+	return g
+}
+
+func roomOf(n int) Room { return func() int { return n } }
+
+// The waiter for one backend is on node 1, and node 0 schedules it.
+func TestArrivalPassesOnlyWaitersWithoutRoomOnAnyNode(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		s := newQueueCluster(3, 0, time.Millisecond)
+		defer s.close(t)
+		for _, q := range s.nodes {
+			q.SetGroups(firstLetter)
+		}
+		waiter := waitIn(t, s.nodes[1], "p", Waiter{}, s.room)
+		time.Sleep(3 * time.Millisecond)
+		for _, free := range []int64{0, 1} {
+			s.free.Store(free)
+			for i, q := range s.nodes {
+				slot, ok := q.TryEnter("p-all", roomOf(5))
+				if ok != (free == 0) {
+					t.Errorf("node %d, %d slots for the waiter: entered is %t", i, free, ok)
+				}
+				slot.Release()
+			}
+		}
+		s.nodes[2].Freed("p-all")
+		time.Sleep(3 * time.Millisecond) // less than the time to the first poll
+		if waiter.waits() {
+			t.Error("the end of a request in another pool has not reached the scheduler")
+		}
+		s.nodes[1].Booked("p")
+	})
+}
+
+func TestWaitersForAFullBackendDoNotFillTheQueueForOthers(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{MaxWaiting: 1}, nil)
+		q.SetGroups(firstLetter)
+		stuck := waitIn(t, q, "p-one", Waiter{}, roomOf(0))
+		if g := waitIn(t, q, "p-all", Waiter{Class: 9}, roomOf(1)); g.waits() || g.err != nil || !stuck.waits() {
+			t.Errorf("got %+v, and the first waiter %+v", g, stuck)
+		}
+	})
+}
+
+func TestUnbookedRequestDoesNotLetOthersPassTheWaiterForOneBackend(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.SetGroups(firstLetter)
+		var one, all fakePool
+		first := waitIn(t, q, "p-one", Waiter{Class: 1}, one.room)
+		q.TryEnter("p-all", roomOf(1))
+		last := waitIn(t, q, "p-all", Waiter{Class: 9}, all.room)
+		one.free.Store(1)
+		all.free.Store(2)
+		q.Freed("p-all")
+		synctest.Wait()
+		if first.waits() || !last.waits() {
+			t.Errorf("class 1 waits: %t, class 9 waits: %t", first.waits(), last.waits())
+		}
+	})
+}
+
+func TestBacklogForOtherBackendsDoesNotCostATenantItsReserve(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{MaxWaiting: 2}, nil)
+		q.SetReserves(func(pool string) []Reserves {
+			return []Reserves{{Slots: 4, Free: map[string]int{"small": 1}[pool], Percent: map[string]float64{"team": 25}}}
+		})
+		for range 2 {
+			waitIn(t, q, "small", Waiter{Tenant: "job"}, roomOf(1))
+		}
+		for range 3 {
+			waitIn(t, q, "big", Waiter{Tenant: "team", Class: 9}, roomOf(0))
+		}
+		if g := waitIn(t, q, "small", Waiter{Tenant: "team", Class: 9}, roomOf(1)); g.waits() || g.err != nil {
+			t.Errorf("got %+v", g)
+		}
+	})
+}
