@@ -96,29 +96,30 @@ func TestBurstTakesEachSlotOnce(t *testing.T) {
 }
 
 func TestRefusalAsFullIsPromptAndUpdatesTheView(t *testing.T) {
-	inBubble(t, 84, func(w *world) {
-		const backends = 90
-		w.startSettled(backends, 100*time.Microsecond)
-		var all []int
-		for _, owner := range w.nodes[1:] {
-			for _, b := range w.ownedBy(owner, backends) {
-				owner.takeSlot(1, b)
-				all = append(all, b)
+	for backends, calls := range map[int]time.Duration{90: 2, 480: 6} {
+		inBubble(t, 84, func(w *world) {
+			w.startSettled(backends, 100*time.Microsecond)
+			var all []int
+			for _, owner := range w.nodes[1:] {
+				for _, b := range w.ownedBy(owner, backends) {
+					owner.takeSlot(1, b)
+					all = append(all, b)
+				}
 			}
-		}
-		asker, began := w.nodes[0], time.Now()
-		o := asker.limitedOrder(1, all...)
-		g, ok := asker.loads.ReserveUpTo(context.Background(), o, math.MaxInt64, func() { t.Error("paused") })
-		if took := time.Since(began); !ok || !g.Full || asker.l.Held() != 0 || took > 500*time.Microsecond {
-			t.Errorf("%+v, %v after %v, with %d held; want Full after two calls", g, ok, took, asker.l.Held())
-		}
-		if g := asker.loads.Peek(o); !g.Full {
-			t.Errorf("backend %d still looks free", all[g.Index])
-		}
-		if c := o.Candidates[0]; c.Bypass != 0 {
-			t.Errorf("the caller's order has changed: %+v", c)
-		}
-	})
+			asker, began := w.nodes[0], time.Now()
+			o := asker.limitedOrder(1, all...)
+			g, ok := asker.loads.ReserveUpTo(context.Background(), o, math.MaxInt64, func() { t.Error("paused") })
+			if took := time.Since(began); !ok || !g.Full || asker.l.Held() != 0 || took > calls*250*time.Microsecond {
+				t.Errorf("%+v, %v after %v, with %d held; want Full after %d calls", g, ok, took, asker.l.Held(), int(calls))
+			}
+			if g := asker.loads.Peek(o); !g.Full {
+				t.Errorf("backend %d still looks free", all[g.Index])
+			}
+			if c := o.Candidates[0]; c.Bypass != 0 {
+				t.Errorf("the caller's order has changed: %+v", c)
+			}
+		})
+	}
 }
 
 func TestFreedSlotIsFoundBeforeTheFlush(t *testing.T) {
