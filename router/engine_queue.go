@@ -2,14 +2,17 @@ package router
 
 import (
 	"cmp"
+	"math"
 	"sync"
 
+	"kvca/router/internal/cost"
 	"kvca/router/internal/estimate"
 )
 
 // An engine runs a limited number of requests at once: its slots. Further ones wait in
 // its own queue, however little they have to compute. This file learns the slots from the
-// engine's metrics where they are not described.
+// engine's metrics where they are not described. A learned number expires unless a queue confirms it,
+// because routing by a number that is too low would never show that more can run.
 
 const (
 	// slotReadings is how many readings in a row must show a queue behind the most
@@ -18,6 +21,9 @@ const (
 	// fewerSlotsReadings is the same for a lower number: the engine was set up anew. Long
 	// prompts also make a queue, but the running requests then vary.
 	fewerSlotsReadings = 60
+	// slotLifeReadings is how many readings a learned number lasts without a queue behind it: a minute
+	// of a busy engine at the default scrape interval.
+	slotLifeReadings = 60
 )
 
 // engineQueue is what is learned of one engine's queue.
@@ -27,17 +33,24 @@ type engineQueue struct {
 	running  int64 // at the last reading
 	slots    int   // learned, 0 unknown
 	readings int   // in a row with a queue behind that many
+	age      int   // readings since slots was learned or confirmed
 
 	secondsPerSlot estimate.Mean // from the end of one request to the next, while all slots are taken
 }
 
-// SetQueue records one reading of how many requests the engine runs and how many wait in
-// its queue.
+// SetQueue records one reading of how many requests the engine runs and how many may be waiting
+// for a slot. Call SetUsage first: a queue before a nearly full cache tells nothing of the slots.
 func (b *Backend) SetQueue(running, waiting int64) {
 	e := b.queue
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	defer b.publishSlots()
+	if b.lacksCacheRoom(running) {
+		waiting = 0
+	}
+	if e.age++; e.age > slotLifeReadings {
+		e.slots = 0
+	}
 	if running != e.running || waiting <= 0 {
 		e.running, e.readings = running, 0
 	}
@@ -52,6 +65,15 @@ func (b *Backend) SetQueue(running, waiting int64) {
 		e.peak = running
 		e.slots = int(running)
 	}
+	if e.slots == int(running) {
+		e.age = 0
+	}
+}
+
+// lacksCacheRoom reports whether one more request of the running ones' mean size would fill the cache.
+func (b *Backend) lacksCacheRoom(running int64) bool {
+	usage := math.Float64frombits(b.usage.Load())
+	return running > 0 && usage+usage/float64(running) > cost.FullUsage
 }
 
 // knownSlots returns the slots as described, or else as learned, or else as assumed. The caller

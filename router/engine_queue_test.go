@@ -19,6 +19,8 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		"steady, then idle": {readings{{4, 9}, {4, 2}, {0, 0}}, 4},
 		"more ran later":    {readings{{4, 9}, {4, 2}, {5, 0}}, 0},
 		"long prompts":      {readings{{30, 0}, {2, 5}, {2, 5}}, 0},
+		"not confirmed":     {append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{4, 0}}, slotLifeReadings+1)...), 0},
+		"confirmed":         {slices.Repeat(append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{3, 0}}, slotLifeReadings)...), 2), 4},
 		"set up anew":       {append(readings{{30, 0}}, slices.Repeat(readings{{2, 5}}, fewerSlotsReadings)...), 2},
 	} {
 		b := NewBackend("a", 0)
@@ -27,6 +29,23 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		}
 		if got := b.slots.Load(); got != c.want {
 			t.Errorf("%s: %d slots, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
+	for _, c := range []struct {
+		usage   float64
+		running int64
+		want    int32
+	}{{0.98, 35, 0}, {0.75, 3, 0}, {0.75, 35, 35}} {
+		b := NewBackend("a", 0)
+		for range slotReadings {
+			b.SetUsage(c.usage, c.running)
+			b.SetQueue(c.running, 10)
+		}
+		if got := b.slots.Load(); got != c.want {
+			t.Errorf("%+v: %d slots", c, got)
 		}
 	}
 }

@@ -43,6 +43,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 	defer cancel()
 	var load dialect.Load
 	d := w.Dialect()
+	activeBefore := w.pool.slots.Active(w.facts)
 	status, err := w.get(ctx, d.MetricsPath(), func(body []byte) error { load = dialect.ParseMetrics(body); return nil })
 	if err == nil && noMetrics(status) && d.LoadsPath != "" {
 		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { load, err = d.ParseLoads(body); return err })
@@ -50,13 +51,13 @@ func (w *watcher) scrape(ctx context.Context) process {
 	w.planScrape(status, load)
 	if err == nil && status == http.StatusOK {
 		w.scrapeMisses = 0
-		return w.applyMetrics(load)
+		return w.applyMetrics(load, activeBefore)
 	}
 	if err == nil && noMetrics(status) {
 		w.asleep = false // another engine has the address
 		w.countsSteps = false
 		w.byMetrics = nil
-		w.publishLoad(dialect.Load{})
+		w.publishLoad(dialect.Load{}, 0)
 		w.publishCache(dialect.Load{})
 		return processUnknown
 	}
@@ -75,8 +76,9 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 		return
 	}
 	w.count.scrapeFailures.Add(1)
+	w.facts.SetBypass(w.facts.Bypass() / 2) // it takes slots, and may have ended
 	if w.scrapeMisses++; w.scrapeMisses >= staleScrapes {
-		w.publishLoad(dialect.Load{})
+		w.publishLoad(dialect.Load{}, 0)
 	}
 	if err == nil {
 		err = fmt.Errorf("status %d", status)
@@ -110,8 +112,8 @@ func (w *watcher) dueScrape() time.Time {
 	return w.nextScrape
 }
 
-// applyMetrics records what the engine said.
-func (w *watcher) applyMetrics(load dialect.Load) process {
+// applyMetrics records what the engine said. activeBefore is the gateway's requests there when it was asked.
+func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	w.noteCounters(load)
 	w.noteProcess(load.Start)
 	p := w.detectRestart(load)
@@ -120,7 +122,7 @@ func (w *watcher) applyMetrics(load dialect.Load) process {
 	}
 	w.noteFirstStart()
 	w.scrapedAt = time.Now()
-	w.publishLoad(load)
+	w.publishLoad(load, activeBefore)
 	w.byMetrics = load.Dialect
 	w.detectDialect(w.cards())
 	w.updateRole(func(e *engineRole) {
@@ -161,17 +163,20 @@ func (w *watcher) detectRestart(load dialect.Load) (p process) {
 	return processUnknown
 }
 
-func (w *watcher) publishLoad(load dialect.Load) {
+// publishLoad passes a reading to the router. The engine took it at some time during the scrape, so only
+// requests beyond the gateway's own at both ends of the scrape count as bypass.
+func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Lock()
+	waitingForSlot := load.WaitingForSlot(&w.engine.load)
 	w.engine.load = load
 	w.mu.Unlock()
 	const most = 1 << 20 // requests; what is beyond is no number to route by
 	w.facts.SetUsage(load.KVUsage, int64(min(load.Running, most)))
-	w.facts.SetQueue(int64(min(load.Running, most)), int64(min(load.Waiting, most)))
+	w.facts.SetQueue(int64(min(load.Running, most)), int64(min(waitingForSlot, most)))
 	reported := int64(min(load.Running+load.Waiting, most))
 	if load.Known {
 		w.releaseFinishedJobs(reported, time.Now())
 	}
 	w.publishRanks()
-	w.facts.SetBypass(reported - w.pool.slots.Active(w.facts))
+	w.facts.SetBypass(reported - max(activeBefore, w.pool.slots.Active(w.facts)))
 }

@@ -2,6 +2,8 @@ package backend
 
 import (
 	"fmt"
+	"net/http"
+	"slices"
 	"testing"
 	"time"
 )
@@ -29,6 +31,45 @@ func TestScrapedFactsReachTheRouter(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		if facts.Bypass() != 0 {
 			t.Fatalf("bypass %d, want 0: all of it is ours", facts.Bypass())
+		}
+	})
+}
+
+// watchBypass returns the values that a backend's bypass takes within d, in their order.
+func (f *fleet) watchBypass(id string, d time.Duration) (values []int64) {
+	for range d / (10 * time.Millisecond) {
+		values = append(values, f.backend(id).Facts().Bypass())
+		time.Sleep(10 * time.Millisecond)
+	}
+	return slices.Compact(values)
+}
+
+func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		f.slots.setActive("a", 8)
+		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 10, 0, 0) })
+		time.Sleep(2 * time.Minute)
+		f.engines["a"].set(func(e *engine) {
+			e.onScrape = func(http.ResponseWriter) {
+				f.slots.setActive("a", 3)
+				e.set(func(e *engine) { e.metrics = vllm(1, 5, 0, 0) })
+			}
+		})
+		if got := f.watchBypass("a", 5*time.Second); !slices.Equal(got, []int64{2}) {
+			t.Errorf("bypass went through %v, want 2 all the time", got)
+		}
+	})
+}
+
+func TestBypassFadesWhileScrapesFail(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 8, 0, 0) })
+		time.Sleep(2 * time.Minute)
+		f.engines["a"].set(func(e *engine) {
+			e.onScrape = func(w http.ResponseWriter) { w.WriteHeader(http.StatusInternalServerError) }
+		})
+		if got := f.watchBypass("a", 10*time.Second); !slices.Equal(got, []int64{8, 4, 2, 0}) {
+			t.Errorf("bypass went through %v, want 8, 4, 2, 0", got)
 		}
 	})
 }

@@ -183,9 +183,10 @@ type engine struct {
 	info    string // of /version, /model_info and /server_info
 	// noMetrics is the status of /metrics where there are none; 0: 404.
 	noMetrics int
-	status    int           // of everything else
-	hang      bool          // /health never answers
-	slow      time.Duration // that /health takes
+	status    int                       // of everything else
+	hang      bool                      // /health never answers
+	slow      time.Duration             // that /health takes
+	onScrape  func(http.ResponseWriter) // runs before /metrics is answered
 	hits      map[string]int
 	server    *http.Server
 }
@@ -195,7 +196,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.hits[r.URL.Path]++
 	health, models, metrics, status, hang := e.health, e.models, e.metrics, e.status, e.hang
 	listing, refusal, noMetrics := e.listing, e.refusal, cmp.Or(e.noMetrics, http.StatusNotFound)
-	slow, loads, info := e.slow, e.loads, e.info
+	slow, loads, info, onScrape := e.slow, e.loads, e.info, e.onScrape
 	e.mu.Unlock()
 	switch r.URL.Path {
 	case "/health":
@@ -224,6 +225,9 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/v1/loads":
 		_, _ = io.WriteString(w, loads)
 	case "/metrics":
+		if onScrape != nil {
+			onScrape(w)
+		}
 		if metrics == "" {
 			w.WriteHeader(noMetrics)
 			return

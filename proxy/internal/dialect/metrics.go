@@ -38,6 +38,8 @@ type Load struct {
 	Layout router.Layout
 	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
 	PrefixCachingOff bool
+	// Scheduler tells why requests wait. Only vLLM fills it in.
+	Scheduler Scheduler
 }
 
 // mean of the samples of several schedulers.

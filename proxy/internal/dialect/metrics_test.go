@@ -26,7 +26,7 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			got := ParseMetrics(capture(t, name))
 			if want.Work == 0 {
-				got.Work = 0
+				got.Work, got.Scheduler = 0, Scheduler{}
 			}
 			if !reflect.DeepEqual(got, want) {
 				t.Fatalf("got  %+v\nwant %+v", got, want)

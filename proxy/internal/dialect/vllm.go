@@ -25,6 +25,8 @@ var vllm = &Dialect{
 	metrics: map[string]sampleReader{
 		"vllm:num_requests_running":                 (*scraper).addRunning,
 		"vllm:num_requests_waiting":                 (*scraper).addWaiting,
+		"vllm:num_requests_waiting_by_reason":       readVLLMWaitingReason,
+		"vllm:prefix_cache_hits_total":              func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.HitTokens, rest) },
 		"vllm:kv_cache_usage_perc":                  (*scraper).addUsage,
 		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage, // up to 0.11, beside the new name from 0.9.2
 		"vllm:prompt_tokens_total":                  (*scraper).addWork,
@@ -109,6 +111,17 @@ func readVLLMMessagesError(text []byte) (status int, refusesRank bool) {
 func readVLLMGenerated(s *scraper, rest []byte) {
 	s.load.CountsSteps = true
 	s.addWork(rest)
+	addCount(&s.load.Scheduler.GeneratedTokens, rest)
+}
+
+func readVLLMWaitingReason(s *scraper, rest []byte) {
+	deferred := false
+	eachLabel(rest, func(name, value []byte) {
+		deferred = deferred || string(name) == "reason" && string(value) == "deferred"
+	})
+	if deferred {
+		addCount(&s.load.Scheduler.Deferred, rest)
+	}
 }
 
 // readVLLMCacheConfig sizes the cache: in tokens where vLLM says so, else in blocks.

@@ -1,0 +1,42 @@
+package dialect
+
+// Scheduler holds the figures that tell a wait for a slot from other waits.
+type Scheduler struct {
+	// Deferred is the part of Load.Waiting that waits for a KV transfer, an adapter or a grammar.
+	Deferred float64
+	// GeneratedTokens is the part of Load.Work that is no prompt.
+	GeneratedTokens float64
+	// HitTokens is the part of Load.Work that came from the prefix cache.
+	HitTokens float64
+}
+
+// busyStepTokens is the mean prefill of a step from which its token budget may be what requests wait
+// for. It is half of vLLM's least default for --max-num-batched-tokens.
+const busyStepTokens = 1024
+
+// WaitingForSlot returns how many requests may be waiting for a slot, given the previous reading. It
+// leaves out deferred requests, and is 0 if prompts have filled the steps in between.
+func (l *Load) WaitingForSlot(previous *Load) float64 {
+	if l.CountsSteps && previous.CountsSteps && l.hasBusySteps(previous) {
+		return 0
+	}
+	return max(l.Waiting-l.Scheduler.Deferred, 0)
+}
+
+// hasBusySteps reports whether the steps since the previous reading had more than busyStepTokens of
+// prefill each. A step generates about one token for each running request. A prompt is counted only
+// when it is complete, and shows as growth of the cache until then.
+func (l *Load) hasBusySteps(previous *Load) bool {
+	generated := l.Scheduler.GeneratedTokens - previous.Scheduler.GeneratedTokens
+	computed := l.Work - previous.Work - (l.Scheduler.HitTokens - previous.Scheduler.HitTokens)
+	growth := (l.KVUsage - previous.KVUsage) * float64(l.CacheTokens)
+	prefill := max(computed, growth) - generated
+	return prefill*l.Running > busyStepTokens*generated
+}
+
+// addCount adds a sample that is not negative to a sum.
+func addCount(sum *float64, rest []byte) {
+	if v, ok := sample(rest); ok && v >= 0 {
+		*sum += v
+	}
+}
