@@ -34,6 +34,8 @@ type account struct {
 	tag     float64   // slot-seconds for each unit of weight, on the scale of class.clock
 	rank    float64   // the lowest goes next
 	settled time.Time // up to when tag and rank count
+	// wasCharged says that its last turn took a charged slot.
+	wasCharged bool
 }
 
 // class has the accounts of one class of a group.
@@ -83,6 +85,9 @@ func (a *account) rerank(at moment) {
 	}
 }
 
+// hasRival reports whether another tenant of the class waits.
+func (a *account) hasRival() bool { return a.class.waiting > min(len(a.flows), 1) }
+
 // chargeTurn accounts for the admission of e, and reports whether its slot is charged: whether another tenant waits.
 func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 	c := a.class
@@ -90,7 +95,8 @@ func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 	if e.flow.kind&belowReserve == 0 { // a reserve may serve a tenant that is far ahead
 		c.clock = max(c.clock, a.tag)
 	}
-	charged = c.waiting > 1
+	charged = a.hasRival()
+	a.wasCharged = charged
 	if !charged || !e.Timed {
 		a.tag += at.usualHold / a.weight
 	}

@@ -109,8 +109,9 @@ func (g *group) learnHold(ended int) {
 }
 
 // AddHeld changes how many of a group's slots a tenant holds, to no less than 0. Admit has counted the
-// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt. Such slots
-// count as the first to end.
+// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt, unless the
+// tenant is competing: then they correct a peer's count, which has missed an admission. Slots that are not charged count
+// as the first to end.
 func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	g := l.groupNamed(group)
 	at := l.advance(g, now)
@@ -118,11 +119,24 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	if ended := min(-slots, h.slots); ended > 0 {
 		g.learnHold(ended)
 	}
+	if slots > 0 && g.isCompeting(tenant) {
+		h.charged += slots
+	}
 	h.slots = max(h.slots+slots, 0)
 	h.old = min(h.old, h.slots)
 	h.charged = min(h.charged, h.slots)
 	g.setHolding(tenant, h, at)
 	l.forgetIfEmpty(g)
+}
+
+// isCompeting reports whether a tenant's last turn was charged, and another tenant still waits.
+func (g *group) isCompeting(tenant string) bool {
+	for c := range g.class {
+		if a := g.class[c].accounts[tenant]; a != nil && a.wasCharged && a.hasRival() {
+			return true
+		}
+	}
+	return false
 }
 
 // Held returns how many of a group's slots a tenant holds.

@@ -70,3 +70,73 @@ func TestLightTenantDoesNotFallBehindAFlood(t *testing.T) {
 		t.Errorf("the team waited for %d slots", f.longestWait["team"])
 	}
 }
+
+// debt returns by how many slot-seconds a tenant of class 0 is ahead of the clock of the group "g".
+func (l *List) debt(tenant string) float64 {
+	c := &l.groups["g"].class[0]
+	if a := c.accounts[tenant]; a != nil {
+		return max(a.tag-c.clock, 0)
+	}
+	return 0
+}
+
+// newDebtor returns a list in which "job" and "team" wait, and the job holds one charged slot.
+func newDebtor() *List {
+	l := New(100, 100, time.Hour)
+	l.wait("job", 0)
+	l.wait("job", 0)
+	l.wait("team", 0)
+	l.Admit(l.first("g", start), start)
+	return l
+}
+
+// A peer's report misses an admission that is on its way, and the next one has it.
+func TestCorrectedCountOfSlotsStaysCharged(t *testing.T) {
+	l := newDebtor()
+	l.AddHeld("g", "job", -1, start)
+	l.AddHeld("g", "job", 1, start)
+	l.AddHeld("g", "team", 1, start) // it was taken without a wait, and is reported late
+	for tenant, want := range map[string]float64{"job": 10, "team": 0} {
+		l.AddHeld("g", tenant, -1, start.Add(10*time.Second))
+		if got := l.debt(tenant); got != want {
+			t.Errorf("the %s owes %v slot-seconds, want %v", tenant, got, want)
+		}
+	}
+}
+
+func TestTurnWithoutARivalMakesNoDebt(t *testing.T) {
+	l := New(10, 10, time.Hour)
+	l.wait("job", 0)
+	l.wait("job", 0)
+	l.Admit(l.first("g", start), start)
+	if got := l.debt("job"); got != 0 {
+		t.Errorf("the job owes %v slot-seconds", got)
+	}
+}
+
+func TestTurnWithinAReserveLessensNoDebt(t *testing.T) {
+	l, now := newDebtor(), start.Add(10*time.Second)
+	l.AddHeld("g", "job", -1, now)
+	next := l.Candidates("g", now, func(string) []Reserves {
+		return []Reserves{{Slots: 4, Free: 1, Percent: map[string]float64{"job": 25}}}
+	})
+	l.Admit(next[0], now)
+	if got := l.debt("job"); got != 10 {
+		t.Errorf("the job owes %v slot-seconds, want 10", got)
+	}
+}
+
+func TestDebtsOutlastOnlyAMomentWithoutWaiters(t *testing.T) {
+	for pause, want := range map[time.Duration]float64{time.Millisecond: 10, time.Minute: 0} {
+		l, now := newDebtor(), start.Add(10*time.Second)
+		l.AddHeld("g", "other", 1, now)
+		l.AddHeld("g", "job", -1, now)
+		for _, e := range l.Entries("p") {
+			l.Drop(e)
+		}
+		l.arrive(&Entry{Pool: "q", Group: "g", Tenant: "job", Weight: 1}, now.Add(pause))
+		if got := l.debt("job"); got != want {
+			t.Errorf("after %v the job owes %v slot-seconds, want %v", pause, got, want)
+		}
+	}
+}

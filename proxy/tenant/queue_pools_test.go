@@ -96,3 +96,16 @@ func TestBacklogForOtherBackendsDoesNotCostATenantItsReserve(t *testing.T) {
 		}
 	})
 }
+
+func TestArrivalDoesNotPassAWaiterOfItsNodeThatHasRoom(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.SetGroups(firstLetter)
+		var one fakePool
+		waitIn(t, q, "p-one", Waiter{}, one.room)
+		one.free.Store(1)
+		if _, ok := q.TryEnter("p-all", roomOf(1)); ok {
+			t.Error("the arrival has taken the waiter's slot")
+		}
+	})
+}
