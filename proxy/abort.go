@@ -127,4 +127,5 @@ func (x *admission) abortAtPeers(abort control.Abort) (silent []string) {
 func (p *Proxy) addAbort(abort control.Abort) {
 	p.enforcer.Begin()
 	p.aborts.Add(abort)
+	p.turns.Wake()
 }

@@ -9,12 +9,13 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
+	"kvca/proxy/internal/turn"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
 
-// admission is the path of a request, whichever door it came by: admit, awaitTurn, route, the
+// admission is the path of a request, whichever door it came by: admit, awaitTurn, the
 // observations of learn.go, and close. It sends nothing to the client. It belongs to the goroutine that
 // serves the request, and owns all that the stages reserve: see release.go.
 type admission struct {
@@ -34,7 +35,7 @@ type admission struct {
 	end         attempt.End        // of the last attempt
 	sentAt      time.Time          // of the last attempt
 	refusals    refusalState
-	queue       queueState
+	turn        turn.Turn // that goes with the ticket
 	abort       abortState
 	query       *kvlookup.Query // nil unless the KV index was asked
 	ticket      *router.Ticket  // of the last attempt
@@ -44,8 +45,8 @@ type admission struct {
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
-	placePool     string // the pool in which it asked for a place
-	answeredEmpty bool   // its whole answer had no text
+	placePool     turn.Pool // in which it asked for a place
+	answeredEmpty bool      // its whole answer had no text
 
 	heldID        string // see claimBodyID
 	hasSocketSlot bool   // it counts toward Config.MaxSockets
@@ -127,24 +128,19 @@ func (x *admission) checkAccess() error {
 // readPrompt finds the model, the chain and the candidates of the body as backends will get it.
 func (x *admission) readPrompt() error { return runStages(x.readBody, x.filterBody, x.identify) }
 
-// awaitTurn waits for a place in a cache and in the queue, and then asks the KV index. Unless it fails, route must follow.
+// awaitTurn waits for a place in a cache and for a slot, and reserves the backend of the first attempt. Its errors are those
+// of takeTurn.
 func (x *admission) awaitTurn(ctx context.Context) error {
 	r, s := &x.routing, &x.p.services
-	if !x.dryRun {
-		r.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
-		if err := x.waitForPlace(ctx); err != nil {
-			return err
-		}
-		if err := x.waitInQueue(ctx); err != nil {
-			return err
-		}
+	r.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
+	if err := x.waitForPlace(ctx); err != nil {
+		return err
 	}
 	if x.result.Queued > 0 {
 		r.readFleet()
 		r.request.MaySplit = r.maySplit()
 	}
-	x.lookupKVIndex()
-	return nil
+	return x.takeTurn(ctx)
 }
 
 // beginAttempt returns the request as the ticket's backend b is to get it. The error is an

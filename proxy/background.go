@@ -6,18 +6,16 @@ import (
 	"sync/atomic"
 
 	"kvca/proxy/internal/answer"
-	"kvca/proxy/tenant"
+	"kvca/proxy/internal/turn"
 	"kvca/router"
 )
 
 // backgroundJob is the reservation of a background response. It has two holders, the request that made
 // it and the backend's list of jobs, and ends when both have let go.
 type backgroundJob struct {
-	ticket    *router.Ticket
-	queue     *tenant.Queue // nil without one
-	queuePool string
-	lease     *tenant.Lease // nil without one
-	released  atomic.Int32  // by how many holders
+	ticket   *router.Ticket
+	turn     turn.Turn
+	released atomic.Int32 // by how many holders
 }
 
 // release lets go for one holder. outputTokens is the length of the whole answer, 0 if it is unknown.
@@ -28,17 +26,13 @@ func (j *backgroundJob) release(outputTokens int64) {
 	if j.released.Add(1) < 2 {
 		return
 	}
-	j.lease.Release()
-	j.ticket.Close()
-	if j.queue != nil {
-		j.queue.Freed(j.queuePool)
-	}
+	j.turn.Release(j.ticket.Close)
 }
 
 // holdJob lets the reservation outlast the request. It runs before the client learns the id, so no
 // cancellation can overtake it.
 func (x *admission) holdJob(id string) {
-	job := &backgroundJob{ticket: x.ticket, queue: x.p.services.Queue, queuePool: x.queue.pool, lease: x.queue.lease}
+	job := &backgroundJob{ticket: x.ticket, turn: x.turn}
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil && b.HoldJob(id, job.release) {
 		x.job = job
 	}

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"hash/maphash"
 
 	"kvca/proxy/backend"
@@ -9,19 +10,23 @@ import (
 )
 
 // route reserves a backend for the next attempt, and makes that the request's ticket. The errors
-// are router.ErrNoBackend and errAborted.
-func (x *admission) route(ctx context.Context) error {
+// are router.ErrNoBackend, a *router.FullError and errAborted. With an error the request holds no new ticket.
+// The free slots of reserved are kept for other tenants.
+func (x *admission) route(ctx context.Context, reserved []*router.Backend) error {
 	r := &x.routing
 	x.p.pool.AwaitReplacement(ctx, r.request.Model)
 	x.readCandidates()
+	x.p.excludeReserved(r, reserved)
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)
-	x.releaseSlot()
-	if err == nil {
+	switch {
+	case x.isAborted(): // last, since routing may wait
+		if err == nil {
+			ticket.Close()
+		}
+		return errAborted
+	case err == nil:
 		x.ticket = ticket
 		x.holdsTicket = true
-	}
-	if x.isAborted() { // last, since routing may wait
-		return errAborted
 	}
 	return err
 }
@@ -32,11 +37,19 @@ func (x *admission) explainRoute() (router.Decision, error) {
 	return x.p.router.Explain(&x.routing.request, x.routing.backends)
 }
 
-// reroute gives up the ticket for another one.
+// reroute gives up the ticket of a split request for another one. Its KV transfer would expire during a wait, so
+// it keeps its turn, and goes to a full backend if no slot is free.
 func (x *admission) reroute(ctx context.Context) error {
+	q := &x.routing.request
 	x.p.metrics.retries.Inc()
-	x.ticket.Close() // the queue is not told, since the request keeps its turn
-	return x.route(ctx)
+	x.ticket.Close()
+	q.MayWait = false
+	err := x.route(ctx, nil)
+	if full := (*router.FullError)(nil); errors.As(err, &full) {
+		q.NeedsSlot = false
+		return x.route(ctx, nil)
+	}
+	return err
 }
 
 // currentBackends lists the backends that may serve a model at this moment: only pin if that is set,

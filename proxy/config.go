@@ -140,8 +140,8 @@ type Config struct {
 	Steering Steering
 	// DropSystemLines are the beginnings of lines that are removed from system texts.
 	DropSystemLines []string
-	// MaxActive is how many requests a backend of weight 1 should have at the same
-	// time. Beyond it, over all backends of a model, requests wait in Queue. 0: none
+	// MaxActive is how many requests a backend of weight 1 may have at the same
+	// time. Requests for which no backend has such a slot free wait in Queue. 0: none
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
 	// queue up in the engine, which knows no tenants.
 	MaxActive int

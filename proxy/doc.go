@@ -10,15 +10,16 @@
 //	           filterBody     steering fields, the cache salt        body_filter.go
 //	           identify       model, chain and session               identify.go, model_resolver.go
 //	           checkLimits    the tenant's rate limits               limits.go
-//	awaitTurn  waitInQueue    until the model's backends have room   queue.go
+//	awaitTurn  waitForPlace   until a cache has room for the session session_wait.go
+//	           takeTurn       until a backend has a free slot        queue.go, internal/turn
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
-//	route                     among the backends of this moment      candidates.go, exclusion.go, groups.go
+//	           route          among the backends of this moment      candidates.go, exclusion.go, groups.go
 //	judge                     whole, refused, aborted or broken      end.go, unexplained.go, abort.go
 //	note...                   what the answer teaches                learn.go, refusal.go, background.go
 //	close                     releases all, publishes the record     release.go, record.go
 //
 // Routing, the queue, retries and fallback models all ask router.Eligibility whether a backend can take
-// the request. A retry passes waitInQueue again, and a waiter may leave it for a fallback model.
+// the request. A retry passes takeTurn again, and a waiter may leave it for a fallback model.
 //
 // Its state is split by subject: client, caller (the tenant), requestBody and routing.
 //

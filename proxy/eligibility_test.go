@@ -259,7 +259,7 @@ func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
 	}, withQueue(2))
 }
 
-func TestEngineGetsThreeTimesItsShareAtMost(t *testing.T) {
+func TestEngineGetsNoMoreThanItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	atBothDoors(t, "it has every prompt cached", func(f *virtualFleet) {
 		var home peakCounter
@@ -273,15 +273,15 @@ func TestEngineGetsThreeTimesItsShareAtMost(t *testing.T) {
 		var pending []<-chan reply
 		for i := range 6 {
 			pending = append(pending, f.begin(chatPath, chat(long(i, 40000), "fine", "go on")))
-		}
-		if c := f.explain("", chat("hi")).Candidates[0]; c.Eligible || c.Why != "far over --max-active" {
-			f.Errorf("explained as %+v", c)
+			if c := f.explain("", chat("hi")).Candidates[0]; i == 0 && (c.Eligible || c.Why != "has no free slot") {
+				f.Errorf("explained as %+v", c)
+			}
 		}
 		for _, done := range pending {
 			f.want(<-done, 200)
 		}
-		if home.peak() != 3 {
-			f.Errorf("%d requests at once, want 3", home.peak())
+		if home.peak() != 1 {
+			f.Errorf("%d requests at once, want 1", home.peak())
 		}
 	}, withQueue(1), func(_ *rigConfig, rc *router.Config, _ *poolConfig) { rc.Policy = "two-phase" })
 }
@@ -423,10 +423,9 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 		slots, most int
 	}{
 		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
-		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 9},
+		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 6},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {
-			f.must(f.router.SetPolicies("least-request", nil)) // cost may overfill an engine that has the prompt
 			var fleet peakCounter
 			for i, adapters := range c.adapters {
 				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
@@ -451,7 +450,9 @@ func TestAdapterIsNotStarvedByItsBaseModel(t *testing.T) {
 		f.addListing("b", adapterCards(), delayed(answerTime+time.Millisecond, chatAnswer))
 		pending := f.beginMany(4, "m")
 		adapter := f.beginMany(1, "a0")[0]
-		pending = append(pending, f.beginMany(20, "m")...)
+		for i := range 20 { // a cached prompt could overtake it
+			pending = append(pending, f.begin(chatPath, chat(long(10+i, 600))))
+		}
 		if r := <-adapter; r.status != 200 || r.took > 3*answerTime {
 			f.Errorf("%v, want it served in the order of arrival", r)
 		}

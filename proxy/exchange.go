@@ -45,8 +45,5 @@ func (x *exchange) forward(ctx context.Context) error {
 		x.out.keepalive = startKeepalive(x.out.newWriter(true), x.cfg.StreamKeepalive, x.p.Guard)
 		defer x.out.keepalive.stop()
 	}
-	if err := x.awaitTurn(ctx); err != nil {
-		return err
-	}
 	return x.retryLoop(ctx)
 }

@@ -16,8 +16,7 @@ var (
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
-	excludedOverfull   = router.Exclusion{Why: "far over --max-active"}
-	excludedNoProgress = router.Exclusion{Why: "at --max-active without progress"}
+	excludedReserved   = router.Exclusion{Why: "its free slots are reserved for other tenants"}
 	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
 )
 
@@ -82,10 +81,7 @@ func (x *admission) readCandidates() {
 	x.routing.readFleet()
 	x.routing.excludeAvoided()
 	x.excludeForSuspect()
-	// Before the groups, since the queue admits requests for the other side's slots while an engine answers nothing.
-	x.excludeFull(excludedNoProgress, 1, (*router.Backend).NoProgress)
 	x.excludeOtherGroups()
-	x.excludeFull(excludedOverfull, overfullFactor, func(b *router.Backend) bool { return !b.NoProgress() })
 }
 
 // excludeAvoided excludes the backends that have just refused similar requests.
@@ -114,25 +110,17 @@ func (r *routing) avoidance(b *router.Backend, scopes ...backend.Scope) router.E
 	return router.Exclusion{Why: "avoided", Reason: r.models.pool.AvoidReason(b, scopes...)}
 }
 
-// overfullFactor is how many times its share of Config.MaxActive a backend may get while another has
-// less. Below that the policy decides, since a cached prompt can be worth a wait in the engine.
-const overfullFactor = 3
-
-// excludeFull excludes those backends that applies accepts, and that have factor times their share of the model's
-// slots. An engine that is slow or answers nothing would otherwise collect every conversation that it has cached.
-func (x *admission) excludeFull(why router.Exclusion, factor int, applies func(*router.Backend) bool) {
-	if !x.usesQueue() {
+// excludeReserved excludes the reserved backends, if another one has a free slot.
+func (p *Proxy) excludeReserved(r *routing, reserved []*router.Backend) {
+	if len(reserved) == 0 {
 		return
 	}
-	r := &x.routing
-	var full []*router.Backend
-	for i, b := range r.backends {
-		if applies(b) && x.p.router.Room(r.backends[i:i+1], factor*x.cfg.MaxActive) <= 0 {
-			full = append(full, b)
-		}
+	others := slices.DeleteFunc(p.router.Choices(&r.request, r.backends), func(b *router.Backend) bool { return slices.Contains(reserved, b) })
+	if len(others) == 0 || p.router.RoomFor(&r.request, others, p.config().MaxActive) == 0 {
+		return
 	}
-	for _, b := range r.replaceable(full...) {
-		r.request.Exclude(b, why)
+	for _, b := range reserved {
+		r.request.Exclude(b, excludedReserved)
 	}
 }
 

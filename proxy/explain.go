@@ -66,15 +66,15 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 	if err := x.readPrompt(); err != nil {
 		return e, err
 	}
-	if err := x.awaitTurn(x.client.r.Context()); err != nil {
-		return e, err
-	}
+	x.lookupKVIndex()
+	x.routing.request.NeedsSlot = x.usesQueue()
+	x.routing.request.MayWait = true
 	if e.Decision, err = x.explainRoute(); err != nil {
 		return e, x.upstreamError(err)
 	}
 	x.p.addHealthReasons(e.Candidates)
 	if x.usesQueue() {
-		e.Room = new(max(x.roomFunc()(), 0))
+		e.Room = new(x.p.turns.Room(x.p.turns.PoolOf(&turnRequest{x: x})))
 	}
 	e.PrefixChange = x.p.prefixChanges.explain(&x.routing)
 	return e, nil

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"slices"
-	"strings"
 
 	"kvca/proxy/internal/group"
+	"kvca/proxy/internal/turn"
 	"kvca/router"
 )
 
@@ -127,46 +127,6 @@ func (t takers) replace(b *router.Backend) bool {
 	return slices.ContainsFunc(t, func(other *router.Backend) bool { return canReplace(other, b) })
 }
 
-// slotSide returns the side whose slot the request needs: that of the engine which would write its answer. A prefill
-// engine does so only if no other is left.
-func (x *admission) slotSide() string {
-	r, own := &x.routing, group.Rest
-	if !r.isDivided() {
-		return own
-	}
-	x.readCandidates()
-	best := r.request.BestEligibility(r.backends)
-	for _, side := range x.orderedSides() {
-		for _, b := range side.Backends {
-			if r.request.Eligibility(b) != best {
-				continue
-			}
-			own = side.Name
-			if role, _ := b.Role(); role != router.RolePrefill {
-				return own
-			}
-		}
-	}
-	return own
-}
-
-// backendsOnSide returns the backends of a model that are on a side. The result must not be changed.
-func (p *Proxy) backendsOnSide(model, side string) []*router.Backend {
-	members, _ := p.pool.Model(model)
-	return p.config().shares().OnSide(members, side)
-}
-
-// sideSeparator joins a pool and a group into the name of one side's pool. A request can't use the slots or the caches
-// of another side, so each side has its own queue and its own places. Those of group.Rest have the pool's plain name.
-const sideSeparator = "\t"
-
-func sidePool(pool, side string) string {
-	if side == group.Rest {
-		return pool
-	}
-	return pool + sideSeparator + side
-}
-
 // placeSide returns the side in whose caches the request's session is likely to be.
 func (x *admission) placeSide() string {
 	if len(x.routing.shares()) == 0 {
@@ -180,23 +140,11 @@ func (x *admission) placeSide() string {
 	return sides[max(i, 0)].Name
 }
 
-// placeMembers returns the backends of a pool of places, and the fingerprint of its model's.
-func (p *Proxy) placeMembers(placePool string) (members []*router.Backend, fingerprint uint64) {
-	pool, side, _ := strings.Cut(placePool, sideSeparator)
-	return p.backendsOnSide(pool, side), p.pool.Fingerprint(pool)
-}
-
-// onOwnSide returns those of members that are in the request's pool of places.
-func (x *admission) onOwnSide(members []*router.Backend) []*router.Backend {
-	_, side, _ := strings.Cut(x.placePool, sideSeparator)
-	return x.routing.shares().OnSide(members, side)
-}
-
 // placeCounts sums up the places of all sides of a pool.
 func (p *Proxy) placeCounts(pool string) router.PlaceCounts {
 	sum := p.router.PlaceCounts(pool)
 	for name := range p.config().GroupShares {
-		side := p.router.PlaceCounts(sidePool(pool, name))
+		side := p.router.PlaceCounts(turn.Pool{Model: pool, Side: name}.Name())
 		sum.Residents += side.Residents
 		sum.Waiters += side.Waiters
 		sum.LongestWait = max(sum.LongestWait, side.LongestWait)

@@ -177,15 +177,15 @@ func TestLastResortsKeepTheirSides(t *testing.T) {
 	}, withQueue(2), withShare(99.9999))
 }
 
-func TestGroupWithoutProgressGetsNoMoreThanItsSlots(t *testing.T) {
+func TestLongAnswersMoveNoRequestToTheOtherSide(t *testing.T) {
 	inVirtualFleet(t, "its only engine is silent", func(f *virtualFleet) {
 		old, next := f.addTrial(delayed(30*time.Second, chatAnswer))
 		pending := f.beginMany(2, "m")
 		time.Sleep(20 * time.Second)
 		pending = append(pending, f.beginMany(6, "m")...)
 		time.Sleep(time.Second)
-		if got := []int64{next.served.Load(), old.served.Load()}; got[0] != 2 || got[1] != 2 {
-			f.Errorf("the group and the rest have %v requests, want 2 each", got)
+		if got := []int64{next.served.Load(), old.served.Load()}; got[0] != 2 || got[1] != 0 {
+			f.Errorf("the group and the rest have %v requests, want 2 and 0", got)
 		}
 		for _, done := range pending {
 			<-done

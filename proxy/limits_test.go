@@ -184,7 +184,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 		pool  string
 		free  int
 		known bool
-	}{{"m", 6, true}, {"m" + pinSeparator + id, 3, true}, {"m" + pinSeparator + "nobody", 0, false}, {"unknown", 0, false}} {
+	}{{"m", 6, true}, {"m" + "\n" + id, 3, true}, {"m" + "\n" + "nobody", 0, false}, {"unknown", 0, false}} {
 		if free, known := g.proxy.Room(c.pool, 0); known != c.known || known && free != c.free {
 			t.Errorf("%q: %d, %t; want %d, %t", c.pool, free, known, c.free, c.known)
 		}

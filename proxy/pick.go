@@ -60,12 +60,10 @@ func (x *pick) forward(ctx context.Context) error {
 	if err := x.restrictCandidates(); err != nil {
 		return err
 	}
-	if err := x.awaitTurn(ctx); err != nil {
-		return err
-	}
-	x.routing.request.MaySplit = false // the data plane sends one request
-	if err := x.route(ctx); err != nil {
+	if err := x.awaitTurn(ctx); err == router.ErrNoBackend {
 		return x.upstreamError(err)
+	} else if err != nil {
+		return err
 	}
 	b := x.p.pool.Of(x.ticket.Backend)
 	if b == nil {
@@ -103,6 +101,7 @@ func (x *pick) forward(ctx context.Context) error {
 // restrictCandidates leaves the backends that the data plane can reach and accepts.
 func (x *pick) restrictCandidates() error {
 	r := &x.routing
+	r.request.MaySplit = false
 	r.outside = func(facts *router.Backend) bool {
 		b := x.p.pool.Of(facts)
 		return b == nil || b.PlainAddress() == "" || !x.plane.Allows(b.PlainAddress())
@@ -120,6 +119,7 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 		return offered
 	}
 	r := &x.routing
+	r.request.MayWait = false
 	named, ranked := x.ticket.Rank()
 	for _, facts := range r.backends {
 		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) || ranked && !b.SharesRankNumber(chosen, named) {

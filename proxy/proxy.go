@@ -16,6 +16,7 @@ import (
 	"kvca/proxy/internal/ollama"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/stored"
+	"kvca/proxy/internal/turn"
 	"kvca/proxy/internal/websocket"
 	"kvca/router"
 )
@@ -38,6 +39,7 @@ type Proxy struct {
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
 	sessionWaits      *sessionWaits
+	turns             *turn.Service
 	reserves          atomic.Pointer[reserveTable] // see currentReserves
 	aborts            *control.AbortLog
 	bodyIDs           sync.Map // see claimBodyID; bounded by the requests in flight
@@ -66,9 +68,11 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.sessionWaits = newSessionWaits(s.Registerer)
 	p.aborts = control.NewAbortLog()
+	p.turns = turn.New(turn.Config{Router: s.Router, Fleet: s.Pool, Queue: s.Queue, HasTenants: s.Tenants != nil})
+	s.Pool.ObserveChoices(p.turns.Wake)
 	p.apply(cfg)
 	if s.Queue != nil {
-		s.Queue.SetGroups(p.groupOf)
+		s.Queue.SetGroups(p.turns.GroupOf)
 		s.Queue.SetReserves(p.reservesOf)
 		s.Queue.SetReserveScopes(p.reserveScope)
 	}
@@ -109,6 +113,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 func (p *Proxy) apply(cfg Config) {
 	p.current.Store(newActiveConfig(cfg))
 	p.router.SetMaxActive(cfg.MaxActive)
+	p.turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, Shares: cfg.GroupShares})
 	if q := p.services.SessionQueue; q != nil {
 		q.SetMaxWait(cfg.SessionWait)
 	}

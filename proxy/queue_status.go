@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"kvca/internal/waitlist"
+	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -48,7 +49,7 @@ func (p *Proxy) queueStatus() queueStatus {
 	var shares []SlotShare
 	for group, members := range backends {
 		for _, side := range p.config().shares().Divide(slices.Collect(maps.Keys(members))) {
-			used := usage[sidePool(group, side.Name)]
+			used := usage[turn.Pool{Model: group, Side: side.Name}.Name()]
 			if side.Percent == 0 && len(used) == 0 {
 				continue
 			}
@@ -71,7 +72,7 @@ func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.confi
 func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
 	groups := make(map[string]map[*router.Backend]bool)
 	for _, model := range p.pool.Models() {
-		group := p.groupOf(model)
+		group := p.pool.SlotSharing(model).Group
 		if groups[group] == nil {
 			groups[group] = make(map[*router.Backend]bool)
 		}

@@ -133,3 +133,43 @@ func TestWaitersFollowAReloadedLimit(t *testing.T) {
 		}, withQueue(1))
 	}
 }
+
+// A prompt of 400 kB is assumed to take about ten seconds.
+func TestWaitForTheCachedPrompt(t *testing.T) {
+	for name, c := range map[string]struct {
+		busyFor time.Duration
+		want    string
+	}{"its engine is soon free": {2 * time.Second, "home"}, "its engine stays full": {40 * time.Second, "other"}} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			f.add("home", delayed(c.busyFor, chatAnswer))
+			other := f.add("other", chatAnswer)
+			f.must(f.pool.Drain("other"))
+			first := f.begin(chatPath, chat(long(1, 400000)))
+			f.must(f.pool.Undrain("other"))
+			second := f.begin(chatPath, chat(long(1, 400000), "fine", "go on"))
+			if other.served.Load() != 0 {
+				f.Errorf("the prompt is computed again without a wait")
+			}
+			if r := f.ask(chatPath, chat("hi")); r.backend != "other" || r.took > time.Second {
+				f.Errorf("%v, want the free slot beside the waiter at once", r)
+			}
+			if r := <-second; r.status != 200 || r.backend != c.want || r.took > 20*time.Second {
+				f.Errorf("%v, want the answer of %q within 20 s", r, c.want)
+			}
+			<-first
+		}, withQueue(1))
+	}
+}
+
+func TestWaiterTakesAnEngineThatIsNoLongerAvoided(t *testing.T) {
+	inVirtualFleet(t, "it had lacked the path", func(f *virtualFleet) {
+		f.add("busy", delayed(20*time.Second, chatAnswer))
+		f.add("avoided", chatAnswer)
+		f.pool.Avoid(f.pool.Get("avoided").Facts(), backend.Scope{Path: chatPath}, 5*time.Second)
+		first := f.begin(chatPath, chat("hi"))
+		if r := f.ask(chatPath, chat("hello")); r.backend != "avoided" || r.took < 4*time.Second || r.took > 6*time.Second {
+			f.Errorf("%v, want the avoided engine's answer after 5 s", r)
+		}
+		<-first
+	}, withQueue(1))
+}

@@ -7,13 +7,10 @@ import "kvca/proxy/internal/panics"
 // also call it early.
 var (
 	// modelReleases are for what belongs to the request's current model. The ticket comes early: it
-	// refers to the chain, and a waiter that is woken must find its load gone. The lease comes before it, or
-	// another tenant could take a reserved slot.
+	// refers to the chain, and a waiter that is woken must find its load gone.
 	modelReleases = []func(*admission){
-		(*admission).releaseLease,
 		(*admission).releaseTicket,
 		(*admission).releasePlace,
-		(*admission).releaseSlot,
 		(*admission).endDemand,
 		(*admission).closeQuery,
 		func(x *admission) { x.routing.releaseChain() },
@@ -63,8 +60,7 @@ func (x *admission) guard(step func(*admission)) {
 	}
 }
 
-// releaseTicket gives back the load of the last attempt, unless a background job goes on with it, and
-// tells the queue.
+// releaseTicket gives back the load and the turn of the last attempt, unless a background job goes on with them.
 func (x *admission) releaseTicket() {
 	if !x.holdsTicket {
 		return
@@ -73,10 +69,7 @@ func (x *admission) releaseTicket() {
 	if x.job != nil {
 		x.leaveJob()
 	} else {
-		x.ticket.Close()
-	}
-	if x.usesQueue() {
-		x.p.services.Queue.Freed(x.queue.pool)
+		x.turn.Release(x.ticket.Close)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -145,7 +146,7 @@ func (p *Proxy) reserveSetOf(model string) *reserveSet {
 
 // reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
 func (p *Proxy) reservesIn(table *waitlist.ReserveTable, model, side string) tenant.Reserves {
-	slots, free := p.router.Slots(p.backendsOnSide(model, side), p.config().MaxActive)
+	slots, free := p.router.Slots(p.turns.Backends(turn.Pool{Model: model, Side: side}), p.config().MaxActive)
 	if table == nil {
 		table = noReserves
 	}
@@ -158,7 +159,8 @@ var noReserves = waitlist.NewReserveTable(nil)
 // those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
 // some of its backends are Nested. Each side of a trial has its own.
 func (p *Proxy) reservesOf(pool string) []tenant.Reserves {
-	model, side, pin := parsePool(pool)
+	parsed := turn.ParsePool(pool)
+	model, side, pin := parsed.Model, parsed.Side, parsed.Only
 	set := p.reserveSetOf(model)
 	if set == nil {
 		return nil
@@ -184,25 +186,25 @@ func (p *Proxy) reservesOf(pool string) []tenant.Reserves {
 
 // reserveScope is the function of tenant.Queue.SetReserveScopes. It names all that reservesOf reads of a pool.
 func (p *Proxy) reserveScope(pool string) string {
-	model, side, pin := parsePool(pool)
+	parsed := turn.ParsePool(pool)
+	model, side, pin := parsed.Model, parsed.Side, parsed.Only
 	if set := p.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(s *reserveSet) bool { return s.backends[pin] }) {
 		return pool
 	}
-	return sidePool(model, side)
+	return turn.Pool{Model: model, Side: side}.Name()
 }
 
 // reservedBackends returns those of a pool's backends whose free slots are all kept for tenants that can use no others.
 // The queue leaves that many slots free, but can't choose which. So an admitted request should take another backend if
 // one has a free slot.
-func (p *Proxy) reservedBackends(pool string) (reserved []*router.Backend) {
-	model, side, _ := parsePool(pool)
-	set := p.reserveSetOf(model)
+func (p *Proxy) reservedBackends(pool turn.Pool) (reserved []*router.Backend) {
+	side, set := pool.Side, p.reserveSetOf(pool.Model)
 	if set == nil {
 		return nil
 	}
 	for _, other := range set.nested {
-		if p.services.Queue.IsReserved(pool, p.reservesIn(other.only, other.model, side)) {
-			reserved = append(reserved, p.backendsOnSide(other.model, side)...)
+		if p.services.Queue.IsReserved(pool.Name(), p.reservesIn(other.only, other.model, side)) {
+			reserved = append(reserved, p.turns.Backends(turn.Pool{Model: other.model, Side: side})...)
 		}
 	}
 	return reserved

@@ -40,7 +40,10 @@ type retryState struct {
 func (x *exchange) retryLoop(ctx context.Context) error {
 	var s retryState
 	defer func() { s.split.Close() }()
-	noRoute := x.route(ctx)
+	noRoute := x.awaitTurn(ctx)
+	if noRoute != nil && noRoute != router.ErrNoBackend {
+		return noRoute
+	}
 	for noRoute == nil {
 		again, err := x.tryBackend(ctx, &s)
 		if !again {
@@ -59,14 +62,11 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 // routeRetry reserves a backend for a retry. The slot of the attempt before may have gone with its
 // backend, so the request passes the queue again, unless its KV transfer would expire meanwhile.
 func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
-	if s.split == nil {
-		x.releaseLease()
-		x.ticket.Close() // the queue is not told, since the retry goes first
-		if err := x.waitInQueue(ctx); err != nil {
-			return err
-		}
+	if s.split != nil {
+		return x.reroute(ctx)
 	}
-	return x.reroute(ctx)
+	x.releaseTicket()
+	return x.takeTurn(ctx)
 }
 
 // finishRetries gives the client the outcome of the last attempt. If that has no response, or only

@@ -1,27 +1,10 @@
 package proxy
 
 import (
-	"math"
-
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/router"
 	"kvca/state/collect"
 )
-
-// noFleet is a fingerprint of backends that no peer has. So peers decline to schedule a waiter with
-// it, and its own node does: a peer may see the first engine sooner than this node can use it, and
-// does not know which backends a retry has left.
-const noFleet = math.MaxUint64
-
-// awaitsEngine reports whether the model has no running engine, and a source that may bring one.
-func (p *Proxy) awaitsEngine(model string) bool {
-	if !p.pool.HasSource(model) {
-		return false
-	}
-	members, _ := p.pool.Model(model)
-	return new(router.Request).BestEligibility(members) > router.LastResortFailing
-}
 
 // beginDemand counts the request for autoscalers, until it is closed. A request that a
 // fallback model answers also counts for its own model, which would otherwise stay at zero.

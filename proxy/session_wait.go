@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/collect"
@@ -25,7 +26,7 @@ const (
 	maxHeldTurns    = 16384
 	heldBudgetParts = 4
 	// sessionPoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it.
-	sessionPoolPrefix = pinSeparator + "sessions" + pinSeparator
+	sessionPoolPrefix = "\nsessions\n"
 )
 
 // How a wait for a place ended, as label values.
@@ -108,7 +109,8 @@ func (p *Proxy) sessionWait() time.Duration {
 // so many bytes of CBR enter at a time.
 func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (free int, known bool) {
 	pool := strings.TrimPrefix(queuePool, sessionPoolPrefix)
-	members, fingerprint := p.placeMembers(pool)
+	parsed := turn.ParsePool(pool)
+	members, fingerprint := p.turns.Backends(parsed), p.pool.Fingerprint(parsed.Model)
 	if p.sessionWait() == 0 || len(members) == 0 || backends != 0 && backends != fingerprint {
 		return 0, false
 	}
@@ -124,25 +126,17 @@ func (x *admission) askPlace() (waits bool) {
 	if p.sessionWait() == 0 {
 		return false
 	}
-	w := x.placeOwner()
-	x.placePool = sidePool(p.pool.SlotSharing(r.request.Model).Pool, x.placeSide())
+	w := x.caller.waiter()
+	x.placePool = turn.Pool{Model: p.pool.SlotSharing(r.request.Model).Pool, Side: x.placeSide()}
 	owner := session.Owner{Tenant: session.NameKey(w.Tenant), Class: uint8(w.Class), Weight: w.Weight}
-	r.request.Place = p.router.AskPlace(&r.request, x.onOwnSide(r.backends), router.Applicant{Pool: x.placePool, Owner: owner})
+	r.request.Place = p.router.AskPlace(&r.request, r.shares().OnSide(r.backends, x.placePool.Side), router.Applicant{Pool: x.placePool.Name(), Owner: owner})
 	return r.request.Place != nil && r.request.Place.Waits()
-}
-
-// placeOwner is the tenant's part of the turn's waiter.
-func (x *admission) placeOwner() tenant.Waiter {
-	if t := x.caller.tenant; t != nil {
-		return tenant.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
-	}
-	return tenant.Waiter{Class: defaultClass, Weight: 1}
 }
 
 // takePlace books the turn's room without a wait. It is for a turn that has been admitted for another model.
 func (x *admission) takePlace() {
 	if x.askPlace() {
-		x.routing.request.Place.Enter(x.onOwnSide(x.routing.backends))
+		x.routing.request.Place.Enter(x.routing.shares().OnSide(x.routing.backends, x.placePool.Side))
 	}
 }
 
@@ -153,10 +147,10 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if !x.askPlace() {
 		return nil
 	}
-	waited, err := p.services.SessionQueue.Enter(ctx, sessionPoolPrefix+x.placePool, x.heldWaiter(x.placeOwner()), x.placeRoom())
+	waited, err := p.services.SessionQueue.Enter(ctx, sessionPoolPrefix+x.placePool.Name(), x.heldWaiter(x.caller.waiter()), x.placeRoom())
 	x.result.Queued += waited
 	if err == nil && waited > 0 {
-		defer p.services.SessionQueue.Booked(sessionPoolPrefix + x.placePool)
+		defer p.services.SessionQueue.Booked(sessionPoolPrefix + x.placePool.Name())
 	}
 	if waited > 0 || err != nil {
 		p.sessionWaits.count(waitReason(err, r.request.Place), waited)
@@ -170,7 +164,7 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if r.hasBetterModel() {
 		return x.switchModel()
 	}
-	r.request.Place.Enter(x.onOwnSide(currentBackends(p.pool, r.request.Model, nil)))
+	r.request.Place.Enter(p.turns.Backends(x.placePool))
 	return nil
 }
 
@@ -180,7 +174,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	limit := x.p.sessionWait()
 	w.Bytes = x.body.booked
 	w.Size = place.Bytes()
-	_, w.Backends = x.p.placeMembers(x.placePool)
+	w.Backends = x.p.pool.Fingerprint(x.placePool.Model)
 	w.Requeue = func() bool {
 		return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() || x.routing.hasBetterModel() || place.NeedsNoRoom()
 	}
@@ -192,7 +186,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 func (x *admission) placeRoom() tenant.Room {
 	p, pool, bytes := x.p, x.placePool, x.routing.request.Place.Bytes()
 	return func() int {
-		if members, _ := p.placeMembers(pool); p.router.HasPlace(pool, members, bytes) {
+		if p.router.HasPlace(pool.Name(), p.turns.Backends(pool), bytes) {
 			return 1
 		}
 		return 0

@@ -13,7 +13,7 @@ import (
 
 // maySplit reports whether the model has prefill engines, and their protocols can split the request.
 func (r *routing) maySplit() bool {
-	if !r.models.pool.MayHaveRoles() || r.hasher == nil || r.request.Pin != nil {
+	if !r.models.pool.MayHaveRoles() || r.hasher == nil || r.request.Pin != nil || r.outside != nil { // a data plane sends one request
 		return false
 	}
 	var nixl, sglang bool

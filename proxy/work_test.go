@@ -120,7 +120,7 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 			want         int64
 		}{{chatPath, "stop", io.EOF, 40}, {chatPath, "abort", io.EOF, 0}, {chatPath, "stop", io.ErrUnexpectedEOF, 0}, {"/v1/score", "stop", io.EOF, 0}} {
 			x := f.admit("POST "+c.path, "", `{"model":"m","n":2}`)
-			f.must(x.route(f.Context()))
+			f.must(x.route(f.Context(), nil))
 			body := io.MultiReader(strings.NewReader(fmt.Sprintf(counted, c.reason)), iotest.ErrReader(c.end))
 			o := attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
 			o.Answer = answer.NewReader(o.Response, x.client.endpoint.api(), nil)

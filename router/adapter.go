@@ -87,6 +87,7 @@ func (q *selection) addForgone(m *model, score float64) {
 		return
 	}
 	rival.Cost -= loading
+	rival.MaxActive = 0 // it may have become full, and would then have no score
 	order := q.order
 	order.Candidates = []ledger.Candidate{rival}
 	lost := float64(m.Forgone.Load()) + score - q.router.loads.Peek(&order).Score

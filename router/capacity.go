@@ -102,6 +102,8 @@ type capacityState struct {
 	// timesPrefill says that answers report the time of their prefill.
 	timesPrefill atomic.Bool
 	slowness     estimate.Slowness
+	// waiters counts the requests of this node that wait for a slot of just this backend.
+	waiters atomic.Int64
 }
 
 // Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call
@@ -116,8 +118,8 @@ func (b *Backend) Describe(c Capacity) {
 
 func (b *Backend) described() *Capacity { return b.capacity.described.Load() }
 
-// SetMaxActive tells how many requests the gateway admits for each backend of speed 1; 0 is no
-// limit. It stands for the slots of engines that tell none.
+// SetMaxActive tells how many slots a backend of speed 1 has for requests with Request.NeedsSlot; 0 is no
+// limit. It also stands for the slots of engines that tell none.
 func (r *Router) SetMaxActive(requests int) { r.maxActive.Store(int64(requests)) }
 
 // admitted is b's share of the requests that the gateway admits, 0 without a limit.

@@ -71,7 +71,7 @@ func (q *selection) issueOnce(ctx context.Context, m *model, grant ledger.Grant,
 	r := q.router
 	index, large := q.blockToClaim(q.walk.Expected(q.numberOf(grant)))
 	// In a cluster a prefill leg may wait for its owner, which must not happen under the lock.
-	if !large || q.splitOf(grant).group != nil && r.hasPeers() {
+	if !large || grant.Full || q.splitOf(grant).group != nil && r.hasPeers() {
 		return q.issueTickets(ctx, m, grant)
 	}
 	block := q.req.Chain[index]
@@ -96,7 +96,7 @@ func (q *selection) mayClaim(p policy, c *copyState) bool {
 	if ignoresTentative || !p.usesPrompt() || q.req.SkipsCache || q.req.LoadOnly {
 		return false
 	}
-	return q.req.Bytes >= q.leastToClaim() && len(q.order.Candidates) > 1 && c.decisions < maxDecisions
+	return q.req.Bytes >= q.leastToClaim() && len(q.order.Candidates) > 1 && q.withFreeSlot > 0 && c.decisions < maxDecisions
 }
 
 // leastToClaim is the novel text in bytes of CBR from which this request claims.
@@ -146,6 +146,7 @@ func (q *selection) reserveUpTo(ctx context.Context, maxNovel int64, c copyState
 			c.raiseFan(q)
 			q.clearCandidates()
 			q.writeOrder(q.router.models.get(q.req.Model).currentPolicy())
+			q.limitOrder()
 		}
 	})
 }

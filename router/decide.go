@@ -13,13 +13,16 @@ func (q *selection) writeOrder(p policy) bool {
 	if len(q.eligible) == 0 {
 		return false
 	}
+	q.readLimits()
 	if q.req.Pin != nil {
 		if i := slices.Index(q.eligible, q.req.Pin); i >= 0 {
+			q.withFreeSlot = 0 // no other's counts
 			q.addCandidate(i, 0)
 			return true
 		}
 	}
 	p.order(q)
+	q.offerFreeSlots()
 	if len(q.groups) > 0 {
 		q.planSplits(p)
 	}
@@ -146,6 +149,8 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 	case q.req.excludes(b):
 		c.Why = q.req.Excluded[b].Why
 		c.Reason = q.req.Excluded[b].Reason
+	case offer == nil && q.indexOf(b.Slot) >= 0 && q.states[q.indexOf(b.Slot)].full:
+		c.Why = "has no free slot"
 	case offer == nil && !b.answersAlone():
 		role, _ := b.Role()
 		c.Why = "has the role " + role.String()

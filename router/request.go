@@ -93,6 +93,12 @@ type Request struct {
 	Detail bool
 	// MaySplit says that the caller can send the request as a prefill leg and a decode leg.
 	MaySplit bool
+	// NeedsSlot keeps the request from backends without a free slot, if Router.SetMaxActive has set a limit.
+	NeedsSlot bool
+	// MayWait says that the caller would let it wait for the full backend that has its prompt; see FullError.
+	MayWait bool
+	// OthersWait says that a request which is no less important would take the slot that this one leaves.
+	OthersWait bool
 
 	prefillLeg bool // it stands for the prefill leg of another one
 }

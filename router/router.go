@@ -185,7 +185,7 @@ func (r *Router) now() time.Duration { return r.cfg.Now() }
 
 // Route chooses one of members, the backends of the request's model, and books
 // the request on it. The ticket must be closed, whatever becomes of the request.
-// The only error is ErrNoBackend.
+// The errors are ErrNoBackend, and a *FullError for a request that NeedsSlot.
 func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*Ticket, error) {
 	copies := copyState{began: r.now()}
 	for {
@@ -224,6 +224,10 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}
+	if wait := q.awaitedSlot(m); wait != nil {
+		return nil, wait
+	}
+	q.limitOrder()
 	if !q.mayClaim(m.currentPolicy(), copies) {
 		return q.issueTickets(ctx, m, q.reserve(ctx))
 	}
@@ -236,6 +240,9 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 
 // issueTickets turns a grant into the request's ticket, with a prefill leg if it is to be split.
 func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Grant) (*Ticket, error) {
+	if grant.Full {
+		return nil, new(FullError)
+	}
 	s := q.splitOf(grant)
 	if s.group == nil {
 		return q.newTicket(m, grant), nil
@@ -258,8 +265,12 @@ func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 	q := r.newSelection(req, members)
 	defer q.release()
 	q.explains = true
-	if !q.writeOrder(r.models.get(req.Model).currentPolicy()) {
+	m := r.models.get(req.Model)
+	if !q.writeOrder(m.currentPolicy()) {
 		return Decision{}, ErrNoBackend
+	}
+	if q.hasFullAndFree() && q.awaitedSlot(m) == nil {
+		q.limitOrder()
 	}
 	grant := r.loads.Peek(&q.order)
 	d := q.decision(grant, int(q.order.Candidates[grant.Index].Ref))

@@ -38,6 +38,8 @@ type selection struct {
 	// lastResort is true if no backend was eligible and the list holds those
 	// that may be tried anyway.
 	lastResort bool
+	// withFreeSlot counts the eligible that are not full.
+	withFreeSlot int
 	// indexMatches is what the KV index says of each of the eligible, empty where it
 	// says nothing; ratio is how many bytes of the CBR a token stands for.
 	indexMatches []indexMatch
@@ -73,7 +75,9 @@ type backendState struct {
 	active   int64      // requests before this one; only readLoads sets it
 	room     int64      // requests that its cache holds at once, 0 for no limit
 	slots    int32      // requests that it runs at once, 0 unknown
+	limit    int32      // its slots under Router.SetMaxActive, 0 if the request is not bound by them
 	number   state.Slot // Backend.Slot
+	full     bool       // none of those is free
 	mirrored bool       // its mirror has a bound, and may be full
 	precise  bool       // the index covers it
 	remote   bool       // in another zone
@@ -170,6 +174,7 @@ func (q *selection) addCandidate(i int, cost float64) {
 	c.Cost = cost
 	c.Slowness = f.slowness
 	c.Bypass = f.bypass
+	c.MaxActive = 0
 	c.Novel = q.novel(q.held[i])
 }
 
@@ -193,9 +198,7 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	if len(req.Chain) == 0 {
 		q.phase = cbr.Bootstrap
 	}
-	q.states = slices.Grow(q.states[:0], len(members))
-	q.numbers = q.numbers[:0]
-	q.findEligible(members)
+	q.listEligible(members)
 	q.lookUpPrompt()
 	q.order = ledger.Order{
 		Candidates:  slices.Grow(q.order.Candidates[:0], len(q.eligible)),
@@ -204,6 +207,13 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 		Tie:         r.cfg.Rand(),
 	}
 	return q
+}
+
+// listEligible fills eligible, numbers and states.
+func (q *selection) listEligible(members []*Backend) {
+	q.states = slices.Grow(q.states[:0], len(members))
+	q.numbers = q.numbers[:0]
+	q.findEligible(members)
 }
 
 // lookUpPrompt finds out what the eligible backends hold of the request.
@@ -256,5 +266,7 @@ func (q *selection) addEligible(b *Backend) {
 	f.slots = b.slots.Load()
 	f.slotted = b.slotted.Load()
 	f.active = 0
+	f.limit = 0
+	f.full = false
 	q.slotted = q.slotted || f.slotted
 }

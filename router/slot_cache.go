@@ -141,7 +141,11 @@ func (q *selection) readSlots() {
 		return
 	}
 	for i := range q.states {
-		q.states[i].slots = int32(q.router.slotsOf(q.eligible[i]).Value)
+		f := &q.states[i]
+		f.slots = int32(q.router.slotsOf(q.eligible[i]).Value)
+		if f.limit > 0 {
+			f.slots = min(cmp.Or(f.slots, f.limit), f.limit)
+		}
 	}
 }
 

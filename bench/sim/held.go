@@ -3,6 +3,7 @@ package sim
 import (
 	"time"
 
+	"kvca/internal/waitlist"
 	"kvca/router"
 )
 
@@ -92,10 +93,13 @@ func (h *heldTurns) admitNext() {
 	if h.entering {
 		return
 	}
-	j := h.turns.admitNext(nil, func(j *job) bool { return first.router.HasPlace(model, first.present, j.place.Bytes()) })
-	if j == nil {
+	e := h.turns.admitNext(nil, func(e *waitlist.Entry) bool {
+		return first.router.HasPlace(model, first.present, e.Owner.(*job).place.Bytes())
+	})
+	if e == nil {
 		return
 	}
+	j := e.Owner.(*job)
 	h.entering = true
 	var there, back time.Duration
 	if j.node != 0 {

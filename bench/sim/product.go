@@ -28,9 +28,14 @@ func newProduct(s *simulation) (*product, error) {
 		s.held = newHeldTurns(s, func(int) *node { return p.node }, func(*job) {})
 	}
 	if s.cfg.MaxActive > 0 {
-		s.queue = newQueue(s)
+		s.queue = newQueue(s, p.node)
 	}
-	s.loop.every(scrapeInterval, func() { p.node.scrape(s.engines.servers) })
+	s.loop.every(scrapeInterval, func() {
+		p.node.scrape(s.engines.servers)
+		if s.queue != nil { // the scrape may have ended a bypass
+			s.queue.fillSlots()
+		}
+	})
 	s.loop.every(vacuumInterval, func() { p.node.vacuum(s.loop.now) })
 	return p, nil
 }

@@ -1,10 +1,14 @@
 package sim
 
 import (
+	"context"
+	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"kvca/internal/waitlist"
+	"kvca/router"
 )
 
 // waiters are requests that wait, in the order of the product's queues. Unlike those it has no bound.
@@ -30,61 +34,162 @@ func (w *waiters) entryOf(j *job, precedence float64) *waitlist.Entry {
 }
 
 // admitNext removes and returns the first candidate that fits, or nil.
-func (w *waiters) admitNext(reserves []waitlist.Reserves, fits func(*job) bool) *job {
+func (w *waiters) admitNext(reserves []waitlist.Reserves, fits func(*waitlist.Entry) bool) *waitlist.Entry {
 	for _, e := range w.list.Candidates(model, w.now(), func(string) []waitlist.Reserves { return reserves }) {
-		if j := e.Owner.(*job); fits(j) {
+		if fits(e) {
 			w.list.Admit(e, w.now())
-			return j
+			return e
 		}
 	}
 	return nil
 }
 
-// queue holds the requests beyond Config.MaxActive. No request times out in it.
+// queue holds the requests for which no backend has a free slot under Config.MaxActive, by the rules of package
+// kvca/proxy/internal/turn. No request times out in it.
 type queue struct {
 	waiters
-	slots, active int
-	reserved      map[string]float64 // percent, by tenant
+	node     *node
+	reserved map[string]float64 // percent, by tenant
+	// forAnySlot counts, by class, the waiters that take any slot.
+	forAnySlot [waitlist.Classes]int
 }
 
-func newQueue(s *simulation) *queue {
-	q := &queue{waiters: newWaiters(s, s.cfg.QueueWait), slots: s.cfg.MaxActive * s.cfg.Backends, reserved: make(map[string]float64)}
+func newQueue(s *simulation, n *node) *queue {
+	q := &queue{waiters: newWaiters(s, s.cfg.QueueWait), node: n, reserved: make(map[string]float64)}
 	for _, t := range s.cfg.Tenants {
 		q.reserved[t.Name] = t.ReservedPercent
 	}
 	return q
 }
 
-// enqueue routes a request as soon as the fleet has room for it.
+// slotWaiter is a request in the queue.
+type slotWaiter struct {
+	*job
+	entry waitlist.Entry // as it has arrived
+	// awaited is the backend that has its prompt, while it waits for just that one. It does so once.
+	awaited    *router.Backend
+	hasAwaited bool
+}
+
+// enqueue routes a request as soon as a backend has a slot for it.
 func (s *simulation) enqueue(j *job) {
 	q := s.queue
 	if q == nil {
 		s.route(j)
 		return
 	}
-	n := s.gate.(*product).node
-	e := q.entryOf(j, n.router.CachedShare(n.routerRequest(j), n.present))
-	e.Timed = true
-	q.list.Add(e, q.now())
+	w := &slotWaiter{job: j, entry: *q.entryOf(j, q.node.router.CachedShare(q.node.routerRequest(j), q.node.present))}
+	w.entry.Timed = true
+	w.entry.Owner = w
+	q.add(w, model)
 	q.fillSlots()
+}
+
+// add lets a request wait in a pool, with the age that it has.
+func (q *queue) add(w *slotWaiter, pool string) *waitlist.Entry {
+	e := w.entry
+	e.Pool = pool
+	if w.awaited == nil {
+		q.forAnySlot[e.Class]++
+	}
+	q.list.Add(&e, q.now())
+	return &e
 }
 
 // release gives back the slot of a request that has ended.
 func (q *queue) release(j *job) {
-	q.active--
 	q.list.AddHeld(model, q.sim.tenantOf(j).Name, -1, q.now())
 	q.fillSlots()
 }
 
-// fillSlots routes waiters while there are slots that they may take.
+// fillSlots books waiters while there are slots that they may take.
 func (q *queue) fillSlots() {
-	for q.active < q.slots {
-		reserves := []waitlist.Reserves{{Slots: q.slots, Free: q.slots - q.active, Percent: q.reserved}}
-		j := q.admitNext(reserves, func(*job) bool { return true })
-		if j == nil {
+	for {
+		slots, free := q.node.router.Slots(q.node.present, q.sim.cfg.MaxActive)
+		if free == 0 {
 			return
 		}
-		q.active++
-		q.sim.route(j)
+		reserves := []waitlist.Reserves{{Slots: slots, Free: free, Percent: q.reserved}}
+		e := q.admitNext(reserves, q.hasRoom)
+		if e == nil || !q.book(e.Owner.(*slotWaiter)) {
+			return
+		}
+	}
+}
+
+func (q *queue) hasRoom(e *waitlist.Entry) bool {
+	b := e.Owner.(*slotWaiter).awaited
+	return b == nil || q.node.router.Room([]*router.Backend{b}, q.sim.cfg.MaxActive) > 0
+}
+
+// book routes an admitted request, or lets it wait on. It returns false if that has found no slot at all.
+func (q *queue) book(w *slotWaiter) bool {
+	if w.awaited == nil {
+		q.forAnySlot[w.entry.Class]--
+	}
+	w.stopAwaiting()
+	request := q.node.routerRequest(w.job)
+	request.NeedsSlot = true
+	request.MayWait = !w.hasAwaited
+	request.OthersWait = q.othersWait(w)
+	t, err := q.node.router.Route(context.Background(), request, q.node.present)
+	full, waitsOn := errors.AsType[*router.FullError](err)
+	if !waitsOn {
+		w.leg++
+		backend := none
+		if err == nil {
+			backend = q.node.numbers[t.Backend]
+		}
+		q.sim.decided(w.job, backend, t)
+		return true
+	}
+	q.list.AddHeld(model, w.entry.Tenant, -1, q.now())
+	if full.Backend == nil {
+		q.add(w, model)
+		return false
+	}
+	q.await(w, full)
+	return true
+}
+
+// await lets a request wait for the backend that has its prompt, for as long as that pays.
+func (q *queue) await(w *slotWaiter, full *router.FullError) {
+	w.awaited = full.Backend
+	w.hasAwaited = true
+	w.awaited.AddWaiters(1)
+	e := q.add(w, model+" at "+w.awaited.ID)
+	left := router.MaxWaitRounds * full.Saves
+	if q.maxWait > 0 {
+		left = min(left, q.maxWait/2)
+	}
+	var nextRound func()
+	nextRound = func() {
+		round := min(full.Saves, left)
+		left -= round
+		q.sim.later(w.job, round, func() {
+			switch {
+			case !e.Waits():
+			case left > 0 && q.othersWait(w):
+				nextRound()
+			default:
+				q.list.Drop(e)
+				w.stopAwaiting()
+				q.add(w, model)
+				q.fillSlots()
+			}
+		})
+	}
+	nextRound()
+}
+
+// othersWait is router.Request.OthersWait.
+func (q *queue) othersWait(w *slotWaiter) bool {
+	return slices.ContainsFunc(q.forAnySlot[:w.entry.Class+1], func(n int) bool { return n > 0 })
+}
+
+func (w *slotWaiter) stopAwaiting() {
+	if w.awaited != nil {
+		w.awaited.AddWaiters(-1)
+		w.awaited = nil
 	}
 }

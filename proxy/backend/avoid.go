@@ -54,6 +54,10 @@ func (p *Pool) avoid(facts *router.Backend, s Scope, reason avoidReason, lasts t
 	now := time.Now()
 	entry := avoidEntry{until: now.Add(lasts), reason: reason}
 	before, noted := p.avoided.add(facts, s, entry, now)
+	if noted && !now.Before(before.until) {
+		p.reportChoices()
+		p.reportEndOfAvoidance(facts, s)
+	}
 	if b := p.Of(facts); b != nil && noted {
 		b.reportAvoided(s, reason, entry.until, !now.Before(before.until))
 	}

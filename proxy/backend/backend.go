@@ -178,6 +178,7 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	b.mu.Lock()
 	before, beforeBreaker := b.cond.standing(), b.cond.breaker.state
 	shown, effect := b.cond.publicHealth(), b.cond.pause.effect()
+	eligibility, wasDegraded := b.facts.Eligibility(), b.degraded.Load()
 	f(&b.cond, now)
 	changed := b.cond.publicHealth() != shown || b.cond.pause.effect() != effect
 	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.errorText()
@@ -190,6 +191,9 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 		b.cond.slowStartAt = time.Time{}
 	}
 	b.degraded.Store(b.cond.keyErr != "" || !b.cond.breaker.clean())
+	if b.facts.Eligibility() != eligibility || wasDegraded { // FailsClient may change for a degraded backend
+		b.pool.reportChoices()
+	}
 	b.mu.Unlock()
 	b.logTransition(before, after, reason, why)
 	if beforeBreaker == breakerOpen && breaker == breakerClosed && after == router.Available {

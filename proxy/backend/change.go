@@ -73,6 +73,7 @@ func (p *Pool) applyChange(c Config) error {
 
 func (b *Backend) publishGroup(name string) {
 	b.facts.SetGroup(name)
+	b.pool.reportChoices()
 	if name != "" {
 		b.pool.hadGroups.Store(true)
 	}

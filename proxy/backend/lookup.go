@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -108,8 +109,12 @@ func (p *Pool) publishModels(b *Backend) {
 	if p.backends[b.config.ID] == b {
 		roles := b.modelRoles()
 		p.directory.setModels(b, b.published, roles)
+		changed := !maps.Equal(b.published, roles)
 		b.published = roles
 		p.forgetSpellings()
+		if changed {
+			p.reportChoices()
+		}
 	}
 }
 

@@ -58,6 +58,7 @@ type Pool struct {
 	spellings    atomic.Pointer[dialect.Spellings]          // nil after a change of models; written under mu
 	roleWaits    atomic.Pointer[RoleWaits]                  // nil for none
 	onFailure    atomic.Pointer[func(id string, f Failure)] // nil for none
+	onChoices    atomic.Pointer[func()]                     // nil for none
 	hadRoles     atomic.Bool
 	hadGroups    atomic.Bool
 	hadGuarded   atomic.Bool
@@ -175,6 +176,7 @@ func (p *Pool) insertBackend(b *Backend) error {
 	}
 	p.entering.begin(b)
 	p.directory.add(b)
+	p.reportChoices()
 	p.publishModels(b)
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
@@ -239,6 +241,7 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 	p.leaving[id] = make(chan struct{})
 	p.directory.setModels(b, b.published, nil)
 	p.directory.remove(b)
+	p.reportChoices()
 	p.forgetSpellings()
 	return b, nil
 }
@@ -354,6 +357,7 @@ func (p *Pool) finishDiscovery(b *Backend) {
 	defer p.mu.Unlock()
 	if p.pending--; p.pending == 0 {
 		p.discovering.Store(false)
+		p.reportChoices()
 		close(p.settled)
 		p.settled = make(chan struct{})
 	}

@@ -52,24 +52,11 @@ type progressCheck struct {
 	silentAt time.Time // when the engine became stallSilent; zero if it is not
 	hung     bool      // it has been judged stallHung
 	disputed bool      // a peer has found the backend unhealthy during the drought
-	busyAt   time.Time // since when the cluster has had requests there; zero if it has none
 }
 
 // isLong reports whether the drought has lasted long enough for a test, or a peer gives cause for one.
 func (c *progressCheck) isLong(d *upstream.Drought, lostAfter time.Duration) bool {
 	return c.disputed || d.Waited >= lostAfter/suspicionShare
-}
-
-// busyFor returns for how long of the drought the engine has had requests of any node.
-func (c *progressCheck) busyFor(busy bool, now time.Time) time.Duration {
-	if !busy {
-		c.busyAt = time.Time{}
-		return 0
-	}
-	if c.busyAt.IsZero() {
-		c.busyAt = now
-	}
-	return now.Sub(c.busyAt)
 }
 
 // excuse discards the evidence so far, because the drought has a known cause. A hang that was found before stands.
@@ -79,7 +66,7 @@ func (c *progressCheck) excuse(d *upstream.Drought) {
 	}
 	d.Epoch++
 	d.Abandoned = 0
-	*c = progressCheck{epoch: d.Epoch, busyAt: c.busyAt}
+	*c = progressCheck{epoch: d.Epoch}
 }
 
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
@@ -111,8 +98,6 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	var found stall
 	var suspect bool
 	observable := w.asksReadyPath() || w.isHealthy() && w.scrapeMisses == 0
-	// Only the engine's counters show whether the requests of peers get on.
-	busy := observable && (w.countsSteps || w.kvUsage > 0) && w.pool.slots.Active(w.facts) > 0
 	pause := w.pauseState()
 	excused := pause.excusesDrought() || pause.version != w.pauseVersion
 	w.pauseVersion = pause.version
@@ -128,9 +113,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 			w.check.excuse(d)
 		}
 		found = w.check.judge(d, observable, lostAfter, now)
-		long := w.check.isLong(d, lostAfter)
-		w.facts.SetNoProgress(w.check.busyFor(busy, now) >= lostAfter/suspicionShare || long)
-		suspect = long && w.check.result != canaryRefused
+		suspect = w.check.isLong(d, lostAfter) && w.check.result != canaryRefused
 		switch {
 		case w.asleep && suspect:
 			d.Evict = upstream.EvictMovable

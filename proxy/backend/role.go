@@ -105,7 +105,10 @@ func (b *Backend) updateRole(change func(*engineRole)) {
 	if len(b.roleWaitsFor()) > 0 {
 		role, transfer = router.RoleBoth, router.Transfer{}
 	}
-	b.facts.SetRole(role, transfer)
+	if oldRole, oldTransfer := b.facts.Role(); role != oldRole || transfer != oldTransfer {
+		b.facts.SetRole(role, transfer)
+		b.pool.reportChoices()
+	}
 }
 
 // MayHaveRoles is false as long as no backend has had the role prefill or decode.

@@ -5,6 +5,7 @@ import "slices"
 // SetSourceModels replaces the models that discovery sources keep known without a backend. A value
 // is true if the model's source is scaled to zero. The caller must not change the map afterwards.
 func (p *Pool) SetSourceModels(models map[string]bool) {
+	defer p.reportChoices()
 	d := &p.directory
 	d.mu.Lock()
 	defer d.mu.Unlock()

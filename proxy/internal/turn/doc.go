@@ -1,0 +1,41 @@
+// Package turn gives a request a slot of a backend under --max-active, and lets it wait while there is none.
+//
+// # What a slot is
+//
+// A slot is the room for one request on one backend. A backend has as many as its key "slots" says, or else --max-active
+// times its weight, and then no more than the engine reports. All requests on it count: those of all models, of all
+// nodes, and those that bypass the gateway. What a backend has in excess takes no slot of another.
+//
+// A slot is taken in one place only: the backend's owner books it in its ledger, in the step that chooses the backend.
+// The queue's admission is no more than the right to try that next. So nodes whose views differ can't overfill an engine
+// while its owner answers. A request that finds no slot after all waits again, and keeps its age.
+//
+// Two things take no slot from the queue, since a KV transfer would expire meanwhile: the prefill leg of a split request,
+// and the retry of one. That retry takes a free slot if there is one.
+//
+// # Who may take it
+//
+// A request waits in the Pool of the backends that can take it. For most requests those are the backends of a model on
+// one side of a trial. A retry has fewer, and a stored conversation has one. Each pool has its own first waiter, so a
+// request that can't go blocks no other.
+//
+// Pools that have backends in common form a group. One node of the cluster schedules the group (tenant.Queue), by
+// classes, weights and reserves (kvca/internal/waitlist).
+//
+// When a request's turn has come, the backend that has its prompt may be full. If the next slot there is sooner than
+// computing the prompt elsewhere, the router says so, and the request moves to the pool of that one backend. It holds no
+// slot meanwhile. It waits there once, for the time that the cache saves it, and then takes any slot. While requests of its
+// class or an earlier one wait, the slots that it leaves don't idle, so it may wait longer: see router.MaxWaitRounds.
+//
+// The order and that choice have no clock and no goroutine, and the simulator runs both.
+//
+// # What wakes whom
+//
+//   - The end of a request wakes the scheduler of its group, which admits the next waiter that has room.
+//   - A change of the fleet or the settings, or an abort, calls Service.Wake. Each waiter then finds its pool anew, and moves
+//     if that is another.
+//   - A waiter's own timer ends its wait for a cached prompt.
+//
+// Otherwise a waiter does nothing. The queue has one timer for all waiters, by which it keeps their deadlines and
+// notices slots that peers or foreign requests have freed.
+package turn

@@ -1,0 +1,145 @@
+package turn
+
+import (
+	"math"
+	"slices"
+	"strings"
+
+	"kvca/proxy/internal/group"
+	"kvca/router"
+)
+
+// Pool is a set of backends for whose slots requests wait. Pools are comparable.
+type Pool struct {
+	// Model stands for all models that have the same backends. It is "" for all backends.
+	Model string
+	// Side is the side of a trial, or group.Rest.
+	Side string
+	// Only is the ID of its one backend, or "".
+	Only string
+	// except has the IDs of the side's backends that are left out, each behind an idSeparator.
+	except string
+}
+
+// The separators of a pool's name. They are part of the peer protocol.
+const (
+	sideSeparator = "\t"
+	idSeparator   = "\n"
+)
+
+// Name is how the queue and peers know the pool. A node that can't read it declines to schedule the pool.
+func (p Pool) Name() string {
+	name := p.Model
+	if p.Side != group.Rest {
+		name += sideSeparator + p.Side
+	}
+	if ids := p.Only + p.except; ids != "" {
+		name += idSeparator + ids
+	}
+	return name
+}
+
+// ParsePool is the reverse of Pool.Name.
+func ParsePool(name string) (p Pool) {
+	name, ids, _ := strings.Cut(name, idSeparator)
+	p.Model, p.Side, _ = strings.Cut(name, sideSeparator)
+	if strings.HasPrefix(ids, idSeparator) {
+		p.except = ids
+	} else {
+		p.Only = ids
+	}
+	return p
+}
+
+// Backends returns the backends of a pool. The result must not be changed.
+func (s *Service) Backends(p Pool) []*router.Backend {
+	if p.Only != "" {
+		if b := s.cfg.Fleet.Get(p.Only); b != nil {
+			return []*router.Backend{b.Facts()}
+		}
+		return nil
+	}
+	if p.Model == "" {
+		return without(s.cfg.Fleet.All(), p.except)
+	}
+	members, _ := s.cfg.Fleet.Model(p.Model)
+	return without(s.settings.Load().Shares.OnSide(members, p.Side), p.except)
+}
+
+// without returns the backends that a Pool's except leaves.
+func without(backends []*router.Backend, except string) []*router.Backend {
+	if except == "" {
+		return backends
+	}
+	ids := strings.Split(except, idSeparator)
+	return slices.DeleteFunc(slices.Clone(backends), func(b *router.Backend) bool { return slices.Contains(ids, b.ID) })
+}
+
+// poolOf returns the pool of a request for a model, which routing would give one of choices. A request without any is
+// in the pool of the whole model.
+func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
+	p := Pool{Model: s.cfg.Fleet.SlotSharing(model).Pool}
+	if len(choices) == 0 {
+		return p
+	}
+	if model != "" {
+		p.Side = s.settings.Load().Shares.SideOf(choices[0])
+	}
+	all := s.Backends(p)
+	switch {
+	case slices.Equal(choices, all) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, all)):
+	case len(choices) == 1:
+		p.Only = choices[0].ID
+	default:
+		for _, b := range all {
+			if !slices.Contains(choices, b) {
+				p.except += idSeparator + b.ID
+			}
+		}
+	}
+	return p
+}
+
+// Room returns the free slots of a pool. It follows the limit of the moment: under an earlier, lower one, later requests
+// would keep a waiter out for good. It is math.MaxInt where there is nothing to wait for.
+func (s *Service) Room(p Pool) int {
+	most, backends := s.settings.Load().MaxActive, s.Backends(p)
+	request := router.Request{}
+	switch {
+	case most == 0:
+		return math.MaxInt
+	case p.Only != "" && len(backends) > 0:
+		request.Pin = backends[0]
+	case p.Only == "" && s.AwaitsEngine(p.Model):
+		return 0
+	}
+	return s.cfg.Router.RoomFor(&request, backends, most)
+}
+
+// RoomForPeer is the function of tenant.Queue.Share. known is false if there is no queue or no such pool here, or if the
+// model's backends differ from the peer's. backends is their fingerprint; 0 skips that check.
+func (s *Service) RoomForPeer(name string, backends uint64) (free int, known bool) {
+	p := ParsePool(name)
+	members, _ := s.cfg.Fleet.Model(p.Model)
+	sameFleet := len(members) > 0 && (backends == 0 || backends == s.cfg.Fleet.Fingerprint(p.Model))
+	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
+	if s.settings.Load().MaxActive == 0 || !sameFleet || !hasOnly {
+		return 0, false
+	}
+	return s.Room(p), true
+}
+
+// GroupOf is the function of tenant.Queue.SetGroups.
+func (s *Service) GroupOf(name string) string {
+	p := ParsePool(name)
+	return Pool{Model: s.cfg.Fleet.SlotSharing(p.Model).Group, Side: p.Side}.Name()
+}
+
+// AwaitsEngine reports whether the model has no running engine, and a source that may bring one.
+func (s *Service) AwaitsEngine(model string) bool {
+	if !s.cfg.Fleet.HasSource(model) {
+		return false
+	}
+	members, _ := s.cfg.Fleet.Model(model)
+	return new(router.Request).BestEligibility(members) > router.LastResortFailing
+}
