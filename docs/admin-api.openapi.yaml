@@ -711,7 +711,7 @@ components:
               answers: { type: integer }
               less: { type: integer }
               more: { type: integer }
-        room: { type: integer, description: "With --max-active, how many more requests the backends take before requests wait." }
+        room: { type: integer, description: "With --max-active, the free slots of the backends that can take the request." }
         note: { type: string, description: Why a real request may get another decision. }
     Candidate:
       type: object
@@ -719,7 +719,7 @@ components:
       properties:
         backend: { type: string }
         eligible: { type: boolean }
-        why: { type: string }
+        why: { type: string, description: 'Such as "chosen", "costs more" or, with --max-active, "has no free slot".' }
         reason: { type: string, description: Why the backend is unhealthy or avoided. }
         matched_blocks: { type: integer }
         index: { type: string }

@@ -89,7 +89,7 @@ func (s *Settings) queueOptions() []*Option {
 	return []*Option{
 		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
 			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
-		newOption("max-active", "concurrent requests per backend of weight 1; when a model's backends together are full, further requests wait in the gateway; 0: no queue").
+		newOption("max-active", "limit on concurrent requests for each backend, times its weight, unless it has the key slots or reports fewer; further requests wait in the gateway; 0: no queue").
 			count(&s.Proxy.MaxActive, 0, 1<<20).withDefault("0").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("1024"),
