@@ -173,3 +173,21 @@ func TestWaiterTakesAnEngineThatIsNoLongerAvoided(t *testing.T) {
 		<-first
 	}, withQueue(1))
 }
+
+func TestWaiterWithoutBackendsDoesNotWaitOn(t *testing.T) {
+	inVirtualFleet(t, "the last engine of a retry is drained", func(f *virtualFleet) {
+		slow := delayed(20*time.Second, chatAnswer)
+		f.add("full", slow)
+		first := f.begin(chatPath, chat("hi"))
+		breaking := f.add("breaking", aborts)
+		retried := f.begin(chatPath, chat("unlucky"))
+		breaking.route(chatPath, slow)
+		second := f.begin(chatPath, chat("hello"))
+		f.must(f.pool.Drain("full"))
+		if r := <-retried; r.status != 502 || r.took > 5*time.Second {
+			f.Errorf("%v, want 502 at once", r)
+		}
+		f.want(<-first, 200)
+		f.want(<-second, 200)
+	}, withQueue(1))
+}

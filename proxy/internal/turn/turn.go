@@ -87,7 +87,8 @@ func (s *Service) Take(ctx context.Context, r Request, deadline time.Time) (t Tu
 // PoolOf returns the pool in which a request would wait.
 func (s *Service) PoolOf(r Request) Pool {
 	w := waiter{Service: s, request: r}
-	return w.findPool()
+	pool, _ := w.findPool()
+	return pool
 }
 
 // waiter is one call of Take.
@@ -99,23 +100,27 @@ type waiter struct {
 	awaited  *cacheWait // nil until the router says so, which it does once
 }
 
-// findPool returns where the request belongs at this moment.
-func (w *waiter) findPool() Pool {
+// findPool returns where the request belongs at this moment. waits is false if it has no backend to wait for.
+func (w *waiter) findPool() (pool Pool, waits bool) {
 	q, backends := w.request.Candidates()
 	if q.Pin == nil && w.AwaitsEngine(q.Model) {
-		return Pool{Model: q.Model}
+		return Pool{Model: q.Model}, true
 	}
 	choices := w.cfg.Router.Choices(q, backends)
 	if w.awaited.lasts() && slices.Contains(choices, w.awaited.backend) {
 		choices = []*router.Backend{w.awaited.backend}
 	}
-	return w.poolOf(q.Model, choices)
+	return w.poolOf(q.Model, choices), len(choices) > 0
 }
 
 // try gets the request admitted in its pool, and books it. With an error it holds nothing.
 func (w *waiter) try(ctx context.Context) (Turn, error) {
-	queue, pool := w.cfg.Queue, w.findPool()
+	queue := w.cfg.Queue
+	pool, waits := w.findPool()
 	t, described := Turn{queue: queue, pool: pool.Name()}, w.request.Waiter()
+	if !waits {
+		return w.book(ctx, place{pool, described.Class}, t) // for routing's error
+	}
 	if w.cfg.HasTenants {
 		t.lease = new(tenant.Lease)
 	}
@@ -138,7 +143,10 @@ func (w *waiter) try(ctx context.Context) (Turn, error) {
 }
 
 // mustMove reports whether the request waits in the wrong pool, or in vain.
-func (w *waiter) mustMove(from Pool) bool { return w.request.MustLeave() || w.findPool() != from }
+func (w *waiter) mustMove(from Pool) bool {
+	pool, waits := w.findPool()
+	return pool != from || !waits || w.request.MustLeave()
+}
 
 // wait returns once the queue has admitted the request. Its errors are those of tenant.Queue.Wait.
 func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, room tenant.Room) error {
