@@ -2,9 +2,9 @@ package turn
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/router"
 )
 
@@ -16,7 +16,7 @@ func TestCacheWaitEnds(t *testing.T) {
 		"halfway to its deadline": {time.Hour, 5 * time.Second, 2500 * time.Millisecond},
 		"within its first round":  {0, time.Second, 500 * time.Millisecond},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			began, changed := time.Now(), make(chan struct{}, 1)
 			wait := newCacheWait(&router.FullError{Backend: router.NewBackend("a", 0), Saves: time.Second}, began.Add(c.deadline))
 			defer wait.begin(changed)()
