@@ -98,7 +98,7 @@ func (p *Proxy) findingsCollector(m *blockmap.Map) prometheus.Collector {
 	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []Finding, emit collect.Emit) {
 		counts := make(map[string]float64)
 		for _, f := range list {
-			counts[f.Kind] += float64(max(len(f.Backends), 1))
+			counts[f.Kind] += float64(max(len(f.Backends.IDs()), 1))
 		}
 		for _, kind := range finding.Kinds() {
 			emit(kind, counts[kind])

@@ -308,6 +308,8 @@ func fill(v reflect.Value) {
 		v.Set(reflect.ValueOf(time.Unix(1, 0)))
 	case v.Type() == reflect.TypeFor[json.RawMessage]():
 		v.SetBytes([]byte(`"text"`))
+	case v.Type() == reflect.TypeOf(proxy.Finding{}.Backends):
+		json.Unmarshal([]byte(`["text"]`), v.Addr().Interface())
 	case v.Kind() == reflect.Struct:
 		for field, value := range v.Fields() {
 			if (field.IsExported() || field.Anonymous) && field.Tag.Get("json") != "-" {

@@ -46,14 +46,14 @@ func Kinds() []string {
 	}
 }
 
-// Finding is one thing that is wrong. Its JSON form is part of /cluster/status.
+// Finding is one thing that is wrong. Its JSON form is part of /cluster/status. Programs compare findings with ==.
 type Finding struct {
 	Kind string `json:"kind"`
 	// Backend or Model says where. A finding about the node itself has neither.
 	Backend string `json:"backend,omitempty"`
 	Model   string `json:"model,omitempty"`
 	// Backends lists all that have this finding, if there are too many for one each. The texts describe Backend, the first.
-	Backends []string `json:"backends,omitempty"`
+	Backends BackendList `json:"backends,omitzero"`
 	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and what to do.
 	Problem string `json:"problem"`
 	Cost    string `json:"cost"`

@@ -26,7 +26,7 @@ func (l *Log) Write(to *slog.Logger, findings []Finding, now time.Time) {
 	maps.DeleteFunc(l.written, func(_ [3]string, at time.Time) bool { return now.Sub(at) >= logGap })
 	for _, f := range findings {
 		key := [3]string{f.Kind, f.Backend, f.Model}
-		if f.Backends != nil {
+		if f.Backends != (BackendList{}) {
 			key[1] = "many" // the first of them may change
 		}
 		if _, written := l.written[key]; !written {

@@ -24,7 +24,7 @@ func mergeAlike(findings []Finding) []Finding {
 		case len(ids) <= maxSeparate:
 			merged = append(merged, f)
 		case f.Backend == ids[0]:
-			f.Backends = ids
+			f.Backends = ListBackends(ids...)
 			f.Problem += fmt.Sprintf(" %d more backends have the same finding: %s.", len(ids)-1, listSome(ids[1:]))
 			merged = append(merged, f)
 		}
