@@ -158,27 +158,22 @@ REPEATS ?= 20
 restarts: build ## Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# Nodes of every released version keep working beside those of this one. These are 0.4.0 and 0.3.0.
-EARLIER ?= 52f0c41 19cec25
+# The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
+# those of this version: 0.5.0 and 0.4.0.
+EARLIER ?= e29d50d 52f0c41
 NODES ?= 8
-
-# The release whose flags, routes, metrics and exported Go names must keep working: 0.4.0.
-PROMISED ?= 52f0c41
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
 $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.4.0, then run clusters of this version with 0.4.0 and with 0.3.0, or the commits of EARLIER.
-	rm -rf bin/earlier && mkdir -p bin/earlier
-	git archive $(PROMISED) | tar -x -C bin/earlier
-	cd bin/earlier && $(GO) build -o ../kvca-earlier ./cmd/kvca
-	$(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.5.0 and 0.4.0, or the commits of EARLIER, and run clusters with each.
 	set -eo pipefail; for commit in $(EARLIER); do \
 	  rm -rf bin/earlier; mkdir -p bin/earlier; \
 	  git archive $$commit | tar -x -C bin/earlier; \
 	  $(GO) -C bin/earlier build -ldflags "-s -w -X main.version=$$commit" -o ../kvca-earlier ./cmd/kvca; \
+	  $(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff; \
 	  rm -rf bin/earlier; \
 	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
 

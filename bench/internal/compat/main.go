@@ -74,6 +74,7 @@ func check(ctx context.Context, release, current version, apidiff string) error 
 	}
 	if apidiff != "" {
 		failures = append(failures, compareGoNames(ctx, os.Stdout, apidiff, release.tree, current.tree))
+		failures = append(failures, compareTypes(ctx, os.Stdout, release.tree, current.tree))
 	}
 	return errors.Join(failures...)
 }
