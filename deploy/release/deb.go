@@ -28,14 +28,11 @@ func (r *release) pack(p platform) error {
 		return err
 	}
 	version := r.debVersion()
-	d := &debPackage{control: fmt.Sprintf(debControl, version, p.arch), scripts: make(map[string]string), date: r.date}
-	for _, script := range []string{"postinst", "prerm", "postrm"} {
-		text, err := os.ReadFile(filepath.Join(r.root, "deploy/debian", script))
-		if err != nil {
-			return err
-		}
-		d.scripts[script] = string(text)
+	scripts, err := readScripts(r.root)
+	if err != nil {
+		return err
 	}
+	d := &debPackage{control: fmt.Sprintf(debControl, version, p.arch), scripts: scripts, date: r.date}
 	add := func(name, from string, mode int64) {
 		d.files = append(d.files, packedFile{name: name, from: from, mode: mode})
 	}
@@ -53,13 +50,32 @@ func (r *release) pack(p platform) error {
 	} {
 		add(name, filepath.Join(stage, from), 0o644)
 	}
-	d.files = append(d.files, packedFile{name: "etc/kvca/kvca.yaml", from: filepath.Join(r.root, "deploy/kvca.yaml"), mode: 0o644, config: true})
+	d.files = append(d.files, exampleSettings(filepath.Join(r.root, "deploy/kvca.yaml")))
 	manual, err := r.stageManual(stage)
 	if err != nil {
 		return err
 	}
 	d.files = append(d.files, manual...)
 	return d.write(filepath.Join(r.out, fmt.Sprintf("kvca_%s_%s.deb", version, p.arch)))
+}
+
+// exampleSettings is the file that postinst copies to /etc/kvca at a first installation. As a conffile, each change
+// of it would make dpkg ask everybody who has edited theirs, and fail without a terminal.
+func exampleSettings(from string) packedFile {
+	return packedFile{name: "usr/share/kvca/kvca.yaml", from: from, mode: 0o644}
+}
+
+// readScripts returns the scripts that dpkg runs, by their names.
+func readScripts(root string) (map[string]string, error) {
+	scripts := make(map[string]string)
+	for _, script := range []string{"postinst", "prerm", "postrm"} {
+		text, err := os.ReadFile(filepath.Join(root, "deploy/debian", script))
+		if err != nil {
+			return nil, err
+		}
+		scripts[script] = string(text)
+	}
+	return scripts, nil
 }
 
 // debVersion is the version as Debian orders them: one that does not begin with a

@@ -1,0 +1,83 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// debRoot is an empty system that dpkg installs into, without a terminal.
+type debRoot struct {
+	*testing.T
+	dir string
+}
+
+func newDebRoot(t *testing.T) debRoot {
+	if _, err := exec.LookPath("dpkg"); err != nil {
+		t.Skip("there is no dpkg here")
+	}
+	r := debRoot{t, t.TempDir()}
+	write(t, filepath.Join(r.dir, "var/lib/dpkg/status"), "")
+	write(t, filepath.Join(r.dir, "bin/getent"), "#!/bin/sh\n") // the user exists, so none is added to this machine
+	if err := os.Chmod(filepath.Join(r.dir, "bin/getent"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func (r debRoot) dpkg(args ...string) {
+	r.Helper()
+	flags := []string{"--root", r.dir, "--log", filepath.Join(r.dir, "log"), "--force-script-chrootless,not-root,depends,bad-path"}
+	cmd := exec.CommandContext(r.Context(), "dpkg", append(flags, args...)...)
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(r.dir, "bin")+":"+os.Getenv("PATH"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		r.Fatalf("dpkg %v: %v\n%s", args, err, out)
+	}
+}
+
+// install installs a package with these settings. Releases up to 0.5.0 have them as a conffile.
+func (r debRoot) install(version, settings string, asConffile bool) {
+	r.Helper()
+	dir := r.TempDir()
+	write(r.T, filepath.Join(dir, "settings"), settings)
+	d := &debPackage{
+		control: strings.Replace(strings.Replace(debControl, "%s", version, 1), "%s", "all", 1), date: time.Unix(1790000000, 0),
+		files: []packedFile{{name: "etc/kvca/kvca.yaml", from: filepath.Join(dir, "settings"), mode: 0o644, config: true}}, scripts: map[string]string{},
+	}
+	var err error
+	if !asConffile {
+		d.files[0] = exampleSettings(d.files[0].from)
+		if d.scripts, err = readScripts("../.."); err != nil {
+			r.Fatal(err)
+		}
+	}
+	if err := d.write(filepath.Join(dir, "kvca.deb")); err != nil {
+		r.Fatal(err)
+	}
+	r.dpkg("--install", filepath.Join(dir, "kvca.deb"))
+}
+
+func TestUnattendedUpgradeKeepsEditedSettings(t *testing.T) {
+	for _, fromConffile := range []bool{true, false} {
+		r := newDebRoot(t)
+		file := filepath.Join(r.dir, "etc/kvca/kvca.yaml")
+		want := func(settings string) {
+			t.Helper()
+			if got, _ := os.ReadFile(file); string(got) != settings {
+				t.Errorf("from a conffile: %v; the settings are %q, want %q", fromConffile, got, settings)
+			}
+		}
+		r.install("1.0", "# first\n", fromConffile)
+		want("# first\n")
+		write(t, file, "edited: true\n")
+		r.install("2.0", "# second\n", false)
+		r.install("3.0", "# third\n", false)
+		r.dpkg("--remove", "kvca")
+		want("edited: true\n")
+		r.dpkg("--purge", "kvca")
+		want("")
+	}
+}
