@@ -106,22 +106,31 @@ func (s *fileSource) load(stamp filewatch.Stamp) error {
 // CheckFile returns all errors in the file of a file:PATH spec. It does not check other sources,
 // which would need the network.
 func CheckFile(spec string) error {
+	_, _, err := ListFile(spec)
+	return err
+}
+
+// ListFile is CheckFile, and also returns the file's valid backends, and how many of the first ones a node takes.
+func ListFile(spec string) (list []backend.Config, taken int, err error) {
 	path, is := strings.CutPrefix(spec, "file:")
 	if !is {
-		return nil
+		return nil, 0, nil
 	}
 	path, _, _ = strings.Cut(path, "?")
 	text, err := filewatch.Read(path, maxFileBytes)
 	if err != nil {
-		return err
+		return nil, 0, err
 	}
 	elements, err := readList(path, text)
 	if err != nil {
-		return err
+		return nil, 0, err
 	}
 	var faults []error
 	for _, e := range elements {
 		faults = append(faults, e.err)
+		if e.err == nil {
+			list = append(list, e.config)
+		}
 	}
-	return errors.Join(faults...)
+	return list, min(len(list), maxFound), errors.Join(faults...)
 }

@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 	"kvca/proxy/engine/localtokens"
 	"kvca/proxy/filewatch"
@@ -66,11 +65,7 @@ func (s *Settings) checkStart() (faults []error) {
 			note("backend", fmt.Errorf("%s: %w", b.ID, err))
 		}
 	}
-	for _, spec := range s.Discover {
-		if err := discovery.CheckFile(spec); err != nil {
-			s.warn("discover: no backends come from %s until this is fixed: %v", spec, err)
-		}
-	}
+	s.checkDiscoveryFiles()
 	// A node logs these itself when it opens the files.
 	s.warnIfWorldReadable("cluster secret", s.Cluster.SecretFile)
 	s.warnIfWorldReadable("TLS key", f.ListenTLS.Key)

@@ -65,23 +65,19 @@ func (s *Settings) addGroupShare(group, text string) (again bool, err error) {
 	return again, nil
 }
 
-// warnGroupsWithoutBackend warns about shares that no listed backend gets. What a source brings, only a running
-// node knows.
-func (s *Settings) warnGroupsWithoutBackend() {
-	if len(s.Discover) > 0 {
-		return
-	}
+// warnGroupsWithoutBackend warns about shares that no backend gets. backends are all that the node will have.
+func (s *Settings) warnGroupsWithoutBackend(backends []backend.Config) {
 	for _, group := range slices.Sorted(maps.Keys(s.Proxy.GroupShares)) {
-		if !slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.Group == group }) {
+		if !slices.ContainsFunc(backends, func(b backend.Config) bool { return b.Group == group }) {
 			s.warn("--group-share names the group %s, which no listed backend is in: the others get its share until one is added", group)
 		}
 	}
 }
 
 // warnGroupsWithoutShare warns once about each group of listed backends that no share limits.
-func (s *Settings) warnGroupsWithoutShare() {
+func (s *Settings) warnGroupsWithoutShare(backends []backend.Config) {
 	warned := make(map[string]bool)
-	for _, b := range s.Backends {
+	for _, b := range backends {
 		if _, hasShare := s.Proxy.GroupShares[b.Group]; b.Group != "" && !hasShare && !warned[b.Group] {
 			warned[b.Group] = true
 			s.warn("the group %s has no share, so its backends get ordinary traffic: set --group-share %[1]s=PERCENT, or remove their key group", b.Group)

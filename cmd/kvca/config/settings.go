@@ -113,8 +113,10 @@ func (s *Settings) finish() []error {
 	s.warnOpenClusterPorts()
 	s.warnWorldReadableSecrets()
 	s.warnDuplicateServers()
-	s.warnGroupsWithoutBackend()
-	s.warnGroupsWithoutShare()
+	if len(s.Discover) == 0 {
+		s.warnGroupsWithoutBackend(s.Backends)
+	}
+	s.warnGroupsWithoutShare(s.Backends)
 	s.warnSecretEncoding()
 	if s.file.empty {
 		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)
