@@ -1,8 +1,6 @@
 package proxy
 
 import (
-	"context"
-	"log/slog"
 	"net/http"
 	"time"
 
@@ -15,7 +13,7 @@ import (
 	"kvca/router"
 )
 
-// admission is the path of a request, whichever door it came by: admit, awaitTurn, the
+// admission is the path of a request, whichever door it came by: admit, takeTurn, the
 // observations of learn.go, and close. It sends nothing to the client. It belongs to the goroutine that
 // serves the request, and owns all that the stages reserve: see release.go.
 type admission struct {
@@ -45,8 +43,7 @@ type admission struct {
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
-	placePool     turn.Pool // in which it asked for a place
-	answeredEmpty bool      // its whole answer had no text
+	answeredEmpty bool // its whole answer had no text
 
 	heldID        string // see claimBodyID
 	hasSocketSlot bool   // it counts toward Config.MaxSockets
@@ -70,7 +67,7 @@ func (x *admission) open(p *Proxy, c client) {
 	x.body.budget = &p.budget
 	x.abort.seen = p.aborts.Last()
 	x.routing = routing{
-		client: &x.client, body: &x.body, current: &p.current, blockSize: p.router.BlockSize(),
+		client: &x.client, body: &x.body, turns: p.turns, blockSize: p.router.BlockSize(),
 		models: modelResolver{pool: p.pool, cfg: x.cfg, client: &x.client, caller: &x.caller, excluded: &x.routing.exclusions},
 	}
 	x.result = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
@@ -127,21 +124,6 @@ func (x *admission) checkAccess() error {
 
 // readPrompt finds the model, the chain and the candidates of the body as backends will get it.
 func (x *admission) readPrompt() error { return runStages(x.readBody, x.filterBody, x.identify) }
-
-// awaitTurn waits for a place in a cache and for a slot, and reserves the backend of the first attempt. Its errors are those
-// of takeTurn.
-func (x *admission) awaitTurn(ctx context.Context) error {
-	r, s := &x.routing, &x.p.services
-	r.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
-	if err := x.waitForPlace(ctx); err != nil {
-		return err
-	}
-	if x.result.Queued > 0 {
-		r.readFleet()
-		r.request.MaySplit = r.maySplit()
-	}
-	return x.takeTurn(ctx)
-}
 
 // beginAttempt returns the request as the ticket's backend b is to get it. The error is an
 // *apierror.Error.

@@ -123,3 +123,14 @@ func (p *Proxy) Trusted() http.Handler {
 
 // isTrusted reports whether the request came to a listener for trusted clients.
 func isTrusted(r *http.Request) bool { return r.Context().Value(trustedKey{}) != nil }
+
+// roster returns the tenants, or nil if Services.Tenants does not list them.
+func (p *Proxy) roster() *tenant.Roster {
+	if all, ok := p.services.Tenants.(interface{ Roster() *tenant.Roster }); ok {
+		return all.Roster()
+	}
+	return nil
+}
+
+// headroom is the part of the node's shared limits that the request must leave to more important tenants.
+func (x *admission) headroom() float64 { return x.p.roster().Headroom(x.caller.tenant) }

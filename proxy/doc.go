@@ -10,8 +10,7 @@
 //	           filterBody     steering fields, the cache salt        body_filter.go
 //	           identify       model, chain and session               identify.go, model_resolver.go
 //	           checkLimits    the tenant's rate limits               limits.go
-//	awaitTurn  waitForPlace   until a cache has room for the session session_wait.go
-//	           takeTurn       until a backend has a free slot        queue.go, internal/turn
+//	takeTurn   turn.Take      until there is a place and a slot      queue.go, internal/turn
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
 //	           route          among the backends of this moment      candidates.go, exclusion.go, groups.go
 //	judge                     whole, refused, aborted or broken      end.go, unexplained.go, abort.go

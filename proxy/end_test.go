@@ -88,8 +88,8 @@ func (l *lastRecord) option() rigOption {
 	return with(func(c *rigConfig) { c.Observers = []observe.Observer{l} })
 }
 
-// wantCounts fails the test unless the metrics have these lines, and the backend a has so many errors.
-func (f *virtualFleet) wantCounts(errors int64, lines ...string) {
+// wantMetrics fails the test unless the metrics have these lines.
+func (f *virtualFleet) wantMetrics(lines ...string) {
 	f.Helper()
 	page := httptest.NewRecorder()
 	promhttp.HandlerFor(f.registry, promhttp.HandlerOpts{}).ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/metrics", nil))
@@ -98,6 +98,12 @@ func (f *virtualFleet) wantCounts(errors int64, lines ...string) {
 			f.Errorf("the metrics lack %s", line)
 		}
 	}
+}
+
+// wantCounts is wantMetrics, and wants the backend a to have so many errors.
+func (f *virtualFleet) wantCounts(errors int64, lines ...string) {
+	f.Helper()
+	f.wantMetrics(lines...)
 	if minute, _ := f.proxy.backendStats.LastMinute(); new(minute["a"]).Figures().Errors != errors {
 		f.Errorf("%+v, want %d errors", new(minute["a"]).Figures(), errors)
 	}

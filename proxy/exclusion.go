@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/turn"
 	"kvca/router"
 )
 
@@ -60,7 +61,7 @@ func (r *routing) readFleet() {
 		q.Exclude(b, excludedLost)
 	}
 	r.excludeWithoutPath()
-	r.excludeWithoutShare()
+	r.turns.ExcludeWithoutShare(q, r.backends, r.hasOtherModel)
 }
 
 func (r *routing) excludeWithoutPath() {
@@ -78,10 +79,11 @@ func (r *routing) excludeWithoutPath() {
 // readCandidates is readFleet for a decision. It also excludes the backends that could serve the
 // request, but only as a last resort.
 func (x *admission) readCandidates() {
-	x.routing.readFleet()
-	x.routing.excludeAvoided()
+	r := &x.routing
+	r.readFleet()
+	r.excludeAvoided()
 	x.excludeForSuspect()
-	x.excludeOtherGroups()
+	r.turns.KeepOnSide(&r.request, r.backends, r.sideKey)
 }
 
 // excludeAvoided excludes the backends that have just refused similar requests.
@@ -134,21 +136,9 @@ func (r *routing) replaceable(unwanted ...*router.Backend) (list []*router.Backe
 		return r.request.Eligibility(b) != router.Eligible || slices.Contains(unwanted, b)
 	})
 	for _, b := range unwanted {
-		if slices.ContainsFunc(others, func(other *router.Backend) bool { return canReplace(other, b) }) {
+		if slices.ContainsFunc(others, func(other *router.Backend) bool { return turn.CanReplace(other, b) }) {
 			list = append(list, b)
 		}
 	}
 	return list
-}
-
-// canReplace reports whether other has the role of b, or serves whole requests.
-func canReplace(other, b *router.Backend) bool {
-	role, transfer := other.Role()
-	return sameRole(other, b) || role != router.RolePrefill && !transfer.Required
-}
-
-func sameRole(a, b *router.Backend) bool {
-	role, transfer := a.Role()
-	otherRole, otherTransfer := b.Role()
-	return role == otherRole && transfer == otherTransfer
 }

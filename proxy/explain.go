@@ -67,14 +67,15 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 		return e, err
 	}
 	x.lookupKVIndex()
-	x.routing.request.NeedsSlot = x.usesQueue()
+	request := &turnRequest{x: x}
+	x.routing.request.NeedsSlot = request.Needs().Slot && x.p.turns.LimitsSlots()
 	x.routing.request.MayWait = true
 	if e.Decision, err = x.explainRoute(); err != nil {
 		return e, x.upstreamError(err)
 	}
 	x.p.addHealthReasons(e.Candidates)
-	if x.usesQueue() {
-		e.Room = new(x.p.turns.Room(x.p.turns.PoolOf(&turnRequest{x: x})))
+	if x.routing.request.NeedsSlot {
+		e.Room = new(x.p.turns.RoomFor(request))
 	}
 	e.PrefixChange = x.p.prefixChanges.explain(&x.routing)
 	return e, nil

@@ -227,6 +227,11 @@ func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
 		if r := <-c.session("usual", "tried", ""); r.backend != "new" || r.took > time.Second {
 			c.Errorf("a session of the trial got %v", r)
 		}
-		c.want(<-waiting, 200)
+		if r := <-waiting; r.backend != "new" || r.took > time.Minute+time.Second {
+			c.Errorf("the held session has not followed the share at once: %v", r)
+		}
+		c.wantWaits("place", 1)
+		c.want(c.finish("usual", "late"), 200, `"freed": true`)
+		c.want(c.finish("usual", "tried"), 200, `"freed": true`)
 	})
 }

@@ -8,10 +8,10 @@ import (
 	"mime"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/turn"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -24,7 +24,7 @@ type routing struct {
 	body      *requestBody
 	models    modelResolver
 	blockSize int
-	current   *atomic.Pointer[activeConfig] // client.cfg is that of the request's arrival
+	turns     *turn.Service
 	exclusions
 
 	parser          *bodyParser   // nil once the request is forwarded
@@ -35,7 +35,7 @@ type routing struct {
 	backends        []*router.Backend
 	conversation    uint64 // hash of tenant, model and first message; 0 without messages
 	hasTools        bool
-	groupKey        groupKey
+	sideKey         turn.SideKey
 	lostTokens      int64  // by a change of its tools or system text since the last turn
 	fingerprint     uint64 // see hashPrompt
 	rewrittenTarget string // the path and query for backends, "" for the client's

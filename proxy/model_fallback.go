@@ -118,7 +118,7 @@ func (r *routing) reportModel(m servingModel) {
 }
 
 // switchModel gives back what the request holds of its model, parses the body again for the model that
-// can serve it at this moment, and books the request against that model's limits and caches.
+// can serve it at this moment, and books the request against that model's limits.
 func (x *admission) switchModel() error {
 	r := &x.routing
 	x.release(modelReleases)
@@ -126,20 +126,15 @@ func (x *admission) switchModel() error {
 	if err := x.body.restoreModel(); err != nil {
 		return err
 	}
-	detail, parsedAt, before := r.request.Detail, r.parsedAt, r.parsed.Model
+	parsedAt, before := r.parsedAt, r.parsed.Model
 	if err := x.identify(); err != nil {
 		return err
 	}
 	r.releaseParser()
-	r.request.Detail = detail
 	r.parsedAt = parsedAt
 	r.models.noFallback = r.parsed.Model == before // or a request that names no model would switch for ever
 	x.beginDemand()
-	if err := x.checkLimits(); err != nil {
-		return err
-	}
-	x.takePlace()
-	return nil
+	return x.checkLimits()
 }
 
 // fallbackFaults are the faults of Config.Fallbacks.

@@ -60,7 +60,7 @@ func (x *pick) forward(ctx context.Context) error {
 	if err := x.restrictCandidates(); err != nil {
 		return err
 	}
-	if err := x.awaitTurn(ctx); err == router.ErrNoBackend {
+	if err := x.takeTurn(ctx); err == router.ErrNoBackend {
 		return x.upstreamError(err)
 	} else if err != nil {
 		return err

@@ -38,9 +38,7 @@ type Proxy struct {
 	backendStats      *backendstats.Tracker
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
-	sessionWaits      *sessionWaits
 	turns             *turn.Service
-	reserves          atomic.Pointer[reserveTable] // see currentReserves
 	aborts            *control.AbortLog
 	bodyIDs           sync.Map // see claimBodyID; bounded by the requests in flight
 	enforcer          control.Enforcer
@@ -66,16 +64,12 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
-	p.sessionWaits = newSessionWaits(s.Registerer)
 	p.aborts = control.NewAbortLog()
-	p.turns = turn.New(turn.Config{Router: s.Router, Fleet: s.Pool, Queue: s.Queue, HasTenants: s.Tenants != nil})
-	s.Pool.ObserveChoices(p.turns.Wake)
+	p.turns = turn.New(turn.Config{
+		Router: s.Router, Fleet: s.Pool, Queue: s.Queue, SessionQueue: s.SessionQueue, Registerer: s.Registerer,
+		HasTenants: s.Tenants != nil, Roster: p.roster, Allows: (&modelResolver{pool: s.Pool}).allows,
+	})
 	p.apply(cfg)
-	if s.Queue != nil {
-		s.Queue.SetGroups(p.turns.GroupOf)
-		s.Queue.SetReserves(p.reservesOf)
-		s.Queue.SetReserveScopes(p.reserveScope)
-	}
 	return p, nil
 }
 
@@ -112,11 +106,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 
 func (p *Proxy) apply(cfg Config) {
 	p.current.Store(newActiveConfig(cfg))
-	p.router.SetMaxActive(cfg.MaxActive)
-	p.turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, Shares: cfg.GroupShares})
-	if q := p.services.SessionQueue; q != nil {
-		q.SetMaxWait(cfg.SessionWait)
-	}
+	p.turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 
 // InFlight is the number of requests that are being served.

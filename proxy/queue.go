@@ -3,8 +3,8 @@ package proxy
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
-	"time"
 
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/turn"
@@ -29,45 +29,29 @@ func (p *Proxy) queueLength() int64 {
 	return 0
 }
 
-// usesQueue reports whether the request needs a slot. One that computes nothing, such as a
-// cancellation, does not.
-func (x *admission) usesQueue() bool {
-	e := x.client.endpoint
-	return x.cfg.MaxActive > 0 && x.p.services.Queue != nil && (e.computes || e.socket)
-}
-
 // takeTurn reserves a backend for the next attempt, and makes that the request's ticket. Engines' queues know neither
-// tenants nor deadlines, so the request waits here for a slot, for tenant.Queue.MaxWait at most. If its model loses all
+// tenants nor deadlines, so the request waits here, for a place in a cache and for a slot. If its model loses all
 // eligible backends meanwhile, it goes on with a fallback model. The errors are those of route, errClientGone and an
 // *apierror.Error.
 func (x *admission) takeTurn(ctx context.Context) error {
-	request := &turnRequest{x: x}
-	if !x.usesQueue() {
-		request.prepare()
-		return x.route(ctx, nil)
-	}
-	deadline := time.Now().Add(x.p.services.Queue.MaxWait())
-	for {
-		t, waited, err := x.p.turns.Take(ctx, request, deadline)
-		x.turn = t
-		x.result.Queued += waited
-		switch {
-		case !errors.Is(err, turn.ErrLeft):
-			return request.clientError(ctx, err)
-		case x.isAborted():
-			return errAborted
-		}
-		if err := x.switchModel(); err != nil {
-			return err
-		}
-		request.prepared = false
-	}
+	request := &turnRequest{x: x, admitted: x.ticket != nil}
+	t, waited, err := x.p.turns.Take(ctx, request)
+	x.turn = t
+	x.result.Queued += waited
+	return request.clientError(ctx, err)
 }
 
 // turnRequest implements turn.Request for one attempt.
 type turnRequest struct {
-	x        *admission
+	x *admission
+	// admitted says that the request has had a turn or has waited for one, with this model or another.
+	admitted bool
 	prepared bool
+}
+
+func (t *turnRequest) Needs() turn.Needs {
+	e := t.x.client.endpoint
+	return turn.Needs{Slot: e.computes || e.socket, Place: t.x.routing.request.Place == nil, MayBeHeld: !t.admitted}
 }
 
 func (t *turnRequest) Candidates() (*router.Request, []*router.Backend) {
@@ -80,6 +64,15 @@ func (t *turnRequest) Candidates() (*router.Request, []*router.Backend) {
 }
 
 func (t *turnRequest) MustLeave() bool { return t.x.isAborted() || t.x.routing.hasBetterModel() }
+
+func (t *turnRequest) Leave() error {
+	if t.x.isAborted() {
+		return errAborted
+	}
+	t.admitted = true
+	t.prepared = false
+	return t.x.switchModel()
+}
 
 // Waiter puts a retry first, since it has had its turn already.
 func (t *turnRequest) Waiter() tenant.Waiter {
@@ -94,24 +87,27 @@ func (t *turnRequest) Waiter() tenant.Waiter {
 }
 
 func (t *turnRequest) Book(ctx context.Context, terms turn.Terms) error {
-	t.prepare()
+	t.prepare(ctx)
 	q := &t.x.routing.request
-	q.NeedsSlot = true
+	q.NeedsSlot = terms.NeedsSlot
 	q.MayWait = terms.MayWait
 	q.OthersWait = terms.OthersWait
-	return t.x.route(ctx, t.x.p.reservedBackends(terms.Pool))
+	return t.x.route(ctx, terms.Reserved)
 }
 
 // prepare does what precedes an attempt's routing, once.
-func (t *turnRequest) prepare() {
-	switch {
-	case t.prepared:
-	case t.x.ticket == nil:
-		t.x.lookupKVIndex()
-	default:
-		t.x.p.metrics.retries.Inc()
+func (t *turnRequest) prepare(ctx context.Context) {
+	if t.prepared {
+		return
 	}
 	t.prepared = true
+	s := &t.x.p.services
+	t.x.routing.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
+	if t.x.ticket == nil {
+		t.x.lookupKVIndex()
+	} else {
+		t.x.p.metrics.retries.Inc()
+	}
 }
 
 // clientError turns an error of turn.Service.Take into the client's.

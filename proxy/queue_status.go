@@ -54,7 +54,7 @@ func (p *Proxy) queueStatus() queueStatus {
 				continue
 			}
 			slots, _ := p.router.Slots(side.Backends, p.config().MaxActive)
-			shares = append(shares, p.slotShares(group, side.Name, p.groupReserves(group, side.Name, slots), used)...)
+			shares = append(shares, p.slotShares(group, side.Name, p.turns.GroupReserves(group, side.Name, slots), used)...)
 		}
 	}
 	slices.SortFunc(shares, func(a, b SlotShare) int {

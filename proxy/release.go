@@ -1,6 +1,9 @@
 package proxy
 
-import "kvca/proxy/internal/panics"
+import (
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/panics"
+)
 
 // A request gives back all that it holds through these two lists, whichever way it ends. Whatever a stage
 // reserves has a row here. Each function does nothing if the request holds no such thing, so a stage may
@@ -71,6 +74,13 @@ func (x *admission) releaseTicket() {
 	} else {
 		x.turn.Release(x.ticket.Close)
 	}
+}
+
+// releasePlace ends the session's turn, if the request has a place.
+func (x *admission) releasePlace() {
+	place := x.routing.request.Place
+	x.routing.request.Place = nil
+	place.Close(x.end == attempt.Whole || x.end == attempt.Aborted && x.begun && !x.result.Abandoned) // a job goes on with a turn that it has aborted
 }
 
 // endInFlight takes the request out of Proxy.InFlight.

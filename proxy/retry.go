@@ -40,7 +40,7 @@ type retryState struct {
 func (x *exchange) retryLoop(ctx context.Context) error {
 	var s retryState
 	defer func() { s.split.Close() }()
-	noRoute := x.awaitTurn(ctx)
+	noRoute := x.takeTurn(ctx)
 	if noRoute != nil && noRoute != router.ErrNoBackend {
 		return noRoute
 	}

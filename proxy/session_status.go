@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -47,7 +46,7 @@ func (p *Proxy) Sessions() SessionsStatus {
 
 func (p *Proxy) modelSessions() (list []ModelSessions) {
 	for _, model := range p.pool.Models() {
-		places, overload := p.placeCounts(model), p.router.Overload(model)
+		places, overload := p.turns.PlaceCounts(model), p.router.Overload(model)
 		m := ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
 			Recomputed: overload.Recomputed,
@@ -74,9 +73,9 @@ const (
 func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	wait, pool := p.config().SessionWait, p.pool.SlotSharing(model).Pool
 	members, _ := p.pool.Model(pool)
-	isRecent := func(at *atomic.Int64) bool { return time.Since(time.Unix(0, at.Load())) < cutShortMemory }
+	lastAtLimit, lastFull := p.turns.ServedWithoutPlace()
 	switch policy := p.router.PolicyOf(model); {
-	case isRecent(&p.sessionWaits.lastFull):
+	case time.Since(lastFull) < cutShortMemory:
 		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or bodies of a quarter of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
 	case policy != "cost":
 		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait, or add engines", policy)
@@ -84,7 +83,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
 	case wait == 0:
 		return "set --session-wait so that sessions take turns, or add engines"
-	case isRecent(&p.sessionWaits.lastAtLimit):
+	case time.Since(lastAtLimit) < cutShortMemory:
 		enough := max(advisedPrefills*p.router.WaitersPrefill(pool, members), 2*wait).Round(time.Second)
 		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)
 	case !p.router.CanHold(pool, members):

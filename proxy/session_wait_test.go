@@ -1,14 +1,13 @@
 package proxy
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
@@ -93,9 +92,7 @@ func (c *fullCache) wantServed(pending <-chan reply, held time.Duration) {
 
 func (c *fullCache) wantWaits(reason string, want float64) {
 	c.Helper()
-	if got := testutil.ToFloat64(c.proxy.sessionWaits.ended.WithLabelValues(reason)); got != want {
-		c.Errorf("%v waits ended by %s, want %v", got, reason, want)
-	}
+	c.wantMetrics(fmt.Sprintf("kvca_session_waits_total{reason=%q} %v", reason, want))
 }
 
 func (c *fullCache) setSessionWait(d time.Duration) {
@@ -112,11 +109,11 @@ func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
 		held   time.Duration
 		reason string
 	}{
-		"a session is finished":     {func(c *fullCache) { c.want(c.finish("usual", "r0"), 200, `"freed": true`) }, at, waitPlace},
-		"another tenant names it":   {func(c *fullCache) { c.want(c.finish("first", "r0"), 200, `"freed": false`) }, heldFor, waitLimit},
-		"a drain begins":            {func(c *fullCache) { c.proxy.ReleaseSessions() }, at, waitReleased},
-		"a reload switches it off":  {func(c *fullCache) { c.setSessionWait(0) }, at, waitReleased},
-		"a reload lowers the limit": {func(c *fullCache) { c.setSessionWait(2 * at) }, 2 * at, waitReleased},
+		"a session is finished":     {func(c *fullCache) { c.want(c.finish("usual", "r0"), 200, `"freed": true`) }, at, "place"},
+		"another tenant names it":   {func(c *fullCache) { c.want(c.finish("first", "r0"), 200, `"freed": false`) }, heldFor, "limit"},
+		"a drain begins":            {func(c *fullCache) { c.proxy.ReleaseSessions() }, at, "released"},
+		"a reload switches it off":  {func(c *fullCache) { c.setSessionWait(0) }, at, "released"},
+		"a reload lowers the limit": {func(c *fullCache) { c.setSessionWait(2 * at) }, 2 * at, "released"},
 	} {
 		inFullCache(t, name, 1<<30, func(f *fullCache) {
 			pending := f.session("usual", "held", "")
@@ -153,7 +150,7 @@ func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
 		second := c.turn("usual", "sample-2", strings.Replace(task, "takes long", "is quick", 1))
 		c.finish("usual", "r0")
 		c.wantServed(second, 0)
-		c.wantWaits(waitPlace, 2)
+		c.wantWaits("place", 2)
 		c.proxy.ReleaseSessions()
 		c.want(<-stranger, 200)
 		c.unfinished = append(c.unfinished, first)
@@ -176,7 +173,7 @@ func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
 	inFullCache(t, "", heldBudgetParts*40_000, func(c *fullCache) {
 		pending := c.session("usual", "held", "")
 		c.wantServed(c.session("usual", "too many", ""), 0)
-		c.wantWaits(waitFull, 1)
+		c.wantWaits("full", 1)
 		if advice := c.proxy.overloadAdvice("m", true); !strings.Contains(advice, "raise --body-budget") {
 			c.Errorf("the advice is %q", advice)
 		}
@@ -192,7 +189,7 @@ func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
 		<-c.session("usual", "impatient", "")
 		time.Sleep(time.Second)
 		synctest.Wait()
-		c.wantWaits(waitClientGone, 1)
+		c.wantWaits("client_gone", 1)
 		if s := c.proxy.Sessions().Models[0]; s.Waiting != 0 || s.Running != 2 {
 			c.Errorf("%+v", s)
 		}

@@ -13,7 +13,6 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 )
 
@@ -121,16 +120,12 @@ func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 		f.add("b", delayed(answerTime, chatAnswer))
 		f.wantShares()
 		f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
-		if reserved := f.proxy.reservedBackends(turn.ParsePool("m")); len(reserved) > 0 {
-			f.Errorf("all free slots of the idle %s are reserved", reserved[0].ID)
-		}
 		defer f.beginAs(5, "job", "lora")()
 		f.wantShares("m: job holds 2 of 12, reserved 0, waiting 3, due 5", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
-		if reserved := f.proxy.reservedBackends(turn.ParsePool("m")); len(reserved) != 1 || reserved[0].ID != "c" {
-			f.Errorf("the free slots of %v are reserved, want those of c", reserved)
-		}
 		defer f.beginAs(6, "job", "m")()
 		f.wantShares("m: job holds 8 of 12, reserved 0, waiting 3, due 10", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
+		f.must(f.proxy.RegisterState(f.registry, f.blocks, f.ledger))
+		f.wantMetrics(`kvca_backend_active_requests{backend="c"} 2`)
 	}, withQueue(4), tenants)
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/turn"
 	"kvca/router"
 )
 
@@ -107,7 +108,7 @@ func (x *admission) othersNotRefusing(b *backend.Backend) (list []*backend.Backe
 	r.readFleet()
 	for _, facts := range r.backends {
 		other := x.p.pool.Of(facts)
-		if other != nil && other != b && r.request.Eligibility(facts) == router.Eligible && sameRole(facts, b.Facts()) && !other.Refuses(r.kind()) {
+		if other != nil && other != b && r.request.Eligibility(facts) == router.Eligible && turn.SameRole(facts, b.Facts()) && !other.Refuses(r.kind()) {
 			list = append(list, other)
 		}
 	}

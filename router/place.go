@@ -89,6 +89,9 @@ func (p *Place) Bytes() int64 { return p.turn.Bytes() }
 // NeedsNoRoom reports whether a waiting turn may enter out of order, because others have brought its prompt.
 func (p *Place) NeedsNoRoom() bool { return p.turn.NeedsNoRoom(p.router.now()) }
 
+// Watch signals changed, without blocking, when NeedsNoRoom may have become true. The caller must call stop.
+func (p *Place) Watch(changed chan struct{}) (stop func()) { return p.turn.Watch(changed) }
+
 // Precedence says how far the turn should go ahead of others that wait, from 0 to 1.
 func (p *Place) Precedence() float64 { return p.turn.Precedence() }
 

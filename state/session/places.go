@@ -32,6 +32,8 @@ type Places struct {
 	expiry expiryHeap
 	caches [][]cachePlaces // by slot and rank
 	models map[Key]*modelPlaces
+	// watchers has the channels of Watch, by the key of a landmark.
+	watchers map[uint64]map[chan struct{}]struct{}
 }
 
 // probeKey is what a turn looks for, with each block of its prompt.
@@ -193,6 +195,7 @@ func (t *Places) count(e *placeEntry) {
 	b := t.placesOf(e.Cache)
 	b.count(&e.Place, 1)
 	b.residents = append(b.residents, e)
+	t.wakeWatchers(&e.Place)
 }
 
 // uncount takes a place out of the sums.

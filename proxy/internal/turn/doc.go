@@ -1,4 +1,10 @@
-// Package turn gives a request a slot of a backend under --max-active, and lets it wait while there is none.
+// Package turn lets a request wait until it may run. A request calls Service.Take once for each attempt, and passes three
+// things in it:
+//
+//  1. Its side. In a trial, only the backends of its conversation's side may take it (sides.go, and package group).
+//  2. Its place. Under --session-wait, a session's turn waits until a cache of that side has room for it (places.go). The
+//     router decides that. The place lasts for all attempts.
+//  3. Its slot. Under --max-active, it waits for a free slot that is not reserved for others (slots.go, reserves.go).
 //
 // # What a slot is
 //
@@ -35,7 +41,8 @@
 //   - A change of the fleet or the settings, or an abort, calls Service.Wake. Each waiter then finds its pool anew, and moves
 //     if that is another.
 //   - A waiter's own timer ends its wait for a cached prompt.
+//   - A session that enters a cache wakes the held turns whose prompt it brings.
 //
 // Otherwise a waiter does nothing. The queue has one timer for all waiters, by which it keeps their deadlines and
-// notices slots that peers or foreign requests have freed.
+// notices slots and places that peers, foreign requests or the end of a pause have freed.
 package turn

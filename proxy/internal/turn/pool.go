@@ -75,15 +75,20 @@ func without(backends []*router.Backend, except string) []*router.Backend {
 	return slices.DeleteFunc(slices.Clone(backends), func(b *router.Backend) bool { return slices.Contains(ids, b.ID) })
 }
 
-// poolOf returns the pool of a request for a model, which routing would give one of choices. A request without any is
-// in the pool of the whole model.
-func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
+// sideOf returns the pool of the model's side on which routing would give a request one of choices.
+func (s *Service) sideOf(model string, choices []*router.Backend) Pool {
 	p := Pool{Model: s.cfg.Fleet.SlotSharing(model).Pool}
+	if model != "" && len(choices) > 0 {
+		p.Side = s.settings.Load().Shares.SideOf(choices[0])
+	}
+	return p
+}
+
+// poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model.
+func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
+	p := s.sideOf(model, choices)
 	if len(choices) == 0 {
 		return p
-	}
-	if model != "" {
-		p.Side = s.settings.Load().Shares.SideOf(choices[0])
 	}
 	all := s.Backends(p)
 	switch {
@@ -100,9 +105,9 @@ func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
 	return p
 }
 
-// Room returns the free slots of a pool. It follows the limit of the moment: under an earlier, lower one, later requests
+// room returns the free slots of a pool. It follows the limit of the moment: under an earlier, lower one, later requests
 // would keep a waiter out for good. It is math.MaxInt where there is nothing to wait for.
-func (s *Service) Room(p Pool) int {
+func (s *Service) room(p Pool) int {
 	most, backends := s.settings.Load().MaxActive, s.Backends(p)
 	request := router.Request{}
 	switch {
@@ -126,11 +131,11 @@ func (s *Service) RoomForPeer(name string, backends uint64) (free int, known boo
 	if s.settings.Load().MaxActive == 0 || !sameFleet || !hasOnly {
 		return 0, false
 	}
-	return s.Room(p), true
+	return s.room(p), true
 }
 
-// GroupOf is the function of tenant.Queue.SetGroups.
-func (s *Service) GroupOf(name string) string {
+// groupOf is the function of tenant.Queue.SetGroups.
+func (s *Service) groupOf(name string) string {
 	p := ParsePool(name)
 	return Pool{Model: s.cfg.Fleet.SlotSharing(p.Model).Group, Side: p.Side}.Name()
 }

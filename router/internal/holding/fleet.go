@@ -140,8 +140,13 @@ func (f *Fleet) WaitersPrefill() time.Duration {
 
 // isShort reports whether so many bytes of CBR take no room worth waiting for, in caches of cacheBytes or of
 // an unknown size.
-func isShort(bytes int64, cacheBytes float64) bool {
-	return bytes < session.FullBytes && (cacheBytes == 0 || float64(bytes)*shortPrompts < cacheBytes)
+func isShort(bytes int64, cacheBytes float64) bool { return bytes < shortBelow(cacheBytes) }
+
+func shortBelow(cacheBytes float64) int64 {
+	if cacheBytes == 0 {
+		return session.FullBytes
+	}
+	return min(session.FullBytes, int64(math.Ceil(cacheBytes/shortPrompts)))
 }
 
 // canEverHold reports whether some cache is large enough for a prompt of so many bytes of CBR.

@@ -47,6 +47,20 @@ func (t *Turn) NeedsNoRoom(now time.Duration) bool {
 	return isShort(t.place.PromptBytes-shared, t.cacheBytes)
 }
 
+// Watcher is a Table that can tell when residents get a prefix. See session.Places.Watch.
+type Watcher interface {
+	Watch(p *session.Place, bytes int64, changed chan struct{}) (stop func())
+}
+
+// Watch signals changed when NeedsNoRoom may have become true, until stop. It does nothing unless the table is a Watcher.
+func (t *Turn) Watch(changed chan struct{}) (stop func()) {
+	w, ok := t.table.(Watcher)
+	if !ok {
+		return func() {}
+	}
+	return w.Watch(&t.place, t.place.PromptBytes-shortBelow(t.cacheBytes)+1, changed)
+}
+
 // Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session in the midst of
 // its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a
 // small one has more: it fits sooner, and costs less to compute.

@@ -1,25 +1,13 @@
-package proxy
+package turn
 
 import (
 	"slices"
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
-
-// roster returns the tenants, or nil if Services.Tenants does not list them.
-func (p *Proxy) roster() *tenant.Roster {
-	if all, ok := p.services.Tenants.(interface{ Roster() *tenant.Roster }); ok {
-		return all.Roster()
-	}
-	return nil
-}
-
-// headroom is the part of the node's shared limits that the request must leave to more important tenants.
-func (x *admission) headroom() float64 { return x.p.roster().Headroom(x.caller.tenant) }
 
 // reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has its reserve in the
 // sets of the models that it may use. The table is immutable.
@@ -45,33 +33,33 @@ type reserveSet struct {
 
 // currentReserves returns the table, or nil if no tenant has a reserve. The first call after a change of the tenants or
 // the models builds it.
-func (p *Proxy) currentReserves() *reserveTable {
-	roster := p.roster()
+func (s *Service) currentReserves() *reserveTable {
+	roster := s.cfg.Roster()
 	if len(roster.Reserving()) == 0 {
 		return nil
 	}
-	table, sharing := p.reserves.Load(), p.pool.SharingTable()
+	table, sharing := s.reserves.Load(), s.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
-		table = p.buildReserveTable(roster, sharing)
-		p.reserves.Store(table)
+		table = s.buildReserveTable(roster, sharing)
+		s.reserves.Store(table)
 	}
 	return table
 }
 
-func (p *Proxy) buildReserveTable(roster *tenant.Roster, sharing *backend.SharingTable) *reserveTable {
+func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.SharingTable) *reserveTable {
 	table := &reserveTable{roster: roster, sharing: sharing, sets: make(map[string]*reserveSet), narrow: make(map[string][]*reserveSet)}
 	models := make(map[string][]string) // by pool
-	for model, s := range *sharing {
-		models[s.Pool] = append(models[s.Pool], model)
+	for model, shared := range *sharing {
+		models[shared.Pool] = append(models[shared.Pool], model)
 	}
-	resolver, tables := modelResolver{pool: p.pool}, make(reserveTables)
+	tables := make(reserveTables)
 	mayUse := func(t *tenant.Tenant, pool string) bool {
-		return slices.ContainsFunc(models[pool], func(model string) bool { return resolver.allows(t, model) })
+		return slices.ContainsFunc(models[pool], func(model string) bool { return s.cfg.Allows(t, model) })
 	}
 	for pool := range models {
 		group := (*sharing)[pool].Group
 		set := &reserveSet{model: pool, backends: make(map[string]bool)}
-		members, _ := p.pool.Model(pool)
+		members, _ := s.cfg.Fleet.Model(pool)
 		for _, b := range members {
 			set.backends[b.ID] = true
 		}
@@ -136,17 +124,17 @@ func (s *reserveSet) isPartOf(other *reserveSet) bool {
 
 // reserveSetOf returns the reserves in a model's backends. It returns nil if no tenant has a reserve, no backend serves
 // the model, or slots are not limited.
-func (p *Proxy) reserveSetOf(model string) *reserveSet {
-	table := p.currentReserves()
-	if table == nil || p.config().MaxActive == 0 {
+func (s *Service) reserveSetOf(model string) *reserveSet {
+	table := s.currentReserves()
+	if table == nil || s.settings.Load().MaxActive == 0 {
 		return nil
 	}
 	return table.sets[(*table.sharing)[model].Pool]
 }
 
 // reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
-func (p *Proxy) reservesIn(table *waitlist.ReserveTable, model, side string) tenant.Reserves {
-	slots, free := p.router.Slots(p.turns.Backends(turn.Pool{Model: model, Side: side}), p.config().MaxActive)
+func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) tenant.Reserves {
+	slots, free := s.cfg.Router.Slots(s.Backends(Pool{Model: model, Side: side}), s.settings.Load().MaxActive)
 	if table == nil {
 		table = noReserves
 	}
@@ -158,23 +146,23 @@ var noReserves = waitlist.NewReserveTable(nil)
 // reservesOf is the function of tenant.Queue.SetReserves. A request must leave free the reserves of its model, and
 // those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
 // some of its backends are Nested. Each side of a trial has its own.
-func (p *Proxy) reservesOf(pool string) []tenant.Reserves {
-	parsed := turn.ParsePool(pool)
+func (s *Service) reservesOf(pool string) []tenant.Reserves {
+	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
-	set := p.reserveSetOf(model)
+	set := s.reserveSetOf(model)
 	if set == nil {
 		return nil
 	}
-	all := []tenant.Reserves{p.reservesIn(set.all, model, side)}
+	all := []tenant.Reserves{s.reservesIn(set.all, model, side)}
 	for _, other := range set.within {
-		all = append(all, p.reservesIn(other.all, other.model, side))
+		all = append(all, s.reservesIn(other.all, other.model, side))
 	}
 	for _, other := range set.nested {
-		r := p.reservesIn(other.only, other.model, side)
+		r := s.reservesIn(other.only, other.model, side)
 		r.Nested = true
 		all = append(all, r)
 		if other.backends[pin] {
-			all = append(all, p.reservesIn(other.all, other.model, side))
+			all = append(all, s.reservesIn(other.all, other.model, side))
 		}
 	}
 	all = slices.DeleteFunc(all, func(r tenant.Reserves) bool { return r.Slots == 0 })
@@ -185,36 +173,36 @@ func (p *Proxy) reservesOf(pool string) []tenant.Reserves {
 }
 
 // reserveScope is the function of tenant.Queue.SetReserveScopes. It names all that reservesOf reads of a pool.
-func (p *Proxy) reserveScope(pool string) string {
-	parsed := turn.ParsePool(pool)
+func (s *Service) reserveScope(pool string) string {
+	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
-	if set := p.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(s *reserveSet) bool { return s.backends[pin] }) {
+	if set := s.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(other *reserveSet) bool { return other.backends[pin] }) {
 		return pool
 	}
-	return turn.Pool{Model: model, Side: side}.Name()
+	return Pool{Model: model, Side: side}.Name()
 }
 
 // reservedBackends returns those of a pool's backends whose free slots are all kept for tenants that can use no others.
 // The queue leaves that many slots free, but can't choose which. So an admitted request should take another backend if
 // one has a free slot.
-func (p *Proxy) reservedBackends(pool turn.Pool) (reserved []*router.Backend) {
-	side, set := pool.Side, p.reserveSetOf(pool.Model)
+func (s *Service) reservedBackends(pool Pool) (reserved []*router.Backend) {
+	side, set := pool.Side, s.reserveSetOf(pool.Model)
 	if set == nil {
 		return nil
 	}
 	for _, other := range set.nested {
-		if p.services.Queue.IsReserved(pool.Name(), p.reservesIn(other.only, other.model, side)) {
-			reserved = append(reserved, p.turns.Backends(turn.Pool{Model: other.model, Side: side})...)
+		if s.cfg.Queue.IsReserved(pool.Name(), s.reservesIn(other.only, other.model, side)) {
+			reserved = append(reserved, s.Backends(Pool{Model: other.model, Side: side})...)
 		}
 	}
 	return reserved
 }
 
-// groupReserves returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
+// GroupReserves returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
 // in several of its sets has the largest.
-func (p *Proxy) groupReserves(group, side string, slots int) tenant.Reserves {
+func (s *Service) GroupReserves(group, side string, slots int) tenant.Reserves {
 	whole := tenant.Reserves{Slots: slots, Percent: make(map[string]float64)}
-	table := p.currentReserves()
+	table := s.currentReserves()
 	if table == nil || table.sets[group] == nil || slots == 0 {
 		return whole
 	}
@@ -223,9 +211,9 @@ func (p *Proxy) groupReserves(group, side string, slots int) tenant.Reserves {
 			whole.Percent[name] = max(whole.Percent[name], percent*float64(r.Slots)/float64(slots))
 		}
 	}
-	add(p.reservesIn(table.sets[group].all, group, side))
+	add(s.reservesIn(table.sets[group].all, group, side))
 	for _, set := range table.narrow[group] {
-		add(p.reservesIn(set.only, set.model, side))
+		add(s.reservesIn(set.only, set.model, side))
 	}
 	return whole
 }

@@ -1,0 +1,182 @@
+package turn
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/state"
+	"kvca/state/session"
+)
+
+// placePoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it. It is part of the
+// peer protocol.
+const placePoolPrefix = "\nsessions\n"
+
+// IsPlacePool reports whether a peer's name of a pool belongs to Config.SessionQueue.
+func IsPlacePool(name string) bool { return strings.HasPrefix(name, placePoolPrefix) }
+
+// ReleaseSessions serves all held turns, and holds no further one.
+func (s *Service) ReleaseSessions() {
+	s.released.Store(true)
+	s.Wake()
+}
+
+// sessionWait is the limit that is in force, 0 if no turn is held.
+func (s *Service) sessionWait() time.Duration {
+	if s.cfg.SessionQueue == nil || s.released.Load() {
+		return 0
+	}
+	return s.settings.Load().SessionWait
+}
+
+// placeRoom lets one session of so many bytes of CBR enter at a time.
+func (s *Service) placeRoom(pool Pool, bytes int64) int {
+	if s.cfg.Router.HasPlace(pool.Name(), s.Backends(pool), bytes) {
+		return 1
+	}
+	return 0
+}
+
+// PlaceRoomForPeer is the function of tenant.Queue.ShareSized. Its results are like those of RoomForPeer.
+func (s *Service) PlaceRoomForPeer(name string, backends uint64, bytes int64) (free int, known bool) {
+	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
+	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 || backends != 0 && backends != s.cfg.Fleet.Fingerprint(pool.Model) {
+		return 0, false
+	}
+	return s.placeRoom(pool, bytes), true
+}
+
+// PlaceCounts sums up the places of a model on all sides. They are 0 for a model that another one stands for.
+func (s *Service) PlaceCounts(model string) router.PlaceCounts {
+	sum := s.cfg.Router.PlaceCounts(model)
+	for name := range s.settings.Load().Shares {
+		side := s.cfg.Router.PlaceCounts(Pool{Model: model, Side: name}.Name())
+		sum.Residents += side.Residents
+		sum.Waiters += side.Waiters
+		sum.LongestWait = max(sum.LongestWait, side.LongestWait)
+	}
+	return sum
+}
+
+// takePlace sets the request's router.Request.Place. With mayHold, it holds a session's turn until a cache has room for
+// it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
+// one, and keeps its age. The only error is the context's.
+func (w *waiter) takePlace(ctx context.Context, mayHold bool) error {
+	h := hold{waiter: w, began: time.Now(), limit: w.sessionWait()}
+	if h.limit == 0 {
+		return nil
+	}
+	reason := ""
+	for h.ask() {
+		if !mayHold {
+			h.place.Enter(w.Backends(h.pool))
+			break
+		}
+		if reason = h.wait(ctx); !h.moves {
+			break
+		}
+		h.place.Close(false)
+		reason = waitPlace
+	}
+	if reason != "" {
+		w.heldTurns.count(reason, time.Since(h.began))
+	}
+	return ctx.Err()
+}
+
+// hold is one call of takePlace.
+type hold struct {
+	*waiter
+	began time.Time
+	limit time.Duration // of its beginning; a reload may lower it, but not raise it
+	pool  Pool
+	place *router.Place
+	moves bool // the last wait ended because the turn belongs in another pool
+}
+
+// placePool returns the pool in whose caches the request's session belongs at this moment.
+func (h *hold) placePool() (Pool, *router.Request, []*router.Backend) {
+	q, backends := h.request.Candidates()
+	return h.sideOf(q.Model, h.cfg.Router.Choices(q, backends)), q, backends
+}
+
+// ask asks for room in a cache, and reports whether the turn has to wait for it.
+func (h *hold) ask() (waits bool) {
+	pool, q, backends := h.placePool()
+	described := h.request.Waiter()
+	owner := session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
+	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), router.Applicant{Pool: pool.Name(), Owner: owner})
+	h.pool = pool
+	h.place = q.Place
+	h.moves = false
+	return h.place != nil && h.place.Waits()
+}
+
+// wait holds the turn in its pool, and lets it enter unless it moves or leaves. It returns why the wait has ended, or ""
+// if there was none.
+func (h *hold) wait(ctx context.Context) (reason string) {
+	changed := h.subscribe()
+	defer h.unsubscribe(changed)
+	defer h.place.Watch(changed)()
+	lowered := time.AfterFunc(h.limit, func() { state.Wake(changed) })
+	defer lowered.Stop()
+
+	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
+	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
+	described.Size = bytes
+	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
+	described.Cached = h.place.Precedence
+	described.Since = h.began
+	described.Deadline = h.began.Add(h.limit)
+	described.Changed = changed
+	described.Requeue = func() bool { return h.mustEnd(lowered) }
+	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
+	h.waited += waited
+	if err == nil && waited > 0 {
+		defer h.cfg.SessionQueue.Booked(name)
+	}
+	if waited > 0 || err != nil {
+		reason = h.reasonOf(err)
+	}
+	if !h.moves && ctx.Err() == nil && !h.request.MustLeave() {
+		h.place.Enter(h.Backends(pool))
+	}
+	return reason
+}
+
+// mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to a limit that a reload
+// has lowered.
+func (h *hold) mustEnd(lowered *time.Timer) bool {
+	if limit := h.sessionWait(); limit < h.limit {
+		left := limit - time.Since(h.began)
+		if left <= 0 {
+			return true
+		}
+		lowered.Reset(left)
+	}
+	if h.request.MustLeave() || h.place.NeedsNoRoom() {
+		return true
+	}
+	pool, _, _ := h.placePool()
+	h.moves = pool != h.pool
+	return h.moves
+}
+
+// reasonOf names the result of tenant.Queue.Enter.
+func (h *hold) reasonOf(err error) string {
+	switch {
+	case err == nil, errors.Is(err, tenant.ErrRequeue) && h.place.NeedsNoRoom():
+		return waitPlace
+	case errors.Is(err, tenant.ErrWaited):
+		return waitLimit
+	case errors.Is(err, tenant.ErrQueueFull):
+		return waitFull
+	case errors.Is(err, tenant.ErrRequeue):
+		return waitReleased
+	}
+	return waitClientGone
+}

@@ -1,0 +1,147 @@
+package turn
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"kvca/proxy/tenant"
+	"kvca/proxy/timing"
+	"kvca/router"
+)
+
+const (
+	// settleTime is how long a request keeps its admission after it has found no slot, before it tries once more. By then
+	// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about a slot.
+	settleTime = 10 * time.Millisecond
+	// noFleet is a fingerprint of backends that no peer has, so peers decline to schedule a waiter with it.
+	noFleet = math.MaxUint64
+)
+
+// takeSlot waits until the request is booked on a slot, for tenant.Queue.MaxWait over all its models.
+func (w *waiter) takeSlot(ctx context.Context) (Turn, error) {
+	if w.deadline.IsZero() {
+		w.deadline = time.Now().Add(w.cfg.Queue.MaxWait())
+	}
+	for !w.request.MustLeave() {
+		t, err := w.try(ctx)
+		var full *router.FullError
+		switch {
+		case errors.As(err, &full) && full.Backend != nil:
+			w.awaited = newCacheWait(full, w.deadline)
+		case full != nil && !time.Now().Before(w.deadline):
+			return Turn{}, tenant.ErrWaited
+		case full != nil, errors.Is(err, tenant.ErrRequeue):
+		case errors.Is(err, tenant.ErrQueueFull) && w.awaited.lasts():
+			w.awaited.end() // another backend may have a slot
+		default:
+			return t, err
+		}
+	}
+	return Turn{}, errLeave
+}
+
+// RoomFor returns the free slots of the pool in which a request would wait.
+func (s *Service) RoomFor(r Request) int {
+	w := waiter{Service: s, request: r}
+	pool, _ := w.findPool()
+	return s.room(pool)
+}
+
+// findPool returns where the request belongs at this moment. waits is false if it has no backend to wait for.
+func (w *waiter) findPool() (pool Pool, waits bool) {
+	q, backends := w.request.Candidates()
+	if q.Pin == nil && w.AwaitsEngine(q.Model) {
+		return Pool{Model: q.Model}, true
+	}
+	choices := w.cfg.Router.Choices(q, backends)
+	if w.awaited.lasts() && slices.Contains(choices, w.awaited.backend) {
+		choices = []*router.Backend{w.awaited.backend}
+	}
+	return w.poolOf(q.Model, choices), len(choices) > 0
+}
+
+// try gets the request admitted in its pool, and books it. With an error it holds nothing.
+func (w *waiter) try(ctx context.Context) (Turn, error) {
+	queue := w.cfg.Queue
+	pool, waits := w.findPool()
+	t, described := Turn{queue: queue, pool: pool.Name()}, w.request.Waiter()
+	if !waits {
+		return w.book(ctx, line{pool, described.Class}, t) // for routing's error
+	}
+	if w.cfg.HasTenants {
+		t.lease = new(tenant.Lease)
+	}
+	service := w.Service
+	room := func() int { return service.room(pool) }
+	if slot, entered := queue.TryLease(t.pool, described.Tenant, t.lease, room); entered {
+		defer slot.Release()
+	} else {
+		described.Lease = t.lease
+		if err := w.wait(ctx, pool, described, room); err != nil {
+			return Turn{}, err
+		}
+		defer queue.Booked(t.pool)
+		if w.mustMove(pool) {
+			t.lease.Release()
+			return Turn{}, tenant.ErrRequeue
+		}
+	}
+	return w.book(ctx, line{pool, described.Class}, t)
+}
+
+// mustMove reports whether the request waits in the wrong pool, or in vain.
+func (w *waiter) mustMove(from Pool) bool {
+	pool, waits := w.findPool()
+	return pool != from || !waits || w.request.MustLeave()
+}
+
+// wait returns once the queue has admitted the request. Its errors are those of tenant.Queue.Wait.
+func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, room tenant.Room) error {
+	at := line{pool, described.Class}
+	w.addWaiters(at, 1)
+	defer w.addWaiters(at, -1)
+	changed := w.subscribe()
+	defer w.unsubscribe(changed)
+	if w.awaited.lasts() {
+		stop := w.awaited.begin(changed)
+		defer stop()
+	}
+	described.Deadline = w.deadline
+	described.Changed = changed
+	described.Requeue = func() bool {
+		w.awaited.endRound(func() bool { return w.othersWait(at) })
+		return w.mustMove(pool)
+	}
+	described.Backends = w.cfg.Fleet.Fingerprint(pool.Model)
+	if pool.Only == "" && w.AwaitsEngine(pool.Model) {
+		described.Backends = noFleet
+	}
+	waited, err := w.cfg.Queue.Wait(ctx, pool.Name(), described, room)
+	w.waited += waited
+	return err
+}
+
+// book lets an admitted request take its slot. With an error or a panic it ends the lease.
+func (w *waiter) book(ctx context.Context, at line, t Turn) (booked Turn, err error) {
+	defer func() {
+		if booked.queue == nil {
+			t.lease.Release()
+		}
+	}()
+	terms := Terms{NeedsSlot: true, MayWait: w.awaited == nil, OthersWait: w.othersWait(at), Reserved: w.reservedBackends(at.pool)}
+	err = w.request.Book(ctx, terms)
+	if full := (*router.FullError)(nil); errors.As(err, &full) && full.Backend == nil {
+		if !timing.Sleep(ctx, settleTime) {
+			return Turn{}, ctx.Err()
+		}
+		w.waited += settleTime
+		err = w.request.Book(ctx, terms)
+	}
+	if err != nil {
+		return Turn{}, err
+	}
+	return t, nil
+}
