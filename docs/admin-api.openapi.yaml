@@ -408,7 +408,7 @@ components:
           description: The groups of each base model that has any.
           items:
             type: object
-            required: [model, group, share_percent, rest, backends, eligible, last_minute]
+            required: [model, group, share_percent, rest, backends, eligible, last_minute, trial]
             properties:
               model: { type: string }
               group: { type: string, description: Empty for the backends without a group. }
@@ -417,6 +417,38 @@ components:
               backends: { type: integer }
               eligible: { type: integer, description: Those that are in service. }
               last_minute: { $ref: "#/components/schemas/LastMinute" }
+              trial:
+                type: object
+                description: What the group has answered of this model since the shares were set, over all nodes. A figure is null if no answer shows it.
+                required: [real_percent, far_from_share, answers, errors, output_tokens, load, cached_share, ttft_ms, tpot_ms]
+                properties:
+                  since: { type: string, format: date-time, description: Absent before the model's first attempt. }
+                  real_percent: { type: [number, "null"], description: Its part of the model's answers. }
+                  far_from_share: { type: boolean }
+                  answers: { type: integer }
+                  errors: { type: integer, description: "Attempts that failed, also within a stream." }
+                  output_tokens: { type: [number, "null"], description: The mean length of an answer. }
+                  load: { type: [number, "null"], description: The mean number of requests on an engine while it wrote an answer. }
+                  cached_share: { type: [number, "null"] }
+                  ttft_ms: { type: [number, "null"] }
+                  tpot_ms: { type: [number, "null"], description: "The geometric mean, at whatever load the streams met." }
+                  against: { type: string, description: The group that it is compared with; absent for the backends that get the rest. }
+                  comparison:
+                    type: object
+                    description: "Absent for the side that the others are compared with, and at the share 0."
+                    required: [verdict, summary, measures]
+                    properties:
+                      verdict: { type: string, enum: [worse, undecided, longer, better, alike] }
+                      summary: { type: string }
+                      measures:
+                        type: array
+                        items:
+                          type: object
+                          required: [name, verdict, text]
+                          properties:
+                            name: { type: string, enum: [errors, length, time_per_token] }
+                            verdict: { type: string, enum: [worse, undecided, longer, better, alike] }
+                            text: { type: string }
         findings:
           type: array
           description: All that the node finds wrong with caches and engines.
@@ -424,7 +456,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs or refused_file." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed or refused_file." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }

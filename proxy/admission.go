@@ -7,6 +7,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
+	"kvca/proxy/internal/trial"
 	"kvca/proxy/internal/turn"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
@@ -28,18 +29,19 @@ type admission struct {
 	body    requestBody
 	routing routing // the model, the prompt's chain and the candidates
 
-	demands     [2]*backend.Demand // see beginDemand
-	work        backend.Work       // of the last attempt
-	end         attempt.End        // of the last attempt
-	sentAt      time.Time          // of the last attempt
-	refusals    refusalState
-	turn        turn.Turn // that goes with the ticket
-	abort       abortState
-	query       *kvlookup.Query // nil unless the KV index was asked
-	ticket      *router.Ticket  // of the last attempt
-	holdsTicket bool            // releaseTicket is due
-	job         *backgroundJob  // nil unless the ticket may outlast the request
-	begun       bool            // the router knows that the backend has begun its answer
+	demands      [2]*backend.Demand // see beginDemand
+	work         backend.Work       // of the last attempt
+	end          attempt.End        // of the last attempt
+	sentAt       time.Time          // of the last attempt
+	writingSince trial.LoadReading  // see countForTrial
+	refusals     refusalState
+	turn         turn.Turn // that goes with the ticket
+	abort        abortState
+	query        *kvlookup.Query // nil unless the KV index was asked
+	ticket       *router.Ticket  // of the last attempt
+	holdsTicket  bool            // releaseTicket is due
+	job          *backgroundJob  // nil unless the ticket may outlast the request
+	begun        bool            // the router knows that the backend has begun its answer
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool

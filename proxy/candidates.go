@@ -69,7 +69,7 @@ func currentBackends(pool *backend.Pool, model string, pin *router.Backend) []*r
 
 // origin is what a breaker needs to know of the request.
 func (r *routing) origin() backend.Origin {
-	return backend.Origin{Prompt: r.fingerprint, Client: r.clientName()}
+	return backend.Origin{Prompt: r.fingerprint, Client: r.clientName(), Model: r.parsed.Model, Conversation: r.sideKey.Hash}
 }
 
 func (r *routing) clientName() string { return r.client.name(r.models.caller) }

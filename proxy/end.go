@@ -70,7 +70,7 @@ func (x *admission) noteFailure(o *attempt.Outcome) {
 	}
 	o.Reported = true
 	if x.refusals.moved && x.isUnexplained(o) { // the error has followed the request from another engine
-		x.p.backendStats.CountError(o.Source.ID(), failure)
+		x.p.countFailure(o.Source, failure, x.routing.origin())
 		return
 	}
 	o.Source.ReportEnd(failure, x.routing.origin())

@@ -37,6 +37,7 @@ func (x *admission) countForBackend(r *observe.Record) {
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Decision != nil && !x.unknownSource && x.routing.request.Work != router.WorkNone {
 		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: answered, Empty: x.answeredEmpty, LostTokens: x.routing.lostTokens})
+		x.p.countForTrial(&x.routing, r, x.ticket.Backend, x.writingSince)
 	}
 }
 
@@ -58,6 +59,7 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 			pause = min(diagnoseEvery+time.Duration(bytes/reportBytesPerSecond)*time.Second, maxDiagnosePause)
 		}
 		p.backendStats.Forget(func(id string) bool { return p.pool.Get(id) == nil })
+		p.backendStats.Trials.SetGroups(p.groupsOfModels())
 		log.Write(p.services.Logger, p.currentFindings(m), time.Now())
 	}
 }
@@ -72,6 +74,7 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 	blocks := m.Stats()
 	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
 	fleet.EmptyGroups, fleet.UnsharedGroups = p.unmatchedGroups()
+	fleet.Trials = p.trials()
 	fleet.Losses = p.engineState.Losses()
 	fleet.UndividedModels = p.undividedModels()
 	if p.services.RefusedFiles != nil {

@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/group"
+	"kvca/proxy/internal/trial"
 	"kvca/router"
 	"kvca/state/collect"
 )
@@ -27,6 +28,8 @@ type GroupStatus struct {
 	Eligible int `json:"eligible"`
 	// LastMinute is what they have answered for all nodes, whichever model was asked for.
 	LastMinute BackendFigures `json:"last_minute"`
+	// Trial is what they have answered of this model since the shares were set, and the verdict.
+	Trial TrialResult `json:"trial"`
 }
 
 // groupStatus lists the groups of the base models that have any, by model and name. minute may be nil.
@@ -34,13 +37,16 @@ func (p *Proxy) groupStatus(minute map[string]backendstats.Tally) (list []GroupS
 	if !p.pool.MayHaveGroups() {
 		return nil
 	}
+	records := p.backendStats.Trials.Records()
 	for _, model := range p.pool.BaseModels() {
 		members, _ := p.pool.Model(model)
 		if !slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Group() != "" }) {
 			continue
 		}
-		for _, side := range p.config().shares().Divide(members) {
-			list = append(list, describeGroups(model, side, minute)...)
+		sides := p.config().shares().Divide(members)
+		results := records[model].Results(trialSides(sides))
+		for _, side := range sides {
+			list = append(list, describeGroups(model, side, minute, results)...)
 		}
 	}
 	slices.SortFunc(list, func(a, b GroupStatus) int {
@@ -49,8 +55,15 @@ func (p *Proxy) groupStatus(minute map[string]backendstats.Tally) (list []GroupS
 	return list
 }
 
+func trialSides(sides []group.Side) (list []trial.Side) {
+	for _, side := range sides {
+		list = append(list, trial.Side{Name: side.Name, Groups: groupNames(side.Backends), Percent: side.Percent})
+	}
+	return list
+}
+
 // describeGroups returns the groups of one side.
-func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally) (list []GroupStatus) {
+func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally, results map[string]TrialResult) (list []GroupStatus) {
 	byName := make(map[string][]*router.Backend)
 	for _, b := range side.Backends {
 		byName[b.Group()] = append(byName[b.Group()], b)
@@ -65,6 +78,7 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 			}
 		}
 		g.LastMinute = sum.Figures()
+		g.Trial = results[name]
 		list = append(list, g)
 	}
 	return list

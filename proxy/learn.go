@@ -68,6 +68,9 @@ func (x *admission) noteOutput(o *attempt.Outcome) {
 	x.begun = true
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.ticket.Begin()
+	if o.Answer.Events {
+		x.writingSince = x.p.readTrialLoad(x.ticket.Backend, 0)
+	}
 	if !x.unknownSource {
 		backend.MarkOutput(o.RawBody)
 	}

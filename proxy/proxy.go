@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
@@ -59,7 +60,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.backendStats = backendstats.NewTracker()
 	p.backendStats.GroupOf = p.groupOfBackend
-	s.Pool.ObserveFailureKinds(p.backendStats.CountError)
+	s.Pool.ObserveFailureOrigins(p.countFailure)
 	p.pickerRefusals = newPickerRefusals(s.Logger, s.Registerer)
 	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
@@ -106,6 +107,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 
 func (p *Proxy) apply(cfg Config) {
 	p.current.Store(newActiveConfig(cfg))
+	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
 	p.turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 

@@ -14,6 +14,7 @@ import (
 func (x *admission) countAttempt() {
 	x.notePrompt()
 	x.sentAt = time.Now()
+	x.writingSince = x.p.readTrialLoad(x.ticket.Backend, 1)
 	if x.result.Attempts++; x.result.Attempts == 1 {
 		x.result.Gateway = x.sentAt.Sub(x.result.Began) - x.result.Queued
 		x.p.metrics.gateway(x.sentAt.Sub(x.routing.parsedAt) - x.result.Queued)

@@ -13,7 +13,7 @@ import (
 // writeGroups prints the groups of each model side by side, if there are any.
 func writeGroups(w io.Writer, s *proxy.Status) {
 	if len(s.Groups) > 0 {
-		fmt.Fprintln(w, "\nGROUP\tMODEL\tSHARE\tIN SERVICE\t"+figureTitles+"\tBACKENDS")
+		fmt.Fprintln(w, "\nGROUP\tMODEL\tSHARE\tIN SERVICE\tBACKENDS")
 	}
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -21,9 +21,10 @@ func writeGroups(w io.Writer, s *proxy.Status) {
 		if g.Rest {
 			share += " (rest)"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%s\t%s\n",
-			cmp.Or(g.Group, "(none)"), g.Model, share, g.Eligible, g.Backends, figureCells(&g.LastMinute), someOfGroup(s, g))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%s\n",
+			cmp.Or(g.Group, "(none)"), g.Model, share, g.Eligible, g.Backends, someOfGroup(s, g))
 	}
+	writeTrials(w, s.Groups)
 }
 
 // someOfGroup names the first backends of a group.

@@ -55,10 +55,10 @@ type Pool struct {
 	clients      recentClients
 	search       modelSearch
 	entering     entryChecks
-	spellings    atomic.Pointer[dialect.Spellings]          // nil after a change of models; written under mu
-	roleWaits    atomic.Pointer[RoleWaits]                  // nil for none
-	onFailure    atomic.Pointer[func(id string, f Failure)] // nil for none
-	onChoices    atomic.Pointer[func()]                     // nil for none
+	spellings    atomic.Pointer[dialect.Spellings]               // nil after a change of models; written under mu
+	roleWaits    atomic.Pointer[RoleWaits]                       // nil for none
+	onFailure    atomic.Pointer[func(*Backend, Failure, Origin)] // nil for none
+	onChoices    atomic.Pointer[func()]                          // nil for none
 	hadRoles     atomic.Bool
 	hadGroups    atomic.Bool
 	hadGuarded   atomic.Bool

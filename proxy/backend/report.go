@@ -14,6 +14,9 @@ type Origin struct {
 	Prompt uint64
 	// Client is the tenant, or else the client's address; "" if unknown.
 	Client string
+	// Model and Conversation are only passed on, to the observer of ObserveFailureOrigins.
+	Model        string
+	Conversation uint64
 }
 
 // Report is ReportEnd for a request of an unknown client. chain is Origin.Prompt.
@@ -43,7 +46,7 @@ func (b *Backend) ReportEnd(f Failure, from Origin) {
 	default:
 		b.recordFailure(f, from)
 		if observe := b.pool.onFailure.Load(); observe != nil {
-			(*observe)(b.config.ID, f)
+			(*observe)(b, f, from)
 		}
 	}
 }
@@ -54,7 +57,14 @@ func (p *Pool) ObserveFailures(observe func(id string)) {
 }
 
 // ObserveFailureKinds is ObserveFailures with the kind of each failure. Either replaces the earlier observer.
-func (p *Pool) ObserveFailureKinds(observe func(id string, f Failure)) { p.onFailure.Store(&observe) }
+func (p *Pool) ObserveFailureKinds(observe func(id string, f Failure)) {
+	p.ObserveFailureOrigins(func(b *Backend, f Failure, _ Origin) { observe(b.config.ID, f) })
+}
+
+// ObserveFailureOrigins is ObserveFailureKinds with the origin of each request. It too replaces the earlier observer.
+func (p *Pool) ObserveFailureOrigins(observe func(*Backend, Failure, Origin)) {
+	p.onFailure.Store(&observe)
+}
 
 func (b *Backend) recordSuccess(from Origin) {
 	b.ReportBegin()

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"kvca/proxy/internal/trial"
 	"kvca/proxy/internal/upstream"
 )
 
@@ -32,6 +33,8 @@ type Tracker struct {
 	started time.Time
 	// GroupOf returns a backend's group, or false if it is not to be counted in any. Set it before the first count.
 	GroupOf func(id string) (Group, bool)
+	// Trials has the counts since the shares were set. They go to the peers with the last minute.
+	Trials trial.Recorder
 
 	mu      sync.Mutex
 	own     map[string]*history
@@ -78,6 +81,14 @@ func (t *Tracker) CountError(id string, f upstream.Failure) {
 	t.add(id, &tally)
 }
 
+// ReportsCached reports whether answers of the backend have had a count of cached tokens. Some engines leave out one that is 0.
+func (t *Tracker) ReportsCached(id string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h := t.own[id]
+	return h != nil && h.total[CachedTokens] > 0
+}
+
 // add needs t.mu.
 func (t *Tracker) add(id string, tally *Tally) {
 	h := t.own[id]
@@ -108,6 +119,7 @@ func (t *Tracker) add(id string, tally *Tally) {
 
 // Forget drops the backends that are gone, and the groups that no other one is in.
 func (t *Tracker) Forget(isGone func(id string) bool) {
+	t.Trials.ForgetBackends(isGone)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.own, func(id string, _ *history) bool { return isGone(id) })
@@ -144,11 +156,13 @@ func (t *Tracker) ownMinute() map[string]Tally {
 // report is what a node tells its peers.
 type report struct {
 	Backends map[string]Tally `json:"backends"`
+	Trials   trial.Report     `json:"trials"`
 }
 
-// Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend.
+// Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
+// and 2 kB for each group.
 func (t *Tracker) Report() []byte {
-	text, _ := json.Marshal(report{t.ownMinute()}) // numbers and strings can't fail
+	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report()}) // numbers and strings can't fail
 	return text
 }
 
@@ -157,6 +171,7 @@ func (t *Tracker) Report() []byte {
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
 	var missing []string
+	var trials []trial.Report
 	for node, text := range reports {
 		var r report
 		if json.Unmarshal(text, &r) != nil || r.Backends == nil || len(r.Backends) > maxBackends {
@@ -164,7 +179,9 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 			continue
 		}
 		addNode(sum, r.Backends)
+		trials = append(trials, r.Trials)
 	}
+	t.Trials.SetPeers(trials)
 	slices.Sort(missing)
 	t.mu.Lock()
 	defer t.mu.Unlock()

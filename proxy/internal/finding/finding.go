@@ -3,7 +3,7 @@
 // what [Diagnose] returns.
 //
 // A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
-// give. The rules look at the last minute, or ten for restarts, and keep no state.
+// give. The rules look at the last minute, ten for restarts, or a whole trial, and keep no state.
 package finding
 
 import (
@@ -32,6 +32,9 @@ const (
 	BalancerBackend   = "balancer_backend"
 	EmptyGroup        = "empty_group"
 	GroupModelDiffers = "group_model_differs"
+	WorseGroup        = "worse_group"
+	BetterGroup       = "better_group"
+	GroupShareMissed  = "group_share_missed"
 	RefusedFile       = "refused_file"
 	LostWeights       = "lost_weights"
 	LostAdapter       = "lost_adapter"
@@ -42,7 +45,7 @@ func Kinds() []string {
 	return []string{
 		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
-		GroupModelDiffers, RefusedFile,
+		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile,
 	}
 }
 
@@ -73,6 +76,8 @@ type Fleet struct {
 	EmptyGroups, UnsharedGroups []string
 	// UndividedModels names, for each group whose share divides no model's traffic, one model that it serves.
 	UndividedModels map[string]string
+	// Trials are the groups that are compared with another side.
+	Trials []Trial
 	// RefusedFiles are the flags whose files have changes that are not in force.
 	RefusedFiles []string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
@@ -105,7 +110,7 @@ func Diagnose(f *Fleet) []Finding {
 	return mergeAlike(slices.Concat(
 		failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
-		differingGroupModels(f), refusedFiles(f),
+		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f),
 	))
 }
 

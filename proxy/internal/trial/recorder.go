@@ -1,0 +1,177 @@
+package trial
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// maxGroups bounds the groups of all models that are counted, at 3 kB each. Further ones have no answers.
+const maxGroups = 128
+
+// Recorder adds up what each group has answered since the shares were set. The zero value is ready, and it is safe for
+// concurrent use.
+type Recorder struct {
+	mu     sync.Mutex
+	shares map[string]float64
+	setAt  time.Time
+	own    map[string]*Record  // by model
+	groups int                 // in own
+	names  map[string][]string // see SetGroups
+	peers  []Report
+	loads  map[string]*loadIntegral // by backend
+}
+
+// Record is what the groups of one model have answered.
+type Record struct {
+	// Since is when the first attempt that counts ended.
+	Since time.Time `json:"since"`
+	// Groups has the backends without one under "".
+	Groups map[string]*Sums `json:"groups"`
+}
+
+// Report is what a node tells its peers.
+type Report struct {
+	Shares map[string]float64 `json:"shares"`
+	Models map[string]*Record `json:"models"`
+}
+
+// Group names the backends of one base model that are in one group.
+type Group struct{ Model, Name string }
+
+// SetShares starts all counts anew if the shares have changed. The map must not be changed afterwards.
+func (r *Recorder) SetShares(shares map[string]float64, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !maps.Equal(shares, r.shares) {
+		r.shares, r.setAt = shares, now
+		r.own, r.groups = nil, 0
+	}
+}
+
+// AddAnswer counts an answer that has ended now, unless its request began under other shares.
+func (r *Recorder) AddAnswer(g Group, a *Answer, began, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !began.Before(r.setAt) {
+		r.sums(g, now).AddAnswer(a)
+	}
+}
+
+// AddError counts an attempt that has failed now.
+func (r *Recorder) AddError(g Group, conversation uint64, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sums(g, now).AddError(conversation)
+}
+
+// sums needs r.mu. Beyond maxGroups it returns sums that are not kept.
+func (r *Recorder) sums(g Group, now time.Time) *Sums {
+	record := r.own[g.Model]
+	if record != nil && record.Groups[g.Name] != nil {
+		return record.Groups[g.Name]
+	}
+	sums := new(Sums)
+	if r.groups == maxGroups {
+		return sums
+	}
+	if r.own == nil {
+		r.own = make(map[string]*Record)
+	}
+	if record == nil {
+		record = &Record{Since: now, Groups: make(map[string]*Sums)}
+		r.own[g.Model] = record
+	}
+	record.Groups[g.Name] = sums
+	r.groups++
+	return sums
+}
+
+// SetGroups names the groups that each model has now, in any fixed order. A model whose groups have changed starts anew:
+// a comparison is of one stretch of time, and a group that returns may be another version.
+func (r *Recorder) SetGroups(ofModels map[string][]string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for model, record := range r.own {
+		before, known := r.names[model]
+		if now := ofModels[model]; len(now) == 0 || known && !slices.Equal(before, now) {
+			r.groups -= len(record.Groups)
+			delete(r.own, model)
+		}
+	}
+	r.names = ofModels
+}
+
+// Report returns a copy of this node's counts.
+func (r *Recorder) Report() Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	report := Report{Shares: r.shares, Models: make(map[string]*Record)}
+	report.add(r.own)
+	return report
+}
+
+// SetPeers replaces the peers' reports, which must not be changed afterwards.
+func (r *Recorder) SetPeers(reports []Report) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.peers = reports
+}
+
+// Records returns, by model, the counts of this node and of the peers that have the same shares.
+func (r *Recorder) Records() map[string]*Record {
+	sum := r.Report()
+	r.mu.Lock()
+	peers := r.peers
+	r.mu.Unlock()
+	for _, peer := range peers {
+		if maps.Equal(peer.Shares, sum.Shares) {
+			sum.add(peer.Models)
+		}
+	}
+	return sum.Models
+}
+
+// add takes up to maxGroups groups from records, which may be a peer's.
+func (r *Report) add(records map[string]*Record) {
+	groups := 0
+	for model, record := range records {
+		if record == nil {
+			continue
+		}
+		if groups += len(record.Groups); groups > maxGroups {
+			return
+		}
+		if r.Models[model] == nil {
+			r.Models[model] = &Record{Since: record.Since, Groups: make(map[string]*Sums)}
+		}
+		r.Models[model].add(record)
+	}
+}
+
+func (r *Record) add(other *Record) {
+	if other.Since.Before(r.Since) {
+		r.Since = other.Since
+	}
+	for name, sums := range other.Groups {
+		if sums == nil {
+			continue
+		}
+		if r.Groups[name] == nil {
+			r.Groups[name] = new(Sums)
+		}
+		r.Groups[name].Add(sums)
+	}
+}
+
+// Sum adds up some of the groups. The record may be nil.
+func (r *Record) Sum(groups ...string) *Sums {
+	sum := new(Sums)
+	for _, name := range groups {
+		if r != nil && r.Groups[name] != nil {
+			sum.Add(r.Groups[name])
+		}
+	}
+	return sum
+}
