@@ -463,6 +463,15 @@ components:
               problem: { type: string, description: What is wrong and where. }
               cost: { type: string }
               advice: { type: string }
+        usage:
+          type: object
+          description: What tenants have used of the models in the last minute, and what they have in flight, on all nodes.
+          required: [tenants, models, total]
+          properties:
+            tenants: { type: array, items: { $ref: "#/components/schemas/UsageRow" }, description: "The longest wait first, then the most tokens. At most 1,000: the last, (others), has the rest." }
+            models: { type: array, items: { $ref: "#/components/schemas/UsageRow" } }
+            total: { $ref: "#/components/schemas/UsageRow" }
+            lacks: { type: array, items: { type: string }, description: Peers whose requests are missing. }
         last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
         picker_refusals:
           type: array
@@ -685,6 +694,25 @@ components:
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
+    UsageRow:
+      type: object
+      required: [name, requests, failed, refused, prompt_tokens, cached_tokens, output_tokens, estimated_tokens, cached_share, first_token_p50_ms, first_token_p90_ms, running, waiting, longest_wait_s, share]
+      properties:
+        name: { type: string, description: "A tenant, (none) for clients without one; or a model, empty for requests without a known one." }
+        requests: { type: integer, description: "Those that have ended, whatever their result." }
+        failed: { type: integer, description: "With a status of 500 or above, or a broken stream." }
+        refused: { type: integer, description: "With 429: a limit, or the queue." }
+        prompt_tokens: { type: integer }
+        cached_tokens: { type: integer }
+        output_tokens: { type: integer }
+        estimated_tokens: { type: integer, description: Of the answers whose engine reported none. }
+        cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
+        first_token_p50_ms: { type: [number, "null"], description: "Of streams, waits included." }
+        first_token_p90_ms: { type: [number, "null"] }
+        running: { type: integer, description: Requests that are at an engine. }
+        waiting: { type: integer, description: Requests that have waited in the gateway for 0.1 s or more. }
+        longest_wait_s: { type: number }
+        share: { type: [number, "null"], description: "Its part of all running requests, 0 to 1." }
     LastMinute:
       type: object
       description: What a backend or a group has answered for all nodes; absent for an idle backend. Times are means, and null if no answer shows them.

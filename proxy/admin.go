@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"net/http"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -38,6 +39,8 @@ type AdminConfig struct {
 	Discovery func() []state.SourceStatus
 	// LacksBackends says why the node can't serve what its peers serve, or returns ""; nil for never.
 	LacksBackends func() string
+	// AskUsage returns each peer's Proxy.UsageReport by its name, nil for one that gave none. It is nil for a node without peers.
+	AskUsage func(context.Context) map[string][]byte
 	// Record answers the polls of `kvca record`; nil for no such route.
 	Record http.HandlerFunc
 }

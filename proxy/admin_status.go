@@ -30,6 +30,8 @@ type Status struct {
 	Queue         queueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Usage is what tenants have used of the models in the last minute, on all nodes. Releases up to 0.5.0 lack it.
+	Usage *UsageOverview `json:"usage,omitempty"`
 	// Groups has the groups of each model that has any.
 	Groups []GroupStatus `json:"groups,omitempty"`
 	// Findings is all that the node finds wrong with caches and engines.
@@ -78,8 +80,13 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-func (c *AdminConfig) serveStatus(w http.ResponseWriter, _ *http.Request) {
+func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
+	var reports map[string][]byte
+	if c.AskUsage != nil {
+		reports = c.AskUsage(r.Context())
+	}
 	s := c.nodeStatus()
+	s.Usage = c.Proxy.accounts.Overview(reports)
 	cluster := c.Cluster.Status()
 	counters := c.Ledger.Counters()
 	if len(cluster.Members) > 0 {

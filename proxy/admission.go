@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
 	"kvca/proxy/internal/trial"
@@ -50,6 +51,7 @@ type admission struct {
 	heldID        string // see claimBodyID
 	hasSocketSlot bool   // it counts toward Config.MaxSockets
 
+	entry  accounting.Entry
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
 }
@@ -106,6 +108,7 @@ func (x *admission) admit() (*localReply, error) {
 	x.caller.prepareHeader(c)
 	x.p.pool.MarkPassed(c.r.Header)
 	x.beginDemand()
+	x.p.accounts.Open(&x.entry, x.caller.name(), x.routing.parsed.Model)
 	return nil, nil
 }
 

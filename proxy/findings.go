@@ -60,6 +60,7 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 		}
 		p.backendStats.Forget(func(id string) bool { return p.pool.Get(id) == nil })
 		p.backendStats.Trials.SetGroups(p.groupsOfModels())
+		p.forgetAccounts()
 		log.Write(p.services.Logger, p.currentFindings(m), time.Now())
 	}
 }

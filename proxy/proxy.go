@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/ollama"
@@ -34,6 +35,7 @@ type Proxy struct {
 	responses         *stored.Locator
 	sockets           websocket.Set
 	metrics           *metrics
+	accounts          *accounting.Book
 	splits            *split.Service
 	prefixChanges     *prefixChanges
 	backendStats      *backendstats.Tracker
@@ -58,6 +60,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
+	p.accounts = accounting.NewBook()
 	p.backendStats = backendstats.NewTracker()
 	p.backendStats.GroupOf = p.groupOfBackend
 	s.Pool.ObserveFailureOrigins(p.countFailure)

@@ -35,7 +35,9 @@ func (p *Proxy) queueLength() int64 {
 // *apierror.Error.
 func (x *admission) takeTurn(ctx context.Context) error {
 	request := &turnRequest{x: x, admitted: x.ticket != nil}
+	x.entry.BeginWait()
 	t, waited, err := x.p.turns.Take(ctx, request)
+	x.entry.EndWait()
 	x.turn = t
 	x.result.Queued += waited
 	return request.clientError(ctx, err)

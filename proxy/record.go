@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/observe"
+	"kvca/router"
 	"kvca/state/cbr"
 )
 
@@ -46,6 +48,7 @@ func (x *admission) publishRecord() {
 	}
 	r := x.finalRecord()
 	x.p.metrics.request(r)
+	x.p.accounts.Count(accounting.Request{Record: r, Charged: x.caller.charged, Computes: x.routing.request.Work != router.WorkNone})
 	x.countForBackend(r)
 	if x.span != nil {
 		x.span.End(r)

@@ -24,6 +24,7 @@ var (
 		(*admission).releaseSocketSlot,
 		(*admission).releaseBodyID,
 		func(x *admission) { x.body.release() },
+		func(x *admission) { x.entry.Close() },
 		(*admission).endInFlight,
 	}
 )

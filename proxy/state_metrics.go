@@ -57,5 +57,6 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
 		reg.Register(p.sessionsCollector()), reg.Register(p.backendStats.Collector()), reg.Register(p.findingsCollector(m)),
-		reg.Register(p.backendStats.GroupCollector()), reg.Register(p.groupsCollector()), reg.Register(p.engineStateCollector()))
+		reg.Register(p.backendStats.GroupCollector()), reg.Register(p.groupsCollector()), reg.Register(p.engineStateCollector()),
+		p.registerAccounts(reg))
 }

@@ -72,7 +72,6 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others fun
 	if !v.OK {
 		return Permit{}, &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String()}
 	}
-	p.m.inFlight.Inc()
 	return Permit{p}, nil
 }
 
@@ -201,8 +200,4 @@ func (p Permit) Close() {
 			p.l.quotas.Release(key)
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.m.inFlight.Dec()
-	p.m.tokens.Add(float64(p.tokens))
 }

@@ -1,7 +1,11 @@
 package tenant
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -14,23 +18,20 @@ import (
 type limiterMetrics struct {
 	decisions [2][4]prometheus.Counter // degraded, why
 
-	admitted, refused, tokens *prometheus.CounterVec
-	inFlight                  *prometheus.GaugeVec
-
 	mu      sync.RWMutex
 	tenants map[string]*tenantMetrics
 }
 
 // tenantMetrics are one tenant's.
 type tenantMetrics struct {
-	admitted, tokens prometheus.Counter
-	refused          [4]prometheus.Counter // why
-	inFlight         prometheus.Gauge
+	name    string
+	decided [4]atomic.Int64 // by why they were refused; quota.Nothing for admitted
 }
 
 const (
-	// maxSeries bounds the tenants that have series of their own; others share one.
-	maxSeries    = 4096
+	// maxSeries bounds the tenants that have series of their own; others share one. It leaves room
+	// for tenants that have left the keys file.
+	maxSeries    = maxTenants + 500
 	otherTenants = "(others)"
 )
 
@@ -44,13 +45,11 @@ var refusals = []quota.Why{quota.Requests, quota.Tokens, quota.Concurrency}
 
 func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
 	f := collect.With(reg)
-	m := &limiterMetrics{
-		admitted: f.CounterVec("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.", "tenant"),
-		refused:  f.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by the limit that was hit: requests, tokens or concurrency.", "tenant", "why"),
-		tokens:   f.CounterVec("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.", "tenant"),
-		inFlight: f.GaugeVec("kvca_tenant_in_flight",
-			"Requests of the tenant that are under way through this node.", "tenant"),
-		tenants: make(map[string]*tenantMetrics),
+	m := &limiterMetrics{tenants: make(map[string]*tenantMetrics)}
+	if reg != nil {
+		if err := reg.Register(m.tenantCollector()); err != nil {
+			panic(err) // as for the factory's metrics
+		}
 	}
 	decisions := f.CounterVec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and the limit that was hit; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
 	for degraded, row := range results {
@@ -59,6 +58,27 @@ func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
 		}
 	}
 	return m
+}
+
+func (m *limiterMetrics) tenantCollector() prometheus.Collector {
+	table := collect.Rows(m.all, func(t *tenantMetrics) []string { return []string{t.name} }, "tenant")
+	table.Counter("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.",
+		func(t *tenantMetrics) float64 { return float64(t.decided[quota.Nothing].Load()) })
+	table.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by the limit that was hit: requests, tokens or concurrency.", "why",
+		func(t *tenantMetrics, emit collect.Emit) {
+			for _, why := range refusals {
+				emit(why.String(), float64(t.decided[why].Load()))
+			}
+		})
+	return table
+}
+
+func (m *limiterMetrics) all() []*tenantMetrics {
+	m.mu.RLock()
+	list := slices.Collect(maps.Values(m.tenants))
+	m.mu.RUnlock()
+	slices.SortFunc(list, func(a, b *tenantMetrics) int { return cmp.Compare(a.name, b.name) })
+	return list
 }
 
 // of gives a tenant's series.
@@ -75,13 +95,7 @@ func (m *limiterMetrics) of(tenant string) *tenantMetrics {
 		tenant = otherTenants
 	}
 	if t = m.tenants[tenant]; t == nil {
-		t = &tenantMetrics{
-			admitted: m.admitted.WithLabelValues(tenant), tokens: m.tokens.WithLabelValues(tenant),
-			inFlight: m.inFlight.WithLabelValues(tenant),
-		}
-		for _, why := range refusals {
-			t.refused[why] = m.refused.WithLabelValues(tenant, why.String())
-		}
+		t = &tenantMetrics{name: tenant}
 		m.tenants[tenant] = t
 	}
 	return t
@@ -94,9 +108,5 @@ func (m *limiterMetrics) decided(t *tenantMetrics, v quota.Verdict) {
 		degraded = 1
 	}
 	m.decisions[degraded][v.Why].Inc()
-	if v.OK {
-		t.admitted.Inc()
-		return
-	}
-	t.refused[v.Why].Inc()
+	t.decided[v.Why].Add(1)
 }

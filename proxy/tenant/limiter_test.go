@@ -88,7 +88,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 	if q.requests["acme"] != 0 || q.under["acme"] != 0 || q.tokens["acme"] != 0 {
 		t.Errorf("the tenant is left with %v", q)
 	}
-	if n := testutil.ToFloat64(l.metrics.refused.WithLabelValues("acme", "tokens")); n != 1 {
+	if n := l.metrics.of("acme").decided[quota.Tokens].Load(); n != 1 {
 		t.Errorf("%v refusals counted", n)
 	}
 	if n := testutil.ToFloat64(l.metrics.decisions[0][quota.Tokens]); n != 1 {
@@ -120,19 +120,12 @@ func TestDegradedDecisionsAreCounted(t *testing.T) {
 	if n := testutil.ToFloat64(l.metrics.decisions[1][quota.Nothing]); n != 1 {
 		t.Errorf("%v decisions without an owner counted", n)
 	}
-	m := l.metrics.of("acme")
-	if n := testutil.ToFloat64(m.inFlight); n != 1 {
-		t.Errorf("%v in flight", n)
-	}
 	p.Close()
-	if testutil.ToFloat64(m.inFlight) != 0 || testutil.ToFloat64(m.tokens) != 7 {
-		t.Error("the end is not counted")
-	}
 }
 
 func TestTenantsBeyondTheBoundShareSeries(t *testing.T) {
 	m := newLimiterMetrics(nil)
-	for i := range maxTenants {
+	for i := range maxSeries {
 		m.of(fmt.Sprint(i))
 	}
 	if m.of("one more") != m.of("another") || m.of("0") == m.of("another") {

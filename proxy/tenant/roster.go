@@ -11,6 +11,7 @@ import (
 // a node without tenants.
 type Roster struct {
 	byName    map[string]*Tenant
+	names     []string
 	reserving []*Tenant
 	levels    uint32 // a bit for each level that a tenant has
 }
@@ -20,6 +21,7 @@ func NewRoster(tenants []*Tenant) *Roster {
 	r := &Roster{byName: make(map[string]*Tenant, len(tenants))}
 	for _, t := range tenants {
 		r.byName[t.Name] = t
+		r.names = append(r.names, t.Name)
 		r.levels |= 1 << t.level()
 		if t.ReservedPercent > 0 {
 			r.reserving = append(r.reserving, t)
@@ -46,6 +48,14 @@ func (r *Roster) Named(name string) *Tenant {
 		return nil
 	}
 	return r.byName[name]
+}
+
+// Names returns the names of all tenants. The list is shared; it must not be changed.
+func (r *Roster) Names() []string {
+	if r == nil {
+		return nil
+	}
+	return r.names
 }
 
 // Reserving returns the tenants that have a reserve. The list is shared; it must not be changed.

@@ -26,6 +26,7 @@ type column[T any] struct {
 	name, help string
 	label      []string // the name of its own label, if it has one
 	read       func(T, Emit)
+	histogram  func(T) *dto.Histogram // in place of read
 }
 
 // Emit takes one value of a metric that has a label of its own.
@@ -62,7 +63,9 @@ func (t *Table[T]) CounterVec(name, help, label string, read func(T, Emit)) {
 }
 
 func (t *Table[T]) add(kind dto.MetricType, name, help string, read func(T, Emit), label ...string) {
-	t.columns = append(t.columns, column[T]{prometheus.NewDesc(name, help, slices.Concat(t.names, label), nil), kind, name, help, label, read})
+	t.columns = append(t.columns, column[T]{
+		desc: prometheus.NewDesc(name, help, slices.Concat(t.names, label), nil), kind: kind, name: name, help: help, label: label, read: read,
+	})
 }
 
 // Describe implements prometheus.Collector.
@@ -90,7 +93,7 @@ type series struct {
 func (s series) Desc() *prometheus.Desc { return s.desc }
 
 func (s series) Write(m *dto.Metric) error {
-	m.Label, m.Gauge, m.Counter = s.Label, s.Gauge, s.Counter
+	m.Label, m.Gauge, m.Counter, m.Histogram = s.Label, s.Gauge, s.Counter, s.Histogram
 	return nil
 }
 
@@ -122,7 +125,11 @@ func (t *Table[T]) families() (list []*dto.MetricFamily) {
 			f.Metric = append(f.Metric, m)
 		}
 		for i = range rows {
-			c.read(rows[i], emit)
+			if c.histogram != nil {
+				f.Metric = append(f.Metric, &dto.Metric{Label: labels[i], Histogram: c.histogram(rows[i])})
+			} else {
+				c.read(rows[i], emit)
+			}
 		}
 		list = append(list, f)
 	}

@@ -75,6 +75,7 @@ func (n *Node) openPeers() error {
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) }).
 		WithBackends(func() []byte { return n.proxy.BackendReport() }).
+		WithUsage(func() []byte { return n.proxy.UsageReport() }).
 		WithEngineState(func(digest []byte) []byte { return n.proxy.EngineStateReport(digest) }).
 		WithAborts(func(abort []byte) bool { return n.proxy.HandleAbort(abort) })
 	p.recordings = trafficquery.NewRecordings(n.pollTap)

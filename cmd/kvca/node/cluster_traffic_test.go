@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy"
 )
 
 func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
@@ -21,5 +22,19 @@ func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
 		}
 		json.Unmarshal(getAdmin(idle.Node, "/live?scope=cluster").Body.Bytes(), &live)
 		return live.Nodes == 2 && len(live.Models) == 1 && live.Models[0].Model == "sim"
+	})
+}
+
+func TestStatusHasTheUsageOfAllNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	anyPort := []string{"127.0.0.1:0"}
+	busy := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort})
+	idle := run(t, map[string][]string{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {busy.GossipAddress()}})
+	busy.Chat(t, aChat)
+	awaitCondition(t, "the peer's request", func() bool {
+		var status proxy.Status
+		json.Unmarshal(getAdmin(idle.Node, "/cluster/status").Body.Bytes(), &status)
+		return status.Usage.Total.Requests == 1 && status.Usage.Models[0].Name == "sim" && status.Usage.Tenants[0].PromptTokens > 0
 	})
 }

@@ -229,6 +229,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers
+		c.AskUsage = n.peers.traffic.AskUsage
 	}
 	return c
 }

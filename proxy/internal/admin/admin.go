@@ -10,10 +10,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/pprof"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
@@ -226,10 +224,4 @@ func (a *API) undrain(w http.ResponseWriter, r *http.Request) {
 		}
 		return nil
 	})(w, r)
-}
-
-// MetricsHandler serves the metrics. Exemplars are only in the OpenMetrics format,
-// which a scraper has to ask for, as Prometheus does.
-func MetricsHandler(g prometheus.Gatherer) http.Handler {
-	return promhttp.HandlerFor(g, promhttp.HandlerOpts{Timeout: 10 * time.Second, EnableOpenMetrics: true})
 }

@@ -83,6 +83,7 @@ var (
 	promptKeys = [][]byte{[]byte(`"prompt_tokens"`), []byte(`"input_tokens"`)}
 	cachedKeys = [][]byte{[]byte(`"cached_tokens"`), []byte(`"cache_read_input_tokens"`)}
 	outputKeys = [][]byte{[]byte(`"completion_tokens"`), []byte(`"output_tokens"`)}
+	totalKey   = []byte(`"total_tokens"`)
 	// Anthropic's prompt length leaves out what was read from or written to the
 	// cache; OpenAI's includes it.
 	anthropicRead  = []byte(`"cache_read_input_tokens"`)
@@ -105,6 +106,9 @@ func ParseUsage(b []byte) Usage {
 	u := Usage{Prompt: firstNumber(b, promptKeys, 0), Cached: firstNumber(b, cachedKeys, -1), Completion: firstNumber(b, outputKeys, 0)}
 	if read := numberAfter(b, anthropicRead, -1); read >= 0 {
 		u.Prompt += read + numberAfter(b, anthropicWrite, 0)
+	}
+	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
+		u.Prompt = numberAfter(b, totalKey, 0)
 	}
 	u.Cached = min(u.Cached, u.Prompt)
 	return u

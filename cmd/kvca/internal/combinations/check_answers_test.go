@@ -48,6 +48,7 @@ func (w *world) checkHistory() {
 		}
 	}
 	w.checkPayment()
+	w.checkAccounts()
 	w.checkLimits()
 	w.checkTransfers()
 	w.checkUpdates()

@@ -106,7 +106,7 @@ func (w *world) readMetrics() {
 	for _, g := range w.running() {
 		_, text := w.askAdmin(g, http.MethodGet, "/metrics", "")
 		g.metrics = string(text)
-		for _, gauge := range []string{"kvca_tenant_in_flight", "kvca_websockets", "kvca_backend_own_requests", "kvca_cluster_peer_reservations", "kvca_queue_waiting"} {
+		for _, gauge := range []string{"kvca_tenant_in_flight", "kvca_tenant_waiting", "kvca_websockets", "kvca_backend_own_requests", "kvca_cluster_peer_reservations", "kvca_queue_waiting"} {
 			if n := g.sum(gauge); n != 0 {
 				w.fail(promiseRest, "%s has %s at %v", g.name, gauge, n)
 			}

@@ -32,6 +32,7 @@ var (
 	promiseIdleFleet   = newPromise("no request waits while all healthy engines are idle")
 	promiseRights      = newPromise("engines get only what a tenant may send")
 	promisePayment     = newPromise("a tenant pays only for work")
+	promiseAccounts    = newPromise("the tokens by tenant add up to what the engines reported")
 	promiseConcurrency = newPromise("a limit on concurrent requests holds")
 	promiseRequestRate = newPromise("a rate of requests holds")
 	promiseTokenRate   = newPromise("a rate of tokens holds")

@@ -1,0 +1,53 @@
+package proxy
+
+import (
+	"errors"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/internal/accounting"
+)
+
+// UsageOverview is what tenants have used of the models in the last minute, on all nodes.
+type UsageOverview = accounting.Overview
+
+// UsageRow is one tenant or model of a UsageOverview.
+type UsageRow = accounting.Row
+
+// UsageReport encodes what this node's tenants have used in the last minute, for its peers' AdminConfig.AskUsage.
+func (p *Proxy) UsageReport() []byte { return p.accounts.Report() }
+
+func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
+	var errs []error
+	for _, c := range p.accounts.Collectors(accounting.Expected{Tenants: func() []string { return p.roster().Names() }, Pairs: p.expectedPairs}) {
+		errs = append(errs, reg.Register(c))
+	}
+	return errors.Join(errs...)
+}
+
+// expectedPairs returns each tenant with each model that it may use, or nothing if they may be more than most.
+func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
+	roster, models := p.roster(), p.pool.Models()
+	tenants := roster.Names()
+	if roster == nil {
+		tenants = []string{accounting.NoTenant}
+	}
+	if len(tenants)*len(models) > most {
+		return nil
+	}
+	resolver := modelResolver{pool: p.pool, cfg: p.config()}
+	for _, name := range tenants {
+		for _, model := range models {
+			if t := roster.Named(name); t == nil || resolver.allows(t, model) {
+				pairs = append(pairs, accounting.Pair{Tenant: name, Model: model})
+			}
+		}
+	}
+	return pairs
+}
+
+// forgetAccounts frees the series of tenants and models that are gone.
+func (p *Proxy) forgetAccounts() {
+	roster := p.roster()
+	p.accounts.Forget(func(name string) bool { return roster == nil || roster.Named(name) != nil }, p.Knows)
+}

@@ -1,0 +1,150 @@
+// Package accounting counts what each tenant has used of each model, and how long it has waited. It limits
+// nothing, and counts tenants with and without limits alike.
+//
+// A [Book] has the totals since the node's start, for Prometheus, and the last minute, for status.
+//
+// # Bounds
+//
+// Names come from the keys file and from the engines, never from a client. Still, 5,000 tenants with ten models each
+// would have two million series. So the first [MaxPairs] pairs of tenant and model have counters of their own, and a
+// tenant's further models count together as [Others]. The first [MaxTimedPairs] pairs have histograms, and the others
+// share one. No sum over a tenant's counters loses anything.
+package accounting
+
+import (
+	"cmp"
+	"maps"
+	"sync"
+	"time"
+
+	"kvca/proxy/observe"
+)
+
+const (
+	// NoTenant is the name of the clients that have no tenant. Others stands for tenants or models beyond a bound.
+	NoTenant = "(none)"
+	Others   = "(others)"
+
+	// MaxTenants leaves room for a full keys file, and for tenants that have just left it.
+	MaxTenants    = 5_500
+	MaxPairs      = 2_000
+	MaxTimedPairs = 500
+
+	// keepGone is how long the counters of a removed tenant or model outlast its last request, for scrapes to read them.
+	keepGone = time.Hour
+)
+
+// Pair is a tenant and a model. Model is "" for requests that were refused before their model was known.
+type Pair struct{ Tenant, Model string }
+
+// Request is a request that has ended.
+type Request struct {
+	*observe.Record
+	// Charged is the tokens that count toward its tenant's limits: the engine's count, or else an estimate.
+	Charged int64
+	// Computes says that it asked for work. The answer to any other request may repeat an earlier one's counts.
+	Computes bool
+}
+
+// Book counts the requests of one node. It is safe for concurrent use.
+type Book struct {
+	started time.Time
+
+	mu       sync.Mutex
+	charged  map[string]int64 // by tenant
+	accounts map[Pair]*account
+	pairs    int // the accounts that count toward MaxPairs
+	times    map[Pair]*times
+	open     map[*Entry]struct{} // bounded by the requests in flight
+	minute   minute
+}
+
+// account has a pair's totals.
+type account struct {
+	Counts
+	used time.Time
+}
+
+// NewBook returns a Book that has counted nothing.
+func NewBook() *Book {
+	return &Book{
+		started: time.Now(), charged: make(map[string]int64), accounts: make(map[Pair]*account),
+		times: make(map[Pair]*times), open: make(map[*Entry]struct{}),
+	}
+}
+
+// Count counts a request. One that the gateway has answered itself, such as for the list of models, uses nothing.
+func (b *Book) Count(r Request) {
+	if r.Attempts == 0 && r.Status < 400 {
+		return
+	}
+	counts, ended := r.counts(), r.Began.Add(r.Duration)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	pair := Pair{cmp.Or(r.Tenant, NoTenant), r.Model}
+	if _, known := b.charged[pair.Tenant]; !known && len(b.charged) >= MaxTenants {
+		pair.Tenant = Others
+	}
+	b.charged[pair.Tenant] += r.Charged
+	a := b.accountOf(pair)
+	a.add(&counts)
+	a.used = ended
+	if r.Attempts > 0 || r.Queued > 0 {
+		b.timesOf(pair).observe(r)
+	}
+	b.minute.count(ended.Sub(b.started), pair, &counts, r.firstToken())
+}
+
+// accountOf returns the account in which a pair is counted. b.mu is held.
+func (b *Book) accountOf(pair Pair) *account {
+	if b.accounts[pair] == nil && b.pairs >= MaxPairs {
+		pair.Model = Others
+	}
+	a := b.accounts[pair]
+	if a == nil {
+		a = new(account)
+		b.accounts[pair] = a
+		if pair.Model != Others {
+			b.pairs++
+		}
+	}
+	return a
+}
+
+// timesOf returns the histograms in which a pair is counted. b.mu is held.
+func (b *Book) timesOf(pair Pair) *times {
+	if b.times[pair] == nil && len(b.times) >= MaxTimedPairs {
+		pair = Pair{Others, Others}
+	}
+	t := b.times[pair]
+	if t == nil {
+		t = new(times)
+		b.times[pair] = t
+	}
+	return t
+}
+
+// Forget frees the series of tenants and models that no longer exist, an hour after their last request.
+func (b *Book) Forget(hasTenant, hasModel func(name string) bool) {
+	now := time.Now()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	kept := make(map[string]bool, len(b.charged))
+	for pair, a := range b.accounts {
+		if now.Sub(a.used) < keepGone || exists(pair.Tenant, hasTenant) && exists(pair.Model, hasModel) {
+			kept[pair.Tenant] = true
+			continue
+		}
+		delete(b.accounts, pair)
+		delete(b.times, pair)
+		if pair.Model != Others {
+			b.pairs--
+		}
+	}
+	maps.DeleteFunc(b.charged, func(tenant string, _ int64) bool { return !kept[tenant] && !exists(tenant, hasTenant) })
+}
+
+// exists is has for the names that this package gives too.
+func exists(name string, has func(string) bool) bool {
+	return name == "" || name == NoTenant || name == Others || has(name)
+}

@@ -1,0 +1,92 @@
+package accounting
+
+import (
+	"net/http"
+	"time"
+
+	"kvca/proxy/observe"
+)
+
+// Counter names one of Counts.
+type Counter int
+
+// A request has one of the five results, from Answered to Abandoned. Peers exchange Counts, so new counters go last.
+const (
+	Answered  Counter = iota
+	Failed            // a status of 500 or above, or an answer that broke off
+	Refused           // 429: a limit, or a full queue
+	Invalid           // any other status from 400 on
+	Abandoned         // the client left first
+
+	PromptTokens
+	CachedTokens // a part of PromptTokens
+	OutputTokens
+	EstimatedTokens // prompt and output of the answers whose engine reported none
+	CacheReports    // answers that said how much was cached
+
+	counters
+)
+
+// resultNames are the label values of the results.
+var resultNames = [...]string{Answered: "answered", Failed: "failed", Refused: "refused", Invalid: "invalid", Abandoned: "abandoned"}
+
+// Counts has a number for each Counter.
+type Counts [counters]int64
+
+func (c *Counts) add(other *Counts) {
+	for i, n := range other {
+		c[i] += n
+	}
+}
+
+// requests is the sum of all results.
+func (c *Counts) requests() (n int64) {
+	for result := range resultNames {
+		n += c[result]
+	}
+	return n
+}
+
+func (r Request) counts() (c Counts) {
+	c[r.result()] = 1
+	switch {
+	case !r.Computes:
+	case r.PromptTokens < 0:
+		c[EstimatedTokens] = r.Charged
+	default:
+		c[PromptTokens] = r.PromptTokens
+		c[CachedTokens] = max(r.CachedTokens, 0)
+		c[OutputTokens] = max(r.OutputTokens, 0)
+		if r.CachedTokens >= 0 {
+			c[CacheReports] = 1
+		}
+	}
+	return c
+}
+
+// result goes by the gateway's error code too, since a stream that has begun keeps the status 200.
+func (r Request) result() Counter {
+	switch {
+	case r.Abandoned, r.Status == observe.StatusClientGone:
+		return Abandoned
+	case r.Status == http.StatusTooManyRequests, r.Code == "queue_timeout", r.Code == "queue_full":
+		return Refused
+	case r.Status >= 500, r.Broken:
+		return Failed
+	case r.Status >= 400:
+		return Invalid
+	case r.Code != "":
+		return Failed
+	case r.End == observe.EndRefused: // the engine's error event, which the request has caused
+		return Invalid
+	}
+	return Answered
+}
+
+// firstToken is the time to a stream's first output, and 0 for any other request.
+func (r Request) firstToken() time.Duration {
+	if !r.Streamed || !r.Computes {
+		return 0
+	}
+	return r.FirstByte
+}

@@ -1,0 +1,174 @@
+package accounting
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+)
+
+const (
+	// maxReportBytes keeps a report within a link's frame.
+	maxReportBytes = 900 << 10
+	// maxCount bounds a peer's number, so that no sum overflows.
+	maxCount = 1 << 48
+	// MaxRows bounds each list of an Overview. The least busy ones share the last row, as Others.
+	MaxRows = 1000
+)
+
+// Overview is what the tenants have used in the last minute, and what they have in flight, on all nodes. Its JSON
+// form is part of /cluster/status.
+type Overview struct {
+	// Tenants and Models have the same requests. Those that wait longest come first, then those with the most tokens.
+	Tenants []Row `json:"tenants"`
+	Models  []Row `json:"models"`
+	Total   Row   `json:"total"`
+	// Lacks names the peers whose requests are missing.
+	Lacks []string `json:"lacks,omitempty"`
+}
+
+// Row is a tenant, a model, or the sum of all.
+type Row struct {
+	Name string `json:"name"`
+	// Requests have ended, whatever their result. Failed and Refused are among them.
+	Requests int64 `json:"requests"`
+	Failed   int64 `json:"failed"`
+	Refused  int64 `json:"refused"`
+
+	PromptTokens    int64 `json:"prompt_tokens"`
+	CachedTokens    int64 `json:"cached_tokens"`
+	OutputTokens    int64 `json:"output_tokens"`
+	EstimatedTokens int64 `json:"estimated_tokens"`
+	// CachedShare is the part of PromptTokens that was cached. It is nil if no engine has said.
+	CachedShare *float64 `json:"cached_share"`
+	// The times to the first token are those of streams, within 6 %, and nil without any.
+	FirstTokenP50 *float64 `json:"first_token_p50_ms"`
+	FirstTokenP90 *float64 `json:"first_token_p90_ms"`
+
+	// Running requests are at an engine, and Waiting ones in the gateway.
+	Running     int64   `json:"running"`
+	Waiting     int64   `json:"waiting"`
+	LongestWait float64 `json:"longest_wait_s"`
+	// Share is its part of all running requests. It is nil while none runs.
+	Share *float64 `json:"share"`
+}
+
+// Tokens is the sum of prompts and answers, estimates included.
+func (r *Row) Tokens() int64 { return r.PromptTokens + r.OutputTokens + r.EstimatedTokens }
+
+// report is what a node tells its peers. Its member tells it from the answer of an earlier version.
+type report struct {
+	Usage period `json:"usage"`
+}
+
+// Report encodes this node's last minute for its peers' Overview, in less than a MiB.
+func (b *Book) Report() []byte {
+	own := b.lastMinute()
+	for most := MaxTenants / 2; ; most /= 2 {
+		text, _ := json.Marshal(report{own}) // numbers and strings can't fail
+		if len(text) <= maxReportBytes {
+			return text
+		}
+		own.Tenants.keepBusiest(most)
+		own.Models.keepBusiest(most)
+	}
+}
+
+// Overview adds the peers' reports, by their names, to this node's last minute. A report that is nil,
+// malformed or of an earlier version is missing.
+func (b *Book) Overview(reports map[string][]byte) *Overview {
+	sum, o := b.lastMinute(), new(Overview)
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		var r report
+		if json.Unmarshal(reports[node], &r) != nil || !r.Usage.Tenants.isValid() || !r.Usage.Models.isValid() {
+			o.Lacks = append(o.Lacks, node)
+			continue
+		}
+		sum.add(r.Usage)
+	}
+	var total tally
+	for _, t := range sum.Models {
+		total.add(t)
+	}
+	o.Total = total.row("", &total)
+	o.Tenants = sum.Tenants.rows(&total)
+	o.Models = sum.Models.rows(&total)
+	return o
+}
+
+// isValid reports whether a peer's tallies are there, and within all bounds.
+func (t tallies) isValid() bool {
+	isCount := func(n int64) bool { return n >= 0 && n <= maxCount }
+	for _, one := range t {
+		if one == nil || !isCount(one.InFlight) || !isCount(one.Waiting) || one.Waiting > one.InFlight {
+			return false
+		}
+		for _, n := range one.Counts {
+			if !isCount(n) {
+				return false
+			}
+		}
+		for bin, n := range one.FirstTokens {
+			if bin >= binCount || !isCount(n) {
+				return false
+			}
+		}
+	}
+	return t != nil && len(t) <= MaxTenants+1
+}
+
+// busiestFirst returns the names in the order of an Overview.
+func (t tallies) busiestFirst() []string {
+	tokens := func(t *tally) int64 {
+		return t.Counts[PromptTokens] + t.Counts[OutputTokens] + t.Counts[EstimatedTokens]
+	}
+	return slices.SortedFunc(maps.Keys(t), func(a, b string) int {
+		x, y := t[a], t[b]
+		return cmp.Or(cmp.Compare(y.LongestWait, x.LongestWait), cmp.Compare(tokens(y), tokens(x)), cmp.Compare(a, b))
+	})
+}
+
+// keepBusiest leaves most tallies, and adds the rest to that of Others.
+func (t tallies) keepBusiest(most int) {
+	if len(t) <= most {
+		return
+	}
+	rest := cmp.Or(t[Others], new(tally))
+	delete(t, Others)
+	for _, name := range t.busiestFirst()[max(most-1, 0):] {
+		rest.add(t[name])
+		delete(t, name)
+	}
+	t[Others] = rest
+}
+
+func (t tallies) rows(total *tally) []Row {
+	t.keepBusiest(MaxRows)
+	rows := make([]Row, 0, len(t))
+	for _, name := range t.busiestFirst() {
+		if name != Others {
+			rows = append(rows, t[name].row(name, total))
+		}
+	}
+	if rest := t[Others]; rest != nil {
+		rows = append(rows, rest.row(Others, total))
+	}
+	return rows
+}
+
+func (t *tally) row(name string, total *tally) Row {
+	c := &t.Counts
+	r := Row{
+		Name: name, Requests: c.requests(), Failed: c[Failed], Refused: c[Refused],
+		PromptTokens: c[PromptTokens], CachedTokens: c[CachedTokens], OutputTokens: c[OutputTokens], EstimatedTokens: c[EstimatedTokens],
+		FirstTokenP50: t.firstTokenMS(.5), FirstTokenP90: t.firstTokenMS(.9),
+		Running: t.InFlight - t.Waiting, Waiting: t.Waiting, LongestWait: t.LongestWait.Round(shortestWait).Seconds(),
+	}
+	if c[CacheReports] > 0 && c[PromptTokens] > 0 {
+		r.CachedShare = new(float64(c[CachedTokens]) / float64(c[PromptTokens]))
+	}
+	if running := total.InFlight - total.Waiting; running > 0 {
+		r.Share = new(float64(r.Running) / float64(running))
+	}
+	return r
+}
