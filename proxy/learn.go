@@ -145,7 +145,7 @@ func (x *admission) isMeasuredBy(a *answer.Scanner) bool {
 	return x.routing.request.Work != router.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
 }
 
-// learnOutput tells the router the length of a whole answer.
+// learnOutput tells the router and the limiter the length of a whole answer.
 func (x *admission) learnOutput(a *answer.Scanner) {
 	if x.routing.request.Work != router.WorkAnswer || !x.isMeasuredBy(a) {
 		return
@@ -153,5 +153,8 @@ func (x *admission) learnOutput(a *answer.Scanner) {
 	x.answeredEmpty = a.LacksText() && x.routing.request.MaxOutputTokens != 1
 	if tokens := a.OutputTokens(x.routing.parsed.Choices); tokens > 0 {
 		x.ticket.ObserveOutput(tokens)
+		if x.caller.admitted {
+			x.p.services.Limiter.LearnAnswer(x.caller.tenant, x.routing.askedAnswer(), tokens)
+		}
 	}
 }

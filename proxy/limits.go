@@ -6,10 +6,12 @@ import (
 
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/tenant"
+	"kvca/router"
 )
 
 // checkLimits books the request against its tenant's limits, once for each model. Only the engine counts tokens, so it
-// books an estimate, which releasePermit corrects.
+// books an estimate of the prompt and the answer, which releasePermit corrects.
 func (x *admission) checkLimits() error {
 	cl, limiter := &x.caller, x.p.services.Limiter
 	if cl.tenant == nil || limiter == nil || cl.admitted || x.dryRun {
@@ -20,7 +22,11 @@ func (x *admission) checkLimits() error {
 	if adapter := r.request.Model; adapter != model && len(r.models.limitedNames(adapter)) > 0 {
 		model = adapter
 	}
-	permit, refusal := limiter.Move(x.client.r.Context(), cl.permit, cl.tenant, model, r.models.limitedNames, r.estimateTokens())
+	tokens := r.estimateTokens()
+	if r.request.Work == router.WorkAnswer {
+		tokens += limiter.ExpectedTokens(cl.tenant, r.askedAnswer())
+	}
+	permit, refusal := limiter.Move(x.client.r.Context(), cl.permit, cl.tenant, model, r.models.limitedNames, tokens)
 	if refusal != nil {
 		return &apierror.Error{
 			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
@@ -45,6 +51,11 @@ func (r *routing) estimateTokens() int64 {
 		return 1
 	}
 	return max(r.request.Bytes/bytesPerToken, 1)
+}
+
+// askedAnswer describes the answer that the request asks for.
+func (r *routing) askedAnswer() tenant.Answer {
+	return tenant.Answer{Model: r.parsed.Model, MaxTokens: r.parsed.MaxOutputTokens, Choices: r.parsed.Choices}
 }
 
 // chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the

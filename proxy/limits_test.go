@@ -220,3 +220,25 @@ func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 	p.Release("acme\nm")
 	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
 }
+
+func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
+	withLimiter := with(func(c *rigConfig) {
+		began := time.Now()
+		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Since(began) }), nil)
+	})
+	for _, c := range []struct{ tokens, first, later int }{{4000, 1, 1}, {20, 1, 24}} {
+		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *virtualFleet) {
+			usage := fmt.Sprintf(`{"usage":{"prompt_tokens":10,"completion_tokens":%d}}`, c.tokens)
+			f.add("e", delayed(2*time.Second, answers(200, "application/json", usage)))
+			for _, want := range []int{c.first, c.later} {
+				refused := f.flood(24, 0, "usage", func(int) <-chan reply {
+					return f.begin(chatPath, withMembers(chat("hi"), `"max_tokens":4000`), "Authorization", "job")
+				})
+				if 24-refused != want {
+					f.Errorf("%d of 24 are admitted, want %d", 24-refused, want)
+				}
+				time.Sleep(10 * time.Second)
+			}
+		}, withLimiter, withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
+	}
+}

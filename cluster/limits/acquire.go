@@ -19,7 +19,7 @@ const (
 	// notOwnerPause is the pause after a node answers "I am not the owner"; membership is about to
 	// update.
 	notOwnerPause = 50 * time.Millisecond
-	// degradedFor is how long after a degraded decision refunds go to the fallback limiter.
+	// degradedFor is how long status shows a degraded decision.
 	degradedFor = time.Second
 )
 
@@ -132,14 +132,30 @@ func (q *Quotas) sendAsk(s *quotaShard, k *quotaKey, now time.Duration, tokens i
 
 // decideDegraded decides without the owner, using an equal part of the limit.
 func (q *Quotas) decideDegraded(k *quotaKey, now time.Duration, tokens int64, why string) quota.Verdict {
-	n := q.host.View().Size()
 	k.degradedAt = now
-	v := k.fallback.TakeShare(now, k.share.Limit().Share(n), k.share.InUse(), tokens)
+	q.metrics.degraded.WithLabelValues(why).Inc()
+	if v, overdrawn := k.share.Overdrawn(now); overdrawn {
+		return v
+	}
+	v := k.fallback.TakeShare(now, q.fallbackLimit(k), k.share.InUse(), tokens)
 	if v.OK {
+		k.usesFallback = true
 		k.share.Begin(now, tokens)
 	}
-	q.metrics.degraded.WithLabelValues(why).Inc()
 	return v
+}
+
+// fallbackLimit is this node's equal part of the key's limit.
+func (q *Quotas) fallbackLimit(k *quotaKey) quota.Limit {
+	return k.share.Limit().Share(q.host.View().Size())
+}
+
+// endFallback makes what the key still owes for degraded decisions a debt to its owner.
+func (q *Quotas) endFallback(k *quotaKey, now time.Duration) {
+	if k.usesFallback {
+		k.usesFallback = false
+		k.share.AddDebt(k.fallback.TakeDebt(now, q.fallbackLimit(k)))
+	}
 }
 
 // handleGrant applies an owner's answer.
@@ -167,6 +183,7 @@ func (q *Quotas) handleGrant(p *peer, r *wire.Reader) {
 		q.metrics.disputed.Inc()
 	default:
 		k.share.Apply(now, &a.Grant)
+		q.endFallback(k, now)
 		q.metrics.count(&a.Grant)
 	}
 	p.health.RecordAnswer()

@@ -7,7 +7,9 @@
 // hands the limit out in slices (see state/quota), and a node admits requests from its slice. When
 // that runs short the node asks the owner, with one call in flight for each key. If the owner does
 // not answer in time, the node uses the limit divided by the number of live members and marks the
-// decision as degraded. That also covers keys owned by older nodes, which skip these frames.
+// decision as degraded. That also covers keys owned by older nodes, which skip these frames. A key
+// that the owner has called overdrawn stays refused, and a debt from degraded decisions goes to the
+// owner once it answers again.
 //
 // A node returns unused quota at the next tick, and scarce concurrency slots at once. It reports
 // everything it holds on each new link, after each change of members and every two seconds. The

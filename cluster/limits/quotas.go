@@ -59,6 +59,8 @@ type quotaKey struct {
 	share      quota.NodeShare
 	ownerState *quota.Owner       // set if this node owns the key
 	fallback   quota.LocalLimiter // used while the owner is unavailable
+	// usesFallback is set from a degraded decision until the owner answers again, or changes.
+	usesFallback bool
 
 	waiting     []*waiter
 	askedAt     time.Duration // when the pending ask was sent
@@ -143,9 +145,13 @@ func (q *Quotas) updateOwner(k *quotaKey, v *cluster.View, now time.Duration) {
 	if !fresh && owner == k.owner && own == k.own {
 		return
 	}
+	if k.ownerState != nil {
+		k.share.AddDebt(k.ownerState.Debt(now))
+	}
 	k.owner, k.own, k.ownerState, k.pausedUntil = owner, own, nil, 0
 	if !fresh {
 		k.share.OwnerChanged(now)
+		q.endFallback(k, now)
 		k.wake()
 	}
 	if own {
@@ -210,11 +216,12 @@ func (q *Quotas) tryAcquire(s *quotaShard, k *quotaKey, now time.Duration, token
 func (q *Quotas) Settle(key string, tokens int64) {
 	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, -maxQuotaTokens), maxQuotaTokens)
-		if tokens < 0 && k.isDegraded(now) {
-			k.fallback.Settle(now, k.share.Limit(), 0, tokens) // the owner did not give them
+		if k.usesFallback {
+			k.fallback.Settle(now, q.fallbackLimit(k), 0, tokens)
 			return false
 		}
 		k.share.Settle(now, tokens)
+		q.returnTokens(k, now)
 		return false
 	})
 }
@@ -228,11 +235,12 @@ func (q *Quotas) Release(key string) {
 func (q *Quotas) Cancel(key string, tokens int64) {
 	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, 1), maxQuotaTokens)
-		if k.isDegraded(now) {
-			k.fallback.Settle(now, k.share.Limit(), 1, -tokens)
+		if k.usesFallback {
+			k.fallback.Settle(now, q.fallbackLimit(k), 1, -tokens)
 			return k.share.Release(now)
 		}
 		k.share.Cancel(now, tokens)
+		q.returnTokens(k, now)
 		return false
 	})
 }

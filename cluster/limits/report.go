@@ -91,16 +91,32 @@ func (q *Quotas) returnNow(s *quotaShard, k *quotaKey, now time.Duration) {
 	}
 }
 
+// returnTokens tells the owner at once of a large refund or debt. The caller holds the shard's lock.
+func (q *Quotas) returnTokens(k *quotaKey, now time.Duration) {
+	if !k.own && (k.owner == nil || !k.owner.Linked()) {
+		return
+	}
+	switch r, ok := k.share.ReturnTokens(); {
+	case !ok:
+	case k.own:
+		k.ownerState.ApplyReport(now, quota.Self, &r)
+	default:
+		frame := wire.AppendQuotaHeld(nil, q.host.View().Sum, false)
+		k.owner.Send(link.Urgent, wire.QuotaHeld, wire.AppendQuotaReport(frame, k.name, &r))
+	}
+}
+
 // sweep updates owners, expires stale claims and forgets idle keys.
 func (q *Quotas) sweep(s *quotaShard, v *cluster.View, now time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, k := range s.keys {
 		q.updateOwner(k, v, now)
+		s.trackBalance(k) // a new owner may have to hear of a debt
 		if k.ownerState != nil {
 			k.ownerState.ExpireClaims(now)
 		}
-		if now-k.usedAt >= quotaIdle && k.idle(now) {
+		if now-k.usedAt >= quotaIdle && k.idle(now) && !k.fallback.Owes(now, q.fallbackLimit(k)) {
 			delete(s.keys, name)
 			q.count.Add(-1)
 		}
@@ -121,8 +137,9 @@ func (q *Quotas) sendFullReport(to *cluster.Peer, changed bool, now time.Duratio
 	}
 	v := q.host.View()
 	batch := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
-	q.eachKey(func(_ *quotaShard, k *quotaKey) {
+	q.eachKey(func(s *quotaShard, k *quotaKey) {
 		q.updateOwner(k, v, now)
+		s.trackBalance(k)
 		if k.owner == p && k.share.HoldsSlots() {
 			r := k.share.Report(quota.Amount{})
 			batch.add(k, &r)

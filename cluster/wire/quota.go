@@ -42,7 +42,7 @@ func (r *Reader) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(time.Hour/time.Microsecond))) * time.Microsecond
 }
 
-// maxLongDuration is as long as a session's turn may be held.
+// maxLongDuration is as long as a session's turn may be held, or a debt of tokens may last.
 const maxLongDuration = 24 * time.Hour
 
 // longDuration is duration, capped at maxLongDuration.
@@ -108,7 +108,7 @@ func (r *Reader) QuotaGrant() (a QuotaAnswer) {
 	flags := r.U8()
 	a.Scarce, a.Recall, a.Disputed = flags&quotaScarce != 0, flags&quotaRecall != 0, flags&quotaDisputed != 0
 	a.Why = quota.Why(min(r.U8(), byte(quota.Concurrency)))
-	a.Given, a.Retry, a.Limit = r.quota(), r.duration(), r.limit()
+	a.Given, a.Retry, a.Limit = r.quota(), r.longDuration(), r.limit()
 	return a
 }
 

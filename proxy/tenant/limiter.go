@@ -27,6 +27,7 @@ type Quotas interface {
 type Limiter struct {
 	quotas  Quotas
 	metrics *limiterMetrics
+	answers answerLengths
 
 	mu   sync.RWMutex
 	keys map[modelKey]string
@@ -161,7 +162,10 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 			continue
 		}
 		if v = p.l.quotas.Acquire(ctx, key, limits[i], p.tokens); !v.OK {
-			if i == 1 && p.keys[0] != "" {
+			if i == 0 {
+				return p.longerRefusal(ctx, v, limits[1])
+			}
+			if p.keys[0] != "" {
 				p.l.quotas.Cancel(p.keys[0], p.tokens)
 			}
 			return v
@@ -170,6 +174,21 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 	}
 	v.Degraded = degraded
 	return v
+}
+
+// longerRefusal returns the tenant's refusal, or that of its model's limits if it lasts longer. Otherwise a client
+// that has waited as it was told would be refused again.
+func (p *permit) longerRefusal(ctx context.Context, whole quota.Verdict, limits quota.Limit) quota.Verdict {
+	if p.keys[1] == "" {
+		return whole
+	}
+	part := p.l.quotas.Acquire(ctx, p.keys[1], limits, 1)
+	if part.OK {
+		p.l.quotas.Cancel(p.keys[1], 1)
+	} else if part.RetryAfter > whole.RetryAfter {
+		return part
+	}
+	return whole
 }
 
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is

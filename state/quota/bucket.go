@@ -8,9 +8,9 @@ type bucket struct {
 	at    time.Duration // the time of the last refill
 }
 
-// maxDebt caps a key's debt, in seconds of its limit, so that one large request can't block the key
-// for longer.
-const maxDebt = 15.0
+// maxDebt caps a key's debt, in seconds of its limit: a day. That covers a million tokens at 12 a second,
+// and keeps an engine's absurd count from blocking the key for ever.
+const maxDebt = 24 * 60 * 60.0
 
 func (b *bucket) fill(now time.Duration, rate, room float64) {
 	if now > b.at {
@@ -23,6 +23,14 @@ func (b *bucket) fill(now time.Duration, rate, room float64) {
 // take takes n, which may be more than there is, or negative.
 func (b *bucket) take(n, rate, room float64) {
 	b.level = min(max(b.level-n, -maxDebt*rate), room)
+}
+
+// debt returns how far the level is below zero. A bucket without a rate has none.
+func (b *bucket) debt(rate float64) int64 {
+	if rate <= 0 {
+		return 0
+	}
+	return int64(min(max(-b.level, 0), float64(maxTokens)))
 }
 
 // full reports whether the bucket is full, or has no rate and so limits nothing.

@@ -25,12 +25,11 @@
 //
 // Tokens are booked by estimate and settled afterwards. A request may start while any tokens are
 // left, and overdraws the key if it costs more; otherwise short prompts would starve long ones. The
-// debt is capped at 15 seconds of the limit, so a key whose single requests cost more than that
-// exceeds its limit.
+// debt is paid back in full, up to a day of the limit. A holder reports a large refund or debt at once.
 //
 // # A change of owner
 //
-// No state is handed over. The new owner's buckets start empty, so nothing is granted twice; the
+// Only a debt is handed over, by an old owner that is still alive. The new owner's buckets start empty, so nothing is granted twice; the
 // holders' slices bridge the gap and are not returned. Holders report their slots, and each report
 // replaces the previous one. Until all have reported, the owner grants at most a sixteenth of the
 // slots (at least one). Asks are numbered: if a report predates the last grant, that grant is added

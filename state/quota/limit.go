@@ -124,12 +124,9 @@ func (a Amount) clamp() Amount {
 	}
 }
 
-// seconds converts to a duration, capped at maxBurst.
+// seconds converts to a duration, capped at maxDebt.
 func seconds(d float64) time.Duration {
-	if d >= maxBurst.Seconds() {
-		return maxBurst
-	}
-	return time.Duration(math.Ceil(max(d, 0) * float64(time.Second)))
+	return time.Duration(math.Ceil(min(max(d, 0), maxDebt) * float64(time.Second)))
 }
 
 // Status is one key's limit and use, as a node knows them. Scripts rely on its names.

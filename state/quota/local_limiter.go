@@ -22,11 +22,14 @@ func (b *LocalLimiter) Fill(now time.Duration, l Limit) {
 }
 
 // TakeShare is Take for a node's share of the limit. It starts with room for one request and no burst,
-// because all nodes fall back at the same time.
+// because all nodes fall back at the same time. A debt stays.
 func (b *LocalLimiter) TakeShare(now time.Duration, l Limit, inUse int, tokens int64) Verdict {
 	if !b.begun || now-b.last > shareResetAfter {
 		b.begun = true
-		b.requests, b.tokens = bucket{level: 1, at: now}, bucket{level: 1, at: now}
+		b.requests = bucket{level: 1, at: now}
+		if b.debt(now, l) == 0 {
+			b.tokens = bucket{level: 1, at: now}
+		}
 	}
 	v := b.Take(now, l, inUse, tokens)
 	v.Degraded = true
@@ -64,6 +67,23 @@ func (b *LocalLimiter) Settle(now time.Duration, l Limit, requests, tokens int64
 	b.tokens.fill(now, l.Tokens, l.capacity(l.Tokens))
 	b.requests.take(-float64(requests), l.Requests, l.capacity(l.Requests))
 	b.tokens.take(float64(min(max(tokens, -maxTokens), maxTokens)), l.Tokens, l.capacity(l.Tokens))
+}
+
+// debt returns the tokens that the key still owes.
+func (b *LocalLimiter) debt(now time.Duration, l Limit) int64 {
+	l = l.Clamp()
+	b.tokens.fill(now, l.Tokens, l.capacity(l.Tokens))
+	return b.tokens.debt(l.Tokens)
+}
+
+// Owes reports whether the key has a debt of tokens.
+func (b *LocalLimiter) Owes(now time.Duration, l Limit) bool { return b.debt(now, l) > 0 }
+
+// TakeDebt returns the tokens that the key still owes, and forgets them. The caller passes them on to the owner.
+func (b *LocalLimiter) TakeDebt(now time.Duration, l Limit) int64 {
+	debt := b.debt(now, l)
+	b.tokens.level = max(b.tokens.level, 0)
+	return debt
 }
 
 // Idle reports whether the buckets are full.

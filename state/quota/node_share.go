@@ -205,8 +205,36 @@ func (h *NodeShare) Settle(now time.Duration, tokens int64) {
 		return
 	}
 	tokens = min(max(tokens, -maxTokens), maxTokens)
-	h.tokens = max(h.tokens-tokens, -int64(min(maxDebt*h.limit.Tokens, float64(maxTokens))))
+	h.AddDebt(tokens)
 	h.spentTokens.add(now, float64(tokens))
+}
+
+// AddDebt adds tokens that the owner has yet to hear of, or takes some off. It counts no use.
+func (h *NodeShare) AddDebt(tokens int64) {
+	h.tokens = min(max(h.tokens-min(max(tokens, -maxTokens), maxTokens), -maxTokens), maxTokens)
+}
+
+// ReturnTokens gives up the whole balance of tokens, if it is more than a slice of the limit in either direction.
+// Until the owner has heard of so many, it would refuse too much or admit too much.
+func (h *NodeShare) ReturnTokens() (r Report, ok bool) {
+	if h.fromOldOwner || math.Abs(float64(h.tokens)) <= h.limit.Tokens*sliceDuration.Seconds() {
+		return r, false
+	}
+	back := Amount{Tokens: h.tokens}
+	if h.why == Tokens { // the cached refusal no longer tells the right time
+		h.refusedUntil, h.retryAt = 0, 0
+	}
+	h.tokens = 0
+	return h.Report(back), true
+}
+
+// Overdrawn returns the refusal of a key that has a debt at its owner, as far as the last answer tells. It is for
+// a node that can't ask the owner.
+func (h *NodeShare) Overdrawn(now time.Duration) (v Verdict, ok bool) {
+	if h.why != Tokens || h.retryAt-now <= maxRefusalAge {
+		return v, false
+	}
+	return Verdict{Why: Tokens, RetryAfter: h.retryAt - now, Degraded: true}, true
 }
 
 // Release ends a request, and says whether slots are to be given back at once.

@@ -30,6 +30,9 @@ type Owner struct {
 
 	requests, tokens bucket
 	claims           []claim
+	// owed is a debt that was reported at owedAt, before any ask had told the limit.
+	owed   int64
+	owedAt time.Duration
 
 	// learning means that some holders have not reported their slots yet. leeway is how many slots
 	// may be granted meanwhile.
@@ -91,6 +94,11 @@ func (o *Owner) adoptLimit(now time.Duration, holder uint8, l Limit) {
 			o.leeway = max(l.Concurrent/16, 1)
 		}
 	}
+	if o.owed > 0 {
+		o.fill(o.owedAt)
+		o.tokens.take(float64(o.owed), l.Tokens, l.capacity(l.Tokens))
+		o.owed = 0
+	}
 	o.fill(now)
 }
 
@@ -124,9 +132,11 @@ func (o *Owner) Grant(now time.Duration, holder uint8, a *Ask) Grant {
 		return o.markScarce(g, c)
 	}
 	o.bookGrant(now, c, &g, need, o.fairPart(now, c, there, want, waiting))
-	switch {
+	switch overdrawnFor := o.tokens.until(1, o.limit.Tokens); {
+	case overdrawnFor > askInterval:
+		g.Why, g.Retry = Tokens, overdrawnFor
 	case want.Requests > g.Given.Requests:
-		g.Why, g.Retry = Requests, askInterval
+		g.Why, g.Retry = Requests, max(o.requests.until(1, o.limit.Requests), askInterval)
 	case want.Tokens > g.Given.Tokens:
 		g.Why, g.Retry = Tokens, askInterval
 	case want.Slots > g.Given.Slots:
@@ -245,8 +255,9 @@ func (o *Owner) ApplyReport(now time.Duration, holder uint8, r *Report) {
 		return
 	}
 	c := o.claim(holder)
-	if r.Seq < c.seq {
-		return // the report predates the holder's last ask
+	if r.Seq < c.seq { // the report predates the holder's last ask, so only its tokens are news
+		o.refund(now, Amount{Tokens: r.Back.Tokens})
+		return
 	}
 	c.slots, c.renewedAt = min(max(r.Held, 0), MaxSlots), now
 	if r.Seq == c.seq && !r.Applied {
@@ -257,13 +268,17 @@ func (o *Owner) ApplyReport(now time.Duration, holder uint8, r *Report) {
 
 // refund puts returned quota back into the buckets, up to their size.
 func (o *Owner) refund(now time.Duration, a Amount) {
+	tokens := min(max(a.Tokens, -maxTokens), maxTokens)
+	if o.limit.None() && tokens < 0 {
+		o.owed = min(o.owed-tokens, maxTokens)
+		o.owedAt = now
+	}
 	if a == (Amount{}) || o.limit.None() {
 		return
 	}
 	o.fill(now)
 	l := &o.limit
 	requests := min(max(a.Requests, 0), maxTokens)
-	tokens := min(max(a.Tokens, -maxTokens), maxTokens)
 	o.requests.take(-float64(requests), l.Requests, l.capacity(l.Requests))
 	o.tokens.take(-float64(tokens), l.Tokens, l.capacity(l.Tokens))
 	o.given.add(now, -float64(requests))
@@ -282,8 +297,17 @@ func (o *Owner) ExpireClaims(now time.Duration) {
 	o.claims = slices.DeleteFunc(o.claims, func(c claim) bool { return c.holder != Self && now-c.renewedAt > claimTTL })
 }
 
-// Idle reports whether the buckets are full and no slots are claimed.
+// Debt returns the tokens that the key owes, for the next owner.
+func (o *Owner) Debt(now time.Duration) int64 {
+	o.fill(now)
+	return o.owed + o.tokens.debt(o.limit.Tokens)
+}
+
+// Idle reports whether the buckets are full, and no slots are claimed and no tokens owed.
 func (o *Owner) Idle(now time.Duration) bool {
+	if o.owed > 0 && now-o.owedAt < seconds(maxDebt) {
+		return false
+	}
 	o.fill(now)
 	l := &o.limit
 	for i := range o.claims {

@@ -156,7 +156,7 @@ func TestNoNodeIsStarved(t *testing.T) {
 	}
 }
 
-func TestOneWrongEstimateIsForgottenInSeconds(t *testing.T) {
+func TestAWrongEstimateIsPaidBackInFull(t *testing.T) {
 	for _, node := range []int{0, 3} {
 		s := newSim(7, 8, Limit{Tokens: 1000})
 		s.run(2 * time.Second)
@@ -164,14 +164,14 @@ func TestOneWrongEstimateIsForgottenInSeconds(t *testing.T) {
 		s.cost = func() (int64, int64) {
 			if bad {
 				bad = false
-				return 10, 1 << 40
+				return 10, 100_000
 			}
 			return 10, 10
 		}
 		s.nodes[node].rate = 100
 		s.run(time.Second)
 		s.reset()
-		s.run(12 * time.Second)
+		s.run(97 * time.Second)
 		if s.total() != 0 {
 			t.Errorf("node %d: the debt is forgotten too soon: %d admitted", node, s.total())
 		}
@@ -240,7 +240,7 @@ func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 		if most := c.Requests*span + 1e-6; float64(given.Requests) > most {
 			t.Fatalf("%d requests are given, %v have come", given.Requests, most)
 		}
-		if most := c.Tokens*span + float64(over) + 1e-3; float64(given.Tokens) > most && -o.tokens.level < maxDebt*c.Tokens-1 {
+		if most := c.Tokens*span + float64(over) + 1e-3; float64(given.Tokens) > most {
 			t.Fatalf("%d tokens are given, %v have come", given.Tokens, most)
 		}
 	})

@@ -14,6 +14,9 @@ import (
 // estimate is at least the tokens that a request is booked with, or costs if no engine counts them.
 func (r *request) estimate() int64 { return int64(len(r.body))/4 + 100 }
 
+// longestExpectedAnswer is what the gateway books for an answer without a limit, in tokens.
+const longestExpectedAnswer = 300
+
 // cost is the most that the request may be charged.
 func (r *request) cost() int64 {
 	worked := slices.ContainsFunc(r.visits, func(v *visit) bool { return v.status == http.StatusOK && len(v.answer) > 0 })
@@ -70,7 +73,7 @@ func (w *world) wasNearLimit(r *request) bool {
 	return w.wasNearRate(r, t.Limits.Requests, func(*request) float64 { return 1 }) ||
 		w.wasNearRate(r, t.Limits.Tokens, func(other *request) float64 {
 			if other.to+spreadTime > r.from { // its estimate may still be booked
-				return float64(max(other.estimate(), other.cost()))
+				return float64(max(other.estimate()+longestExpectedAnswer, other.cost()))
 			}
 			return float64(other.cost())
 		})
@@ -81,7 +84,7 @@ func (w *world) wasNearRate(r *request, rate float64, use func(*request) float64
 	if rate == 0 {
 		return false
 	}
-	for window := time.Second; window < r.to+time.Second; window *= 2 {
+	for window := time.Second; window < 2*(r.to+time.Second); window *= 2 {
 		used := 0.0
 		for _, other := range w.requests {
 			if other != r && other.tenant == r.tenant && other.gateway != nil && other.overlaps(span{r.from - window, r.to}) {

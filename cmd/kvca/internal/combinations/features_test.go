@@ -215,7 +215,7 @@ var tenantFeatures = []feature{
 	}},
 	{"token-limits", 2, func(s *scenario, d dice) {
 		for _, t := range s.withTenants()[:2] {
-			t.Limits.Tokens = oneOf(d, 2000.0, 100000)
+			t.Limits.Tokens = oneOf(d, 20.0, 2000, 100000) // at 20, one prompt is a debt of minutes
 		}
 	}},
 	{"request-limits", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.Requests = oneOf(d, 1.0, 4) }},
