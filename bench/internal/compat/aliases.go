@@ -11,10 +11,8 @@ import (
 	"strings"
 )
 
-// withdrawn are promises of a release that contradict those of an earlier one. The changelog names each.
-var withdrawn = []string{
-	"kvca/proxy.Finding.Backends is []string", // 0.5.0; a Finding of 0.4.0 is comparable
-}
+// withdrawn is a promise of 0.5.0 that contradicts one of 0.4.0, whose Finding is comparable. The changelog names it.
+const withdrawn = "Finding.Backends is []string"
 
 // compareTypes compares what programs can do with the exported types of two trees. Unlike apidiff, it follows
 // aliases into internal packages.
@@ -27,8 +25,8 @@ func compareTypes(ctx context.Context, w io.Writer, releaseTree, currentTree str
 	if err != nil {
 		return err
 	}
-	for _, promise := range withdrawn {
-		if before[promise] && !after[promise] {
+	for promise := range before {
+		if strings.HasSuffix(promise, withdrawn) && !after[promise] {
 			fmt.Fprintf(w, "known   this version breaks: %s\n", promise)
 			delete(before, promise)
 		}
