@@ -18,9 +18,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// accessLine matches the start of a line of the access log, in either format.
-var accessLine = regexp.MustCompile(`(?m)^(\{\s*"time":\s*"[^"]+",\s*"kept":|time=\S+ kept=)`)
-
 // textMember matches a member of the text format.
 var textMember = regexp.MustCompile(`(\w+)=("(?:[^"\\]|\\.)*"|\S*)`)
 
@@ -33,7 +30,7 @@ type accessLog struct {
 func (f *accessLog) parse(line []byte, e *entry) (keep bool, err error) {
 	members, err := accessMembers(line)
 	if err != nil || !members.has("kept") {
-		return false, skipError{"no line of the access log", err}
+		return false, skipError{reason: "no line of the access log", cause: err}
 	}
 	if members.text("method") != http.MethodPost || cbr.EndpointOf(members.text("endpoint")) == cbr.Other {
 		return false, skipError{reason: "no request for a completion"}
@@ -46,7 +43,8 @@ func (f *accessLog) parse(line []byte, e *entry) (keep bool, err error) {
 	e.Model, e.group = members.text("model"), members.text("backend")
 	f.policy = cmp.Or(members.text("policy"), f.policy)
 	e.FollowUp = members.text("phase") == cbr.FollowUp.String()
-	return true, errors.Join(f.readTimes(members, e), readAccessTokens(members, e))
+	e.setLoggedID(members.text("request_id"))
+	return true, damaged(errors.Join(f.readTimes(members, e), readAccessTokens(members, e)))
 }
 
 func accessMembers(line []byte) (members object, err error) {
@@ -115,7 +113,8 @@ func (f *accessLog) finish(entries []*entry, r *Recording) error {
 	if slices.Contains(router.PolicyNames(), f.policy) {
 		r.Fleet.Policy = f.policy
 	}
-	r.warn(true, "an access log has no prompts, so which of them begin alike is guessed from their cached tokens: kvca record knows that, and also what the caches missed")
+	r.warn(true, "an access log has no prompts, and which of them begin alike is guessed from their cached tokens, %s; kvca record knows what the caches missed", upperBound)
+	r.caveat(true, CaveatUpperBound)
 	r.warn(true, "each node logs only its own requests: for a cluster, the file must have the access logs of all nodes")
 	return nil
 }

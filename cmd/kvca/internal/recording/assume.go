@@ -1,8 +1,6 @@
 package recording
 
 import (
-	"math/rand/v2"
-
 	"kvca/bench/trace"
 	"kvca/state/ring"
 )
@@ -12,8 +10,9 @@ const (
 	assumedOutput = 256
 	// keptLengths is how many of the latest answers stand in for a missing one.
 	keptLengths = 64
-	// maxSpreadMillis is the step of Mooncake's published times, the coarsest of all.
-	maxSpreadMillis = 3000
+	// minUnknownShare is the part of the prompts that must be unknown for a plan to count as an upper bound.
+	minUnknownShare = 0.1
+	upperBound      = "so a plan is an upper bound: better routing may need fewer engines"
 )
 
 // answerLengths has the tokens of a model's latest whole answers.
@@ -68,26 +67,7 @@ func (e *entry) shareNothing() {
 
 // warnOfNoPrefixes says for how many requests shareNothing was called.
 func (r *Recording) warnOfNoPrefixes(count int) {
-	r.warn(count == len(r.Lines), "the file does not say which prompts begin alike, so none are assumed to: routing by cache can't gain anything here, and real traffic may need fewer engines")
+	r.warn(count == len(r.Lines), "the file does not say which prompts begin alike, so none are assumed to: routing by cache can't gain anything here, and a plan is an upper bound")
 	r.warn(count > 0 && count < len(r.Lines), "%d of %d requests lack a prompt, its ids or a session, and are assumed to share nothing with others", count, len(r.Lines))
-}
-
-// spreadTies moves entries of the same time to random times before the next one. Files round their times to
-// as much as 3 s, and played as they stand they would have bursts that never were.
-func spreadTies(entries []*entry, seed uint64) {
-	random := rand.New(rand.NewPCG(seed, 1))
-	for len(entries) > 0 {
-		at, n := entries[0].Timestamp, 1
-		for n < len(entries) && entries[n].Timestamp == at {
-			n++
-		}
-		width := int64(maxSpreadMillis)
-		if n < len(entries) {
-			width = min(width, entries[n].Timestamp-at)
-		}
-		for _, e := range entries[1:n] {
-			e.Timestamp += random.Int64N(width)
-		}
-		entries = entries[n:]
-	}
+	r.caveat(float64(count) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
 }

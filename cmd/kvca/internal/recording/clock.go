@@ -19,6 +19,9 @@ const firstEpochSecond, lastEpochSecond = 1e9, 4e9
 // dateLayouts are the forms of a date and time, once a space stands between them. Each may have a fraction.
 var dateLayouts = []string{time.DateTime, time.DateTime + "Z07:00", time.DateTime + "Z0700", time.DateTime + "Z07", time.DateTime + " Z07:00", time.DateTime + " Z0700", time.DateTime + " UTC"}
 
+// toMinutes is the form of a date and time that a spreadsheet has cut.
+const toMinutes = "2006-01-02 15:04"
+
 // decimalComma matches a number whose comma can't separate thousands.
 var decimalComma = regexp.MustCompile(`^(\d+,(\d{1,2}|\d{4,})|(0|\d{4,}),\d{3})$`)
 
@@ -31,7 +34,17 @@ type clock struct {
 	first float64 // ms
 	// fraction is the first line with a fraction of the usual unit, 0 for none.
 	fraction int
+	// sinceEpoch is the unit in which a time would count from 1970, if that is not the given one.
+	sinceEpoch time.Duration
 }
+
+// checkGivenUnit warns if the times contradict the user's unit.
+func (c *clock) checkGivenUnit(r *Recording) {
+	r.warn(c.sinceEpoch != 0, "the times look like %s since 1970, which is not the unit of --time-unit: leave that flag out if they are", unitName(c.sinceEpoch))
+	r.caveat(c.sinceEpoch != 0, CaveatTimeUnit)
+}
+
+func unitName(unit time.Duration) string { return strings.TrimPrefix(unit.String(), "1") }
 
 // millis reads a time in the line of that number.
 func (c *clock) millis(value string, number int) (float64, error) {
@@ -64,6 +77,9 @@ func (c *clock) parse(value string, number int) (ms float64, form string, err er
 	if epoch := epochUnit(n); unit == 0 && epoch != 0 {
 		unit, form = epoch, "times since 1970 in "
 	}
+	if epoch := epochUnit(n); c.form == "" && c.given != 0 && epoch != c.given {
+		c.sinceEpoch = epoch
+	}
 	if unit == 0 {
 		unit = c.usual
 		if c.fraction == 0 && n != math.Trunc(n) {
@@ -76,7 +92,7 @@ func (c *clock) parse(value string, number int) (ms float64, form string, err er
 	case !(n >= 0) || math.IsInf(n, 0):
 		return 0, "", errors.New("is out of range: want 0 or more")
 	}
-	return n * float64(unit) / float64(time.Millisecond), form + strings.TrimPrefix(unit.String(), "1"), nil
+	return n * float64(unit) / float64(time.Millisecond), form + unitName(unit), nil
 }
 
 // epochUnit returns the unit in which a number is a time since 1970, 0 for none.
@@ -93,6 +109,9 @@ func parseDate(value string) (ms float64, form string, err error) {
 	const day = len(time.DateOnly)
 	if len(value) > day {
 		value = strings.ReplaceAll(value[:day], "/", "-") + strings.Replace(value[day:day+1], "T", " ", 1) + value[day+1:]
+	}
+	if len(value) == len(toMinutes) && strings.Count(value, ":") == 1 {
+		value += ":00"
 	}
 	form = "dates without a time zone"
 	for _, layout := range dateLayouts {

@@ -37,4 +37,6 @@
 // must all requests of a pipe. A large file that gzip has shrunk to less than a hundredth is refused as crafted. A file
 // that is cut off is read up to the cut. A row that lacks only its output tokens gets an answer as long as the others.
 // With BurstGPT's "Elapsed time", a turn waits for the answer before it.
+//
+// A reader only turns lines into entries. check.go compares those of every format with the file's own evidence.
 package recording

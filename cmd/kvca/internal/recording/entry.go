@@ -14,6 +14,10 @@ type entry struct {
 	number int          // in the file
 	millis float64      // the arrival, as the file counts
 	prompt *tap.Request // of a request body
+	// hashed says that its units were named by the text of its prompt.
+	hashed bool
+	// loggedID is a hash of the id that the file gives it, 0 for none.
+	loggedID uint64
 	// group has the requests that may continue each other: a table's session, or an access log's backend.
 	group string
 	// remark says what is assumed for this line, "" for nothing. It is one of a few fixed texts.

@@ -31,6 +31,7 @@ type file struct {
 	survey   *survey
 	prefixes recentPrefixes
 	remarks  remarks
+	damage   damage
 	cutOff   int // the line, 0 for none
 	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then on.
 	entries        []*entry
@@ -65,6 +66,9 @@ func (f *file) isCutOff(err error) bool {
 // parse returns the request of the latest line, nil if it has none.
 func (f *file) parse(line []byte) (*entry, error) {
 	e := &entry{number: f.text.number}
+	if _, isTable := f.format.(*table); !isTable {
+		line = withoutPrefix(line)
+	}
 	if keep, err := f.format.parse(line, e); !keep || err != nil {
 		return nil, err
 	}
@@ -72,19 +76,23 @@ func (f *file) parse(line []byte) (*entry, error) {
 	return e, nil
 }
 
-// add takes a line in the first pass, and reports whether the limit of requests is reached.
+// add takes a line in the first pass, and reports whether to stop reading.
 func (f *file) add(line []byte) (full bool, err error) {
 	o := &f.options
 	if o.Progress != nil {
 		o.Progress.Add(1)
 	}
+	number := f.text.number // a table's row may go on in further lines
 	e, err := f.parse(line)
 	if skip, ok := errors.AsType[skipError](err); ok && !f.isCutOff(err) {
-		f.remarks.add("skipped: "+skip.reason, f.text.number)
+		f.remarks.add("skipped: "+skip.reason, number)
+		if skip.damaged {
+			f.damage.add(number, skip.cause)
+		}
 		err = nil
 	}
 	if e == nil {
-		return false, cmp.Or(err, f.text.checkPacking(f.bytes))
+		return f.survey.requests == 0 && f.damage.lines == hopelessLines, cmp.Or(err, f.text.checkPacking(f.bytes))
 	}
 	if e.remark != "" {
 		f.remarks.add(e.remark, e.number)
@@ -187,7 +195,7 @@ func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
 
 // recording makes the recording of what the first pass has found.
 func (f *file) recording() (*Recording, error) {
-	r := &Recording{Warnings: f.remarks.sentences(), fileStart: f.survey.start}
+	r := &Recording{Warnings: f.damage.explain(f.remarks.sentences()), fileStart: f.survey.start}
 	r.warn(f.cutOff > 0, "the file is cut off in line %d: the lines before it are used", f.cutOff)
 	if err := f.chooseModel(r); err != nil {
 		return nil, err
@@ -196,28 +204,22 @@ func (f *file) recording() (*Recording, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.start = entries[0].millis
-	for _, e := range entries {
-		e.Timestamp = int64(math.Round(e.millis - r.start))
-		r.Lines = append(r.Lines, &e.Line)
-	}
-	f.describeFleet(r)
-	if err := f.format.finish(entries, r); err != nil {
+	f.describeFleet(r, entries[0])
+	if err := r.complete(entries, f.format, f.options.Seed); err != nil {
 		return nil, err
 	}
-	slices.SortStableFunc(r.Lines, func(a, b *Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
 	r.dropRetried()
 	return r, nil
 }
 
 // describeFleet sets the latest fleet, and that of the first line, if the file has any.
-func (f *file) describeFleet(r *Recording) {
+func (f *file) describeFleet(r *Recording, first *entry) {
 	t := f.survey.models[r.Model]
 	if t.most == 0 {
 		return
 	}
 	r.Fleet = *t.fleetAt(math.Inf(1))
-	r.Lines[0].Fleet = cmp.Or(r.Lines[0].Fleet, t.fleetAt(r.start))
+	first.Fleet = cmp.Or(first.Fleet, t.fleetAt(first.millis))
 	r.warn(t.fewest < t.most, "the fleet had between %d and %d engines during the recording, and %d at its end", t.fewest, t.most, r.Fleet.Engines)
 	r.warn(f.survey.lost > 0, "the recording lost %d requests, so the real load was higher", f.survey.lost)
 }

@@ -99,17 +99,20 @@ func TestEachFormatIsReadHoweverItWasSaved(t *testing.T) {
 		// shared is the least number of tokens that the second request shares with the first.
 		shared int
 	}{
-		"Mooncake":             {mooncakeFile, 512},
-		"Mooncake since 1970":  {strings.NewReplacer(`: 0, "in`, `: 1700000000000, "in`, ": 1500", ": 1700000001500", ": 4000", ": 1700000004000").Replace(mooncakeFile), 512},
-		"Mooncake without ids": {strings.ReplaceAll(mooncakeFile, "hash_ids", "other"), 0},
-		"Bailian":              {bailianFile(), 640},
-		"Azure":                {azureFile, 0},
-		"Azure in a sheet":     {"My trace\n" + strings.ReplaceAll(azureFile, ",", ";"), 0},
-		"BurstGPT":             {burstGPTFile, 0},
-		"Vidur":                {"arrived_at,num_prefill_tokens,num_decode_tokens\n0.0,700,10\n1.5,1200,20\n4,300,30\n", 0},
-		"access log":           {accessLogFile, 640},
-		"LiteLLM":              {logFile(liteLLMLine), 640},
-		"bodies":               {logFile(`{"ts":%s,"body":{"model":"m","messages":[%s]},"response":{"usage":{"prompt_tokens":%d,"completion_tokens":%d}}}`), 640},
+		"Mooncake":                   {mooncakeFile, 512},
+		"Mooncake since 1970":        {strings.NewReplacer(`: 0, "in`, `: 1700000000000, "in`, ": 1500", ": 1700000001500", ": 4000", ": 1700000004000").Replace(mooncakeFile), 512},
+		"Mooncake without ids":       {strings.ReplaceAll(mooncakeFile, "hash_ids", "other"), 0},
+		"Bailian":                    {bailianFile(), 640},
+		"Azure":                      {azureFile, 0},
+		"Azure in a sheet":           {"My trace\n" + strings.ReplaceAll(azureFile, ",", ";"), 0},
+		"BurstGPT":                   {burstGPTFile, 0},
+		"Vidur":                      {"arrived_at,num_prefill_tokens,num_decode_tokens\n0.0,700,10\n1.5,1200,20\n4,300,30\n", 0},
+		"Azure with a title of JSON": {"{}\n" + azureFile, 0},
+		"access log of pods":         {strings.ReplaceAll(accessLogFile, "time=", "[pod/kvca-0/kvca] time="), 640},
+		"LiteLLM in the journal":     {logFile("Jan 15 00:00:00 gw litellm[71]: " + liteLLMLine), 640},
+		"access log":                 {accessLogFile, 640},
+		"LiteLLM":                    {logFile(liteLLMLine), 640},
+		"bodies":                     {logFile(`{"ts":%s,"body":{"model":"m","messages":[%s]},"response":{"usage":{"prompt_tokens":%d,"completion_tokens":%d}}}`), 640},
 	} {
 		for saving, save := range savings {
 			r, err := read(strings.NewReader(save(c.text)), 0, Options{})
@@ -146,18 +149,16 @@ func TestWhatIsAmbiguousIsRefusedWithItsLine(t *testing.T) {
 	inSeconds := strings.NewReplacer(": 1500", ": 1.5", ": 4000", ": 4").Replace(mooncakeFile)
 	bareTimes := "time,input_tokens,output_tokens\n0,700,10\n1500,1200,20\n"
 	for want, text := range map[string]string{
-		"line 2: the time has a fraction":        inSeconds,
-		`line 2: the time "0" may be in any`:     bareTimes,
-		`line 3: the time "16/11/2023`:           strings.Replace(azureFile, "2023-11-16 18:15:48", "16/11/2023 18:15:48", 1),
-		`line 3: ContextTokens is "1.200"`:       strings.Replace(azureFile, "1200", "1.200", 1),
-		"line 3: it has 4 cells":                 strings.Replace(azureFile, "1200", "1,200", 1),
-		`line 3: the time "1700000004000" is un`: strings.Replace(mooncakeFile, ": 4000", ": 1700000004000", 1),
-		"line 3: hash_ids has 3 ids":             strings.Replace(mooncakeFile, "[4]", "[4, 5, 6]", 1),
-		"line 1: one hash id may stand for":      `{"timestamp":0,"input_length":65,"output_length":1,"hash_ids":[1,2]}`,
-		"line 1: it has no time":                 `{"custom_id":"1","body":{"model":"m","messages":[{"role":"user","content":"hi"}]}}`,
-		"line 1: want one whole JSON object":     `[{"conversations":[]}]`,
-		"line 3: it is JSON, but a line above":   "# my trace\n# of May\n" + mooncakeFile,
-		"line 1: the columns":                    "timestamp,time,input_tokens,output_tokens\n",
+		"line 2: the time has a fraction":    inSeconds,
+		`line 2: the time "0" may be in any`: bareTimes,
+		`line 2: the time "16/11/2023`:       strings.ReplaceAll(azureFile, "2023-11-16", "16/11/2023"),
+		"2 of 3 lines can't be read":         strings.NewReplacer("700", "seven", "1200", "1,200").Replace(azureFile),
+		`line 3: ContextTokens is "1.200"`:   strings.Replace(azureFile, "1200", "1.200", 1),
+		"line 3: hash_ids has 3 ids":         strings.Replace(mooncakeFile, "[4]", "[4, 5, 6]", 1),
+		"line 1: one hash id may stand for":  `{"timestamp":0,"input_length":65,"output_length":1,"hash_ids":[1,2]}`,
+		"line 1: it has no time":             `{"custom_id":"1","body":{"model":"m","messages":[{"role":"user","content":"hi"}]}}`,
+		"line 1: want one whole JSON object": `[{"conversations":[]}]`,
+		"line 1: the columns":                "timestamp,time,input_tokens,output_tokens\n",
 	} {
 		if _, err := read(strings.NewReader(text), 0, Options{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)

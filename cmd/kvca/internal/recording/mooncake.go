@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/bench/trace"
@@ -14,22 +15,19 @@ const (
 	// systemTokens is the start of a prompt that may be common to all conversations. A request that also
 	// shares the next tokens with an earlier one counts as a follow-up.
 	systemTokens = 512
-	// maxFractionalRate is the most requests a second at which times with fractions are taken as ms unasked.
-	maxFractionalRate = 100
-	// maxPlausibleRate is the most requests a second that pass without a warning about the unit.
-	maxPlausibleRate = 2000
+	// maxPlausibleRate is the most requests a second that cast no doubt on the unit of time.
+	maxPlausibleRate = 100
 )
 
 // mooncake reads Mooncake's traces, and Bailian's, which have a "chat_id" and count in seconds.
 type mooncake struct {
-	options Options
-	clock   clock
+	clock clock
 	// One hash id stands for least to most tokens, as far as the lines so far show.
 	least, most int
 }
 
 func newMooncake(o Options, bailian bool) *mooncake {
-	f := &mooncake{options: o, clock: clock{given: o.TimeUnit, usual: time.Millisecond}, least: 1, most: maxTokens}
+	f := &mooncake{clock: clock{given: o.TimeUnit, usual: time.Millisecond}, least: 1, most: maxTokens}
 	if bailian {
 		f.clock.usual = time.Second
 	}
@@ -40,13 +38,20 @@ func newMooncake(o Options, bailian bool) *mooncake {
 }
 
 func (f *mooncake) parse(line []byte, e *entry) (keep bool, err error) {
+	if err := f.readLine(line, e); err != nil {
+		return false, damaged(err)
+	}
+	return true, f.narrowBlockSize(e)
+}
+
+func (f *mooncake) readLine(line []byte, e *entry) error {
 	var members object
 	if err := json.Unmarshal(line, &members); err != nil {
-		return false, fmt.Errorf("want a JSON object: %w", err)
+		return fmt.Errorf("want a JSON object: %w", err)
 	}
 	for _, name := range []string{"timestamp", "input_length", "output_length"} {
 		if !members.has(name) {
-			return false, fmt.Errorf("%s is missing: want timestamp, input_length, output_length and hash_ids, as in Mooncake's traces", name)
+			return fmt.Errorf("%s is missing: want timestamp, input_length, output_length and hash_ids, as in Mooncake's traces", name)
 		}
 	}
 	var faults [4]error
@@ -57,15 +62,16 @@ func (f *mooncake) parse(line []byte, e *entry) (keep bool, err error) {
 		faults[3] = errors.New("hash_ids: want a list of whole numbers, 0 or more")
 	}
 	if err := errors.Join(faults[:]...); err != nil {
-		return false, err
+		return err
 	}
 	if e.Input == 0 {
-		return false, errors.New("input_length is 0: want 1 or more")
+		return errors.New("input_length is 0: want 1 or more")
 	}
 	e.Output = max(e.Output, 1)
 	chainIDs(e.HashIDs)
 	e.FollowUp = members.has("parent_chat_id") && members.text("parent_chat_id") != "-1"
-	return true, f.narrowBlockSize(e)
+	e.setLoggedID(members.text("chat_id", "request_id"))
+	return nil
 }
 
 // narrowBlockSize keeps the sizes that fit an entry's ids. A last block that is not full may lack its id.
@@ -134,21 +140,23 @@ func (f *mooncake) finish(entries []*entry, r *Recording) error {
 		r.Format += fmt.Sprintf(", %d tokens for each hash id", size)
 	}
 	r.warnOfNoPrefixes(withoutIDs)
-	spreadTies(entries, f.options.Seed)
 	return nil
 }
 
-// checkUnit looks for seconds that were taken as milliseconds.
+// checkUnit says which unit was assumed, since the file names none. It doubts that unit for a file that has only the
+// names of Mooncake's members, or more requests a second than a fleet is likely to serve.
 func (f *mooncake) checkUnit(entries []*entry, r *Recording) error {
+	f.clock.checkGivenUnit(r)
 	span := entries[len(entries)-1].millis - entries[0].millis
 	if f.clock.given != 0 || f.clock.form != "times in ms" || span == 0 {
 		return nil
 	}
 	rate := 1000 * float64(len(entries)-1) / span
-	if f.clock.fraction != 0 && rate > maxFractionalRate {
+	if f.clock.fraction != 0 && rate > maxPlausibleRate {
 		return fmt.Errorf("line %d: the time has a fraction, so it may be in seconds; in ms the file has %.0f requests a second: want --time-unit s or --time-unit ms", f.clock.fraction, rate)
 	}
-	r.warn(rate > maxPlausibleRate, "the file has %.0f requests a second: if its times are not in ms, say --time-unit s", rate)
+	r.warn(true, "the times are taken as ms, so the traffic lasts %v: if they are seconds, say --time-unit s", Millis(span).Round(time.Second/10))
+	r.caveat(rate > maxPlausibleRate || !slices.ContainsFunc(entries, func(e *entry) bool { return len(e.HashIDs) > 0 }), CaveatTimeUnit)
 	return nil
 }
 

@@ -2,6 +2,7 @@ package recording
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"regexp"
@@ -57,6 +58,9 @@ func (o object) tokens(names ...string) (int, error) {
 // groupedDigits matches a whole number with separators of thousands. 1.000 might also be a one.
 var groupedDigits = regexp.MustCompile(`^[1-9]\d{0,2}([,.' \x{a0}\x{202f}]\d{3})+$`)
 
+// errGroupedDigits stops a file. To skip such lines would leave out just the largest requests.
+var errGroupedDigits = errors.New("want digits without a separator of thousands")
+
 // parseTokens reads a count of tokens. name is for the error.
 func parseTokens(name, value string) (int, error) {
 	value = strings.TrimSpace(value)
@@ -65,7 +69,7 @@ func parseTokens(name, value string) (int, error) {
 		return n, nil
 	}
 	if groupedDigits.MatchString(value) {
-		return 0, fmt.Errorf("%s is %q: want digits without a separator of thousands", name, value)
+		return 0, fmt.Errorf("%s is %q: %w", name, value, errGroupedDigits)
 	}
 	f, err := strconv.ParseFloat(strings.Replace(value, ",", ".", 1), 64)
 	if err != nil || f != math.Trunc(f) || f < 0 || f > maxTokens {

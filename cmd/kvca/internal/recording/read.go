@@ -1,9 +1,6 @@
 package recording
 
 import (
-	"bytes"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -82,67 +79,20 @@ func read(in io.Reader, size int64, o Options) (*Recording, error) {
 		return nil, err
 	}
 	f.text = t
-	isAccessLog := accessLine.Match(t.start()) // the node's other log may stand before it
-	first, err := t.next()
-	if err == nil && !isAccessLog {
-		first, err = f.skipDamagedStart(first)
-	}
-	if err == io.EOF {
-		return nil, errors.New("it is empty: " + wantFormats)
-	}
-	if isAccessLog {
-		f.format = new(accessLog)
-	} else if err == nil {
-		f.format, err = formatOf(first, o)
-	}
+	first, err := f.detect()
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("line %d: %w", t.number, err)
+		return nil, err
 	case f.format == nil:
 		return readAgentSessions(t.rest(first), o)
 	}
 	if err := f.firstPass(first); err != nil {
 		return nil, fmt.Errorf("line %d: %w", t.number, err)
 	}
+	if err := f.damage.check(f.survey.requests); err != nil {
+		return nil, err
+	}
 	return f.recording()
-}
-
-// skipDamagedStart returns the first line, or the second if that begins a JSON object and the first is no JSON. A log
-// that was cut by its size begins in the middle of a line.
-func (f *file) skipDamagedStart(first []byte) ([]byte, error) {
-	if json.Valid(first) {
-		return first, nil
-	}
-	first = bytes.Clone(first)   // Peek may move the buffer
-	next, _ := f.text.in.Peek(1) // the next read repeats an error
-	if string(next) != "{" {
-		return first, nil
-	}
-	f.remarks.add("skipped: no JSON object", f.text.number)
-	return f.text.next()
-}
-
-// formatOf recognizes a file by its first line. The format is nil for agent sessions.
-func formatOf(first []byte, o Options) (format, error) {
-	first = bytes.TrimSpace(first)
-	if first[0] != '{' && first[0] != '[' {
-		return newTable(o), nil
-	}
-	var members object
-	if err := json.Unmarshal(first, &members); err != nil {
-		return nil, fmt.Errorf("want one whole JSON object a line, as jq -c '.[]' makes of a list, and jq -c '.data[]' of a page of results: %w", err)
-	}
-	switch {
-	case members.has("kvca_version"):
-		return newRecorded(), nil
-	case members.has("kept") && members.has("endpoint"):
-		return new(accessLog), nil
-	case members.has("input_length"):
-		return newMooncake(o, members.has("chat_id")), nil
-	case members.has("s") && members.has("meta", "h"):
-		return nil, nil
-	}
-	return newRequestLog(o), nil
 }
 
 func readAgentSessions(in io.Reader, o Options) (*Recording, error) {

@@ -28,7 +28,7 @@ func (f *recorded) parse(line []byte, e *entry) (bool, error) {
 		HashIDs unread `json:"hash_ids"` // units has the same in finer steps
 	}{Line: &e.Line}
 	if err := json.Unmarshal(line, &members); err != nil && e.Version <= Version {
-		return false, fmt.Errorf("want a request as kvca record writes it: %w", err)
+		return false, damaged(fmt.Errorf("want a request as kvca record writes it: %w", err))
 	}
 	if err := e.check(); err != nil {
 		return false, err

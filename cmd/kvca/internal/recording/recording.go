@@ -2,6 +2,7 @@ package recording
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"kvca/bench/trace"
@@ -25,6 +26,8 @@ type Recording struct {
 	HasCachedTokens bool
 	// Warnings say what the file lacks, what is assumed in its place, and what was left out.
 	Warnings []string
+	// Caveats name those of the warnings that may change a plan's answer, such as CaveatUpperBound.
+	Caveats []string
 
 	// start is the time of the first line, and fileStart that of the file's first request, in ms as the file counts.
 	start, fileStart float64
@@ -33,6 +36,15 @@ type Recording struct {
 func (r *Recording) warn(applies bool, format string, args ...any) {
 	if applies {
 		r.Warnings = append(r.Warnings, fmt.Sprintf(format, args...))
+	}
+}
+
+// setLines sets Lines, and counts their times from the first.
+func (r *Recording) setLines(entries []*entry) {
+	r.start = entries[0].millis
+	for _, e := range entries {
+		e.Timestamp = int64(math.Round(e.millis - r.start))
+		r.Lines = append(r.Lines, &e.Line)
 	}
 }
 

@@ -15,9 +15,17 @@ type skipError struct {
 	// reason is one of a few fixed texts, so that lines can be counted by it.
 	reason string
 	cause  error // nil if the reason says all
+	// damaged says that the line should have been a request.
+	damaged bool
 }
 
-func (e skipError) Error() string { return e.reason }
+func (e skipError) Error() string {
+	if e.damaged {
+		return e.cause.Error()
+	}
+	return e.reason
+}
+
 func (e skipError) Unwrap() error { return e.cause }
 
 // remark counts the lines that were skipped, or completed, for one reason.

@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ type requestLog struct {
 	options Options
 	clock   clock
 	bodies  bodyHasher
+	groups  modelGroups
 }
 
 func newRequestLog(o Options) *requestLog {
@@ -35,9 +37,10 @@ func newRequestLog(o Options) *requestLog {
 func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 	var members object
 	if err := json.Unmarshal(line, &members); err != nil {
-		return false, skipError{"no JSON object", err}
+		return false, skipError{reason: "no JSON object", cause: err}
 	}
-	return f.readRequest(members, e)
+	keep, err = f.readRequest(members, e)
+	return keep, damaged(err)
 }
 
 // readRequest is parse for the members of a line, or of a table's row.
@@ -60,16 +63,28 @@ func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error
 		return false, err
 	}
 	e.Model = cmp.Or(members.text("model_group"), members.text("model"), body.text("model"))
+	if served := members.text("model"); served != "" && served != e.Model {
+		f.groups.add(e.Model, served)
+		if served == f.options.Model {
+			e.Model = served
+		}
+	}
+	e.setLoggedID(members.text("request_id", "id", "litellm_call_id"))
 	if body == nil {
 		return true, nil
 	}
 	if e.prompt, err = f.bodies.hash(body, endpoint, e.Model); err != nil {
 		return false, skipError{reason: "a body that the gateway would refuse"}
 	}
-	if e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte: the log has cut or redacted the text
+	if e.Input > 0 && isCut(body) || e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte
 		e.prompt = nil
 	}
 	return true, nil
+}
+
+// isCut reports whether LiteLLM has left its mark in a text that it has shortened.
+func isCut(body object) bool {
+	return slices.ContainsFunc(promptMembers, func(name string) bool { return bytes.Contains(body[name], []byte("(litellm_truncated ")) })
 }
 
 // whyNoPrompt says why a line has neither a prompt nor its length.
@@ -169,25 +184,33 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	default:
 		r.nameBySessions(entries)
 	}
-	if !slices.ContainsFunc(entries, func(e *entry) bool { return e.Duration > 0 }) {
-		spreadTies(entries, f.options.Seed)
-	}
+	f.clock.checkGivenUnit(r)
+	f.groups.warnOfOthers(r)
 	return nil
 }
 
-// nameByPrompts names the units of requests by their hashes. A request without a prompt shares nothing.
+// nameByPrompts names the units of requests by their hashes. Of the others it takes the cached tokens, if the log has any.
 func (r *Recording) nameByPrompts(entries []*entry) {
 	var ids renumberer
-	withoutPrompt := 0
+	for _, e := range entries { // requests without a prompt have the number of their line as their id
+		ids.lastRequest = max(ids.lastRequest, uint64(e.number))
+	}
+	var others []*entry
 	for _, e := range entries {
 		if e.prompt == nil {
-			withoutPrompt++
-			e.shareNothing()
+			others = append(others, e)
 			continue
 		}
 		e.renumber(&ids)
 	}
-	r.warnOfNoPrefixes(withoutPrompt)
+	if len(others) > 0 && r.HasCachedTokens {
+		r.nameByCachedTokens(others)
+		return
+	}
+	for _, e := range others {
+		e.shareNothing()
+	}
+	r.warnOfNoPrefixes(len(others))
 }
 
 // renumber turns the entry's hashes into ids, as a recording would have.
@@ -200,4 +223,5 @@ func (e *entry) renumber(ids *renumberer) {
 	e.Line = *ids.line(q)
 	e.Repeated = repeated
 	e.HashIDs, e.prompt = nil, nil
+	e.hashed = true
 }

@@ -22,6 +22,7 @@ type survey struct {
 	models       map[string]*timeline
 	bucketMillis float64
 	buckets      int // of all models
+	requests     int // of all models
 	nameBytes    int
 	// start and end are the earliest and the latest arrival, in ms.
 	start, end float64
@@ -61,6 +62,7 @@ func (s *survey) add(e *entry) error {
 		s.models[e.Model] = t
 	}
 	t.requests++
+	s.requests++
 	if e.Fleet != nil {
 		t.fewest = min(cmp.Or(t.fewest, e.Fleet.Engines), e.Fleet.Engines)
 		t.most = max(t.most, e.Fleet.Engines)

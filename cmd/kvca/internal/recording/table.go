@@ -1,9 +1,7 @@
 package recording
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,9 +14,6 @@ import (
 	"kvca/proxy/observe/tap"
 )
 
-// maxTitleLines is how many lines may stand above a table's header.
-const maxTitleLines = 10
-
 // The columns of a table. Those before the model are required.
 const (
 	timeColumn = iota
@@ -27,6 +22,7 @@ const (
 	modelColumn
 	sessionColumn
 	elapsedColumn
+	idColumn
 	columnCount
 )
 
@@ -35,23 +31,24 @@ var columnsByName = map[string]int{
 	"timestamp": timeColumn, "timestampms": timeColumn, "timestamps": timeColumn, "time": timeColumn, "starttime": timeColumn,
 	"contexttokens": inputColumn, "requesttokens": inputColumn, "prompttokens": inputColumn, "inputtokens": inputColumn, "inputlength": inputColumn,
 	"generatedtokens": outputColumn, "responsetokens": outputColumn, "completiontokens": outputColumn, "outputtokens": outputColumn, "outputlength": outputColumn,
-	"model": modelColumn, "sessionid": sessionColumn, "elapsedtime": elapsedColumn,
+	"model": modelColumn, "sessionid": sessionColumn, "elapsedtime": elapsedColumn, "requestid": idColumn,
 }
 
 // vidurColumns are Vidur's names. They count only in a header that has none of the others for that column.
 var vidurColumns = [modelColumn]string{"arrivedat", "numprefilltokens", "numdecodetokens"}
 
 // emptyCells are what exports write for a value that is missing, in lower case.
-var emptyCells = []string{"", "-", "null", "nan", "none", "na", "n/a", `\n`}
+var emptyCells = []string{"", "-", "null", "nan", "none", "na", "n/a", `\n`, "#n/a"}
 
 // usualNames are the names that an error suggests for the required columns.
 var usualNames = [modelColumn]string{"timestamp", "input_tokens", "output_tokens"}
 
 // table reads CSV files with a row for each request.
 type table struct {
-	options   Options
-	clock     clock
-	titles    int
+	options Options
+	clock   clock
+	// text returns the file that is being read, for the further lines of a row.
+	text      func() *text
 	separator rune
 	header    []string // nil until it is found
 	places    [columnCount]int
@@ -67,13 +64,17 @@ func (e shortRowError) Error() string {
 	return fmt.Sprintf("it has %d cells: want the %d of the header", e.cells, e.want)
 }
 
-func newTable(o Options) *table { return &table{options: o, clock: clock{given: o.TimeUnit}} }
+func newTable(o Options, text func() *text) *table {
+	return &table{options: o, text: text, clock: clock{given: o.TimeUnit}}
+}
 
 func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
-	if f.header == nil {
-		return false, f.findHeader(line)
-	}
-	cells, err := splitRow(line, f.separator)
+	keep, err = f.parseRow(line, e)
+	return keep, damaged(err)
+}
+
+func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
+	cells, err := readCells(f.text(), line, f.separator, len(f.header))
 	switch {
 	case err != nil:
 		return false, err
@@ -88,6 +89,7 @@ func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 	if f.log != nil {
 		return f.log.readRequest(f.members(cells), e)
 	}
+	e.setLoggedID(f.cell(cells, idColumn))
 	return true, f.readRow(cells, e)
 }
 
@@ -153,11 +155,8 @@ func (f *table) readRow(cells []string, e *entry) error {
 
 // findHeader takes the line as the header if it names the columns with some separator.
 func (f *table) findHeader(line []byte) error {
-	if line[0] == '{' {
-		return errors.New("it is JSON, but a line above it is not: want one JSON object in each line")
-	}
 	for _, separator := range ",;\t|" {
-		cells, _ := splitRow(line, separator) // a title may have any quotes
+		cells := splitHeader(line, separator)
 		places, twice := placesOf(cells)
 		if missing := slices.Index(places[:modelColumn], -1); missing >= 0 {
 			if !slices.Contains(places[missing+1:modelColumn], -1) { // the others are there
@@ -181,10 +180,6 @@ func (f *table) findHeader(line []byte) error {
 		}
 		return nil
 	}
-	f.titles++
-	if f.titles > maxTitleLines {
-		return errors.New("no line up to here is a header such as TIMESTAMP,ContextTokens,GeneratedTokens: " + wantFormats)
-	}
 	return nil
 }
 
@@ -196,13 +191,13 @@ func isSpendLog(header []string) bool {
 
 // placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
 func placesOf(header []string) (places [columnCount]int, twice error) {
-	places = [columnCount]int{-1, -1, -1, -1, -1, -1}
+	places = [columnCount]int{-1, -1, -1, -1, -1, -1, -1}
 	for place, name := range header {
 		column, known := columnsByName[letters(name)]
 		if !known {
 			continue
 		}
-		if places[column] >= 0 {
+		if places[column] >= 0 && column != idColumn {
 			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[places[column]], name)
 		}
 		places[column] = place
@@ -224,24 +219,6 @@ func letters(name string) string {
 	}, name)
 }
 
-// splitRow returns a line's cells without the spaces around them.
-func splitRow(line []byte, separator rune) (cells []string, err error) {
-	if bytes.ContainsRune(line, '"') {
-		reader := csv.NewReader(bytes.NewReader(line))
-		reader.Comma = separator
-		reader.TrimLeadingSpace = separator != '\t'
-		if cells, err = reader.Read(); err != nil {
-			return nil, fmt.Errorf("want one row a line, with its quotes in pairs: %w", errors.Unwrap(err))
-		}
-	} else {
-		cells = strings.Split(string(line), string(separator))
-	}
-	for i := range cells {
-		cells[i] = strings.TrimSpace(cells[i])
-	}
-	return cells, nil
-}
-
 func (f *table) finish(entries []*entry, r *Recording) error {
 	if f.log != nil {
 		return f.log.finish(entries, r)
@@ -249,6 +226,6 @@ func (f *table) finish(entries []*entry, r *Recording) error {
 	assumeOutputs(entries)
 	r.Format = "CSV table, " + f.clock.form
 	r.nameBySessions(entries)
-	spreadTies(entries, f.options.Seed)
+	f.clock.checkGivenUnit(r)
 	return nil
 }

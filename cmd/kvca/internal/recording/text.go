@@ -51,6 +51,30 @@ type text struct {
 	// unfinished says that the latest line ends the file without a line break.
 	unfinished bool
 	long       []byte // holds a line that exceeds the buffer
+	// again has the lines that were given back. They come before those of in, of which so many were read.
+	again []savedLine
+	read  int
+	err   error // that has ended the reading
+}
+
+// savedLine is a copy of a line, with what the text said of it.
+type savedLine struct {
+	text       []byte
+	number     int
+	unfinished bool
+}
+
+// save copies the latest line.
+func (t *text) save(line []byte) savedLine {
+	return savedLine{bytes.Clone(line), t.number, t.unfinished}
+}
+
+// rewind makes a line the latest one again, and gives back those that were read behind it.
+func (t *text) rewind(latest savedLine, behind []savedLine) {
+	t.number, t.unfinished = latest.number, latest.unfinished
+	if len(behind) > 0 {
+		t.again = append(behind, t.again...)
+	}
 }
 
 func newText(in io.Reader, size int64) (*text, error) {
@@ -73,19 +97,34 @@ func newText(in io.Reader, size int64) (*text, error) {
 }
 
 // next returns the next line that is not blank, without its line break. It is valid until the next call.
-// The error is io.EOF at the end.
-func (t *text) next() ([]byte, error) {
+// The error is io.EOF at the end, and any error comes again at later calls.
+func (t *text) next() (line []byte, err error) {
+	if len(t.again) > 0 {
+		saved := t.again[0]
+		t.again = t.again[1:]
+		t.number, t.unfinished = saved.number, saved.unfinished
+		return saved.text, nil
+	}
+	if t.err == nil {
+		line, t.err = t.nextUnread()
+	}
+	t.number = t.read
+	return line, t.err
+}
+
+func (t *text) nextUnread() ([]byte, error) {
 	for !t.unfinished {
-		t.number++
+		t.read++
 		line, err := t.readLine()
 		t.unfinished = err == io.EOF
+		line = bytes.TrimPrefix(line, []byte("\ufeff")) // joined files have several marks
 		switch {
 		case err == io.ErrUnexpectedEOF:
 			return nil, errCutOff
 		case err != nil && err != io.EOF:
 			return nil, err
 		case len(bytes.TrimSpace(line)) > 0:
-			return bytes.TrimPrefix(bytes.TrimRight(line, "\r\n"), []byte("\ufeff")), nil // joined files have several marks
+			return bytes.TrimRight(line, "\r\n"), nil
 		}
 		if err := t.checkPacking(0); err != nil {
 			return nil, err
@@ -130,7 +169,7 @@ func (t *text) checkPacking(requestBytes int64) error {
 	}
 	toWhole := max(float64(t.size)/float64(t.file.bytes), 1)
 	textBytes := toWhole * float64(t.unpacked.bytes)
-	if textBytes <= maxPackedText && toWhole*float64(requestBytes) <= maxWholeBytes && toWhole*float64(t.number) <= maxPackedLines {
+	if textBytes <= maxPackedText && toWhole*float64(requestBytes) <= maxWholeBytes && toWhole*float64(t.read) <= maxPackedLines {
 		return nil
 	}
 	return fmt.Errorf("the file is too large for its size: it unpacks to %d times as much, about %.1f GiB, which no real traffic does: "+

@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"cmp"
 	"slices"
 
 	"kvca/bench/trace"
@@ -18,7 +19,7 @@ const (
 
 // nameAfter gives an entry an ID and its units: for its first tokens those of a prefix, and then its own.
 func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
-	e.ID = uint64(e.number)
+	e.ID = cmp.Or(e.ID, uint64(e.number))
 	e.Units, _ = SplitRuns(prefix[:min(len(prefix), maxSharedRuns)], uint64(Units(sharedTokens)))
 	own := uint64(Units(e.Input + e.Output))
 	for _, run := range e.Units {
@@ -72,17 +73,26 @@ func repeatedTokens(before, next *entry) int {
 	return 0
 }
 
-// nameByCachedTokens is guessPrefixes for a log that names neither follow-ups nor backends.
+// nameByCachedTokens is guessFromCachedTokens with its warning, for those of the entries that lack a prompt.
 func (r *Recording) nameByCachedTokens(entries []*entry) {
+	guessFromCachedTokens(entries)
+	r.warn(len(entries) == len(r.Lines), "the log has no prompts, and which of them begin alike is guessed from their cached tokens, %s", upperBound)
+	r.warn(len(entries) < len(r.Lines), "the prompts of %d of %d requests are cut or missing, and which of them begin alike is guessed from their cached tokens, %s",
+		len(entries), len(r.Lines), upperBound)
+	r.caveat(float64(len(entries)) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
+}
+
+// guessFromCachedTokens is guessPrefixes for a log that names neither follow-ups nor backends.
+func guessFromCachedTokens(entries []*entry) {
 	for _, e := range entries {
 		e.group = ""
+		e.After = 0
 		e.FollowUp = true // any request may be one
 	}
 	guessPrefixes(entries)
 	for _, e := range entries {
 		e.FollowUp = e.After != 0
 	}
-	r.warn(true, "the log has no prompts, so which of them begin alike is guessed from their cached tokens: the plan can't show what better routing would gain")
 }
 
 // guessPrefixes names the units of requests whose cached tokens are all that is known of their prompts. A
