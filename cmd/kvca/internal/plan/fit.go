@@ -3,7 +3,6 @@ package plan
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"slices"
 
@@ -20,8 +19,6 @@ const (
 	cacheRounds   = 6
 	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request.
 	maxCacheRequests = 256
-	// A match is good within these differences of the hit rate, and of times relative to the recorded ones.
-	hitTolerance, meanTolerance, p90Tolerance = 0.03, 0.15, 0.25
 )
 
 // Where a figure of the simulated engines comes from.
@@ -30,6 +27,7 @@ const (
 	reported = "reported" // by the recorded engines
 	fitted   = "fitted"   // to the recording
 	assumed  = "assumed"  // from the profile
+	unknown  = "unknown"  // it suits the recording, but so do others
 )
 
 // Engines is what the user says of the engines. Zero members are taken from the recording, or else assumed.
@@ -45,7 +43,7 @@ type Engines struct {
 	PrefillSpeed, DecodeSpeed float64
 }
 
-// Sources say where the engines' figures come from: given, reported, fitted or assumed.
+// Sources say where the engines' figures come from: given, reported, fitted, assumed or unknown.
 type Sources struct {
 	Prefill string `json:"prefill_speed"`
 	Decode  string `json:"decode_speed"`
@@ -68,6 +66,8 @@ type Fit struct {
 	least               speeds // that the recording proves; 0 where it proves none
 	played              workload
 	recorded, simulated answers
+	// fittedToStalls says that the prefill speed comes from fitOverloaded.
+	fittedToStalls bool
 }
 
 // NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its size. It fails
@@ -151,7 +151,7 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 	f.Config.Profile = p
 	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
 	f.correctSpeeds(speeds{p.Overhead.Seconds(), maxCorrection * p.PerPromptToken.Seconds(), maxCorrection * p.DecodeStep.Seconds()}, math.Inf(1))
-	f.heedLeastSpeeds()
+	f.keepPlausible()
 	return nil
 }
 
@@ -173,7 +173,7 @@ func (f *Fit) correctSpeeds(shown speeds, limit float64) {
 	}
 	fastest := streamed.quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
 	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
-	f.heedLeastSpeeds()
+	f.keepPlausible()
 }
 
 // choosePolicy is for a file that does not name its router. That is taken to be round-robin, unless more was
@@ -243,9 +243,8 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 
 // replay fits the speeds, and judges how well the simulation then matches the recording.
 func (f *Fit) replay(s *simulator) {
-	timed := len(f.recorded.streamed()) >= minStreamed
 	f.simulated = s.run(f.Config, f.played)
-	for round := 0; timed && round < speedRounds; round++ {
+	for round := 0; f.timed() && round < speedRounds; round++ {
 		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
 		f.simulated = s.run(f.Config, f.played)
 	}
@@ -253,32 +252,8 @@ func (f *Fit) replay(s *simulator) {
 	if f.Sources.Prefill != given && f.Sources.Decode == fitted && f.looksOverloaded() {
 		f.fitOverloaded(s)
 	}
+	f.markUnknownSpeeds()
 }
 
-func (f *Fit) judgeMatch() {
-	f.Recorded, f.Simulated = f.recorded.figures(), f.simulated.figures()
-	switch {
-	case len(f.recorded.streamed()) < minStreamed:
-	case len(f.misses()) > 0:
-		f.Match = "poor"
-	default:
-		f.Match = "good"
-	}
-}
-
-// misses describes each simulated figure that is too far from the recorded one.
-func (f *Fit) misses() (misses []string) {
-	want, got := f.Recorded, f.Simulated
-	if math.Abs(got.HitRate-want.HitRate) > hitTolerance {
-		misses = append(misses, fmt.Sprintf("the hit rate is %.2f against a recorded %.2f", got.HitRate, want.HitRate))
-	}
-	compare := func(name string, got, want, tolerance float64) {
-		if math.Abs(got/want-1) > tolerance {
-			misses = append(misses, fmt.Sprintf("%s is %s against a recorded %s", name, seconds(got), seconds(want)))
-		}
-	}
-	compare("the mean TTFT", got.TTFTMean, want.TTFTMean, meanTolerance)
-	compare("the TTFT p90", got.TTFTP90, want.TTFTP90, p90Tolerance)
-	compare("the mean answer", got.AnswerMean, want.AnswerMean, meanTolerance)
-	return misses
-}
+// timed reports whether the times of the recorded answers could be compared with simulated ones.
+func (f *Fit) timed() bool { return len(f.recorded.streamed()) >= minStreamed }

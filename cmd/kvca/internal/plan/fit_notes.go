@@ -26,6 +26,10 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		"--decode-speed is too low: the recorded engines wrote at least %.0f tokens a second for one request", 1/f.least.outputToken)
 	f.note(f.Sources.Prefill == assumed && p.PerPromptToken < f.start.PerPromptToken,
 		"the engines computed at least %.0f prompt tokens a second, more than profile %s, and may be faster still", 1/p.PerPromptToken.Seconds(), p.Name)
+	f.note(f.Sources.Prefill == unknown, "the file does not show the prefill speed, as when all requests wait for their turn: the engines computed at least "+
+		"%.0f prompt tokens a second; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
+	f.note(f.Sources.Decode == unknown, "the file does not show how fast a lone request is: the faster answers had %.0f tokens a second, and an idle "+
+		"engine's speed is a guess; set --decode-speed", 1/f.recorded.fasterStep())
 	var which, flags string
 	switch prefill, decode := f.Sources.Prefill == assumed, f.Sources.Decode == assumed; {
 	case e.Unfitted, !prefill && !decode:
@@ -61,7 +65,7 @@ func (f *Fit) whyUnfitted(r *recording.Recording) string {
 		return "the file does not say how many tokens were cached"
 	case f.Config.Backends == 0:
 		return "--backends does not say how many engines served this traffic"
-	case len(f.recorded.streamed()) < minStreamed:
+	case !f.timed():
 		return "too few answers were streamed"
 	case f.Sources.Prefill != assumed:
 		return "nearly all answers have one token"

@@ -26,7 +26,7 @@ var searchSteps = []float64{1.5, 1.25, 1.12}
 // waited, none shows that. The match is then poor, and the prefill speed is unknown or leaves the engines no time.
 func (f *Fit) looksOverloaded() bool {
 	streamed := f.recorded.streamed()
-	fastest := streamed.quantile(luckyShare, ttft)
+	fastest := min(streamed.quantile(luckyShare, ttft), maxOverhead)
 	late := streamed.quantile(0.5, func(a sim.Answer) float64 { return ttft(a) / (fastest + f.least.promptToken*computed(a)) })
 	prefillShare := f.Config.Profile.PerPromptToken.Seconds() / (float64(f.Config.Backends) * f.recorded.fleetPromptToken())
 	return late > waitFactor || f.Match == "poor" && (f.Sources.Prefill == assumed || prefillShare > 0.5)
@@ -37,6 +37,7 @@ func (f *Fit) looksOverloaded() bool {
 func (f *Fit) fitOverloaded(s *simulator) {
 	first := *f
 	f.Sources.Prefill = fitted
+	f.fittedToStalls = true
 	f.try(s, func(p *engine.Profile) {
 		p.Overhead = min(f.start.Overhead, recording.Millis(1000*f.recorded.streamed().quantile(luckyShare, ttft)))
 		scalePrefill(p, f.least.promptToken/p.PerPromptToken.Seconds())
@@ -71,13 +72,13 @@ func (f *Fit) descend(s *simulator, step float64, scale func(*engine.Profile, fl
 
 // try changes the profile, gives its steps the recorded time, and simulates it.
 func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
-	step := func(all answers) float64 { return max(all.decoded().quantile(unstalledShare, tpot), leastTime) }
+	step := answers.fasterStep
 	change(&f.Config.Profile)
-	f.heedLeastSpeeds()
+	f.keepPlausible()
 	f.simulated = s.run(f.Config, f.played)
 	for round := 0; round < speedRounds && math.Abs(step(f.recorded)/step(f.simulated)-1) > stepTolerance; round++ {
 		scaleDecode(&f.Config.Profile, min(step(f.recorded)/step(f.simulated), maxCorrection))
-		f.heedLeastSpeeds()
+		f.keepPlausible()
 		f.simulated = s.run(f.Config, f.played)
 	}
 }
@@ -90,7 +91,7 @@ func (f *Fit) mismatch() (sum float64) {
 	}
 	apart(func(all answers) float64 { return all.mean(duration) })
 	apart(func(all answers) float64 { return all.streamed().mean(ttft) })
-	for _, q := range []float64{luckyShare, unstalledShare, 0.5, 0.9} {
+	for _, q := range []float64{unstalledShare, 0.5, 0.9} {
 		apart(func(all answers) float64 { return all.decoded().quantile(q, tpot) })
 	}
 	return sum

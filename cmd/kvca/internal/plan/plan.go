@@ -10,7 +10,8 @@
 // half times as many a second. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
 // engines have filled up, or has prompts that repeat ever more toward its end.
 //
-// A fitted or assumed speed is never below what the recording proves. In an overloaded fleet all requests wait, so the
+// A fitted or assumed speed is never below what the recording proves. A speed is marked as unknown if it ends at the bound of
+// what is plausible, or if even the faster answers were much slower than the lone request that the fit arrives at. In an overloaded fleet all requests wait, so the
 // prefill speed is read from how much prefills slow the answers beside them. That is too high for engines whose prefills
 // run apart from their answers, which need --prefill-speed.
 package plan
@@ -95,8 +96,10 @@ type Plan struct {
 	Traffic float64 `json:"traffic_factor"`
 	// Shortage compares KVCA without and with --session-wait on half the engines that it needs. It is
 	// empty if there is no such fleet.
-	Shortage []Point  `json:"session_wait_on_half,omitempty"`
-	Notes    []string `json:"notes"`
+	Shortage []Point `json:"session_wait_on_half,omitempty"`
+	// Caveats name, in a few words each, those of the Notes that may change the answer.
+	Caveats []string `json:"caveats,omitempty"`
+	Notes   []string `json:"notes"`
 
 	sessionWait time.Duration
 	// refusedUnexplained says that today's fleet refused requests which the simulated one answers in time.
@@ -155,6 +158,7 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 		return nil, err
 	}
 	p.trySessionWait(s, w)
+	p.judgeAnswer(r, f, w)
 	p.noteLimits(w)
 	return p, s.err
 }
@@ -172,7 +176,7 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 		p.Seconds = span(w.lines).Seconds()
 		p.From, p.To = r.Period(w.lines)
 	}
-	if f.Match != "unknown" {
+	if f.timed() {
 		w.want = f.onSimulatedEngines(w.want)
 	}
 	w.played = w.inRounds(w.once)
@@ -287,6 +291,7 @@ func (p *Plan) noteLimits(w *sizing) {
 	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, by the work for the engines: --from and --to choose another time", p.FileRequests)
 	p.note(w.rounds > 1, "the file is short for answers that take so long, so it was played %d times in a row, as if its traffic went on", w.rounds)
 	p.note(p.TooShort != "", "the file is too short to tell: %s", p.TooShort)
+	p.caveat(p.TooShort != "", caveatShortFile)
 	kvca := &p.Setups[0]
 	largest := kvca.Curve[len(kvca.Curve)-1]
 	if p.Reachable != nil {

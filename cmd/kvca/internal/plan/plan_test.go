@@ -86,7 +86,7 @@ func TestAPlanSaysWhatItCannotTell(t *testing.T) {
 		l.TTFT, l.Duration = l.TTFT+5000, l.Duration+5000
 	}
 	p, text := mustPlan(t, r, Options{TTFT: time.Millisecond})
-	for _, words := range []string{"matches the recording poorly", "can't be reached: 32 engines", "cache size is fitted", "engines (poor match)"} {
+	for _, words := range []string{"matches the recording poorly", "can't be reached: 32 engines", "cache size is fitted", "engines (poor match"} {
 		if !strings.Contains(text, words) || strings.Contains(text, "carries") || math.Abs(p.Simulated.HitRate-p.Recorded.HitRate) > 0.03 {
 			t.Errorf("want %q, no headroom, and the recorded hit rate:\n%s", words, text)
 		}
@@ -167,7 +167,7 @@ func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
 	r.Lines = slices.DeleteFunc(r.Lines, func(l *recording.Line) bool { return l.Input-l.Cached > 1000 })
 	for speed, want := range map[float64]string{0: "all requests computed about as many tokens, so the prefill speed is assumed", 25_000: "25000 prompt tokens/s (given)"} {
 		f, err := NewFit(t.Context(), r, Engines{PrefillSpeed: speed, DefaultProfile: "32b"}, new(Progress))
-		if text := fmt.Sprint(f, f.Notes); err != nil || !strings.Contains(text, want) || f.Sources.Decode != fitted {
+		if text := fmt.Sprint(f, f.Notes); err != nil || !strings.Contains(text, want) || f.Sources.Decode == assumed {
 			t.Errorf("want %q, got %s, error %v", want, text, err)
 		}
 	}

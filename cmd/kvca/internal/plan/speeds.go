@@ -100,7 +100,7 @@ func scalePrefill(p *engine.Profile, factor float64) {
 // scaleDecode makes steps take factor times as long, apart from their prefills.
 func scaleDecode(p *engine.Profile, factor float64) {
 	for _, cost := range []*time.Duration{&p.PrefillStep, &p.DecodeStep, &p.PerSeq, &p.PerKVToken} {
-		*cost = time.Duration(math.Round(float64(*cost) * factor))
+		*cost = max(time.Duration(math.Round(float64(*cost)*factor)), 1)
 	}
 }
 

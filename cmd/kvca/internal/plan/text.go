@@ -137,17 +137,6 @@ func (u *Setup) neededRow(t Targets, doubt string) []string {
 	return append(append([]string{u.Name, needed + doubt, rate(at.Rate)}, at.timeCells()...), misses)
 }
 
-// doubt is what stands beside each figure that the notes warn of, "" if they don't.
-func (p *Plan) doubt() string {
-	switch {
-	case p.Match == "poor":
-		return " (poor match)"
-	case p.TooShort != "":
-		return " (short file)"
-	}
-	return ""
-}
-
 func (p *Plan) todaySection() section {
 	s := section{Title: "On " + engines(p.ComparedOn) + p.doubt(), Rows: [][]string{append([]string{"set-up", "hit rate", "requests/s"}, timeColumns...)}}
 	for _, u := range p.Setups {

@@ -1,0 +1,71 @@
+package plan
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+
+	"kvca/cmd/kvca/internal/recording"
+)
+
+// The caveats of a plan, beside those of its recording.
+const (
+	caveatPoorMatch = "poor match"
+	caveatUntested  = "untested speeds"
+	caveatUnlike    = "unlike the file"
+	caveatShortFile = "short file"
+)
+
+// maxBusyFactor is by how much the requests that run at once may differ between a file and its simulation.
+const maxBusyFactor = 2
+
+func (p *Plan) caveat(applies bool, caveat string) {
+	if applies {
+		p.Caveats = append(p.Caveats, caveat)
+	}
+}
+
+// judgeAnswer keeps the match good only if it has tested what this answer depends on, and adds the caveats of
+// the fit and of the file.
+func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
+	if misses := f.missesTPOT(); p.Match == "good" && p.TargetTPOT > 0 && misses != nil {
+		p.Match = "poor"
+		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not size a fleet by it: %s", misses[0])
+	}
+	// A lone request's speed matters for engines that are less busy than the recorded ones.
+	needed := p.Setups[0].Needed
+	if p.Match == "good" && !isKnown(p.Sources.Decode) && (needed == 0 || needed > f.Config.Backends) {
+		p.Match = "unknown"
+		p.note(true, "the plan is for engines that are less busy than the recorded ones, so it depends on a speed that the file does not show")
+	}
+	p.caveat(p.Match == "poor", caveatPoorMatch)
+	p.caveat(p.Match == "unknown" && f.timed(), caveatUntested)
+	if !f.timed() {
+		p.compareBusy(w)
+	}
+	p.Caveats = append(p.Caveats, r.Caveats...)
+}
+
+// compareBusy is the one test of a file that has times of answers, but too little for a fit: about as many requests
+// must run at once in the simulation as in the file.
+func (p *Plan) compareBusy(w *sizing) {
+	timed := slices.DeleteFunc(slices.Clone(w.lines), func(l *recording.Line) bool { return l.Duration == 0 || l.Unanswered != "" })
+	if len(timed) < max(minStreamed, len(w.lines)/2) {
+		return
+	}
+	today := p.Setups[0].Today
+	inFile, played := w.rate*recorded(timed).mean(duration), cmp.Or(today.Rate, w.rate)*today.AnswerMean
+	unlike := math.Abs(math.Log(inFile/played)) > math.Log(maxBusyFactor)
+	p.note(unlike, "the file has %s requests running at once, and the simulation on %s has %s: unless your fleet was of another size "+
+		"or overloaded, your engines have other speeds than the simulated ones", rate(inFile), engines(p.ComparedOn), rate(played))
+	p.caveat(unlike, caveatUnlike)
+}
+
+// doubt is what stands beside each figure that the notes warn of, "" if they don't.
+func (p *Plan) doubt() string {
+	if len(p.Caveats) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(p.Caveats, ", ") + ")"
+}
