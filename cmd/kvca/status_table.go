@@ -30,8 +30,8 @@ func fetchStatus(ctx context.Context, admin adminClient) (*proxy.Status, []byte,
 
 // The titles of the tables.
 const (
-	memberTitles  = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tRTT\tLAG\tDIVERGED\tOWNED\tHELD\tADDRESS\tCLIENTS"
-	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tENGINE\tMODELS\tURL"
+	memberTitles  = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tRTT\tLAG\tDIVERGED\tOWNED\tLOAD\tADDRESS\tCLIENTS"
+	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tBACKLOG\tKV\tENGINE\tMODELS\tURL"
 )
 
 // writeStatus prints the node and its findings, then the tables, each with its problems.

@@ -32,7 +32,7 @@ const columns = [
   figure('tpot_ms', 'Per token', millis, { minor: true }),
   figure('answer_ms', 'Answer', millis, { minor: true }),
   { id: 'active', title: 'Active', num: true, minor: true, value: (b) => -b.active },
-  { id: 'waiting', title: 'Waiting', num: true, minor: true, value: (b) => -b.waiting, text: (b) => count(b.waiting) },
+  { id: 'waiting', title: 'Backlog', num: true, minor: true, value: (b) => -b.waiting, text: (b) => count(b.waiting) },
   { id: 'kv_usage', title: 'Cache in use', num: true, minor: true, value: (b) => -b.kv_usage },
   { id: 'models', title: 'Models', minor: true, value: (b) => (b.models ?? []).join(), text: (b) => names(b.models ?? [], 2) },
 ];
@@ -209,7 +209,7 @@ export class Backends {
       ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
       ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
-      ['Active, all nodes', count(b.active)], ['Running, waiting', `${count(b.running)}, ${count(b.waiting)}`],
+      ['Active, all nodes', count(b.active)], ['Running, backlog', `${count(b.running)}, ${count(b.waiting)}`],
       ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', share(b.kv_usage)],
       ['Cache size', b.cache_tokens ? `${plural(b.cache_tokens, 'token')}, blocks of ${count(b.block_tokens)}` : 'not known'],
       ['Owner', b.owner], ['Generation', count(b.generation)], ['Weight, speed', `${b.weight}, ${Math.round(b.speed * 100) / 100}`],
