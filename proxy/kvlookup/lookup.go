@@ -116,11 +116,11 @@ func (q *Query) setRequest(p *Prompt) {
 			r.Engines = append(r.Engines, b)
 		}
 	}
-	// Marks are the ends of the last messages. The previous turn may have ended at one of them.
-	for _, mark := range slices.Backward(p.Hasher.Marks()) {
-		r.LastMessage = cmp.Or(r.LastMessage, mark.Hash)
-		if mark.Hash != r.Key {
-			r.Earlier = append(r.Earlier, mark.Hash)
+	// The previous turn may have ended with one of the last messages.
+	for _, end := range slices.Backward(p.Hasher.Ends()) {
+		r.LastMessage = cmp.Or(r.LastMessage, end.Hash)
+		if end.Hash != r.Key {
+			r.Earlier = append(r.Earlier, end.Hash)
 		}
 	}
 }

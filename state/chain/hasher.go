@@ -38,6 +38,7 @@ type Hasher struct {
 	bytes  int64
 	hashes []uint64
 	marks  []Mark
+	ends   []Mark
 
 	markLink []byte // scratch of WriteMarked
 }
@@ -49,6 +50,7 @@ func (h *Hasher) Reset(key Key, blockSize int) {
 		blockSize = 0
 	}
 	h.key, h.bytes, h.hashes, h.marks, h.filled = key, 0, h.hashes[:0], h.marks[:0], nameSize
+	h.ends = h.ends[:0]
 	size := nameSize + blockSize
 	if cap(h.link) < size {
 		h.link = make([]byte, size)

@@ -21,20 +21,27 @@ type Mark struct {
 	Hash  uint64
 }
 
-// Mark sets a mark at what has been written so far. At a block's end it sets
-// none: the block's own hash says the same.
+// Mark sets a mark at what has been written so far. A block's end gets none, since the block's
+// own hash says the same. It counts among Ends all the same.
 func (h *Hasher) Mark() {
-	if h.filled == nameSize {
-		return
+	if h.filled > nameSize || len(h.hashes) > 0 {
+		h.addEnd(Mark{Bytes: h.bytes, Hash: h.Sum()}, h.filled > nameSize)
 	}
-	h.addMark(Mark{Bytes: h.bytes, Hash: h.Sum()})
 }
 
-func (h *Hasher) addMark(m Mark) {
-	if len(h.marks) == maxMarks {
-		h.marks = append(h.marks[:0], h.marks[1:]...)
+func (h *Hasher) addEnd(end Mark, insideBlock bool) {
+	h.ends = appendBounded(h.ends, end)
+	if insideBlock {
+		h.marks = appendBounded(h.marks, end)
 	}
-	h.marks = append(h.marks, m)
+}
+
+// appendBounded keeps the last maxMarks.
+func appendBounded(marks []Mark, m Mark) []Mark {
+	if len(marks) == maxMarks {
+		marks = append(marks[:0], marks[1:]...)
+	}
+	return append(marks, m)
 }
 
 // WriteMarked writes p with a mark at each of ends, which are ascending offsets in p. It gives the
@@ -52,11 +59,13 @@ func (h *Hasher) WriteMarked(p []byte, ends []int) {
 	}
 	for _, end := range ends {
 		bytes := start + int64(end)
-		if rest := int(bytes % int64(blockSize)); rest > 0 {
-			h.markLink = binary.LittleEndian.AppendUint64(h.markLink[:0], h.hashes[bytes/int64(blockSize)-1])
+		hash, rest := h.hashes[bytes/int64(blockSize)-1], int(bytes%int64(blockSize))
+		if rest > 0 {
+			h.markLink = binary.LittleEndian.AppendUint64(h.markLink[:0], hash)
 			h.markLink = append(h.markLink, p[end-rest:end]...)
-			h.addMark(Mark{Bytes: bytes, Hash: h.markHash(h.markLink)})
+			hash = h.markHash(h.markLink)
 		}
+		h.addEnd(Mark{Bytes: bytes, Hash: hash}, rest > 0)
 	}
 }
 
@@ -75,3 +84,7 @@ func (h *Hasher) Sum() uint64 {
 // Marks are the last marks that were set, first to last. The slice belongs to
 // the Hasher and is valid until Reset.
 func (h *Hasher) Marks() []Mark { return h.marks }
+
+// Ends is like Marks, but also has the points that fell on a block's end, each with that block's hash. So its last
+// entry is always the last point that was marked.
+func (h *Hasher) Ends() []Mark { return h.ends }

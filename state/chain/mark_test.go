@@ -90,7 +90,8 @@ func TestWriteMarkedEqualsWritesAndMarksInTurns(t *testing.T) {
 			written = end
 		}
 		inTurns.Write(text[written:])
-		if !slices.Equal(whole.Marks(), inTurns.Marks()) || !slices.Equal(whole.Hashes(), inTurns.Hashes()) || whole.Sum() != inTurns.Sum() {
+		if !slices.Equal(whole.Marks(), inTurns.Marks()) || !slices.Equal(whole.Ends(), inTurns.Ends()) ||
+			!slices.Equal(whole.Hashes(), inTurns.Hashes()) || whole.Sum() != inTurns.Sum() {
 			t.Fatalf("blocks of %d, %d bytes, then %d with ends %v: marks %v, want %v", size, len(lead), len(text), ends, whole.Marks(), inTurns.Marks())
 		}
 	}
