@@ -15,7 +15,7 @@ func (a *active) add(names []uint64, backend int) (list []int32, fresh int) {
 	if k := len(a.spare); k > 0 {
 		list, a.spare = a.spare[k-1][:0], a.spare[:k-1]
 	}
-	a.extend(names, backend)
+	a.extend(names)
 	for _, i := range a.path {
 		e := a.find(i, backend)
 		if e == none {

@@ -48,7 +48,7 @@ func newBelief(backends int, keep retention) *belief {
 
 // learn makes the backend a holder of all names. Path must be that of names.
 func (b *belief) learn(names []uint64, backend int, now time.Duration) {
-	b.extend(names, backend)
+	b.extend(names)
 	for k := range b.path {
 		if b.tailFirst {
 			k = len(b.path) - 1 - k

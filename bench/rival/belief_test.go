@@ -113,9 +113,6 @@ func (p *plain) compare(t *rapid.T, b *belief, names []uint64) {
 			t.Fatalf("%s %v, want %v", how, got, want)
 		}
 	}
-	if depth, holder := b.longestPrefix(names); depth != known || known > 0 && !p.has(holder, names[known-1]) {
-		t.Fatalf("trunk %d at %d, want depth %d", depth, holder, known)
-	}
 	if b.pairs != pairs || len(b.entries)-len(b.freeEntries) != pairs || len(b.nodes)-len(b.freeNodes) != b.byName.Len() {
 		t.Fatalf("%d pairs in %d entries, want %d", b.pairs, len(b.entries)-len(b.freeEntries), pairs)
 	}

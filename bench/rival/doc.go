@@ -12,8 +12,8 @@
 // from which a rule chooses a backend.
 //
 //	name               rule                                                                         constants
-//	smg                uneven load: fewest requests; else who has the beginning, if more than a     .3, 64, 1.5; tree of 67,108,864 characters
-//	                   share of the prompt; else fewest requests                                    a worker, trimmed each 120 s
+//	smg                who has the most, if that is more than a share of the prompt and its load    .3, 64, 1.5; tree of 67,108,864 characters
+//	                   is not far above the mean; else fewest requests                              a worker, trimmed each 60 s
 //	smg-library        the same                                                                     .5, 32, 1.1; 10,000 characters, 30 s
 //	smg-prefill-cost   seconds of prefill and KV pressure, by the engines' events                   1,024 tokens a request, .15 s
 //	llm-d              3 prefix + 2 queue + 2 (1 - KV usage), scraped; as in all rules of llm-d,    lists of the caches' size; 50 ms;
@@ -27,7 +27,7 @@
 //	dynamo-prefill-4   as dynamo-events, with more weight on blocks to prefill                      4
 //	dynamo-requests    as dynamo-events, + a weight for each request                                12,288 tokens
 //	dynamo-queue       as dynamo-events; while all are busy, requests wait, shortest prefill first  busy above 8,192 tokens to prefill
-//	dynamo-two-tier    as smg, by the engines' events                                               .5, 32, 1.1
+//	dynamo-two-tier    uneven load or a short match: fewest requests; else who has most, by events  .5, 32, 1.1
 //	dynamo-sessions    as dynamo for a session's first request; the others follow it                no expiry
 //	aibrix             uneven load: fewest requests; else best match within mean + sigma            8, 1 sigma; 200,000 x 128 characters, 20 min
 //	session-hash       rendezvous hash of the session                                               none

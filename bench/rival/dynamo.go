@@ -1,9 +1,6 @@
 package rival
 
-import (
-	"math"
-	"time"
-)
+import "time"
 
 // blockCost is Dynamo's cost in blocks, the lowest of which wins (temperature 0):
 //
@@ -55,19 +52,13 @@ func (d blockCost) choose(q *selection) int {
 type twoTier thresholds
 
 func (t twoTier) choose(q *selection) int {
-	longest := 0
-	for _, b := range q.live {
-		longest = max(longest, q.match[b])
-	}
-	if thresholds(t).loadDecides(q, longest) {
+	longest := q.longestMatch()
+	least, most := q.spread()
+	uneven := most-least > t.absolute && float64(most) > t.relative*float64(least)
+	if uneven || thresholds(t).isShort(q, longest) {
 		return q.leastRequests()
 	}
-	return q.cheapest(func(b int) float64 {
-		if q.match[b] < longest {
-			return math.Inf(1)
-		}
-		return float64(q.loads[b].requests)
-	})
+	return q.leastRequestsWith(longest)
 }
 
 // stickySessions is Dynamo's hard session affinity: the cost in blocks places a session's first

@@ -238,8 +238,6 @@ func (f *Fleet) fillSelection(g *gateway, number int, r *Request, now time.Durat
 		g.belief.counted(r.Names, q.match)
 	case deepest:
 		g.belief.deepest(r.Names, q.match)
-	case trunk:
-		q.depth, q.holder = g.belief.longestPrefix(r.Names)
 	case truth:
 		for _, b := range q.live {
 			q.match[b] = f.cfg.Engines[b].Cached(r.Names)

@@ -34,7 +34,6 @@ type node struct {
 	first   int32 // its entries, linked by entry.next, where it has no table
 	table   int32
 	holders int32
-	owner   int16 // the backend that it was made for
 }
 
 // entry is one backend at one node.
@@ -69,18 +68,18 @@ func (x *index) look(names []uint64) {
 
 // extend makes nodes for the names that path does not reach. Path must be that
 // of names, and nothing may have been removed since.
-func (x *index) extend(names []uint64, owner int) {
+func (x *index) extend(names []uint64) {
 	for _, name := range names[min(len(names), len(x.path)):] {
 		i, ok := x.byName.Get(name)
 		if !ok {
-			i = x.newNode(name, owner)
+			i = x.newNode(name)
 			x.byName.Put(name, i)
 		}
 		x.path = append(x.path, i)
 	}
 }
 
-func (x *index) newNode(name uint64, owner int) int32 {
+func (x *index) newNode(name uint64) int32 {
 	i := int32(len(x.nodes))
 	if k := len(x.freeNodes); k > 0 {
 		i, x.freeNodes = x.freeNodes[k-1], x.freeNodes[:k-1]
@@ -91,7 +90,7 @@ func (x *index) newNode(name uint64, owner int) int32 {
 			x.sets = append(x.sets, 0)
 		}
 	}
-	x.nodes[i] = node{name: name, first: none, table: none, owner: int16(owner)}
+	x.nodes[i] = node{name: name, first: none, table: none}
 	return i
 }
 
@@ -234,28 +233,6 @@ func (x *index) deepest(names []uint64, match []int) {
 			eachBit(w, held, func(b int) { match[b] = depth + 1 })
 		}
 	}
-}
-
-// longestPrefix returns the length in units of the longest known prefix, and the backend that created its
-// last node, or another holder if that one has lost it. The backend is none if nothing matches.
-func (x *index) longestPrefix(names []uint64) (depth, backend int) {
-	x.look(names)
-	depth = len(x.path)
-	if depth == 0 {
-		return 0, none
-	}
-	last := x.path[depth-1]
-	n := &x.nodes[last]
-	if x.holds(last, int(n.owner)) {
-		return depth, int(n.owner)
-	}
-	for w, held := range x.set(last) {
-		if held != 0 {
-			n.owner = int16(w*64 + bits.TrailingZeros64(held))
-			break
-		}
-	}
-	return depth, int(n.owner)
 }
 
 func eachBit(word int, set uint64, visit func(int)) {

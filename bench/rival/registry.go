@@ -43,7 +43,6 @@ const (
 	leading          // believed units without a gap
 	counted          // all believed units up to the first nobody has
 	deepest          // the place of the last believed one of these
-	trunk            // depth and holder instead
 	truth            // what the engine has
 )
 
@@ -56,8 +55,8 @@ const (
 )
 
 var designs = []design{
-	{name: "smg", rule: fixed(thresholds{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 120*time.Second), counts: trunk},
-	{name: "smg-library", rule: fixed(thresholds{.5, 32, 1.1}), keeps: smgTree(smgLibraryChars, 30*time.Second), counts: trunk},
+	{name: "smg", rule: fixed(cacheAware{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 60*time.Second), counts: deepest},
+	{name: "smg-library", rule: fixed(cacheAware{.5, 32, 1.1}), keeps: smgTree(smgLibraryChars, 30*time.Second), counts: deepest},
 	{name: "smg-prefill-cost", rule: newPrefillCost, counts: truth, scrape: figuresEvery},
 	{name: "llm-d", rule: fixed(unsaturated{scorers{3, 2, 2, 0}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
 	{name: "llm-d-no-hit-lru", rule: fixed(unsaturated{scorers{3, 2, 2, 2}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},

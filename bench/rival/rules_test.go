@@ -6,24 +6,26 @@ import (
 	"time"
 )
 
-func TestSMGDropsLocalityOnlyWhereLoadIsUneven(t *testing.T) {
+func TestSMGSpillsWhereTheHolderIsFarAboveTheMean(t *testing.T) {
 	for _, c := range []struct {
-		name        string
-		least, most int
-		want        int
+		name          string
+		other, holder int
+		want          int
 	}{
-		{"smg", 0, 64, 1},
-		{"smg", 0, 65, 0},
-		{"smg", 200, 290, 1}, // 90 more, but not 1.5 times as many
-		{"smg", 100, 165, 0},
-		{"smg-library", 0, 32, 1},
-		{"smg-library", 0, 33, 0},
+		{"smg", 0, 8, 1}, // 4 above the mean
+		{"smg", 0, 9, 0},
+		{"smg", 2, 12, 1}, // 5 above the mean, and two standard deviations are 5.3
+		{"smg", 2, 13, 0},
+		{"smg", 100, 300, 1}, // 1.5 times the mean
+		{"smg", 100, 301, 0},
+		{"smg-library", 100, 121, 1}, // 1.1 times the mean, but within two standard deviations
+		{"smg-library", 100, 145, 0},
 	} {
-		t.Run(fmt.Sprintf("%s/%d-%d", c.name, c.least, c.most), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s/%d-%d", c.name, c.other, c.holder), func(t *testing.T) {
 			r := newRig(t, c.name, 2)
 			r.teach(prompt(1, 10), 1)
-			r.load(0, c.least)
-			r.load(1, c.most)
+			r.load(0, c.other)
+			r.load(1, c.holder)
 			r.only(prompt(1, 10), c.want)
 		})
 	}
@@ -38,10 +40,12 @@ func TestSMGFollowsAMatchAboveItsThreshold(t *testing.T) {
 	r.only(fork(1, 2, 4, 10), 2)
 }
 
-func TestSMGNamesTheWorkerThatMadeTheNode(t *testing.T) {
+func TestSMGTakesTheLeastLoadedHolderOfTheLongestPrefix(t *testing.T) {
 	r := newRig(t, "smg", 4)
 	r.teach(prompt(1, 4), 3)
 	r.teach(prompt(1, 8), 1)
+	r.load(1, 2)
+	r.load(3, 1)
 	r.only(prompt(1, 4), 3)
 	r.only(prompt(1, 8), 1)
 	r.Remove(3)
@@ -57,8 +61,9 @@ func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
 	r.now = 31 * time.Second
 	r.gateways[0].belief.age(r.now)
 	b := r.gateways[0].belief
-	if depth, _ := b.longestPrefix(prompt(1, 30).Names); depth != 19 {
-		t.Errorf("%d units remain at the beginning, want 19", depth)
+	match := make([]int, 1)
+	if b.leading(prompt(1, 30).Names, match); match[0] != 19 {
+		t.Errorf("%d units remain at the beginning, want 19", match[0])
 	}
 }
 

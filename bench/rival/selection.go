@@ -1,6 +1,9 @@
 package rival
 
-import "slices"
+import (
+	"math"
+	"slices"
+)
 
 // selection is the input of one routing decision. Fields that the rule does not use are not filled
 // in.
@@ -12,9 +15,6 @@ type selection struct {
 	// match is how many units at the beginning each backend is believed to have,
 	// in the way that the rule's router counts.
 	match []int
-	// depth is the longest known prefix in units, and holder the backend that created its last
-	// node, or none.
-	depth, holder int
 	// busy is how many units at the beginning requests at each backend use.
 	busy []int
 	// loads are in the gateway's books, figures the engines' own as of the last scrape.
@@ -66,6 +66,33 @@ func (q *selection) cheapest(cost func(backend int) float64) int {
 // leastRequests returns a live backend of the fewest requests.
 func (q *selection) leastRequests() int {
 	return q.cheapest(func(b int) float64 { return float64(q.loads[b].requests) })
+}
+
+// longestMatch is the most units that a live backend is believed to have.
+func (q *selection) longestMatch() (units int) {
+	for _, b := range q.live {
+		units = max(units, q.match[b])
+	}
+	return units
+}
+
+// leastRequestsWith returns a backend of the fewest requests, among the live ones that have so many units.
+func (q *selection) leastRequestsWith(units int) int {
+	return q.cheapest(func(b int) float64 {
+		if q.match[b] < units {
+			return math.Inf(1)
+		}
+		return float64(q.loads[b].requests)
+	})
+}
+
+// meanRequests is the mean number of requests at a live backend.
+func (q *selection) meanRequests() float64 {
+	sum := 0
+	for _, b := range q.live {
+		sum += q.loads[b].requests
+	}
+	return float64(sum) / float64(len(q.live))
 }
 
 // spread returns the fewest and the most requests at a live backend.

@@ -2,26 +2,47 @@ package rival
 
 import (
 	"cmp"
+	"math"
 	"time"
 )
 
-// thresholds is SMG's cache_aware in its approximate modes: the shortest queue where load is
-// uneven, else the holder of the prompt's prefix if that is long enough, else the shortest queue.
-//
-// Source: lightseekorg/smg, model_gateway/src/policies/cache_aware.rs and
-// crates/kv_index/src/string_tree.rs; defaults of the CLI in
-// model_gateway/src/main.rs, of the library in policies/mod.rs.
-//
-// Of several backends that have the beginning, the tree names the one for which
-// the node was made.
-//
-// This version is more favourable than the original: ties are broken at random (there the first of
-// the list wins), and a worker that is gone is forgotten (there its prompts go to the first of the
-// list until they are evicted).
+// thresholds say when a rule gives up a prompt's cache.
 type thresholds struct {
-	match    float64 // of the prompt, to be exceeded
-	absolute int     // uneven where most exceeds least by more than that ...
-	relative float64 // ... and is more than so many times least
+	match    float64 // the share of the prompt that a match must exceed
+	absolute int     // loads are uneven if they differ by more than so many requests ...
+	relative float64 // ... and by more than this factor
+}
+
+// isShort reports whether so many matched units are too few to follow.
+func (t thresholds) isShort(q *selection, matched int) bool {
+	return float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
+}
+
+// cacheAware is SMG's cache_aware over HTTP. It takes the least loaded of the backends that hold the longest known
+// prefix. It spills to the least loaded of all if that prefix is short, or if that holder's load is far above the mean.
+//
+// Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults and the cap on the absolute
+// threshold are from the --help of 1.13.0.
+//
+// This version is more favourable than the original: it sees all holders of a prefix (there eight), each worker has the
+// whole bound of the tree, and a worker that is gone is forgotten.
+type cacheAware thresholds
+
+// smgLeastMargin is the least that the cap on the absolute threshold can be, in requests.
+const smgLeastMargin = 4
+
+func (c cacheAware) choose(q *selection) int {
+	longest := q.longestMatch()
+	if thresholds(c).isShort(q, longest) {
+		return q.leastRequests()
+	}
+	holder := q.leastRequestsWith(longest)
+	load, mean := float64(q.loads[holder].requests), q.meanRequests()
+	swing := 2 * math.Sqrt(mean) // two standard deviations of a Poisson count
+	if load > c.relative*mean && load > mean+min(float64(c.absolute), max(swing, smgLeastMargin)) {
+		return q.leastRequests()
+	}
+	return holder
 }
 
 // SMG's tree is bounded by characters of one worker, 4 of them a token, checked
@@ -35,20 +56,6 @@ func smgTree(chars int, every time.Duration) func(*Config) retention {
 	return func(c *Config) retention {
 		return retention{units: max(1, chars/charsPerToken/c.UnitTokens), every: every, tailFirst: true, forgets: true}
 	}
-}
-
-func (t thresholds) choose(q *selection) int {
-	if t.loadDecides(q, q.depth) {
-		return q.leastRequests()
-	}
-	return q.holder
-}
-
-// loadDecides reports whether load is uneven, or so many matched units are too few.
-func (t thresholds) loadDecides(q *selection, matched int) bool {
-	least, most := q.spread()
-	uneven := most-least > t.absolute && float64(most) > t.relative*float64(least)
-	return uneven || float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
 }
 
 // prefillCost is SMG's prefill_cost: the lowest estimate of seconds wins.

@@ -22,12 +22,11 @@ type Ticket struct {
 func (t *Ticket) book(r *Request, now time.Duration) {
 	f := t.fleet
 	q := &f.selection
-	t.load = load{requests: 1, prompt: r.PromptTokens, prefill: r.PromptTokens}
-	switch {
-	case f.design.exact:
+	t.load = load{requests: 1, prompt: r.PromptTokens}
+	if f.design.exact {
 		t.load.prefill = q.novel(t.Backend)
 		t.sequence = q.batches[t.Backend].add(r, t.load.prefill)
-	case f.design.counts != trunk:
+	} else {
 		t.load.prefill = q.unmatched(t.Backend)
 	}
 	if a := f.gateways[t.gateway].active; a != nil {
