@@ -41,17 +41,19 @@ type Encoder struct {
 
 	endpoint   Endpoint
 	modelSpan  [2]int
-	lastModel  string    // of the request before, which often has the same
-	cutsPrompt bool      // the engine cuts the prompt to leave room for the answer
-	ends       ends      // of the last prompt read
-	outline    Outline   // of the last request, until it is taken
-	followUp   bool      // of the last prompt read
-	turn       turnState // likewise
-	toolResult bool      // the last content read has a tool's result
-	systemText bool      // the last message read is system text
-	media      bool      // something stands as a digest in out
-	references bool      // the last prompt read names a stored item
-	prompts    int64     // how many the last prompt read lists; 0 if it is no list of prompts
+	lastModel  string            // of the request before, which often has the same
+	cutsPrompt bool              // the engine cuts the prompt to leave room for the answer
+	ends       ends              // of the last prompt read
+	firstEnds  [maxFirstEnds]int // the memory of ends.first
+	outline    Outline           // of the last request, until it is taken
+	followUp   bool              // of the last prompt read
+	turn       turnState         // likewise
+	toolResult bool              // the last content read has a tool's result
+	systemText bool              // the last message read is system text
+	userText   bool              // the last message read is one that the user has written
+	media      bool              // something stands as a digest in out
+	references bool              // the last prompt read names a stored item
+	prompts    int64             // how many the last prompt read lists; 0 if it is no list of prompts
 }
 
 // Resolve turns the model's name as the client gave it into the one that backends know, and gives

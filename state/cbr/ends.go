@@ -5,6 +5,9 @@ import "kvca/state/chain"
 // maxEnds is how many of the last message ends are reported to a Marker.
 const maxEnds = 8
 
+// maxFirstEnds is how many of the first message ends an Outline has.
+const maxFirstEnds = 128
+
 // Marker is an optional interface of the writer passed to Encode. It is told where each of the last
 // messages ends, right after that message's last byte was written. A follow-up repeats all messages
 // of the request before it, so it meets that request's end at one of these.
@@ -17,11 +20,15 @@ type ends struct {
 	lead  int // end of the first message if that is system text, else 0
 	// head is the end of all leading system messages, opening that of the message behind them.
 	head, opening int
-	last          [maxEnds]int // a ring
-	ordered       [maxEnds]int // scratch of writePrompt
+	// first has the ends of the messages behind the head, counted from that. lastUser is the number of those up to the
+	// last one that the user has written.
+	first                []int
+	behindHead, lastUser int
+	last                 [maxEnds]int // a ring
+	ordered              [maxEnds]int // scratch of writePrompt
 }
 
-func (e *Encoder) beginEnds() { e.ends = ends{start: len(e.out), head: 1} }
+func (e *Encoder) beginEnds() { e.ends = ends{start: len(e.out), head: 1, first: e.firstEnds[:0]} }
 
 func (e *Encoder) addEnd() {
 	e.ends.last[e.ends.count%maxEnds] = len(e.out) - e.ends.start
@@ -43,7 +50,21 @@ func (e *Encoder) markedMessage() bool {
 	default:
 		e.ends.opening = end
 	}
+	if e.ends.opening > 0 {
+		e.addFirstEnd(e.userText)
+	}
 	return true
+}
+
+// addFirstEnd notes the end of a message behind the head.
+func (e *Encoder) addFirstEnd(ofUser bool) {
+	if len(e.ends.first) < maxFirstEnds {
+		e.ends.first = append(e.ends.first, len(e.out)-e.ends.start-e.ends.head)
+	}
+	e.ends.behindHead++
+	if ofUser {
+		e.ends.lastUser = e.ends.behindHead
+	}
 }
 
 // writePrompt writes the prompt, and tells a Marker where its messages end. The tools, if any, are

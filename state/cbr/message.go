@@ -5,6 +5,7 @@ import "bytes"
 // message reads one message, or one item of a responses input. Nothing in its
 // encoding depends on what comes before or after it.
 func (e *Encoder) message() bool {
+	e.userText = false
 	if e.peek() != '{' {
 		return e.value()
 	}
@@ -67,6 +68,7 @@ func (e *Encoder) noteRole(f *schemaObject) {
 		e.references = e.references || string(itemType) == "item_reference"
 		toolOutput = bytes.HasSuffix(itemType, []byte("_output"))
 	}
+	e.userText = string(role) == "user" && !toolOutput
 	e.turn.add(role, toolOutput)
 }
 

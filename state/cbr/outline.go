@@ -10,6 +10,10 @@ type Outline struct {
 	Head [3]Part
 	// Messages are all behind the head. Opening is the first of them.
 	Messages, Opening []byte
+	// Ends are the offsets in Messages at which the first 128 of them end. LastUser is the index of the last one that
+	// the user has written, which may lie beyond those, or -1.
+	Ends     []int
+	LastUser int
 	// HasTools says that the request offers at least one tool.
 	HasTools bool
 	// CacheKey is the text of prompt_cache_key, SessionID that of session_id, and UserID that
@@ -40,6 +44,7 @@ func (e *Encoder) keepOutline(f *schemaObject, l *layout, order Order) {
 	e.outline = Outline{
 		Head:     [3]Part{tools, system, leading},
 		Messages: l.prompt[e.ends.head:], Opening: l.prompt[e.ends.head:e.ends.opening],
+		Ends: e.ends.first, LastUser: e.ends.lastUser - 1,
 		HasTools: len(tools.Encoded) > 2,
 		CacheKey: textOf(e.find(f, "prompt_cache_key")), SessionID: textOf(e.find(f, "session_id")),
 		UserID: textOf(field(e.find(f, "metadata"), "user_id")),

@@ -34,6 +34,7 @@ func (e *Encoder) userItem() bool {
 	e.out = append(e.out, tagEnd)
 	e.addEnd()
 	e.ends.opening = len(e.out) - e.ends.start
+	e.addFirstEnd(true)
 	return true
 }
 
