@@ -96,7 +96,9 @@ func (t *Table) Record(turn Turn) {
 	*e.Value.(*Turn), t.byKey[turn.Key] = turn, e
 	t.turns.MoveToFront(e)
 	t.count(&turn, 1)
-	t.addRecent(e.Value.(*Turn))
+	if !turn.isNote() {
+		t.addRecent(e.Value.(*Turn))
+	}
 }
 
 func (t *Table) remove(turn *Turn) {
