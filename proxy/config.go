@@ -118,6 +118,9 @@ type Config struct {
 	// the load. The other backends get the rest. They add up to 100 at most. Nodes with other shares send some
 	// conversations back and forth.
 	GroupShares map[string]float64
+	// SessionHeaders are further headers that name a request's session, such as a chat page's. The first one that is set
+	// counts, before those of the known agents. One that names a person makes a single session of all their chats.
+	SessionHeaders []string
 	// AllowedOrigins are the origins whose pages may use the API from a browser, such
 	// as https://chat.example.com, or * for all. On loopback those of this host may in
 	// any case, and without keys no others.
@@ -194,6 +197,9 @@ func (c *Config) Validate() error {
 	faults = append(faults, c.fallbackFaults(), group.Shares(c.GroupShares).Validate(), c.originFaults())
 	for _, prefix := range c.PathPrefixes {
 		faults = append(faults, CheckPathPrefix(prefix))
+	}
+	for _, name := range c.SessionHeaders {
+		faults = append(faults, CheckSessionHeader(name))
 	}
 	for _, path := range c.Paths {
 		faults = append(faults, CheckPath(path))

@@ -39,6 +39,13 @@ func TestConversationsStayInTheirGroup(t *testing.T) {
 			messages := []string{system + fmt.Sprint(i) + system, "a", "q", "b", "r"}
 			return f.ask(chatPath, chat(messages[:1+2*turn]...))
 		},
+		"chats that open with the same examples": func(f *virtualFleet, i, turn int) reply {
+			messages := []string{"1+1", "2", "2+2", "4", fmt.Sprint("question ", i), "a", "q", "b", "r"}
+			return f.ask(chatPath, chat(messages[:5+2*turn]...))
+		},
+		"sessions that the operator's header names": func(f *virtualFleet, i, turn int) reply {
+			return f.ask(chatPath, chat(fmt.Sprint("passages ", turn)), "X-Openwebui-Chat-Id", fmt.Sprint("s", i))
+		},
 		"named sessions whose first message changes": func(f *virtualFleet, i, turn int) reply {
 			return f.ask(chatPath, chat(fmt.Sprint("summary ", turn)), sessionHeader, fmt.Sprint("s", i))
 		},
@@ -59,7 +66,7 @@ func TestConversationsStayInTheirGroup(t *testing.T) {
 			if tried < 15 || tried > 45 {
 				f.Errorf("the group got %d of %d conversations, want about 30", tried, conversations)
 			}
-		}, withShare(30))
+		}, withShare(30), with(func(c *rigConfig) { c.SessionHeaders = []string{"x-openwebui-chat-id"} }))
 	}
 }
 

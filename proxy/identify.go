@@ -45,7 +45,7 @@ type routing struct {
 func (x *admission) identify() error {
 	err := runStages(x.routing.acceptOldModelName, x.routing.identify, x.pinStoredResponse)
 	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
-	x.routing.identifyGroup()
+	x.p.identifySide(&x.routing, x.dryRun)
 	x.routing.fingerprint = x.routing.hashPrompt()
 	x.routing.parsedAt = time.Now()
 	return err

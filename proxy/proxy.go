@@ -16,6 +16,7 @@ import (
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/ollama"
+	"kvca/proxy/internal/preamble"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/stored"
 	"kvca/proxy/internal/turn"
@@ -39,6 +40,7 @@ type Proxy struct {
 	splits            *split.Service
 	prefixChanges     *prefixChanges
 	backendStats      *backendstats.Tracker
+	preambles         preamble.Learner
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
 	turns             *turn.Service
@@ -81,11 +83,12 @@ func New(cfg Config, s Services) (*Proxy, error) {
 // first header to its last byte, whatever is changed meanwhile.
 type activeConfig struct {
 	Config
-	endpoints map[string]*endpoint
+	endpoints      map[string]*endpoint
+	sessionHeaders []string
 }
 
 func newActiveConfig(cfg Config) *activeConfig {
-	c := &activeConfig{cfg, maps.Clone(endpoints)}
+	c := &activeConfig{cfg, maps.Clone(endpoints), cfg.allSessionHeaders()}
 	for _, path := range cfg.Paths {
 		if e := c.endpoints[path]; e == nil && !slices.Contains(reservedPaths, path) || e != nil && e.yields() {
 			c.endpoints[path] = passThrough(path)

@@ -2,9 +2,11 @@ package proxy
 
 import (
 	"bytes"
+	"fmt"
 	"net/http"
 
 	"github.com/dchest/siphash"
+	"golang.org/x/net/http/httpguts"
 
 	"kvca/router"
 	"kvca/state/cbr"
@@ -25,6 +27,22 @@ const (
 	// openingSample is how many bytes at each end of the first message name a conversation.
 	openingSample = 256
 )
+
+// CheckSessionHeader returns an error unless name can stand in Config.SessionHeaders.
+func CheckSessionHeader(name string) error {
+	if !httpguts.ValidHeaderFieldName(name) {
+		return fmt.Errorf("%q is not a header name: want one such as X-Chat-Id, without a colon or a value", name)
+	}
+	return nil
+}
+
+// allSessionHeaders returns the operator's session headers and then the known ones, in their canonical form.
+func (c *Config) allSessionHeaders() (names []string) {
+	for _, name := range c.SessionHeaders {
+		names = append(names, http.CanonicalHeaderKey(name))
+	}
+	return append(names, sessionHeaders...)
+}
 
 // keyHasher derives the keys of sessions. It starts from the cluster's secret, the tenant and the
 // model, so no client can name another tenant's session.
@@ -78,7 +96,7 @@ func (r *routing) identifySession(scope keyHasher) router.Session {
 
 // sessionName is the name that the client gives its session, "" for none.
 func (r *routing) sessionName() string {
-	name := firstHeader(r.client.r.Header, sessionHeaders...)
+	name := firstHeader(r.client.r.Header, r.client.cfg.sessionHeaders...)
 	if name == "" && r.parser != nil {
 		return string(sessionField(&r.parser.outline))
 	}

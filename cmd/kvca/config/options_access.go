@@ -87,6 +87,14 @@ func (s *Settings) connectionOptions() []*Option {
 
 func (s *Settings) queueOptions() []*Option {
 	return []*Option{
+		newOption("session-header", "further header that names a request's session, such as a chat page's id of a chat; the same on all nodes").
+			list("NAME", func(name string) error {
+				if err := proxy.CheckSessionHeader(name); err != nil {
+					return err
+				}
+				s.Proxy.SessionHeaders = append(s.Proxy.SessionHeaders, name)
+				return nil
+			}).reloadable(),
 		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
 			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 		newOption("max-active", "limit on concurrent requests for each backend, times its weight, unless it has the key slots or reports fewer; further requests wait in the gateway; 0: no queue").

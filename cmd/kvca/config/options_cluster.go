@@ -234,6 +234,9 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 	if len(s.Proxy.GroupShares) > 0 {
 		settings["group-share"] = joinPairs(s.Proxy.GroupShares)
 	}
+	if len(s.Proxy.SessionHeaders) > 0 {
+		settings["session-header"] = strings.ToLower(strings.Join(s.Proxy.SessionHeaders, ","))
+	}
 	if s.Proxy.MaxActive > 0 {
 		settings["max-active"] = strconv.Itoa(s.Proxy.MaxActive)
 	}

@@ -6,7 +6,7 @@
 // the conversations that it must, and changing it back returns them. With more sides, a few also move between
 // those whose ratio has changed.
 //
-// A conversation is known by its session's name, or else by its first message after the system prompt. A prompt with
+// A conversation is known by its session's name, or else by its messages, as package preamble says. A prompt with
 // neither stays with the one that it extends by a block or more. A group without an engine of a model leaves its
 // share of that model to the others. Each side has its own slots, reserves and queue under --max-active, and
 // --session-wait holds each side's sessions by its own caches.

@@ -2,7 +2,9 @@ package combinations
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -11,6 +13,7 @@ import (
 
 const (
 	trialGroup = "next"
+	chatHeader = "X-Chat-Id"
 	updating   = "updating"
 )
 
@@ -29,36 +32,84 @@ func drawGroups(s *scenario, d dice) {
 		shares = append(shares, 0, 100)
 	}
 	s.settings["group-share"] = []string{fmt.Sprint(trialGroup, "=", oneOf(d, shares...))}
+	s.settings["session-header"] = []string{chatHeader}
 	s.start(d, (*world).talkInTrial)
+	s.start(d, (*world).talkBehindExamples)
 }
 
-// talkInTrial holds unnamed conversations, whose turns go through any node and door.
+// talkInTrial holds conversations whose turns go through any node and door. Some have no name. The others are named by
+// the operator's header, and their first message changes.
 func (w *world) talkInTrial(d dice) {
-	w.repeat(d, 3*time.Second, func(d dice) {
-		turns := []string{d.words(d.between(20, 2000))}
+	w.repeat(d, 2*time.Second, func(d dice) {
+		turns, named := []string{d.words(d.between(20, 2000))}, d.chance(0.3)
 		var sent []*request
 		for range 3 {
 			turns = append(turns, "fine", d.words(100))
 			r := w.newRequest(d)
 			r.model = mainModel
-			if sent != nil {
-				r.tenant = sent[0].tenant
+			sent = append(sent, r)
+			r.tenant = sent[0].tenant
+			if named {
+				r.header.Set(chatHeader, fmt.Sprint("chat-", sent[0].number))
+				turns[0] = d.words(100)
 			}
 			r.setPrompt(d, chatAPI, turns, nil)
 			w.send(d, r)
-			sent = append(sent, r)
 		}
 		w.locked(func() { w.checkOneGroup(sent) })
 	})
 }
 
-// checkOneGroup wants all turns in one group, unless an engine had to be replaced by one of the other side.
-func (w *world) checkOneGroup(turns []*request) {
-	whole := span{turns[0].from, w.now()}.widened(recoveryTime, 0)
-	for _, e := range w.fleet {
-		if e.model == mainModel && (e.role != "" || !e.fits(turns[len(turns)-1]) || w.hadIncident(e.id, whole)) {
+// talkBehindExamples plays an application that puts the same examples before each user's text. Its first questions
+// teach the nodes that. A node that starts or is cut off may not know it for a while.
+func (w *world) talkBehindExamples(d dice) {
+	examples := []string{d.words(50), "yes", d.words(50), "no"}
+	var first *request
+	ask := func(d dice, turns []string) *request {
+		r := w.newRequest(d)
+		first = cmp.Or(first, r)
+		r.model, r.tenant = mainModel, first.tenant
+		r.setPrompt(d, chatAPI, turns, nil)
+		w.send(d, r)
+		turns[len(turns)-1] += fmt.Sprintf(" #%d#", r.number)
+		return r
+	}
+	for answered, end := 0, w.now()+busyTime/2; answered < 4*w.nodes; time.Sleep(100 * time.Millisecond) {
+		if w.now() > end {
 			return
 		}
+		if ask(d, slices.Concat(examples, []string{d.words(20)})).status == http.StatusOK {
+			answered++
+		}
+	}
+	for end := w.now() + busyTime/2; w.now() < end; time.Sleep(2 * time.Second) {
+		turns := slices.Concat(examples, []string{d.words(20)})
+		sent := []*request{ask(d, turns)}
+		sent = append(sent, ask(d, append(turns, "fine", d.words(20))))
+		w.locked(func() {
+			if !w.nodeChanged(span{0, w.now()}) {
+				w.checkOneGroup(sent)
+			}
+		})
+	}
+}
+
+// checkOneGroup wants all turns in one group, unless a side had no engine that was sure to take them.
+func (w *world) checkOneGroup(turns []*request) {
+	whole := span{turns[0].from, w.now()}.widened(recoveryTime, 0)
+	hasSoundEngine := map[any]bool{}
+	for _, e := range w.fleet {
+		if e.model != mainModel {
+			continue
+		}
+		if e.role != "" {
+			return
+		}
+		side := e.keys["group"]
+		hasSoundEngine[side] = hasSoundEngine[side] || e.fits(turns[len(turns)-1]) && !w.hadIncident(e.id, whole)
+	}
+	if slices.Contains(slices.Collect(maps.Values(hasSoundEngine)), false) {
+		return
 	}
 	groups := map[any]bool{}
 	for _, r := range turns {
@@ -68,19 +119,7 @@ func (w *world) checkOneGroup(turns []*request) {
 			}
 		}
 	}
-	if !w.longStepMayChangeSides() {
-		w.expect(promiseSide, len(groups) <= 1, "%v", turns)
-	}
-}
-
-// longStepMayChangeSides reports whether a full side can seem to make no progress, so that the other serves. A node
-// sees the end of a step only at its next scrape, and allows a quarter of --lost-after for both.
-func (w *world) longStepMayChangeSides() bool {
-	const longestScrapeGap = 1100 * time.Millisecond
-	longestStep := stepTime + time.Duration(slowProfile.MaxBatchedTokens)*slowProfile.PerPromptToken
-	lostAfter, _ := time.ParseDuration(w.values("lost-after", "45s")[0])
-	hasSlots := slices.ContainsFunc(w.values("max-active", "0"), func(value string) bool { return value != "0" })
-	return hasSlots && longestStep+longestScrapeGap > lostAfter/4
+	w.expect(promiseSide, len(groups) <= 1, "%v", turns)
 }
 
 // updateWeights gives vLLM new weights as a trainer does, through any nodes, for longer than --lost-after may be.
