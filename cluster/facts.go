@@ -17,13 +17,14 @@ type factStore struct {
 	*shared
 	blocks *blockSync
 
-	mu          sync.Mutex
-	generations map[string]uint64 // generation by backend
-	drained     map[string]member.Fact
-	fleet       map[string]member.Fact // what operators added and removed
-	digests     map[string]uint64      // of settings, by node
-	settings    map[string]string      // this node's; replaced, never changed
-	changeCount uint64                 // of settings, since the start
+	mu           sync.Mutex
+	generations  map[string]uint64 // generation by backend
+	drained      map[string]member.Fact
+	fleet        map[string]member.Fact // what operators added and removed
+	digests      map[string]uint64      // of settings, by node
+	settings     map[string]string      // this node's; replaced, never changed
+	moreSettings map[string]string      // likewise; see SetMoreSettings
+	changeCount  uint64                 // of settings, since the start
 }
 
 func (f *factStore) generation(id string) uint64 {

@@ -41,6 +41,8 @@ type rosterFrame struct {
 	Backends []Backend         `json:"backends"`
 	// Sources are the sender's discovery sources, in the last part only.
 	Sources []state.SourceSummary `json:"sources,omitempty"`
+	// MoreSettings are in the last part only. Releases up to 0.5.0 skip them.
+	MoreSettings map[string]string `json:"more_settings,omitempty"`
 }
 
 // fleetSync keeps the local backends in step with the peers'.
@@ -56,6 +58,7 @@ type fleetSync struct {
 	rosterSyncing   bool
 	rosterSources   []state.SourceSummary
 	rosterSettings  map[string]string
+	rosterMore      map[string]string
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
 	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
@@ -95,10 +98,11 @@ func (fs *fleetSync) sendRoster() {
 	list, sources := fs.sources.tagBackends(fs.cfg.Fleet.Backends())
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
 	syncing := ready && !fs.readiness.synced.Load()
-	settings := fs.facts.localSettings()
-	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && maps.Equal(settings, fs.rosterSettings) &&
+	settings, more := fs.facts.localSettings()
+	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && maps.Equal(settings, fs.rosterSettings) && maps.Equal(more, fs.rosterMore) &&
 		slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
 	fs.rosterSettings = settings
+	fs.rosterMore = more
 	fs.rosterSources = sources
 	fs.rosterSyncing = syncing
 	fs.roster, fs.rosterReady = list, ready
@@ -117,6 +121,7 @@ func (fs *fleetSync) sendRoster() {
 			}
 			if frame.Last {
 				frame.Sources = sources
+				frame.MoreSettings = more
 			}
 			b, err := json.Marshal(frame)
 			if err != nil || !p.Send(link.Deltas, wire.Roster, b) {
@@ -157,6 +162,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	if f.Last {
 		p.roster, p.partialRoster, p.hasRoster = p.partialRoster, nil, true
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
+		p.moreSettings = f.MoreSettings
 		p.sources = boundSources(f.Sources)
 		p.ready.Store(f.Ready)
 		p.syncing = f.Syncing

@@ -63,13 +63,13 @@ type Peer struct {
 	// held collects the parts of an incoming held set.
 	held []ledger.Held
 	// roster is its last complete list of backends; partialRoster collects the next.
-	roster, partialRoster []Backend
-	hasRoster             bool // a list has come
-	syncing               bool // see rosterFrame.Syncing
-	sources               []state.SourceSummary
-	settings              map[string]string
-	version               string
-	loadsVia              string // the node over whose link its last complete subtotals came
+	roster, partialRoster  []Backend
+	hasRoster              bool // a list has come
+	syncing                bool // see rosterFrame.Syncing
+	sources                []state.SourceSummary
+	settings, moreSettings map[string]string
+	version                string
+	loadsVia               string // the node over whose link its last complete subtotals came
 
 	// rosterLink is the link over which the last list was sent. It belongs to fleetSync.
 	rosterLink peerLink

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"kvca/cluster/member"
 	"kvca/state"
@@ -32,11 +33,29 @@ func (f *factStore) replaceSettings(settings map[string]string) (changed bool) {
 	return true
 }
 
+// SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings, each is compared only
+// with peers that have one of its name, so that a new version may add some. The caller must not change the map afterwards.
+func (c *Cluster) SetMoreSettings(settings map[string]string) {
+	c.facts.mu.Lock()
+	changed := !maps.Equal(settings, c.facts.moreSettings)
+	c.facts.moreSettings = settings
+	c.facts.mu.Unlock()
+	if changed {
+		state.Wake(c.fleetChanged)
+	}
+}
+
+// hiddenMark stands before the part of a value that status does not show.
+const hiddenMark = "\x00"
+
+// HiddenValue returns a value for SetMoreSettings whose digest only peers get. Status has the part that is shown, which may be "".
+func HiddenValue(shown, digest string) string { return shown + hiddenMark + digest }
+
 // localSettings returns this node's settings, which the caller must not change.
-func (f *factStore) localSettings() map[string]string {
+func (f *factStore) localSettings() (settings, more map[string]string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.settings
+	return f.settings, f.moreSettings
 }
 
 // publishSettings publishes a digest of this node's settings, so that even unlinked nodes notice a
@@ -65,24 +84,70 @@ func (f *factStore) settingsDiffer(node string) bool {
 	return ok && digest != digestOf(f.settings)
 }
 
-// otherSettings describes each setting in which a peer's last roster differs from this node.
-func (c *Cluster) otherSettings(name string) (list []string) {
-	p := c.peers.get(name)
-	if p == nil {
-		return nil
+// difference is a setting that has another value at a peer.
+type difference struct {
+	name, here, there string
+	// doubtful says that the peer has not reported it, and is of a version that may never do so.
+	doubtful bool
+}
+
+func (d difference) String() string {
+	here, _, _ := strings.Cut(d.here, hiddenMark)
+	there, _, _ := strings.Cut(d.there, hiddenMark)
+	switch {
+	case here == there:
+		return "other " + d.name
+	case d.doubtful:
+		there = "unset or not reported by its version"
 	}
-	local := c.facts.localSettings()
+	return fmt.Sprintf("%s %s, here %s", d.name, cmp.Or(there, "unset"), cmp.Or(here, "unset"))
+}
+
+// differences returns the settings in which a peer's last roster differs from this node.
+func (c *Cluster) differences(p *Peer) (list []difference) {
+	local, more := c.facts.localSettings()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.settings) == 0 {
 		return nil
 	}
-	flags := maps.Clone(p.settings)
-	maps.Copy(flags, local)
-	for _, flag := range slices.Sorted(maps.Keys(flags)) {
-		if here, there := local[flag], p.settings[flag]; here != there {
-			list = append(list, fmt.Sprintf("%s %s, here %s", flag, cmp.Or(there, "unset or not reported by its version"), cmp.Or(here, "unset")))
+	names := maps.Clone(p.settings)
+	maps.Copy(names, local)
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		if there, reported := p.settings[name]; local[name] != there {
+			list = append(list, difference{name, local[name], there, !reported && p.moreSettings == nil})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(more)) {
+		if there, reported := p.moreSettings[name]; reported && more[name] != there {
+			list = append(list, difference{name: name, here: more[name], there: there})
 		}
 	}
 	return list
+}
+
+// otherSettings describes each setting in which a peer's last roster differs from this node.
+func (c *Cluster) otherSettings(name string) (list []string) {
+	if p := c.peers.get(name); p != nil {
+		for _, d := range c.differences(p) {
+			list = append(list, d.String())
+		}
+	}
+	return list
+}
+
+// DifferingSettings returns, for each linked peer that has any, the names of the settings that certainly differ from this node's.
+func (c *Cluster) DifferingSettings() map[string][]string {
+	names := make(map[string][]string)
+	for _, p := range c.peers.all() {
+		if p.connected() == nil {
+			continue
+		}
+		for _, d := range c.differences(p) {
+			if !d.doubtful {
+				names[p.name] = append(names[p.name], d.name)
+			}
+		}
+	}
+	return names
 }

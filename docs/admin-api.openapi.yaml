@@ -130,6 +130,13 @@ paths:
         "400":
           description: A parameter is invalid.
           content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /config:
+    get:
+      summary: What this node has in force; not for a token that may only read
+      parameters:
+        - { name: changed, in: query, schema: { type: boolean }, description: Leave out the default settings. }
+      responses:
+        "200": { description: "Whatever its files say now.", content: { application/json: { schema: { $ref: "#/components/schemas/InForce" } } } }
   /record:
     post:
       summary: For kvca record only; its members may change
@@ -456,7 +463,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed or refused_file." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file or nodes_differ." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -694,6 +701,15 @@ components:
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
+    InForce:
+      type: object
+      required: [node, settings, backends]
+      properties:
+        node: { type: string }
+        settings: { type: string, description: "A configuration file, with each value's origin as a comment." }
+        backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings and of discovery files, with their keys." }
+        tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note and expiry, and a salt is has_cache_salt." }
+        refused: { type: array, items: { type: string }, description: The flags whose files have changes that are not in force. }
     UsageRow:
       type: object
       required: [name, requests, failed, refused, prompt_tokens, cached_tokens, output_tokens, estimated_tokens, cached_share, first_token_p50_ms, first_token_p90_ms, running, waiting, longest_wait_s, share]

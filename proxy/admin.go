@@ -43,6 +43,8 @@ type AdminConfig struct {
 	AskUsage func(context.Context) map[string][]byte
 	// Record answers the polls of `kvca record`; nil for no such route.
 	Record http.HandlerFunc
+	// InForce answers GET /config; nil for no such route.
+	InForce http.HandlerFunc
 }
 
 // NewAdmin makes the handler of the admin listener.
@@ -54,7 +56,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 	}
 	handler := (&admin.API{
 		Pool: p.pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
-		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, Logger: p.services.Logger,
+		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, InForce: c.InForce, Logger: p.services.Logger,
 		Ready: c.Ready, Status: c.serveStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	handler = p.guardHandler(handler)

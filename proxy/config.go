@@ -41,6 +41,8 @@ type Services struct {
 	AbortAtPeers func(ctx context.Context, message []byte) (silent []string)
 	// RefusedFiles returns the flags, such as --keys-file, whose files have changes that are not in force.
 	RefusedFiles func() []string
+	// Differences returns, for each peer that has differed from this node for a while, the names of the parts that differ.
+	Differences func() map[string][]string
 	// Observers get a record of each finished request.
 	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.

@@ -81,6 +81,10 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 	if p.services.RefusedFiles != nil {
 		fleet.RefusedFiles = p.services.RefusedFiles()
 	}
+	if p.services.Differences != nil {
+		fleet.Node = p.config().Node
+		fleet.Differences = p.services.Differences()
+	}
 	for i := range backends {
 		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
 	}

@@ -94,6 +94,30 @@ var alertStates = []alertState{
 		}
 		watch(nodes...)
 	}},
+	{name: "two nodes have different aliases", fires: []string{"KVCANodesDiffer"}, enter: func(t *testing.T, watch func(...*running)) {
+		anyPort := []string{"127.0.0.1:0"}
+		a := run(t, flagValues{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort, "alias": {"best=sim"}})
+		b := run(t, flagValues{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {a.GossipAddress()}})
+		watch(a, b)
+		a.repeatUntil(t, `kvca_findings{kind="nodes_differ"}`, func() {})
+	}},
+	{name: "a request waits behind a long one", fires: []string{"KVCALongWaits"}, enter: func(t *testing.T, watch func(...*running)) {
+		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(12*time.Second)).URL}, "max-active": {"1"}})
+		watch(n)
+		ctx, cancel := context.WithCancel(context.Background())
+		var clients sync.WaitGroup
+		t.Cleanup(clients.Wait)
+		t.Cleanup(cancel)
+		for range 3 {
+			clients.Go(func() {
+				r, _ := http.NewRequestWithContext(ctx, http.MethodPost, n.ClientURL()+"/v1/chat/completions", strings.NewReader(distinctChat(10)))
+				if answer, err := http.DefaultClient.Do(r); err == nil {
+					answer.Body.Close()
+				}
+			})
+		}
+		time.Sleep(11 * time.Second)
+	}},
 	{name: "the queue overflows", fires: []string{"KVCAQueueShed"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(50*time.Millisecond)).URL}, "max-active": {"1"}, "queue-size": {"1"}})
 		watch(n)
@@ -161,7 +185,7 @@ var alertStates = []alertState{
 		n := run(t, flagValues{"simulate": {"1"}, "tls-cert": {cert}, "tls-key": {key}})
 		watch(n)
 		spoilFile(t, cert)
-		n.repeatUntil(t, `kvca_tls_reload_total{result="failed"}`, func() {})
+		n.repeatUntil(t, `kvca_findings{kind="refused_file"}`, func() {})
 	}},
 	{name: "a discovery file is invalid", fires: []string{"KVCADiscoveryFails"}, enter: func(t *testing.T, watch func(...*running)) {
 		file := simtest.WriteFile(t, "backends.yaml", "- "+stubEngine(t, nil).URL)

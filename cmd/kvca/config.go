@@ -17,7 +17,7 @@ func configCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "config",
 		Usage:       "check settings, and show the effective ones",
-		Subcommands: []*cli.Command{checkCommand(), showCommand()},
+		Subcommands: []*cli.Command{checkCommand(), showCommand(), runningCommand()},
 	}
 }
 

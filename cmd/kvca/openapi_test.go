@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/node"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
@@ -126,6 +127,7 @@ func adminCalls(url string) []adminCall {
 		{"GET /internal/kv-index", "/internal/kv-index?worker=unknown", "", 404},
 		{"GET /live", "/live?scope=cluster", "", 200},
 		{"GET /live", "/live?scope=unknown", "", 400},
+		{"GET /config", "/config", "", 200},
 		{"GET /decisions", "/decisions?details=true", "", 200},
 		{"GET /decisions", "/decisions?limit=0", "", 400},
 		{"POST /record", "", "{}", 200},
@@ -168,6 +170,7 @@ func adminCalls(url string) []adminCall {
 var filledAnswers = map[string]reflect.Type{
 	"Status":         reflect.TypeFor[proxy.Status](),
 	"Backend":        reflect.TypeFor[backend.Status](),
+	"InForce":        reflect.TypeFor[node.InForce](),
 	"EngineResult":   reflect.TypeFor[proxy.EngineResult](),
 	"KVIndexPage":    reflect.TypeFor[kvlookup.Page](),
 	"Second":         reflect.TypeFor[dashboard.Second](),

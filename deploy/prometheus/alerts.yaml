@@ -262,6 +262,15 @@ groups:
           meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
           action: "Set or raise --session-wait, so that sessions take turns, or add engines; see docs/overload.md."
 
+      - alert: KVCALongWaits
+        # A batch job that is meant to wait can be left out: add {tenant!="batch"}.
+        expr: max by (job, tenant) (max_over_time(kvca_tenant_longest_wait_seconds[2m])) > 10
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value | humanizeDuration }}"
+          meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache under --session-wait."
+          action: "`kvca status` shows which teams hold the slots. Add engines, give this team an earlier class or a reserve, or limit another one."
       - alert: KVCAQueueShed
         expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m])) > 0
         for: 2m
@@ -288,15 +297,22 @@ groups:
           meaning: "Clients will refuse to connect once it expires."
           action: "Replace the files now. kvca_tls_reload_total shows whether they were loaded."
       - alert: KVCAReloadFailed
-        expr: |
-          increase(kvca_config_reload_total{result!="ok"}[15m]) > 0
-            or increase(kvca_tls_reload_total{result!="ok"}[15m]) > 0
-            or increase(kvca_keys_reload_total{result!="ok"}[15m]) > 0
+        expr: kvca_findings{kind="refused_file"} > 0
+        for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refused new settings"
-          meaning: "A changed file is invalid, so the node keeps its previous settings. A restart would fail."
-          action: "The log lists each error with its line. `kvca config check FILE` finds the same errors before you install a file."
+          summary: "{{ $labels.instance }} has refused a changed file"
+          meaning: "The file is invalid, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
+          action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
+      - alert: KVCANodesDiffer
+        # Kubernetes takes up to two minutes to bring a changed file to all pods.
+        expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the nodes have different keys, tenants, settings or backends in force"
+          meaning: "A node has missed a change. How a request is served depends on its node, and a revoked key may still work."
+          action: "`kvca status` names the node and the part. `kvca config running` shows what a node has in force."
       - alert: KVCADiscoveryFails
         expr: increase(kvca_discovery_errors_total[5m]) > 0
         for: 15m

@@ -132,16 +132,28 @@ tests:
           - { labels: '{alertname="KVCAAllNodesDown",job="kvca",severity="critical"}', value: 1 }
           - { labels: '{alertname="KVCAAllNodesDown",job="pods",severity="critical"}', value: 1 }
 
-  - name: the first reload of a node is refused
+  - name: a refused file and nodes that differ are reported for as long as they last
     interval: 1m
     input_series:
-      - { series: 'kvca_config_reload_total{job="kvca",instance="a",result="error"}', values: '0+0x5 1+0x20' }
-      - { series: 'kvca_config_reload_total{job="kvca",instance="a",result="ok"}', values: '0+0x25' }
+      - { series: 'kvca_findings{job="kvca",instance="a",kind="refused_file"}', values: '0x5 1x120 0x10' }
+      - { series: 'kvca_findings{job="kvca",instance="a",kind="nodes_differ"}', values: '0x5 1x120 0x10' }
+      - { series: 'kvca_findings{job="kvca",instance="b",kind="nodes_differ"}', values: '0x5 1x120 0x10' }
     promql_expr_test:
       - { expr: 'ALERTS', eval_time: 5m, exp_samples: [] }
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 8m
-        exp_samples: [{ labels: '{alertname="KVCAReloadFailed"}', value: 1 }]
+        eval_time: 120m
+        exp_samples: [{ labels: '{alertname="KVCAReloadFailed"}', value: 1 }, { labels: '{alertname="KVCANodesDiffer"}', value: 1 }]
+      - { expr: 'ALERTS', eval_time: 130m, exp_samples: [] }
+
+  - name: one team keeps waiting, and another waits once
+    interval: 1m
+    input_series:
+      - { series: 'kvca_tenant_longest_wait_seconds{job="kvca",instance="a",tenant="chat"}', values: '25+0x20' }
+      - { series: 'kvca_tenant_longest_wait_seconds{job="kvca",instance="a",tenant="lab"}', values: '1x12 25x2 1x6' }
+    promql_expr_test:
+      - expr: 'count by (alertname, tenant) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
+        exp_samples: [{ labels: '{alertname="KVCALongWaits",tenant="chat"}', value: 1 }]
 
   - name: name servers that fail
     interval: 1m
@@ -232,9 +244,6 @@ tests:
       - { series: 'kvca_queue_shed_total{job="kvca",instance="a",reason="full"}', values: '0+30x40' }
       - { series: 'kvca_tls_certificate_expiry_seconds{job="kvca",instance="a",listener="client"}', values: '100000+0x40' }
       - { series: 'kvca_tls_certificate_expiry_seconds{job="kvca",instance="a",listener="admin"}', values: '1000000+0x40' }
-      - { series: 'kvca_config_reload_total{job="kvca",instance="a",result="error"}', values: '0+1x40' }
-      - { series: 'kvca_tls_reload_total{job="kvca",instance="b",result="failed"}', values: '0+1x40' }
-      - { series: 'kvca_keys_reload_total{job="kvca",instance="c",result="failed"}', values: '0+1x40' }
       - { series: 'kvca_discovery_errors_total{job="kvca",instance="a",source="dns://x"}', values: '0+1x40' }
       - { series: 'kvca_queue_shed_total{job="kvca",instance="a",reason="client_gone"}', values: '0+30x40' }
       - { series: 'kvca_sessions_overloaded{job="kvca",instance="a",model="m"}', values: '0x10 1x30' }
@@ -254,6 +263,5 @@ tests:
           - { labels: '{alertname="KVCACertificateExpires",listener="client"}', value: 1 }
           - { labels: '{alertname="KVCACertificateExpires",listener="admin"}', value: 1 }
           - { labels: '{alertname="KVCACertificateExpiresSoon",listener="client"}', value: 1 }
-          - { labels: '{alertname="KVCAReloadFailed"}', value: 3 }
           - { labels: '{alertname="KVCATelemetryLost"}', value: 2 }
           - { labels: '{alertname="KVCADiscoveryFails"}', value: 1 }

@@ -3,6 +3,7 @@ package discovery
 import (
 	"strings"
 
+	"kvca/proxy/backend"
 	"kvca/state"
 	"kvca/state/ring"
 )
@@ -23,6 +24,21 @@ func (r *Reconciler) Status() []state.SourceStatus {
 	list := make([]state.SourceStatus, len(r.sources))
 	for i := range list {
 		list[i] = r.statusOf(i)
+	}
+	return list
+}
+
+// Listed returns the backends that the files list. A nil Reconciler has none.
+func (r *Reconciler) Listed() (list []backend.Config) {
+	if r == nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, source := range r.sources {
+		if strings.HasPrefix(source.String(), "file:") {
+			list = append(list, r.planner.answers[i].list...)
+		}
 	}
 	return list
 }

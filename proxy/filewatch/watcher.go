@@ -7,6 +7,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/timing"
@@ -29,6 +30,7 @@ type Watcher struct {
 	maxBytes int64 // of each file
 	// These are checksums of the contents last returned, and of those at the last poll.
 	returned, polled [sha256.Size]byte
+	refused          atomic.Bool
 }
 
 // New returns a Watcher for files of at most maxBytes each. Its methods return contents in
@@ -79,8 +81,9 @@ func (w *Watcher) poll() (contents [][]byte, err error) {
 // Run calls apply with each change until ctx ends. Unreadable files and contents that apply
 // refuses are logged once.
 func (w *Watcher) Run(ctx context.Context, log *slog.Logger, apply func(contents [][]byte) error) {
-	unreadable := false
+	unreadable, invalid := false, false
 	Poll(ctx, func() {
+		defer func() { w.refused.Store(unreadable || invalid) }()
 		contents, err := w.Changed()
 		if err != nil && !unreadable {
 			log.Error("cannot read key files; the previous version stays in force", "error", err)
@@ -88,11 +91,15 @@ func (w *Watcher) Run(ctx context.Context, log *slog.Logger, apply func(contents
 		if unreadable = err != nil; contents == nil {
 			return
 		}
-		if err := apply(contents); err != nil {
+		err = apply(contents)
+		if invalid = err != nil; invalid {
 			log.Error("changed key files are invalid; the previous version stays in force", "files", w.paths, "error", err)
 		}
 	})
 }
+
+// Refused reports whether Run can't read the files, or apply has refused their latest contents. Any goroutine may call it.
+func (w *Watcher) Refused() bool { return w.refused.Load() }
 
 // CheckPEM returns an error if one of the contents has an incomplete PEM block, as a
 // half-written file does. Package pem skips such blocks, so their certificates would vanish

@@ -45,6 +45,7 @@ type TLS struct {
 	files     *filewatch.Watcher
 	lastError string // the last error reported
 	warned    time.Time
+	invalid   bool // the latest contents were refused
 }
 
 // NewTLS reads the files. It only logs an expired certificate, so that a restart does not turn
@@ -101,6 +102,13 @@ func (t *TLS) Reload() error {
 	return err
 }
 
+// Refused reports whether the files can't be read, or their latest contents are not in use.
+func (t *TLS) Refused() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.invalid || t.lastError != ""
+}
+
 func openFault(err error) error { return fmt.Errorf("open certificate: %w", err) }
 
 // Run polls the files and warns of expiry until ctx ends.
@@ -135,6 +143,7 @@ func (t *TLS) poll() {
 
 // apply validates the contents and starts using them, all or none. The caller holds mu.
 func (t *TLS) apply(contents [][]byte) error {
+	t.invalid = true
 	s, err := newSnapshot(contents)
 	if err = cmp.Or(t.files.CheckPEM(contents), err); err != nil {
 		return t.wrapError(err)
@@ -143,6 +152,7 @@ func (t *TLS) apply(contents [][]byte) error {
 		t.files.Retry() // it may not be valid yet
 		return t.wrapError(err)
 	}
+	t.invalid = false
 	t.warned = time.Time{}
 	t.use(s)
 	return nil

@@ -30,6 +30,8 @@ type Option struct {
 	set setter
 	// setValue reads a value of any shape in place of set, for options that take mappings.
 	setValue func(document.Value) []fault
+	// current formats the value that set has stored. It is nil if only the text as given is known.
+	current func() string
 }
 
 // key is the option's name in a file.
@@ -110,16 +112,24 @@ func (o *Option) text(placeholder string, to *string, check func(string) error) 
 	return o.value(placeholder, store(to, checked(check)))
 }
 
-func (o *Option) toggle(to *bool) *Option { return o.value("", store(to, document.Bool)) }
+// formatted makes the option's current value that of a variable.
+func formatted[T any](o *Option, value *T) *Option {
+	o.current = func() string { return fmt.Sprint(*value) }
+	return o
+}
+
+func (o *Option) toggle(to *bool) *Option {
+	return formatted(o, to).value("", store(to, document.Bool))
+}
 
 func (o *Option) count(to *int, least, most int) *Option {
-	return o.value("N", store(to, between(readCount, least, most)))
+	return formatted(o, to).value("N", store(to, between(readCount, least, most)))
 }
 
 func (o *Option) size(to *int64, least, most int64) *Option {
-	return o.value("SIZE", store(to, sizeBetween(least, most)))
+	return formatted(o, to).value("SIZE", store(to, sizeBetween(least, most)))
 }
 
 func (o *Option) duration(to *time.Duration, least, most time.Duration) *Option {
-	return o.value("DURATION", store(to, between(document.Duration, least, most)))
+	return formatted(o, to).value("DURATION", store(to, between(document.Duration, least, most)))
 }

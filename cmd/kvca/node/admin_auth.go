@@ -66,7 +66,7 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 			w.Header().Set("WWW-Authenticate", `Bearer realm="kvca admin"`)
 			refuseAdmin(w, http.StatusUnauthorized, "invalid_admin_token", "The admin API requires a token: Authorization: Bearer TOKEN.")
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token may only read: changes and profiles need the token of --admin-token-file.")
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token may only read: changes, profiles and /config need the token of --admin-token-file.")
 		default:
 			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}
@@ -113,11 +113,11 @@ func (n *allowedHosts) permit(r *http.Request) bool {
 }
 
 // isReadOnly reports whether a request is read-only. /explain is. Profiles are not, because they
-// slow the node down.
+// slow the node down, and neither is /config, which quotes the node's files.
 func isReadOnly(r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead:
-		return !strings.HasPrefix(r.URL.Path, "/debug/")
+		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config"
 	case http.MethodPost:
 		return r.URL.Path == "/explain"
 	}

@@ -119,7 +119,9 @@ func (n *Node) openPeers() error {
 func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 	c := &n.settings.Cluster
 	if c.SecretFile != "" {
-		source, err := secret.Open(filewatch.New(secret.MaxFileBytes, c.SecretFile), n.log)
+		file := filewatch.New(secret.MaxFileBytes, c.SecretFile)
+		n.secretFiles = append(n.secretFiles, secretFile{"cluster-secret-file", file.Refused})
+		source, err := secret.Open(file, n.log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
 		}
@@ -127,7 +129,9 @@ func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 		n.fileWatchers = append(n.fileWatchers, source.Run)
 	}
 	if c.CertFile != "" {
-		certs, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile), n.log)
+		files := filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile)
+		n.secretFiles = append(n.secretFiles, secretFile{"cluster-cert", files.Refused})
+		certs, err := secret.Certificates(files, n.log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
 		}

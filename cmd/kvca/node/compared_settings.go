@@ -5,9 +5,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
+	"kvca/cluster"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/filewatch"
 	"kvca/proxy/tenant"
@@ -24,7 +28,7 @@ func (n *Node) comparedSettings() map[string]string {
 }
 
 // digestOfTenants returns eight hex digits that are the same for the same tenants, in any order.
-// It leaves out keys and salts, since a reader of status could test guesses against it.
+// Status shows it, so it leaves out keys and salts.
 func digestOfTenants(tenants []*tenant.Tenant) string {
 	lines := make([]string, len(tenants))
 	for i, t := range tenants {
@@ -35,14 +39,58 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// publishSettings tells the peers of each reload of the configuration or the keys file, until ctx ends.
-func (n *Node) publishSettings(ctx context.Context) {
+// secretSettings returns the digests of the keys and the salts, which status does not show.
+func (n *Node) secretSettings() map[string]string {
+	d := tenant.SecretDigests{}
+	if n.tenants != nil {
+		key := n.settings.Proxy.Key
+		d = n.tenants.Digests(fmt.Append(nil, "compare nodes ", key.K0, key.K1))
+	}
+	return map[string]string{
+		"keys":        cluster.HiddenValue(strconv.Itoa(d.KeyCount), d.Keys),
+		"cache salts": cluster.HiddenValue("", d.Salts),
+	}
+}
+
+// listedBackends returns the backends of the settings and of the discovery files, sorted by ID.
+func (n *Node) listedBackends() []ListedBackend {
+	list := []ListedBackend{}
+	for _, c := range slices.Concat(n.current.Load().Backends, n.discovery.Listed()) {
+		list = append(list, listedBackend(&c))
+	}
+	slices.SortStableFunc(list, func(a, b ListedBackend) int { return strings.Compare(a.ID, b.ID) })
+	return list
+}
+
+// fleetSettings returns the listed backends and the other sources. A node that learns backends from its peers has
+// nothing to compare.
+func (n *Node) fleetSettings() map[string]string {
+	s := n.current.Load()
+	if s.LearnsBackends() || n.discovering() {
+		return nil
+	}
+	backends := n.listedBackends()
+	sources := slices.DeleteFunc(slices.Sorted(slices.Values(s.Discover)), func(spec string) bool { return strings.HasPrefix(spec, "file:") })
+	return map[string]string{
+		"backends": cluster.HiddenValue(strconv.Itoa(len(backends)), digestOf(backends)),
+		"discover": cluster.HiddenValue("", digestOf(sources)),
+	}
+}
+
+func digestOf(value any) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%+v", value))
+	return hex.EncodeToString(sum[:8])
+}
+
+// compareWithPeers tells the peers what is in force here, and notes in what they differ, until ctx ends.
+func (n *Node) compareWithPeers(ctx context.Context) {
 	type version struct {
 		settings *config.Settings
 		tenants  *tenant.Roster
 	}
 	var published version
-	for timing.Sleep(ctx, filewatch.Interval) {
+	var reloaded map[string]string // what only a reload changes
+	for range timing.Ticks(ctx, filewatch.Interval) {
 		current := version{settings: n.current.Load()}
 		if n.tenants != nil {
 			current.tenants = n.tenants.Roster()
@@ -50,6 +98,12 @@ func (n *Node) publishSettings(ctx context.Context) {
 		if current != published {
 			published = current
 			n.peers.SetSettings(n.comparedSettings())
+			reloaded = current.settings.MoreComparedWithPeers()
+			maps.Copy(reloaded, n.secretSettings())
 		}
+		more := maps.Clone(reloaded)
+		maps.Copy(more, n.fleetSettings())
+		n.peers.SetMoreSettings(more)
+		n.differences.update(time.Now(), n.peers.DifferingSettings())
 	}
 }

@@ -40,6 +40,56 @@ func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
 	b.awaitDifference(t, `keys-file \w{8}, here \w{8}`)
 }
 
+func TestRevokedKeyThatOneNodeKeepsIsAFindingOnBoth(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\nnode_name: %s\nkeys_file: %s\njoin: [%s]\n"
+	keysWith := func(digit string) string {
+		return "tenants:\n  - name: team\n    keys: [{sha256: " + strings.Repeat(digit, 64) + ", note: key-" + digit + "}]\n"
+	}
+	keysA, keysB := simtest.WriteFile(t, "keys.yaml", keysWith("a")), simtest.WriteFile(t, "keys.yaml", keysWith("a"))
+	a := runFile(t, fmt.Sprintf(settings, "a", keysA, "")+"queue_wait: 60s\nalias: [x=m, y=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
+	b := runFile(t, fmt.Sprintf(settings, "b", keysB, a.GossipAddress())+"queue_wait: 1m\nalias: [y=m, x=m]\nlog_level: debug\n")
+
+	overwrite(t, keysA, keysWith("b"))
+	b.awaitDifference(t, "other keys")
+	time.Sleep(differenceGrace)
+	for n, want := range map[*configured]string{a: "b differs from a in: keys.", b: "a differs from b in: keys."} {
+		awaitCondition(t, want, func() bool { return strings.Contains(getAdmin(n.Node, "/cluster/status").Body.String(), want) })
+	}
+	if text := getAdmin(b.Node, "/config").Body.String(); !strings.Contains(text, `"note":"key-a"`) || strings.Contains(text, "aaaaaaaa") {
+		t.Errorf("b has %s in force, want the old key's note, and not its hash", text)
+	}
+
+	overwrite(t, keysB, keysWith("b"))
+	awaitCondition(t, "the finding's end", func() bool {
+		return !strings.Contains(getAdmin(a.Node, "/cluster/status").Body.String(), "nodes_differ")
+	})
+}
+
+func TestStatusNamesOtherBackendsAndAliases(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\nnode_name: %s\njoin: [%s]\n"
+	listed := simtest.WriteFile(t, "backends.yaml", "- {id: gpu, url: 'http://127.0.0.1:1', slots: 4}\n")
+	a := runFile(t, fmt.Sprintf(settings, "a", "")+"alias: [best=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
+	runFile(t, fmt.Sprintf(settings, "b", a.GossipAddress())+"discover: ['file:"+listed+"']\n")
+	a.awaitDifference(t, "alias unset, here best=m; other backends")
+	overwrite(t, listed, "- {id: gpu, url: 'http://127.0.0.1:1'}\n")
+	a.awaitDifference(t, "alias unset, here best=m")
+}
+
+func TestShortDifferenceIsNoFinding(t *testing.T) {
+	var d differences
+	now := time.Now()
+	d.update(now, map[string][]string{"b": {"keys", "alias"}})
+	d.update(now.Add(6*time.Second), map[string][]string{"b": {"alias"}})
+	d.update(now.Add(differenceGrace), map[string][]string{"b": {"keys", "alias"}})
+	if got := fmt.Sprint(d.list()); got != "map[b:[alias]]" {
+		t.Errorf("got %s, want only the alias, which has differed all the time", got)
+	}
+}
+
 // awaitDifference waits until what status says of the only peer's settings matches a pattern.
 func (c *configured) awaitDifference(t *testing.T, pattern string) {
 	t.Helper()

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -97,6 +98,9 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 	return l, nil
 }
 
+// certificateFlags has the listeners whose certificate is not that of --tls-cert.
+var certificateFlags = map[string]string{"admin": "admin-tls-cert", "picker": "picker-tls-cert"}
+
 // followTLS loads a listener's certificates, and has them reloaded on change. It returns nil without any.
 func (n *Node) followTLS(flag string, files config.TLSFiles) (*listen.TLS, error) {
 	if files.Cert == "" {
@@ -106,6 +110,7 @@ func (n *Node) followTLS(flag string, files config.TLSFiles) (*listen.TLS, error
 	if err != nil {
 		return nil, fmt.Errorf("TLS of --%s: %w", flag, err)
 	}
+	n.secretFiles = append(n.secretFiles, secretFile{cmp.Or(certificateFlags[flag], "tls-cert"), t.Refused})
 	n.fileWatchers, n.onHangup = append(n.fileWatchers, t.Run), append(n.onHangup, t.Reload)
 	return t, nil
 }

@@ -74,6 +74,9 @@ type Node struct {
 	reloads    *prometheus.CounterVec
 	// reloadRefused says that the last reload failed.
 	reloadRefused atomic.Bool
+	// secretFiles are the tokens, secrets and certificates that the node follows.
+	secretFiles []secretFile
+	differences differences
 
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
@@ -162,6 +165,7 @@ func (n *Node) assemble() (err error) {
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
 	n.services.RefusedFiles = n.refusedFiles
+	n.services.Differences = n.differences.list
 	if n.peers != nil {
 		n.services.PeerBackends = n.peers.peerBackends
 		n.services.AbortAtPeers = n.peers.traffic.Abort
@@ -225,7 +229,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kvLookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends, Record: n.serveRecord,
+		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends, Record: n.serveRecord, InForce: n.serveInForce,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers

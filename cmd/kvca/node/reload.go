@@ -168,7 +168,19 @@ func (n *Node) refusedFiles() (flags []string) {
 	if n.tenants != nil && n.tenants.HasFaults() {
 		flags = append(flags, "--keys-file")
 	}
-	return flags
+	for _, file := range n.secretFiles {
+		if file.refused() {
+			flags = append(flags, "--"+file.flag)
+		}
+	}
+	slices.Sort(flags)
+	return slices.Compact(flags) // two listeners may share a certificate
+}
+
+// secretFile is the file of a flag. refused reports whether its latest version is not in force.
+type secretFile struct {
+	flag    string
+	refused func() bool
 }
 
 // followFile passes a secret file's content to apply, and again on each change while the node runs.
@@ -182,6 +194,7 @@ func (n *Node) followFile(flag, path string, apply func(content []byte) error) e
 	if err := apply(contents[0]); err != nil {
 		return fmt.Errorf("--%s: read %s: %w", flag, path, err)
 	}
+	n.secretFiles = append(n.secretFiles, secretFile{flag, w.Refused})
 	n.fileWatchers = append(n.fileWatchers, func(ctx context.Context) {
 		w.Run(ctx, n.log, func(contents [][]byte) error { return apply(contents[0]) })
 	})

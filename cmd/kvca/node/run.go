@@ -39,7 +39,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.peers != nil {
 		work.Go(func() { n.failed <- n.peers.run(background) })
 		work.Go(func() { n.reportReadiness(background) })
-		work.Go(func() { n.publishSettings(background) })
+		work.Go(func() { n.compareWithPeers(background) })
 	}
 	if n.discovery != nil {
 		n.awaitDiscovery(ctx)

@@ -30,7 +30,7 @@ type Cluster interface {
 	Removed(id string)
 }
 
-// API is what the admin API shows and changes. KVIndex, Live and Record may be nil.
+// API is what the admin API shows and changes. KVIndex, Live, Record and InForce may be nil.
 type API struct {
 	Pool     *backend.Pool
 	Cluster  Cluster
@@ -38,6 +38,7 @@ type API struct {
 	Gatherer prometheus.Gatherer
 	Live     *dashboard.History
 	Record   http.HandlerFunc
+	InForce  http.HandlerFunc
 	Logger   *slog.Logger
 
 	// Ready reports whether the node may be sent requests.
@@ -69,6 +70,9 @@ func (a *API) Handler() http.Handler {
 	}
 	if a.Record != nil {
 		mux.HandleFunc("POST /record", a.Record)
+	}
+	if a.InForce != nil {
+		mux.HandleFunc("GET /config", a.InForce)
 	}
 	if a.Live != nil {
 		mux.HandleFunc("GET /live", a.Live.ServeLive)

@@ -36,6 +36,7 @@ const (
 	BetterGroup       = "better_group"
 	GroupShareMissed  = "group_share_missed"
 	RefusedFile       = "refused_file"
+	NodesDiffer       = "nodes_differ"
 	LostWeights       = "lost_weights"
 	LostAdapter       = "lost_adapter"
 )
@@ -45,7 +46,7 @@ func Kinds() []string {
 	return []string{
 		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
-		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile,
+		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer,
 	}
 }
 
@@ -80,6 +81,9 @@ type Fleet struct {
 	Trials []Trial
 	// RefusedFiles are the flags whose files have changes that are not in force.
 	RefusedFiles []string
+	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
+	Differences map[string][]string
+	Node        string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64
@@ -110,7 +114,7 @@ func Diagnose(f *Fleet) []Finding {
 	return mergeAlike(slices.Concat(
 		failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
-		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f),
+		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f),
 	))
 }
 

@@ -1,0 +1,16 @@
+package finding
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
+	found := Diagnose(&Fleet{Node: "a", Differences: map[string][]string{"b": {"keys-file", "keys"}, "c": {"keys-file", "keys"}, "d": {"alias"}}})
+	if len(found) != 2 || found[0].Problem != "d differs from a in: alias." || found[1].Problem != "b, c differ from a in: tenants, keys." {
+		t.Fatalf("got %+v", found)
+	}
+	if strings.Contains(found[0].Cost, "revoked") || !strings.Contains(found[1].Cost, "revoked") {
+		t.Errorf("got %+v, want a word on revoked keys only where keys differ", found)
+	}
+}

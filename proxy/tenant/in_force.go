@@ -1,0 +1,100 @@
+package tenant
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// SecretDigests stand for what is secret in a keys file. Each is the same for the same secrets in any order.
+type SecretDigests struct {
+	// Keys covers each key with its tenant and expiry. KeyCount is their number.
+	Keys     string
+	KeyCount int
+	// Salts covers each tenant's cache salt.
+	Salts string
+}
+
+// Digests returns the digests of the version that is in force. They are keyed by secret: without it, they can't
+// be used to test a guess of a key or a salt.
+func (d *Directory) Digests(secret []byte) SecretDigests {
+	s := d.snapshot.Load()
+	keys := hmac.New(sha256.New, secret)
+	for _, k := range s.sortedKeys() {
+		fmt.Fprintf(keys, "key %x %q %d\n", k.digest, k.tenant.Name, k.expires.Unix())
+	}
+	salts := hmac.New(sha256.New, secret)
+	for _, name := range slices.Sorted(slices.Values(s.roster.Names())) {
+		if salt := s.roster.Named(name).CacheSalt; salt != "" {
+			fmt.Fprintf(salts, "salt %q %q\n", name, salt)
+		}
+	}
+	return SecretDigests{Keys: hex.EncodeToString(keys.Sum(nil)[:8]), KeyCount: len(s.keys), Salts: hex.EncodeToString(salts.Sum(nil)[:8])}
+}
+
+func (s *snapshot) sortedKeys() []*key {
+	return slices.SortedFunc(maps.Values(s.keys), func(a, b *key) int { return bytes.Compare(a.digest[:], b.digest[:]) })
+}
+
+// Description is a tenant without its secrets, under the names of the keys file. Its JSON form is part of /config.
+type Description struct {
+	Name            string                       `json:"name"`
+	Keys            []KeyDescription             `json:"keys"`
+	Models          []string                     `json:"models,omitempty"`
+	HasCacheSalt    bool                         `json:"has_cache_salt,omitempty"`
+	Class           int                          `json:"class"`
+	Weight          float64                      `json:"weight"`
+	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
+	Priority        int                          `json:"priority,omitempty"`
+	Trusted         bool                         `json:"trusted,omitempty"`
+	Limits          LimitsDescription            `json:"limits,omitzero"`
+	PerModel        map[string]LimitsDescription `json:"per_model,omitempty"`
+}
+
+// KeyDescription is a key without its hash.
+type KeyDescription struct {
+	Note    string    `json:"note,omitempty"`
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+// LimitsDescription is Limits under the names of the keys file.
+type LimitsDescription struct {
+	Requests   float64 `json:"requests_per_second,omitempty"`
+	Tokens     float64 `json:"tokens_per_second,omitempty"`
+	Concurrent int     `json:"concurrent,omitempty"`
+	Burst      string  `json:"burst,omitempty"`
+}
+
+func describeLimits(l Limits) LimitsDescription {
+	d := LimitsDescription{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent}
+	if l.Burst > 0 {
+		d.Burst = l.Burst.String()
+	}
+	return d
+}
+
+// Describe returns the tenants that are in force, in the order of Tenants.
+func (d *Directory) Describe() []Description {
+	s := d.snapshot.Load()
+	keys := make(map[string][]KeyDescription)
+	for _, k := range s.sortedKeys() {
+		keys[k.tenant.Name] = append(keys[k.tenant.Name], KeyDescription{Note: k.note, Expires: k.expires})
+	}
+	list := make([]Description, len(s.tenants))
+	for i, t := range s.tenants {
+		list[i] = Description{
+			Name: t.Name, Keys: append([]KeyDescription{}, keys[t.Name]...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
+			Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
+			Limits: describeLimits(t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
+		}
+		for model, l := range t.PerModel {
+			list[i].PerModel[model] = describeLimits(l)
+		}
+	}
+	return list
+}
