@@ -470,6 +470,23 @@ components:
               problem: { type: string, description: What is wrong and where. }
               cost: { type: string }
               advice: { type: string }
+        summary:
+          type: object
+          description: The line with which kvca status and the dashboard begin.
+          required: [level, text, problems]
+          properties:
+            level: { type: string, description: "well, warning or fault." }
+            text: { type: string, description: "Unless all is well, it quotes the first problem." }
+            problems:
+              type: array
+              description: The worst first, and 12 at most.
+              items:
+                type: object
+                required: [level, about, text]
+                properties:
+                  level: { type: string, description: "fault, warning, or note for what does not keep all from being well." }
+                  about: { type: string, description: The member of the status that has more. }
+                  text: { type: string }
         usage:
           type: object
           description: What tenants have used of the models in the last minute, and what they have in flight, on all nodes.

@@ -76,18 +76,3 @@ func (c *AdminConfig) lacksBackends() string {
 	}
 	return c.LacksBackends()
 }
-
-// nodeStatus has the members of Status that only the node and its request path know.
-func (c *AdminConfig) nodeStatus() Status {
-	p, cfg := c.Proxy, c.Proxy.config()
-	s := Status{
-		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: c.Ready(), NotReady: c.lacksBackends(),
-		InFlight: p.InFlight(), PrefixChanges: p.prefixChanges.list(), PickerRefusals: p.pickerRefusals.list(),
-	}
-	s.Queue = p.queueStatus()
-	s.Sessions = p.Sessions()
-	if c.Discovery != nil {
-		s.Discovery = c.Discovery()
-	}
-	return s
-}

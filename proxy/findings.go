@@ -4,9 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
@@ -14,7 +11,6 @@ import (
 	"kvca/proxy/timing"
 	"kvca/router"
 	"kvca/state/blockmap"
-	"kvca/state/collect"
 )
 
 // Finding is one thing that is wrong with the fleet: what, where, what it costs and what to do.
@@ -59,58 +55,12 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 			pause = min(diagnoseEvery+time.Duration(bytes/reportBytesPerSecond)*time.Second, maxDiagnosePause)
 		}
 		p.backendStats.Forget(func(id string) bool { return p.pool.Get(id) == nil })
-		p.backendStats.Trials.SetGroups(p.groupsOfModels())
+		p.backendStats.Trials.SetGroups(p.statusSources().GroupsOfModels())
 		p.forgetAccounts()
 		log.Write(p.services.Logger, p.currentFindings(m), time.Now())
 	}
 }
 
 func (p *Proxy) currentFindings(m *blockmap.Map) []Finding {
-	minute, _ := p.backendStats.LastMinute()
-	return p.findings(p.pool.Status(), minute, m)
-}
-
-// findings gathers what the node knows, and diagnoses it.
-func (p *Proxy) findings(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map) []Finding {
-	blocks := m.Stats()
-	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
-	fleet.EmptyGroups, fleet.UnsharedGroups = p.unmatchedGroups()
-	fleet.Trials = p.trials()
-	fleet.Losses = p.engineState.Losses()
-	fleet.UndividedModels = p.undividedModels()
-	if p.services.RefusedFiles != nil {
-		fleet.RefusedFiles = p.services.RefusedFiles()
-	}
-	if p.services.Differences != nil {
-		fleet.Node = p.config().Node
-		fleet.Differences = p.services.Differences()
-	}
-	for i := range backends {
-		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
-	}
-	for _, s := range p.modelSessions() {
-		if s.Overloaded {
-			fleet.Overloads = append(fleet.Overloads, finding.Overload{
-				Model: s.Model, Advice: s.Advice, Recomputed: s.Recomputed, OtherPolicy: p.router.PolicyOf(s.Model) != "cost",
-			})
-		}
-	}
-	for _, c := range p.prefixChanges.list() {
-		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where})
-	}
-	return finding.Diagnose(&fleet)
-}
-
-func (p *Proxy) findingsCollector(m *blockmap.Map) prometheus.Collector {
-	table := collect.One(func() []Finding { return p.currentFindings(m) })
-	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []Finding, emit collect.Emit) {
-		counts := make(map[string]float64)
-		for _, f := range list {
-			counts[f.Kind] += float64(max(len(f.Backends.IDs()), 1))
-		}
-		for _, kind := range finding.Kinds() {
-			emit(kind, counts[kind])
-		}
-	})
-	return table
+	return p.statusSources().Findings(m, new(p.statusNotes()))
 }

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/group"
 	"kvca/proxy/internal/preamble"
 	"kvca/proxy/internal/turn"
@@ -53,4 +54,16 @@ func (n preambleNotes) Put(key uint64) { n.router.PutNote(key, n.backend) }
 
 func (n preambleNotes) Find(key uint64) (time.Duration, bool) {
 	return n.router.FindNote(key)
+}
+
+// groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.
+func (p *Proxy) groupOfBackend(id string) (backendstats.Group, bool) {
+	if !p.pool.MayHaveGroups() {
+		return backendstats.Group{}, false
+	}
+	b := p.pool.Get(id)
+	if b == nil {
+		return backendstats.Group{}, false
+	}
+	return backendstats.Group{Model: b.BaseModel(), Name: b.Facts().Group()}, true
 }

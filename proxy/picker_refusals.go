@@ -16,16 +16,9 @@ import (
 // pickerRefusalTime is how long status lists a reason after its latest stream.
 const pickerRefusalTime = 10 * time.Minute
 
-// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
-// Its JSON form is part of /cluster/status.
-type PickerRefusal struct {
-	Reason string `json:"reason"`
-	// Streams counts them since the node started.
-	Streams int64 `json:"streams"`
-	// From is the data plane's address, and Message what it was told, for the latest one.
-	From    string `json:"from"`
-	Message string `json:"message"`
-
+// timedRefusal is a PickerRefusal with the time of its latest stream.
+type timedRefusal struct {
+	PickerRefusal
 	last time.Time
 }
 
@@ -37,12 +30,12 @@ type pickerRefusals struct {
 	streams *prometheus.CounterVec
 
 	mu       sync.Mutex
-	byReason map[string]PickerRefusal // package picker has a closed set of reasons
+	byReason map[string]timedRefusal // package picker has a closed set of reasons
 }
 
 func newPickerRefusals(log *slog.Logger, reg prometheus.Registerer) *pickerRefusals {
 	return &pickerRefusals{
-		log: log, lines: ratelog.Limiter{Every: time.Minute}, byReason: make(map[string]PickerRefusal),
+		log: log, lines: ratelog.Limiter{Every: time.Minute}, byReason: make(map[string]timedRefusal),
 		streams: collect.With(reg).CounterVec("kvca_picker_refused_streams_total",
 			"Streams of data planes that the endpoint picker refused, by reason: no_path, wrong_mode, malformed, too_large, no_request, write_stalled.", "reason"),
 	}
@@ -54,7 +47,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 	r, now := p.pickerRefusals, time.Now()
 	r.mu.Lock()
 	streams := r.byReason[reason].Streams + 1
-	r.byReason[reason] = PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message, last: now}
+	r.byReason[reason] = timedRefusal{PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message}, now}
 	r.mu.Unlock()
 	r.streams.WithLabelValues(reason).Inc()
 	if r.lines.Allow(reason, now) {
@@ -69,7 +62,7 @@ func (r *pickerRefusals) list() (recent []PickerRefusal) {
 	defer r.mu.Unlock()
 	for _, refusal := range r.byReason {
 		if time.Since(refusal.last) < pickerRefusalTime {
-			recent = append(recent, refusal)
+			recent = append(recent, refusal.PickerRefusal)
 		}
 	}
 	slices.SortFunc(recent, func(a, b PickerRefusal) int { return cmp.Compare(a.Reason, b.Reason) })

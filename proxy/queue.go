@@ -22,6 +22,9 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 }
 
 // queueLength is the number of waiters.
+// QueueProblem says why the tenants' reserves have no effect, or returns "".
+func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.config().MaxActive) }
+
 func (p *Proxy) queueLength() int64 {
 	if q := p.services.Queue; q != nil {
 		return q.WaitingAll()

@@ -51,7 +51,7 @@ func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
 func (f *virtualFleet) wantShares(want ...string) {
 	f.Helper()
 	var got []string
-	for _, s := range *cmp.Or(f.proxy.queueStatus().Shares, new([]SlotShare)) {
+	for _, s := range *cmp.Or(f.proxy.statusSources().QueueStatus().Shares, new([]SlotShare)) {
 		of := strings.TrimSpace(s.Model + " " + s.Group)
 		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", of, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/internal/clusterstatus"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/collect"
@@ -55,8 +56,9 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		func(b *router.Backend) float64 { return float64(l.Own(b.Slot).Active) })
 	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has no output yet.",
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
+	findings := clusterstatus.FindingsCollector(func() []Finding { return p.currentFindings(m) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
-		reg.Register(p.sessionsCollector()), reg.Register(p.backendStats.Collector()), reg.Register(p.findingsCollector(m)),
-		reg.Register(p.backendStats.GroupCollector()), reg.Register(p.groupsCollector()), reg.Register(p.engineStateCollector()),
+		reg.Register(clusterstatus.SessionsCollector(p.statusSources)), reg.Register(p.backendStats.Collector()), reg.Register(findings),
+		reg.Register(p.backendStats.GroupCollector()), reg.Register(clusterstatus.GroupsCollector(p.statusSources)), reg.Register(p.engineStateCollector()),
 		p.registerAccounts(reg))
 }

@@ -1,11 +1,9 @@
 package proxy
 
 import (
-	"slices"
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
 	"kvca/proxy/internal/trial"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -65,37 +63,4 @@ func (p *Proxy) countForTrial(r *routing, record *observe.Record, served *router
 		a.FirstToken = record.FirstByte - record.Queued - record.Gateway
 	}
 	p.backendStats.Trials.AddAnswer(p.trialGroup(b, r.parsed.Model), &a, record.Began, time.Now())
-}
-
-// groupsOfModels names the groups of each base model, in order. The backends without one count as "".
-func (p *Proxy) groupsOfModels() map[string][]string {
-	groups := make(map[string][]string)
-	if p.pool.MayHaveGroups() {
-		for _, model := range p.pool.BaseModels() {
-			members, _ := p.pool.Model(model)
-			groups[model] = groupNames(members)
-		}
-	}
-	return groups
-}
-
-func groupNames(backends []*router.Backend) []string {
-	names := make([]string, len(backends))
-	for i, b := range backends {
-		names[i] = b.Group()
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
-}
-
-// trials lists the groups that are compared with another side.
-func (p *Proxy) trials() (list []finding.Trial) {
-	groups := p.groupStatus(nil)
-	for _, g := range groups {
-		if g.Trial.Comparison != nil {
-			outOfService := slices.ContainsFunc(groups, func(o GroupStatus) bool { return o.Model == g.Model && o.SharePercent > 0 && o.Eligible == 0 })
-			list = append(list, finding.Trial{Model: g.Model, Group: g.Group, SharePercent: g.SharePercent, OutOfService: outOfService, Result: g.Trial})
-		}
-	}
-	return list
 }

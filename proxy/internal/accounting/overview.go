@@ -27,6 +27,11 @@ type Overview struct {
 	Lacks []string `json:"lacks,omitempty"`
 }
 
+// HasTenants reports whether any request had a tenant.
+func (o *Overview) HasTenants() bool {
+	return slices.ContainsFunc(o.Tenants, func(r Row) bool { return r.Name != NoTenant })
+}
+
 // Row is a tenant, a model, or the sum of all.
 type Row struct {
 	Name string `json:"name"`

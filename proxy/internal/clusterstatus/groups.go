@@ -1,4 +1,4 @@
-package proxy
+package clusterstatus
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/finding"
 	"kvca/proxy/internal/group"
 	"kvca/proxy/internal/trial"
 	"kvca/router"
@@ -27,23 +28,23 @@ type GroupStatus struct {
 	Backends int `json:"backends"`
 	Eligible int `json:"eligible"`
 	// LastMinute is what they have answered for all nodes, whichever model was asked for.
-	LastMinute BackendFigures `json:"last_minute"`
+	LastMinute backendstats.Figures `json:"last_minute"`
 	// Trial is what they have answered of this model since the shares were set, and the verdict.
-	Trial TrialResult `json:"trial"`
+	Trial trial.Result `json:"trial"`
 }
 
-// groupStatus lists the groups of the base models that have any, by model and name. minute may be nil.
-func (p *Proxy) groupStatus(minute map[string]backendstats.Tally) (list []GroupStatus) {
-	if !p.pool.MayHaveGroups() {
+// Groups lists the groups of the base models that have any, by model and name. minute may be nil.
+func (s *Sources) Groups(minute map[string]backendstats.Tally) (list []GroupStatus) {
+	if !s.Pool.MayHaveGroups() {
 		return nil
 	}
-	records := p.backendStats.Trials.Records()
-	for _, model := range p.pool.BaseModels() {
-		members, _ := p.pool.Model(model)
+	records := s.Stats.Trials.Records()
+	for _, model := range s.Pool.BaseModels() {
+		members, _ := s.Pool.Model(model)
 		if !slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Group() != "" }) {
 			continue
 		}
-		sides := p.config().shares().Divide(members)
+		sides := s.Shares.Divide(members)
 		results := records[model].Results(trialSides(sides))
 		for _, side := range sides {
 			list = append(list, describeGroups(model, side, minute, results)...)
@@ -63,7 +64,7 @@ func trialSides(sides []group.Side) (list []trial.Side) {
 }
 
 // describeGroups returns the groups of one side.
-func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally, results map[string]TrialResult) (list []GroupStatus) {
+func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally, results map[string]trial.Result) (list []GroupStatus) {
 	byName := make(map[string][]*router.Backend)
 	for _, b := range side.Backends {
 		byName[b.Group()] = append(byName[b.Group()], b)
@@ -73,7 +74,7 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 		var sum backendstats.Tally
 		for _, b := range backends {
 			sum.Add(new(minute[b.ID]))
-			if isAvailable(b) {
+			if b.Eligibility() == router.Eligible {
 				g.Eligible++
 			}
 		}
@@ -86,10 +87,10 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 
 // unmatchedGroups lists, by name, the groups that have a share and no backend, and those that have backends and no share.
 // The share 0 may outlast its trial, so it is listed only beside one of the latter, which may be a misspelling of it.
-func (p *Proxy) unmatchedGroups() (withoutBackend, withoutShare []string) {
-	shares := p.config().GroupShares
+func (s *Sources) unmatchedGroups() (withoutBackend, withoutShare []string) {
+	shares := s.Shares
 	empty, unshared := maps.Clone(shares), make(map[string]bool)
-	for _, b := range p.pool.All() {
+	for _, b := range s.Pool.All() {
 		delete(empty, b.Group())
 		if _, hasShare := shares[b.Group()]; !hasShare && b.Group() != "" {
 			unshared[b.Group()] = true
@@ -101,14 +102,14 @@ func (p *Proxy) unmatchedGroups() (withoutBackend, withoutShare []string) {
 
 // undividedModels returns the groups that have no model in common with another side, each with one of its models.
 // It leaves out a group with the share 100, whose trial is over, and one that is the whole fleet.
-func (p *Proxy) undividedModels() map[string]string {
-	shares := p.config().shares()
+func (s *Sources) undividedModels() map[string]string {
+	shares := s.Shares
 	if len(shares) == 0 {
 		return nil
 	}
 	models, divided := make(map[string]string), make(map[string]bool)
-	for _, model := range p.pool.BaseModels() {
-		members, _ := p.pool.Model(model)
+	for _, model := range s.Pool.BaseModels() {
+		members, _ := s.Pool.Model(model)
 		sides := shares.Divide(members)
 		for _, side := range sides {
 			models[side.Name] = model
@@ -122,24 +123,46 @@ func (p *Proxy) undividedModels() map[string]string {
 	return models
 }
 
-// groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.
-func (p *Proxy) groupOfBackend(id string) (backendstats.Group, bool) {
-	if !p.pool.MayHaveGroups() {
-		return backendstats.Group{}, false
-	}
-	b := p.pool.Get(id)
-	if b == nil {
-		return backendstats.Group{}, false
-	}
-	return backendstats.Group{Model: b.BaseModel(), Name: b.Facts().Group()}, true
-}
-
-func (p *Proxy) groupsCollector() prometheus.Collector {
-	rows := func() []GroupStatus { return p.groupStatus(nil) }
+// GroupsCollector returns the gauges of the groups. It calls sources at each scrape.
+func GroupsCollector(sources func() *Sources) prometheus.Collector {
+	rows := func() []GroupStatus { return sources().Groups(nil) }
 	table := collect.Rows(rows, func(g GroupStatus) []string { return backendstats.Group{Model: g.Model, Name: g.Group}.Labels() }, "model", "group")
 	table.Gauge("kvca_group_share_ratio", "Share of the model's conversations that this node gives the group; groups without --group-share show the rest, which they divide.",
 		func(g GroupStatus) float64 { return g.SharePercent / 100 })
 	table.Gauge("kvca_group_eligible_backends", "Backends of the group that decisions may choose.",
 		func(g GroupStatus) float64 { return float64(g.Eligible) })
 	return table
+}
+
+// GroupsOfModels names the groups of each base model, in order. The backends without one count as "".
+func (s *Sources) GroupsOfModels() map[string][]string {
+	groups := make(map[string][]string)
+	if s.Pool.MayHaveGroups() {
+		for _, model := range s.Pool.BaseModels() {
+			members, _ := s.Pool.Model(model)
+			groups[model] = groupNames(members)
+		}
+	}
+	return groups
+}
+
+func groupNames(backends []*router.Backend) []string {
+	names := make([]string, len(backends))
+	for i, b := range backends {
+		names[i] = b.Group()
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// trials lists the groups that are compared with another side.
+func (s *Sources) trials() (list []finding.Trial) {
+	groups := s.Groups(nil)
+	for _, g := range groups {
+		if g.Trial.Comparison != nil {
+			outOfService := slices.ContainsFunc(groups, func(o GroupStatus) bool { return o.Model == g.Model && o.SharePercent > 0 && o.Eligible == 0 })
+			list = append(list, finding.Trial{Model: g.Model, Group: g.Group, SharePercent: g.SharePercent, OutOfService: outOfService, Result: g.Trial})
+		}
+	}
+	return list
 }

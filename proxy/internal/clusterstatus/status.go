@@ -1,12 +1,14 @@
-package proxy
+// Package clusterstatus describes a node and its cluster to operators: the answer of /cluster/status, the summary that
+// kvca status and the dashboard begin with, and the findings. It only reads, and no request waits for it.
+package clusterstatus
 
 import (
-	"net/http"
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/finding"
 	"kvca/proxy/kvlookup"
 	"kvca/state"
 	"kvca/state/quota"
@@ -27,15 +29,17 @@ type Status struct {
 	Reservations  reservations     `json:"reservations"`
 	Divergence    map[string]int64 `json:"divergence"`
 	Limits        []quota.Status   `json:"limits,omitempty"`
-	Queue         queueStatus      `json:"queue"`
+	Queue         QueueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Summary says whether all is well. Releases up to 0.5.0 lack it.
+	Summary *Summary `json:"summary,omitempty"`
 	// Usage is what tenants have used of the models in the last minute, on all nodes. Releases up to 0.5.0 lack it.
-	Usage *UsageOverview `json:"usage,omitempty"`
+	Usage *accounting.Overview `json:"usage,omitempty"`
 	// Groups has the groups of each model that has any.
 	Groups []GroupStatus `json:"groups,omitempty"`
 	// Findings is all that the node finds wrong with caches and engines.
-	Findings []Finding `json:"findings"`
+	Findings []finding.Finding `json:"findings"`
 	// LastMinuteLacks names the peers whose requests are missing from the backends' LastMinute.
 	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
@@ -46,8 +50,8 @@ type Status struct {
 	NotReady string `json:"not_ready,omitempty"`
 }
 
-// maxListedLimits bounds the tenants that status lists.
-const maxListedLimits = 1000
+// MaxListed bounds the limits and the shares of slots that status lists.
+const MaxListed = 1000
 
 // BackendStatus is a backend as this node and its cluster see it.
 type BackendStatus struct {
@@ -59,7 +63,7 @@ type BackendStatus struct {
 	// Peers is the backend's health as each peer sees it.
 	Peers map[string]string `json:"peers"`
 	// LastMinute is what it has answered for all nodes; zero if it was idle.
-	LastMinute BackendFigures `json:"last_minute,omitzero"`
+	LastMinute backendstats.Figures `json:"last_minute,omitzero"`
 }
 
 type blockMapStatus struct {
@@ -80,71 +84,6 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
-	var reports map[string][]byte
-	if c.AskUsage != nil {
-		reports = c.AskUsage(r.Context())
-	}
-	s := c.nodeStatus()
-	s.Usage = c.Proxy.accounts.Overview(reports)
-	cluster := c.Cluster.Status()
-	counters := c.Ledger.Counters()
-	if len(cluster.Members) > 0 {
-		cluster.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
-		cluster.Members[0].Version = s.Version
-	}
-	if cluster.Divergence == nil {
-		cluster.Divergence = map[string]int64{}
-	}
-	s.Members = cluster.Members
-	backends := c.Proxy.pool.Status()
-	minute, missing := c.Proxy.backendStats.LastMinute()
-	s.Backends = c.backendStatus(backends, minute, &cluster)
-	s.Findings = c.Proxy.findings(backends, minute, c.Map)
-	s.Groups = c.Proxy.groupStatus(minute)
-	s.LastMinuteLacks = missing
-	s.BlockMap = c.blockMapStatus()
-	s.Index = c.KVIndex.Status()
-	s.Reservations = reservations{Held: c.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
-	s.Divergence = cluster.Divergence
-	s.Limits = c.Cluster.Limits(maxListedLimits)
-	apierror.WriteJSON(w, http.StatusOK, s)
-}
-
-func (c *AdminConfig) backendStatus(all []backend.Status, minute map[string]backendstats.Tally, cluster *state.ClusterStatus) []BackendStatus {
-	blockSize := int64(c.Proxy.router.BlockSize())
-	novelOf := make(map[string]int64, len(all))
-	for _, b := range c.Proxy.pool.All() {
-		novelOf[b.ID] = c.Ledger.Load(b.Slot).Novel
-	}
-	list := make([]BackendStatus, 0, len(all))
-	for _, s := range all {
-		b := BackendStatus{
-			Status: s, Owner: cluster.Owner(s.ID), Generation: s.Generation,
-			NovelBlocks: (novelOf[s.ID] + blockSize - 1) / blockSize, Peers: cluster.Health[s.ID],
-		}
-		if tally, busy := minute[s.ID]; busy {
-			b.LastMinute = tally.Figures()
-		}
-		if cluster.Generation != nil {
-			b.Generation = cluster.Generation(s.ID)
-		}
-		if b.Peers == nil {
-			b.Peers = map[string]string{}
-		}
-		list = append(list, b)
-	}
-	return list
-}
-
-func (c *AdminConfig) blockMapStatus() blockMapStatus {
-	s := c.Map.Stats()
-	return blockMapStatus{
-		Blocks: s.Blocks, Locations: s.Locations, Tentative: s.Tentative,
-		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted, Full: s.Full,
-	}
-}
-
 // PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
 // from those of the turn before. Its JSON form is part of /cluster/status.
 type PrefixChange struct {
@@ -155,4 +94,15 @@ type PrefixChange struct {
 	Requests   int64     `json:"requests"`
 	LostTokens int64     `json:"lost_tokens"`
 	Last       time.Time `json:"-"` // of the latest request
+}
+
+// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
+// Its JSON form is part of /cluster/status.
+type PickerRefusal struct {
+	Reason string `json:"reason"`
+	// Streams counts them since the node started.
+	Streams int64 `json:"streams"`
+	// From is the data plane's address, and Message what it was told, for the latest one.
+	From    string `json:"from"`
+	Message string `json:"message"`
 }

@@ -1,4 +1,4 @@
-package proxy
+package clusterstatus
 
 import (
 	"cmp"
@@ -12,9 +12,10 @@ import (
 	"kvca/router"
 )
 
-type queueStatus struct {
+// QueueStatus is what waits in this node, and how the tenants share the slots.
+type QueueStatus struct {
 	Waiting int64 `json:"waiting"`
-	// Shares has the tenants that hold slots, wait for some, or have a reserve; maxListedLimits at most.
+	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
 	// It is nil for none. A pointer keeps the type comparable, as it is released.
 	Shares *[]SlotShare `json:"shares,omitempty"`
 	// Problem says why the tenants' reserves have no effect.
@@ -40,43 +41,45 @@ type SlotShare struct {
 	Due float64 `json:"due"`
 }
 
-func (p *Proxy) queueStatus() queueStatus {
-	s := queueStatus{Waiting: p.queueLength(), Problem: p.QueueProblem()}
-	if p.services.Queue == nil || p.config().MaxActive == 0 {
-		return s
+// QueueStatus returns the state of the queue.
+func (s *Sources) QueueStatus() QueueStatus {
+	status := QueueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive)}
+	if s.Queue == nil {
+		return status
 	}
-	usage, backends := p.services.Queue.Usage(), p.backendsByGroup()
+	status.Waiting = s.Queue.WaitingAll()
+	if s.MaxActive == 0 {
+		return status
+	}
+	usage, backends := s.Queue.Usage(), s.backendsByGroup()
 	var shares []SlotShare
 	for group, members := range backends {
-		for _, side := range p.config().shares().Divide(slices.Collect(maps.Keys(members))) {
+		for _, side := range s.Shares.Divide(slices.Collect(maps.Keys(members))) {
 			used := usage[turn.Pool{Model: group, Side: side.Name}.Name()]
 			if side.Percent == 0 && len(used) == 0 {
 				continue
 			}
-			slots, _ := p.router.Slots(side.Backends, p.config().MaxActive)
-			shares = append(shares, p.slotShares(group, side.Name, p.turns.GroupReserves(group, side.Name, slots), used)...)
+			slots, _ := s.Router.Slots(side.Backends, s.MaxActive)
+			shares = append(shares, s.slotShares(group, side.Name, s.Turns.GroupReserves(group, side.Name, slots), used)...)
 		}
 	}
 	slices.SortFunc(shares, func(a, b SlotShare) int {
 		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Class, b.Class), cmp.Compare(a.Tenant, b.Tenant))
 	})
 	if len(shares) > 0 {
-		s.Shares = new(shares[:min(len(shares), maxListedLimits)])
+		status.Shares = new(shares[:min(len(shares), MaxListed)])
 	}
-	return s
+	return status
 }
 
-// QueueProblem says why the tenants' reserves have no effect, or returns "".
-func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.config().MaxActive) }
-
-func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
+func (s *Sources) backendsByGroup() map[string]map[*router.Backend]bool {
 	groups := make(map[string]map[*router.Backend]bool)
-	for _, model := range p.pool.Models() {
-		group := p.pool.SlotSharing(model).Group
+	for _, model := range s.Pool.Models() {
+		group := s.Pool.SlotSharing(model).Group
 		if groups[group] == nil {
 			groups[group] = make(map[*router.Backend]bool)
 		}
-		members, _ := p.pool.Model(model)
+		members, _ := s.Pool.Model(model)
 		for _, b := range members {
 			groups[group][b] = true
 		}
@@ -85,7 +88,7 @@ func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
 }
 
 // slotShares returns the shares of one group of models on one side.
-func (p *Proxy) slotShares(group, side string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
+func (s *Sources) slotShares(group, side string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
 	idle := maps.Clone(reserves.Percent)
 	for _, u := range usage {
 		delete(idle, u.Tenant)
@@ -95,7 +98,7 @@ func (p *Proxy) slotShares(group, side string, reserves tenant.Reserves, usage [
 	}
 	shares, demands := make([]SlotShare, len(usage)), make([]waitlist.Demand, len(usage))
 	for i, u := range usage {
-		t := cmp.Or(p.roster().Named(u.Tenant), &tenant.Tenant{Class: defaultClass, Weight: 1})
+		t := cmp.Or(s.Roster.Named(u.Tenant), &tenant.Tenant{Class: s.DefaultClass, Weight: 1})
 		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
 		shares[i] = SlotShare{
 			Model: group, Group: side, Slots: reserves.Slots, Tenant: u.Tenant, Class: t.Class, Weight: t.Weight,

@@ -1,0 +1,147 @@
+package clusterstatus
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"kvca/proxy/internal/finding"
+	"kvca/state"
+)
+
+func memberProblems(s *Status) []Problem {
+	p := problems{about: "members"}
+	if !s.Ready {
+		p.add(Fault, "%s is not ready: %s", s.Node, cmp.Or(s.NotReady, "it gets no requests from a load balancer"))
+	}
+	for _, m := range s.Members {
+		switch {
+		case m.State == "dead", m.State == "suspect":
+			p.add(Fault, "%s is %s", m.Name, m.State)
+		case m.State == "waiting":
+			p.add(Warning, "%s waits for a place in the cluster, which is full", m.Name)
+		case m.State != "alive":
+		case m.Link == "down":
+			p.add(Fault, "%s is alive but has no link%s: check --link and the firewall", m.Name, fallbackOf(&m))
+		case m.Differs != "":
+			p.add(Warning, "%s has other settings: %s", m.Name, m.Differs)
+		case m.Dirty:
+			p.add(Note, "%s has missed updates and is being repaired", m.Name)
+		}
+	}
+	return p.list
+}
+
+func fallbackOf(m *state.Member) string {
+	if m.Fallback == "" {
+		return ""
+	}
+	return " (fallback: " + m.Fallback + ")"
+}
+
+// discoveryProblems has a missing service only while the node lacks backends, because the chart looks for two by default.
+func discoveryProblems(s *Status) []Problem {
+	p := problems{about: "discovery"}
+	lacksBackends := len(s.Backends) == 0 || s.NotReady != ""
+	for _, source := range s.Discovery {
+		switch {
+		case source.Error == "", source.State == state.SourceMissing && !lacksBackends:
+		case source.Backends > 0:
+			p.add(Warning, "%s: %s", source.Source, source.Error)
+		default:
+			p.add(Fault, "%s: %s", source.Source, source.Error)
+		}
+	}
+	if len(s.Discovery) > 0 && len(s.Backends) == 0 && len(p.list) == 0 {
+		p.add(Warning, "no discovery source lists a ready backend")
+	}
+	return p.list
+}
+
+// backendStates are those that need attention. Each text follows a count of backends.
+var backendStates = []struct {
+	level, text string
+	holds       func(*BackendStatus) bool
+}{
+	{Fault, "unhealthy", func(b *BackendStatus) bool { return b.Health == "unhealthy" }},
+	{Warning, "paused or on trial after failures", func(b *BackendStatus) bool {
+		return b.Health == "healthy" && (b.Standing == "broken" || cmp.Or(b.Breaker, "closed") != "closed")
+	}},
+	{Warning, "starting", func(b *BackendStatus) bool { return b.Health == "starting" }},
+	{Warning, "draining", func(b *BackendStatus) bool { return b.Health == "draining" }},
+	{Warning, "with a role that not all nodes know", func(b *BackendStatus) bool { return len(b.RoleWaitsFor) > 0 }},
+	{Warning, "with KV transfers that fail", func(b *BackendStatus) bool { return b.TransfersPaused }},
+	{Warning, "that another node sees as unhealthy", func(b *BackendStatus) bool {
+		return b.Health == "healthy" && slices.Contains(slices.Collect(maps.Values(b.Peers)), "unhealthy")
+	}},
+}
+
+func backendProblems(s *Status) []Problem {
+	p := problems{about: "backends"}
+	if len(s.Backends) == 0 && len(s.Discovery) == 0 {
+		p.add(Warning, "there is no backend yet: add one with --backend or kvca backend add")
+	}
+	for _, state := range backendStates {
+		var ids []string
+		for i := range s.Backends {
+			if state.holds(&s.Backends[i]) {
+				ids = append(ids, s.Backends[i].ID)
+			}
+		}
+		if len(ids) > 0 {
+			p.add(state.level, "%s %s: %s", plural(len(ids), "backend"), state.text, someNames(ids))
+		}
+	}
+	return p.list
+}
+
+func pickerProblems(s *Status) []Problem {
+	p := problems{about: "members"}
+	for _, r := range s.PickerRefusals {
+		p.add(Fault, "the picker refused %s as %s, the latest from %s: %s", plural(r.Streams, "stream"), r.Reason, r.From, r.Message)
+	}
+	return p.list
+}
+
+func findingProblems(s *Status) []Problem {
+	p := problems{about: "findings"}
+	var kinds []string
+	for _, f := range s.Findings {
+		if !slices.Contains(kinds, f.Kind) {
+			kinds = append(kinds, f.Kind)
+		}
+	}
+	switch {
+	case len(kinds) == 0:
+	case len(kinds) == 1 && kinds[0] == finding.BetterGroup:
+		p.add(Note, "%s: %s", plural(len(s.Findings), "finding"), kinds[0])
+	default:
+		p.add(Warning, "%s: %s", plural(len(s.Findings), "finding"), someNames(kinds))
+	}
+	return p.list
+}
+
+func indexProblems(s *Status) []Problem {
+	p := problems{about: "index"}
+	var troubled []string
+	for _, source := range s.Index.Sources {
+		if (source.Problem != "" || source.State == "degraded") && !slices.Contains(troubled, source.Backend) {
+			troubled = append(troubled, source.Backend)
+		}
+	}
+	if len(troubled) > 0 {
+		p.add(Warning, "the KV events of %s are in trouble: %s", plural(len(troubled), "backend"), someNames(troubled))
+	}
+	for _, model := range s.Index.Lost {
+		p.add(Fault, "the KV events for %s have stopped: the block map decides", model)
+	}
+	for _, model := range s.Index.Distrusted {
+		p.add(Warning, "predictions for %s were wrong: the block map decides for a while", model)
+	}
+	for _, t := range s.Index.Tokenizers {
+		if t.Way == "" {
+			p.add(Warning, "prompts of %s can't be tokenized: %s", t.Model, cmp.Or(t.Problem, "no way has worked yet"))
+		}
+	}
+	return p.list
+}

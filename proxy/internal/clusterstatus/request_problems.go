@@ -1,0 +1,102 @@
+package clusterstatus
+
+import (
+	"slices"
+	"time"
+
+	"kvca/proxy/internal/accounting"
+)
+
+const (
+	// longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
+	longWait = 10 * time.Second
+	// faultyShare is the share of failed requests from which they are a fault, and no longer a warning.
+	faultyShare = .01
+)
+
+// requestProblems says whether requests fail or wait long.
+func requestProblems(s *Status) []Problem {
+	p := problems{about: "usage"}
+	if s.Usage != nil {
+		p.addFailures(&s.Usage.Total)
+		p.addGatewayWaits(s.Usage)
+	}
+	queue := problems{about: "queue"}
+	if s.Queue.Problem != "" {
+		queue.add(Warning, "%s", s.Queue.Problem)
+	}
+	return slices.Concat(p.list, engineWaits(s.Backends), queue.list)
+}
+
+func (p *problems) addFailures(total *accounting.Row) {
+	level := Warning
+	if float64(total.Failed) >= faultyShare*float64(total.Requests) {
+		level = Fault
+	}
+	if total.Failed > 0 {
+		p.add(level, "%d of %s failed in the last minute", total.Failed, plural(total.Requests, "request"))
+	}
+}
+
+// addGatewayWaits names the tenants that wait long, or the models where clients have no tenant.
+func (p *problems) addGatewayWaits(usage *accounting.Overview) {
+	if usage.Total.LongestWait < longWait.Seconds() {
+		return
+	}
+	rows := usage.Tenants
+	if !usage.HasTenants() {
+		rows = usage.Models
+	}
+	var names []string
+	for _, row := range rows {
+		if row.LongestWait >= longWait.Seconds() {
+			names = append(names, row.Name)
+		}
+	}
+	p.add(Warning, "%s waiting, for up to %.0f s: %s", plural(usage.Total.Waiting, "request"), usage.Total.LongestWait, someNames(names))
+}
+
+// engineWaits names the engines in whose own queues requests wait long, as they do without --max-active.
+func engineWaits(backends []BackendStatus) []Problem {
+	p := problems{about: "backends"}
+	var (
+		ids     []string
+		waiting int64
+		longest time.Duration
+	)
+	for i := range backends {
+		if b := &backends[i]; b.engineWait() >= longWait {
+			ids = append(ids, b.ID)
+			waiting += int64(b.Waiting)
+			longest = max(longest, b.engineWait())
+		}
+	}
+	if len(ids) > 0 {
+		p.add(Warning, "%s waiting inside engines, for about %.0f s: %s", plural(waiting, "request"), longest.Seconds(), someNames(ids))
+	}
+	return p.list
+}
+
+// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
+// token. Other answers spend the same part of their time waiting as the waiting requests are of all.
+func (b *BackendStatus) engineWait() time.Duration {
+	var ms float64
+	switch f := &b.LastMinute; {
+	case b.Waiting < 1:
+	case f.TTFT != nil:
+		ms = *f.TTFT
+	case f.Answer != nil:
+		ms = *f.Answer * b.Waiting / (b.Waiting + b.Running)
+	}
+	return time.Duration(ms * float64(time.Millisecond))
+}
+
+func sessionNotes(s *Status) []Problem {
+	p := problems{about: "usage"}
+	for _, m := range s.Sessions.Models {
+		if m.Waiting > 0 {
+			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s", m.Model, m.Running, m.Waiting, m.LongestWaitS)
+		}
+	}
+	return p.list
+}

@@ -1,0 +1,81 @@
+package proxy
+
+import (
+	"net/http"
+
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/clusterstatus"
+)
+
+type (
+	// Status is the answer of /cluster/status; its names are part of the interface that scripts rely on.
+	Status = clusterstatus.Status
+	// Summary says in one line whether all is well, and lists what is not.
+	Summary = clusterstatus.Summary
+	// BackendStatus is a backend as this node and its cluster see it.
+	BackendStatus = clusterstatus.BackendStatus
+	// GroupStatus describes the backends of one model that are in one group.
+	GroupStatus = clusterstatus.GroupStatus
+	// SlotShare is what one tenant has of a model's slots, on all nodes.
+	SlotShare = clusterstatus.SlotShare
+	// SessionsStatus says whether sessions fit the caches.
+	SessionsStatus = clusterstatus.SessionsStatus
+	// ModelSessions describes the sessions of one model.
+	ModelSessions = clusterstatus.ModelSessions
+	// PrefixChange sums up the recent turns whose tools or system text differed from those of the turn before.
+	PrefixChange = clusterstatus.PrefixChange
+	// PickerRefusal sums up the streams that the endpoint picker has refused for one reason.
+	PickerRefusal = clusterstatus.PickerRefusal
+)
+
+// Summarize sums up a status, such as one of a release that sends no summary.
+func Summarize(s *Status) *Summary { return clusterstatus.Summarize(s) }
+
+// Sessions returns the state of the models' sessions.
+func (p *Proxy) Sessions() SessionsStatus { return p.statusSources().Sessions() }
+
+func (p *Proxy) statusSources() *clusterstatus.Sources {
+	cfg := p.config()
+	return &clusterstatus.Sources{
+		Pool: p.pool, Router: p.router, Turns: p.turns, Stats: p.backendStats, Queue: p.services.Queue, Roster: p.roster(),
+		MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.shares(),
+		DefaultClass: defaultClass, OverloadAdvice: p.overloadAdvice,
+	}
+}
+
+func (p *Proxy) statusNotes() clusterstatus.Notes {
+	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.engineState.Losses(), PrefixChanges: p.prefixChanges.list()}
+	if p.services.RefusedFiles != nil {
+		notes.RefusedFiles = p.services.RefusedFiles()
+	}
+	if p.services.Differences != nil {
+		notes.Differences = p.services.Differences()
+	}
+	return notes
+}
+
+func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
+	var reports map[string][]byte
+	if c.AskUsage != nil {
+		reports = c.AskUsage(r.Context())
+	}
+	p, s := c.Proxy, c.nodeStatus()
+	s.Usage = p.accounts.Overview(reports)
+	s.Index = c.KVIndex.Status()
+	s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
+	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes()})
+	apierror.WriteJSON(w, http.StatusOK, s)
+}
+
+// nodeStatus has the members of Status that only the node and its request path know.
+func (c *AdminConfig) nodeStatus() Status {
+	p, cfg := c.Proxy, c.Proxy.config()
+	s := Status{
+		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: c.Ready(), NotReady: c.lacksBackends(),
+		InFlight: p.InFlight(), PickerRefusals: p.pickerRefusals.list(),
+	}
+	if c.Discovery != nil {
+		s.Discovery = c.Discovery()
+	}
+	return s
+}
