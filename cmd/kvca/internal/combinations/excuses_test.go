@@ -43,8 +43,10 @@ func (w *world) findExcuse(r *request) excuse {
 	abort := w.incidentOf("", r.widened(onItsWay, 0), aborting)
 	stop := w.incidentOf(r.gateway.name, r.span)
 	isAllowed := mayUse(r.tenant, w.realModel(r.model))
+	// An aborted request is not tried again, whatever its engine ends it with.
+	endsByAbort := strings.Contains(string(r.answer), `"abort"`) || w.hadIncident("", span{r.to - onItsWay, r.to}, aborting)
 	switch {
-	case code == "request_aborted" || abort != nil && r.hasEnginesFailure() && strings.Contains(string(r.answer), `"abort"`):
+	case code == "request_aborted" || abort != nil && r.hasEnginesFailure() && endsByAbort:
 		return excuseIf(abort != nil, "an abort", abort)
 	case code == "rate_limit_exceeded":
 		return excuseIf(w.wasNearLimit(r), "the tenant's limit", r.tenant)
