@@ -86,7 +86,7 @@ func (q *selection) findRepeat() repeat {
 // chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
 func (t *Ticket) wasEvictedWaiting() bool {
 	b := t.Backend
-	if t.repeat.bytes == 0 || t.matched == 0 || !t.timing.queued || t.timing.beginsLate || b.capacity.countsCached.Load() || b.slotted.Load() {
+	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || b.capacity.countsCached.Load() || b.slotted.Load() {
 		return false
 	}
 	return !t.router.holds(b.Slot, t.chain[min(t.matched, len(t.chain))/2])
@@ -132,7 +132,7 @@ func (t *Ticket) countRepeat() {
 	}
 	s.requests = s.requests*fade + 1
 	s.queued *= fade
-	if t.timing.queued {
+	if t.timing.ahead > 0 {
 		s.queued++
 	}
 	s.last = now

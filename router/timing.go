@@ -1,9 +1,11 @@
 package router
 
 import (
+	"math"
 	"time"
 
 	"kvca/router/internal/estimate"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -30,8 +32,8 @@ type timing struct {
 	// departures is how many requests a full engine ends in the time that this one takes;
 	// 0 if its slots are unknown.
 	departures int64
-	// queued says that the backend had other prompts to compute.
-	queued bool
+	// ahead is the novel-block load that others had booked, in bytes of CBR.
+	ahead int64
 	// beginsLate says that the answer begins only when it is whole.
 	beginsLate bool
 	// steps says that the answer is a sample of the time of a step. totals and slowness, as SetSpeed has set it, are
@@ -60,7 +62,7 @@ func (q *selection) startTiming(i int, m *model) timing {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
 	}
 	load := q.bookedLoad(i)
-	t.queued = load.Novel > t.novel
+	t.ahead = max(load.Novel-t.novel, 0)
 	active := load.Active + f.bypass
 	if f.slots > 0 {
 		t.departures = max(active, int64(f.slots))
@@ -163,6 +165,10 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 		Seconds:  took.Seconds() / start.slowness / steps,
 		Prefill:  float64(max(prefill, 0)) / steps,
 		Contexts: contextSeconds / (now - start.routed).Seconds(),
+	}
+	if start.beginsLate {
+		behind := t.router.batches.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.Slot{t.Backend.Slot})[0].Novel
+		sample.Doubt = math.Abs(float64(behind-start.ahead)) / steps
 	}
 	ordinary, weight := t.model.AddStep(sample)
 	t.Backend.learnSlowness(sample.Seconds, ordinary, weight, now)

@@ -120,6 +120,36 @@ func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 	}
 }
 
+// The engine computes one prompt after the other, so the first answers of a burst end before most of its prefill.
+func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
+	const output, rate, decoding = 129, 480_000, 100 * time.Millisecond
+	g := newRig(t, 1, nil)
+	seeds := 0
+	send := func(prompts, known, bytes int) {
+		var tickets []*Ticket
+		for range prompts {
+			seeds++
+			req := request(cbr.Bootstrap, text(0, known), text(seeds, bytes))
+			req.Unstreamed, req.MaxOutputTokens = true, output
+			tickets = append(tickets, g.route(req))
+		}
+		g.clock += decoding
+		for _, ticket := range tickets {
+			g.clock += time.Duration(bytes) * time.Second / rate
+			ticket.Begin()
+			ticket.ObserveOutput(output)
+			ticket.Close()
+		}
+	}
+	send(12, 1, 38_000)
+	for i := range 300 {
+		send(1, 20_000*(1+i%3), []int{1000, 1000, 2000, 38_000}[i%4])
+	}
+	if speed := g.models.get("m").prefillSpeed(); !within(speed.Value, rate, 0.2) {
+		t.Errorf("learned a prefill of %v, want %d", speed, rate)
+	}
+}
+
 func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
 	g := newRig(t, 1, nil)
 	if c := g.Capacity(g.members[0], "m"); c.AnswerTokens != Count(300, FromDefault) || c.ContextPerPrefill != Count(1000, FromDefault) {

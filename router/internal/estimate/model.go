@@ -155,7 +155,7 @@ func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 	rate, learned := m.PrefillRate()
 	if fit := m.step.fit.Load(); fit != nil {
 		ordinary = fit.predict(sample)
-		weight = sample.weight(rate) * fit.certainty(sample)
+		weight = sample.trust(rate) * sample.weight(rate) * fit.certainty(sample)
 	}
 	m.step.add(sample, rate, learned)
 	return ordinary, weight

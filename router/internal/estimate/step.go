@@ -35,6 +35,9 @@ type StepSample struct {
 	Tokens float64
 	// Seconds and the backend's Prefill, in bytes, are for each token.
 	Seconds, Prefill float64
+	// Doubt is by how much Prefill may be wrong. An unstreamed answer has waited for prompts that were booked before it, and
+	// has ended before the last that were booked after it. The two cancel out, unless the backend's load has changed, as in a burst.
+	Doubt float64
 	// Contexts is the mean sum of the batch's contexts, in bytes.
 	Contexts float64
 }
@@ -45,6 +48,11 @@ func (s StepSample) weight(prefillRate float64) float64 {
 	stall := s.Prefill / prefillRate
 	stalled := stall / max(s.Seconds-stall, s.Seconds/8)
 	return min(s.Tokens/fullStepTokens, 1) / (1 + stalled*stalled)
+}
+
+// trust is 1 for a sample without Doubt, and a half where that is as large as the noise of an answer.
+func (s StepSample) trust(prefillRate float64) float64 {
+	return 1 / (1 + square(s.Doubt/prefillRate/(stepNoise*s.Seconds)))
 }
 
 // stepFit is what the samples say.
@@ -98,10 +106,15 @@ const (
 func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	trust := sample.trust(prefillRate) // not at the guess below, which doubtful samples would raise in their own favour
 	if !learned && s.weight > 0 { // a fast engine: guess that prefill takes half the time
 		prefillRate = max(prefillRate, 2*s.mean[ofPrefill]/s.mean[ofSeconds])
 	}
-	w := sample.weight(prefillRate)
+	stallRate := prefillRate
+	if !learned { // or a guess that is too slow would silence the answers that disprove it
+		stallRate = max(prefillRate, 2*sample.Prefill/sample.Seconds)
+	}
+	w := trust * sample.weight(stallRate)
 	keep := 1 - w/stepMemory
 	w *= s.credibility(sample)
 	s.weight = keep*s.weight + w
