@@ -28,6 +28,7 @@ var mixedWorkloads = []trace.MixedOptions{
 	{Name: "sub-agents", AgentsPerMinute: 6, Duration: 12 * time.Minute},
 	{Name: "agents-and-questions", AgentsPerMinute: 1, Duration: 20 * time.Minute, QuestionWorkers: 48, Questions: 12},
 	{Name: "first-batch", BatchAgents: 150, BatchTurns: 10, BatchAnswerTokens: 220},
+	{Name: "unequal-batch", BatchAgents: 150, BatchTurns: 20, BatchAnswerTokens: 220, UnequalBatch: true},
 	{Name: "reasoning-batch", BatchAgents: 80, BatchTurns: 10, BatchAnswerTokens: 1000},
 }
 
@@ -60,6 +61,7 @@ func mixedRows() []mixedRow {
 		{"Sub-agents", fleet("sub-agents", "32b", 4, minutesOfWait)},
 		{"Agents beside single questions", fleet("agents-and-questions", "8b", 4, minutesOfWait)},
 		{"A cold start", fleet("first-batch", "70b", 4, hoursOfWait)},
+		{"Agents of very unequal sizes", fleet("unequal-batch", "32b", 4, hoursOfWait)},
 		{"A CPU tier of eight times the GPU's cache", fleet("people-and-batch", "70b", 4, minutesOfWait).with(cpuTier(8))},
 		{"Prefill twenty times as fast", fleet("reasoning-batch", "8b", 4, hoursOfWait).with(fastPrefill)},
 		{"Prefill and decode apart", fleet("first-batch", "70b", 6, hoursOfWait).with(alwaysSplit)},

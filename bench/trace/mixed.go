@@ -34,6 +34,8 @@ type MixedOptions struct {
 	// at the median.
 	BatchAgents, BatchTurns, BatchAnswerTokens int
 	BatchStart                                 time.Duration
+	// UnequalBatch gives them contexts of 10,000 to 200,000 tokens with a heavy tail, in place of about 36,000.
+	UnequalBatch bool
 
 	// QuestionWorkers begin at BatchStart too. Each sends Questions, one after the other.
 	QuestionWorkers, Questions int
@@ -103,7 +105,12 @@ func playCoder(s *speaker) {
 
 func (o MixedOptions) playBatch(s *speaker) {
 	d := s.named().draw
-	s.read(d.tokens(36_000, 0.3, 70_000))
+	if o.UnequalBatch {
+		s.maxTokens = 2 * defaultMaxTokens
+		s.read(int(d.pareto(10_000, 0.8, 200_000)))
+	} else {
+		s.read(d.tokens(36_000, 0.3, 70_000))
+	}
 	for range d.around(o.BatchTurns, o.BatchTurns*2/5) {
 		s.turn(seconds(min(d.logNormal(1.5, 0.8), 60)), d.tokens(600, 0.7, 5000), d.tokens(float64(o.BatchAnswerTokens), 0.6, 10*o.BatchAnswerTokens))
 	}

@@ -19,6 +19,8 @@ type speaker struct {
 	// last is the index in the session of the request that the next turn waits for, or -1.
 	last  int
 	turns int
+	// maxTokens is the longest context that its engines take.
+	maxTokens int
 }
 
 // newSpeaker begins a session at start. Its first prompt begins with opening. serial is unique in a
@@ -26,7 +28,7 @@ type speaker struct {
 func newSpeaker(seed, serial uint64, start time.Duration, opening text) *speaker {
 	return &speaker{
 		draw: seeded(seed, serial), session: &Session{Start: start}, history: opening.fork(),
-		content: mix(questionKind, seed, serial), last: -1,
+		content: mix(questionKind, seed, serial), last: -1, maxTokens: defaultMaxTokens,
 	}
 }
 
@@ -48,14 +50,14 @@ func (s *speaker) restart(opening text) {
 
 // spawn returns a sub-agent in the same session, which begins when s has had its last answer.
 func (s *speaker) spawn(opening text) *speaker {
-	child := &speaker{draw: s.draw, session: s.session, history: opening.fork(), content: s.draw.Uint64(), parent: s.agent, last: s.last}
+	child := &speaker{draw: s.draw, session: s.session, history: opening.fork(), content: s.draw.Uint64(), parent: s.agent, last: s.last, maxTokens: s.maxTokens}
 	return child.named()
 }
 
 // turn adds a request that is sent so long after the last answer, with a new message of questionTokens,
 // unless that is 0. A turn that would outgrow what engines take is left out.
 func (s *speaker) turn(think time.Duration, questionTokens, answerTokens int) {
-	if s.history.tokens+questionTokens+answerTokens > defaultMaxTokens {
+	if s.history.tokens+questionTokens+answerTokens > s.maxTokens {
 		return
 	}
 	if questionTokens > 0 {
