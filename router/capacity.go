@@ -99,6 +99,8 @@ type capacityState struct {
 	countsCached atomic.Bool
 	// hitStep divides the tokens of all hits that ended before their prompt did. It is 0 until there was one.
 	hitStep atomic.Int64
+	// sessionModel is the model whose sessions have their places here, or nil. Of several it is the latest with a known speed.
+	sessionModel atomic.Pointer[model]
 	// timesPrefill says that answers report the time of their prefill.
 	timesPrefill atomic.Bool
 	slowness     estimate.Slowness

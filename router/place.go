@@ -43,7 +43,8 @@ func holdingTable(p Places) holding.Table {
 
 // Applicant says who asks for a place, and where.
 type Applicant struct {
-	// Pool is the model that stands for all models with the same backends, such as its adapters.
+	// Pool names the backends, alike for all models that have the same, such as a model and its adapters. A session whose
+	// pool gets another name keeps its place.
 	Pool  string
 	Owner session.Owner
 }
@@ -108,6 +109,7 @@ func (p *Place) settle(t *Ticket, isPrefillLeg bool) {
 		return
 	}
 	p.ticket = t
+	t.Backend.noteSessionModel(t.model)
 	if p.turn.Cache().Slot == t.Backend.Slot {
 		return
 	}
@@ -138,7 +140,7 @@ func (p *Place) Close(answered bool) {
 	if p.atPrefill { // it has had nothing to do for the session since
 		pauseBegan = p.ticket.timing.began
 	}
-	p.turn.Pause(pauseBegan, r.models.get(p.pool).prefillSpeed().Value, p.evidence())
+	p.turn.Pause(pauseBegan, sessionModel(p.ticket.Backend).prefillSpeed().Value, p.evidence())
 }
 
 // evidence says whether the place that the session has kept did hold its prompt.

@@ -36,7 +36,7 @@ func (r *Router) readFleet(pool string, members []*Backend) *holding.Fleet {
 
 // readCaches is readFleet for exactly these backends.
 func (r *Router) readCaches(pool string, backends ...*Backend) *holding.Fleet {
-	f, m := &r.caches, r.models.get(pool)
+	f, m := &r.caches, sessionModel(backends...)
 	f.Table = holdingTable(r.cfg.Places)
 	f.Model = session.NameKey(pool)
 	f.Now = r.now()
@@ -51,6 +51,27 @@ func (r *Router) readCaches(pool string, backends ...*Backend) *holding.Fleet {
 	}
 	f.Read()
 	return f
+}
+
+// noteSessionModel records that a session of m has its place on b.
+func (b *Backend) noteSessionModel(m *model) {
+	if _, learned := m.PrefillRate(); learned || b.capacity.sessionModel.Load() == nil {
+		b.capacity.sessionModel.Store(m)
+	}
+}
+
+// unknownModel has the defaults of all estimates, and learns nothing.
+var unknownModel model
+
+// sessionModel returns the model whose estimates hold for the sessions on backends. A pool's name can't tell it: that may
+// be of a side of a trial, or of a model that no request names.
+func sessionModel(backends ...*Backend) *model {
+	for _, b := range backends {
+		if m := b.capacity.sessionModel.Load(); m != nil {
+			return m
+		}
+	}
+	return &unknownModel
 }
 
 // cacheSize returns what one of a backend's ranks holds, as holding.Cache has it.
@@ -95,7 +116,7 @@ func (r *Router) WaitersPrefill(pool string, members []*Backend) time.Duration {
 }
 
 // evictedPlaces returns cost.Input.Evicted in the memory of dst, which is empty: how much of the residents' prompts
-// the session's novel work would evict.
+// the session would evict.
 func (q *selection) evictedPlaces(dst []float64) []float64 {
 	p, r := q.req.Place, q.router
 	if p == nil || !p.turn.Pays() || q.req.prefillLeg != p.atPrefill {
@@ -108,9 +129,10 @@ func (q *selection) evictedPlaces(dst []float64) []float64 {
 	for i, b := range q.eligible {
 		least := math.Inf(1)
 		for ; k < len(f.Caches) && f.Caches[k].Name.Slot == b.Slot; k++ {
-			least = min(least, p.turn.Evicted(f, &f.Caches[k]))
+			c := &f.Caches[k]
+			least = min(least, p.turn.Evicted(f, c)*float64(p.turn.Added(f, c, q.novel(q.held[i]))))
 		}
-		dst = append(dst, least*float64(q.novel(q.held[i])))
+		dst = append(dst, least)
 	}
 	return dst
 }

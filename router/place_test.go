@@ -26,6 +26,7 @@ const (
 // placeRig is a rig whose sessions are known to come back after 1.2 s. It refills a cache in 5.6 s.
 type placeRig struct {
 	*rig
+	pool   string
 	agents int
 }
 
@@ -40,7 +41,7 @@ type agent struct {
 }
 
 func newPlaceRig(t *testing.T, backends int) *placeRig {
-	g := &placeRig{rig: newRig(t, backends, nil)}
+	g := &placeRig{rig: newRig(t, backends, nil), pool: "m"}
 	for _, b := range g.members {
 		g.SetCache(b, placeRigTokens, 0)
 	}
@@ -82,7 +83,7 @@ func (a *agent) ask() (waits bool) {
 	}
 	a.request = request(phase, a.messages...)
 	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100])
-	a.request.Place = a.g.AskPlace(a.request, a.g.members, Applicant{Pool: "m", Owner: a.owner})
+	a.request.Place = a.g.AskPlace(a.request, a.g.members, Applicant{Pool: a.g.pool, Owner: a.owner})
 	a.messages = append(a.messages, "a", "q")
 	return a.request.Place != nil && a.request.Place.Waits()
 }

@@ -11,7 +11,8 @@ import (
 // more often, which makes no difference to turns of seconds.
 const heldPollEvery = 100 * time.Millisecond
 
-// releaseDelay is the time after which a held turn notices that it needs no room.
+// releaseDelay is the time after which a held turn notices that it needs no room. The product wakes it at once; one look for all
+// turns of a burst keeps the simulation fast.
 const releaseDelay = 250 * time.Millisecond
 
 // heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
@@ -58,7 +59,7 @@ func (h *heldTurns) enter(j *job) {
 	h.releaseSharers()
 }
 
-// releaseSharers lets the turns go whose prompts others have brought. The product looks for them four times a second.
+// releaseSharers lets the turns go whose prompts others have brought.
 func (h *heldTurns) releaseSharers() {
 	if h.releasing {
 		return

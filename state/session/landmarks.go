@@ -44,42 +44,54 @@ func (l Landmarks) key(i int) uint64 {
 	return uint64(i)<<32 | uint64(binary.LittleEndian.Uint32([]byte(l[i*LandmarkBytes:][:LandmarkBytes])))
 }
 
-// promptUnion is a set of prompts in which a common prefix counts once. It has the number of prompts for
-// each landmark's key.
-type promptUnion map[uint64]int32
+// promptUnion is a set of prompts in which a common prefix counts once. The zero value is empty.
+type promptUnion struct {
+	// prompts has the number of prompts for each landmark's key.
+	prompts map[uint64]int32
+	// bytes is the size of the set in bytes of CBR. commonBytes is the part of it that several prompts have.
+	bytes, commonBytes int64
+}
 
 // add puts a place's prompt into the set, or with the sign -1 takes it out. It returns by how many bytes of CBR
 // the set has grown, which is negative if it has shrunk.
-func (u promptUnion) add(p *Place, sign int) (grown int64) {
-	count := p.Landmarks.count()
-	if count == 0 {
-		return int64(sign) * p.Bytes
+func (u *promptUnion) add(p *Place, sign int) (grown int64) {
+	if u.prompts == nil {
+		u.prompts = make(map[uint64]int32)
 	}
+	count := p.Landmarks.count()
 	grown = max(p.PromptBytes-prefixBytes(count), 0)
+	if count == 0 {
+		grown = p.Bytes
+	}
 	for i := range count {
 		key := p.Landmarks.key(i)
-		before := u[key]
+		before := u.prompts[key]
 		after := before + int32(sign)
 		if after == 0 {
-			delete(u, key)
+			delete(u.prompts, key)
 		} else {
-			u[key] = after
+			u.prompts[key] = after
 		}
-		if before == 0 || after == 0 {
-			grown += prefixBytes(i+1) - prefixBytes(i)
+		switch step := prefixBytes(i+1) - prefixBytes(i); min(before, after) {
+		case 0:
+			grown += step
+		case 1:
+			u.commonBytes += int64(sign) * step
 		}
 	}
-	return int64(sign) * grown
+	grown *= int64(sign)
+	u.bytes += grown
+	return grown
 }
 
 // sharedBytes returns the length of the longest prefix of a prompt that the set has. except is a prompt in the
 // set that does not count, or empty.
-func (u promptUnion) sharedBytes(prompt, except Landmarks) int64 {
+func (u *promptUnion) sharedBytes(prompt, except Landmarks) int64 {
 	return prefixBytes(sort.Search(prompt.count(), func(i int) bool {
 		key := prompt.key(i)
 		if i < except.count() && except.key(i) == key {
-			return u[key] <= 1
+			return u.prompts[key] <= 1
 		}
-		return u[key] == 0
+		return u.prompts[key] == 0
 	}))
 }

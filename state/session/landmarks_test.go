@@ -43,8 +43,8 @@ func TestCacheCountsASharedPrefixOnce(t *testing.T) {
 			p.Stage = Ended
 			table.Record(p)
 		}
-		if c := table.placesOf(Cache{}); c.Bytes != 0 || len(c.prompts) != 0 {
-			t.Fatalf("%d bytes and %d landmarks are left", c.Bytes, len(c.prompts))
+		if c := table.placesOf(Cache{}); c.Bytes != 0 || len(c.prompts.prompts) != 0 {
+			t.Fatalf("%d bytes and %d landmarks are left", c.Bytes, len(c.prompts.prompts))
 		}
 	})
 }

@@ -13,6 +13,9 @@ const (
 	hitStep  = 0.0001
 )
 
+// maxOpeningTenants bounds the tenants whose openings are known, to 350 KiB a model. At the bound all are forgotten.
+const maxOpeningTenants = 1024
+
 // modelPlaces is what is known of the sessions of one model. Places.mu guards it.
 type modelPlaces struct {
 	entries int // in the table, counted or not
@@ -22,10 +25,12 @@ type modelPlaces struct {
 	waiting map[Key]*tenantPlaces
 	// prompts are those of the residents of all caches.
 	prompts promptUnion
-	// questions are the residents and waiters whose Stay is 0.
+	// questions are those residents and waiters that are questions.
 	questions tenantPlaces
-	// afterTurn are the pauses of sessions, and afterQuestion those that follow a Stay of 0.
+	// afterTurn are the pauses of sessions that have come back before, or have just done so. afterQuestion are those that
+	// follow a question. afterOpening has those that follow an opening, for maxOpeningTenants tenants at most.
 	afterTurn, afterQuestion Pauses
+	afterOpening             map[Key]*Pauses
 	share                    float64
 }
 
@@ -35,7 +40,7 @@ type tenantPlaces struct {
 }
 
 func newModelPlaces() *modelPlaces {
-	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces), prompts: make(promptUnion), share: 1}
+	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces), share: 1}
 }
 
 func (t *tenantPlaces) add(p *Place, sign int) {
@@ -49,7 +54,7 @@ func (t *tenantPlaces) add(p *Place, sign int) {
 // count adds a place to the sums, or with the sign -1 takes it away.
 func (m *modelPlaces) count(p *Place, sign int) {
 	m.add(p, sign)
-	if p.Stay == 0 {
+	if p.IsQuestion() {
 		m.questions.add(p, sign)
 	}
 	if p.Stage != Waiting {
@@ -72,27 +77,75 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	}
 }
 
+// saved is the prefill that places save for each cache's worth of their own bytes: from 1 to SavingMargin times refill.
+// It is more than refill where residents share prompts. A pause leaves only a session's own bytes idle, since others go
+// on using the rest.
+func (m *modelPlaces) saved(refill time.Duration) time.Duration {
+	roomPerOwnByte := float64(m.prompts.bytes) / float64(max(m.prompts.bytes-m.prompts.commonBytes, 1))
+	return time.Duration(float64(refill) * min(max(roomPerOwnByte, 1), SavingMargin))
+}
+
+// keep is ModelState.Keep.
+func (m *modelPlaces) keep(refill time.Duration) time.Duration {
+	saved := m.saved(refill)
+	switch {
+	case !m.afterTurn.isKnown():
+		return time.Duration(float64(saved) / SavingMargin)
+	case m.waiters.Sessions > 0:
+		return m.afterTurn.bestKeep(saved, marginWithWaiters)
+	}
+	return m.afterTurn.BestKeep(saved)
+}
+
 // pausesAfter returns the pauses that follow turns like p.
 func (m *modelPlaces) pausesAfter(p *Place) *Pauses {
-	if p.Stay == 0 {
+	switch {
+	case p.isOpening():
+		return m.afterOpeningsOf(p.Owner.Tenant)
+	case p.IsQuestion():
 		return &m.afterQuestion
 	}
 	return &m.afterTurn
 }
+
+func (m *modelPlaces) afterOpeningsOf(tenant Key) *Pauses {
+	if m.afterOpening[tenant] == nil {
+		if m.afterOpening == nil || len(m.afterOpening) == maxOpeningTenants {
+			m.afterOpening = make(map[Key]*Pauses)
+		}
+		m.afterOpening[tenant] = new(Pauses)
+	}
+	return m.afterOpening[tenant]
+}
+
+// learnPause takes the pause between the last record of a turn and the next turn, which began at a time.
+func (m *modelPlaces) learnPause(last *placeEntry, at time.Duration) {
+	if last.Stage != Running && last.Stage != Paused {
+		return
+	}
+	pause, room := at-last.At, last.room()
+	if last.Stage == Running { // the end of that turn is still on its way
+		pause = 0
+	}
+	pauses := m.pausesAfter(&last.Place)
+	if last.Stage == Running || last.counted {
+		pauses.count(room)
+	}
+	pauses.end(pause, room)
+	if last.isOpening() {
+		m.afterTurn.add(pause, room)
+	}
+}
+
+// room is how much the pause after a turn counts: the bytes of CBR that no other resident shares.
+func (p *Place) room() float64 { return float64(max(p.Bytes, 1)) }
 
 // learn takes what the step from one record of a place to a later one shows. A pause counts only once it has ended
 // or outlasted its place. So the first pauses of a batch do not look endless, and a session that its client
 // finishes in time costs nothing.
 func (m *modelPlaces) learn(last *placeEntry, next *Place) {
 	if next.Turn > last.Turn {
-		switch pauses := m.pausesAfter(&last.Place); {
-		case last.Stage == Running: // the end of that turn is still on its way
-			pauses.Add(0)
-		case last.Stage == Paused && last.counted:
-			pauses.Add(next.At - last.At)
-		case last.Stage == Paused:
-			pauses.end(next.At - last.At)
-		}
+		m.learnPause(last, next.At)
 	}
 	if next.Stage != Paused {
 		return
@@ -131,13 +184,23 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	}
 	s := ModelState{
 		Residents: m.residents, Waiters: m.waiters, Questions: m.questions.residents, WaitingQuestions: m.questions.waiters,
-		Share: m.share, Keep: m.afterTurn.BestKeep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
-	}
-	if m.afterTurn.counted < minPauses {
-		s.Keep = time.Duration(float64(refill) / SavingMargin)
+		Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
 	return s
+}
+
+// OpeningsGoOn reports whether a tenant's first turns with Place.Opens are followed up soon enough to keep a place. They
+// are taken to be until their pauses are known. refill is as for Model.
+func (t *Places) OpeningsGoOn(model, tenant Key, refill time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.models[model]
+	if m == nil {
+		return true
+	}
+	pauses := m.afterOpening[tenant]
+	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) > 0
 }
 
 // OwesPlace reports whether a place's tenant has more than its share, while another one waits: one of

@@ -60,9 +60,11 @@ type Place struct {
 	// Turn counts the session's turns. With Stage it orders the records of one place.
 	Turn  uint32
 	Stage Stage
-	// Stay is how many turns the session has had since it last let others have theirs. It is 0 for a
-	// question: a request that is not known to be followed up soon.
+	// Stay is for how many turns in a row the session has claimed its place. A question claims none: see IsQuestion.
 	Stay uint32
+	// Opens says that this is a first turn whose client has announced more, by a session's name or by tools. Peers are not
+	// told it.
+	Opens bool
 
 	Probe     Probe
 	Landmarks Landmarks
@@ -96,6 +98,12 @@ const (
 func (p *Place) isBefore(other *Place) bool {
 	return p.Turn < other.Turn || p.Turn == other.Turn && p.Stage < other.Stage
 }
+
+// IsQuestion reports whether the request is not expected to be followed up soon.
+func (p *Place) IsQuestion() bool { return p.Stay == 0 }
+
+// isOpening is Opens, as far as a peer's record shows it.
+func (p *Place) isOpening() bool { return p.Opens || p.Turn == 0 && !p.IsQuestion() }
 
 // IsResident reports whether the session runs, or has paused for less than it keeps its place.
 func (p *Place) IsResident(now time.Duration) bool {

@@ -62,9 +62,6 @@ type cachePlaces struct {
 
 // count adds a resident to the sums, or with the sign -1 takes it away.
 func (c *cachePlaces) count(p *Place, sign int) {
-	if c.prompts == nil {
-		c.prompts = make(promptUnion)
-	}
 	c.Sessions += sign
 	c.Bytes += c.prompts.add(p, sign)
 	if p.Stage == Running {
@@ -224,7 +221,7 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 func (t *Places) expire(now time.Duration) {
 	for len(t.expiry) > 0 && !t.expiry[0].IsResident(now) {
 		e := t.expiry[0]
-		t.models[e.Model].pausesAfter(&e.Place).count()
+		t.models[e.Model].pausesAfter(&e.Place).count(e.room())
 		t.uncount(e, now)
 	}
 }

@@ -129,8 +129,8 @@ func TestKeepCoversThePausesThatPay(t *testing.T) {
 	} {
 		var p Pauses
 		for _, pause := range slices.Repeat(c.pauses, 100) {
-			if p.count(); pause > 0 {
-				p.end(pause)
+			if p.count(1); pause > 0 {
+				p.end(pause, 1)
 			}
 		}
 		if got := p.BestKeep(c.refill); got < c.least || got > c.most {

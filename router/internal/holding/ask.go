@@ -53,12 +53,13 @@ func (f *Fleet) Ask(req *Request) *Turn {
 		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, min(f.refill()/shortPausesPerRefill, maxShortPause))
 		t.continueFrom(f, &last, req.BlockSize)
 	} else if req.Agent {
+		p.Opens = true
 		p.Stay = f.firstStay(req)
 	}
 	if isLate && !req.Agent {
 		p.Stay = 0
 	}
-	t.pays = f.Pays() && (p.Stay > 0 || f.hasSessions())
+	t.pays = f.Pays() && (!p.IsQuestion() || f.hasSessions())
 	shared := f.Table.SharedBytes(p, nil, f.Now)
 	p.Bytes = max(req.Bytes-shared, 0)
 	p.Probe = ownProbe(req.Chain, int(shared)/req.BlockSize)
@@ -83,15 +84,22 @@ func ownProbe(chain []uint64, sharedBlocks int) session.Probe {
 // continueFrom takes over what the session's last turn has left.
 func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	p := &t.place
-	p.ID = last.ID
 	p.Turn = last.Turn + 1
+	if last.Model == p.Model {
+		p.ID = last.ID
+	} else { // a place never changes its pool, so a new one succeeds it
+		ended := *last
+		ended.Stage = session.Ended
+		ended.At = f.Now
+		f.Table.Record(ended)
+	}
 	p.Stay = last.Stay + 1
 	home := f.find(last.Cache)
 	if home == nil || !last.IsResident(f.Now) {
 		return
 	}
 	fill := home.fill(home.usage.Usage)
-	if last.Stay == 0 && fill > 1 {
+	if last.IsQuestion() && fill > 1 {
 		return // a question has not waited, so its session must not displace another
 	}
 	t.moveTo(home)
@@ -103,12 +111,15 @@ func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 }
 
 // firstStay is the Stay of an agent's prompt that continues no other. A sub-agent, and an agent that has compacted
-// its history, go on with the stay of their session.
+// its history, go on with the stay of their session. Any other is a question if its tenant's like do not come back.
 func (f *Fleet) firstStay(req *Request) uint32 {
 	for _, key := range []session.Key{req.Session, req.Parent} {
 		if kin, ok := f.Table.Resident(key, f.Now); ok {
 			return kin.Stay + 1
 		}
+	}
+	if j, ok := f.Table.(Judge); ok && !j.OpeningsGoOn(f.Model, req.Owner.Tenant, f.refill()) {
+		return 0
 	}
 	return 1
 }
@@ -124,7 +135,7 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 		return !t.yields(f)
 	case isLate:
 		return !f.Table.OwesPlace(p)
-	case p.Stay == 0:
+	case p.IsQuestion():
 		withinShare := float64(f.state.Questions.Bytes) < questionShare*f.meanBytes*float64(len(f.Caches))
 		return !othersWait || withinShare && !f.Table.OwesPlace(p)
 	}

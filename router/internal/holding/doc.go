@@ -25,6 +25,9 @@
 //
 //   - Nothing is held unless the pauses of a model's sessions pay. They don't where prefill is cheap, pauses are
 //     long, or sessions do not come back. A model whose pauses are not known yet is held, as its operator has asked.
+//     A pause counts by the room of its place, and only once its session has come back for a second turn.
+//   - A first turn with a session's name or tools opens a session, unless those of its tenant do not come back. It then is
+//     a single question.
 //   - A turn waits only so that its session can keep a place. It saves nothing to hold a session that is back from a
 //     pause that did not pay, such as a person's, or a prompt that is longer than any cache. They run at once, and
 //     so does a prompt that needs next to no room.

@@ -33,6 +33,11 @@ type Table interface {
 	Model(model session.Key, refill, now time.Duration) session.ModelState
 }
 
+// Judge is a Table that knows whose first turns are followed up. See session.Places.OpeningsGoOn.
+type Judge interface {
+	OpeningsGoOn(model, tenant session.Key, refill time.Duration) bool
+}
+
 // Cache is the cache of one backend, or of one of its ranks.
 type Cache struct {
 	Name session.Cache

@@ -121,13 +121,22 @@ func (t *Turn) roomiest(f *Fleet) (best *Cache) {
 }
 
 // Evicted returns how much of other sessions a running turn would evict from one of f's caches, as a multiple of
-// what it has to compute there.
+// what it adds there.
 func (t *Turn) Evicted(f *Fleet, c *Cache) float64 {
 	need, others := t.needIn(f, c), c.usage.Usage
 	if c.Name == t.place.Cache {
 		others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - need}
 	}
 	return min(c.excess(others, need), maxEvicted)
+}
+
+// Added returns the bytes of CBR that the turn adds to the residents of a cache, where it has to compute novel bytes. One that
+// has given up its place adds all that it needs, also where the engine still has some of it.
+func (t *Turn) Added(f *Fleet, c *Cache, novel int64) int64 {
+	if t.home != nil {
+		return novel
+	}
+	return max(novel, t.needIn(f, c))
 }
 
 // ExpectedBytes is how many bytes of CBR the turn should have found in its cache, which has that generation by now. It
@@ -148,7 +157,7 @@ func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) 
 	p.At = at
 	p.Evidence = e
 	p.Keep = state.Keep
-	if p.Stay == 0 {
+	if p.IsQuestion() {
 		p.Keep = state.QuestionKeep
 	}
 	t.table.Record(*p)

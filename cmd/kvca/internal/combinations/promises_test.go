@@ -78,10 +78,6 @@ type knownFailure struct {
 var switchedOff = []knownFailure{
 	{promiseFallback, []string{"missing-path"}, "A retry that has waited in the queue gets no fallback if the model's other engines lack its path."},
 	{promiseFallback, []string{"sglang", "roles"}, "A model that has lost its prefill engines gets no fallback while a decode engine counts as healthy."},
-	{promiseCached, []string{"new-share"}, "A session's place stays under the name of its earlier side, so its turns are never held again."},
-	{promiseCached, []string{"new-tenant", "tools"}, "Single calls with tools count as sessions that don't return, which ends holding for all tenants."},
-	{promiseCached, []string{"new-tenant", "cluster"}, "Behind a cluster, single calls with a long system prompt can make the agents of one engine evict each other."},
-	{promiseNotHeld, []string{"trial"}, "The speed of prefill is learned for a model, and looked up for a side."},
 }
 
 var allChecks = flag.Bool("all-checks", false, "also fail on the checks of the list switchedOff")
