@@ -35,11 +35,11 @@ func (m *Members) handleLeave(n *memberlist.Node) {
 	meta, _ := decodeMeta(n.Meta)
 	gone, what := Dead, "member lost"
 	m.mu.Lock()
+	defer m.mu.Unlock() // a departure that is merged next must find the loss in the log's queue
 	if f, ok := m.table.Get(departure, name); name == m.config.Name || ok && f.Value == meta.Boot {
 		gone, what = Left, "member left"
 	}
 	m.known.markGone(name, gone, time.Now())
-	m.mu.Unlock()
 	state.Wake(m.wake)
 	state.Wake(m.joinSoon)
 	if name == m.config.Name {
