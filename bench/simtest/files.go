@@ -58,7 +58,7 @@ func sign(t *testing.T, c, by *x509.Certificate, key, byKey *ecdsa.PrivateKey) [
 }
 
 // WriteFile makes a file for one test and returns its path.
-func WriteFile(t testing.TB, name, text string) string {
+func WriteFile(t *testing.T, name, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

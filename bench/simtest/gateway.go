@@ -32,7 +32,7 @@ type RunningGateway struct {
 }
 
 // StartGateway runs a node until the test ends, and returns when it is ready.
-func StartGateway(t testing.TB, n Gateway, client *http.Client) *RunningGateway {
+func StartGateway(t *testing.T, n Gateway, client *http.Client) *RunningGateway {
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
 	r := &RunningGateway{gateway: n, Stop: stop, Ended: make(chan error, 1), Client: client}
@@ -47,7 +47,7 @@ func StartGateway(t testing.TB, n Gateway, client *http.Client) *RunningGateway 
 }
 
 // WaitForStatus waits for a status of the admin API.
-func (r *RunningGateway) WaitForStatus(t testing.TB, path string, status int) {
+func (r *RunningGateway) WaitForStatus(t *testing.T, path string, status int) {
 	t.Helper()
 	for end := time.Now().Add(gatewayLimit); time.Now().Before(end); {
 		answer, err := r.Client.Get(r.gateway.AdminURL() + path)
@@ -63,7 +63,7 @@ func (r *RunningGateway) WaitForStatus(t testing.TB, path string, status int) {
 }
 
 // WaitForEnd waits for the node's end and returns what it ended with.
-func (r *RunningGateway) WaitForEnd(t testing.TB) error {
+func (r *RunningGateway) WaitForEnd(t *testing.T) error {
 	t.Helper()
 	select {
 	case err := <-r.Ended:
@@ -75,7 +75,7 @@ func (r *RunningGateway) WaitForEnd(t testing.TB) error {
 }
 
 // Chat posts a chat completion and returns the response and its body.
-func (r *RunningGateway) Chat(t testing.TB, body string) (*http.Response, string) {
+func (r *RunningGateway) Chat(t *testing.T, body string) (*http.Response, string) {
 	t.Helper()
 	answer, err := r.Client.Post(r.gateway.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(body))
 	if err != nil {

@@ -9,12 +9,13 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/cmd/kvca/config"
 )
 
@@ -61,9 +62,13 @@ func startWithManyTenants(b *testing.B) *Node {
 		hash := sha256.Sum256(fmt.Append(nil, "key-of-team-", i))
 		keys = append(keys, fmt.Sprintf(`- {name: team-%d, keys: ["sha256:%x"], limits: {concurrent: 8}}`, i, hash))
 	}
+	keysFile := filepath.Join(b.TempDir(), "keys.yaml")
+	if err := os.WriteFile(keysFile, []byte(strings.Join(keys, "\n")), 0o600); err != nil {
+		b.Fatal(err)
+	}
 	s, err := config.Load(config.Sources{Flags: map[string][]string{
 		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"},
-		"backend": {engine.URL}, "keys-file": {simtest.WriteFile(b, "keys.yaml", strings.Join(keys, "\n"))},
+		"backend": {engine.URL}, "keys-file": {keysFile},
 	}})
 	if err != nil {
 		b.Fatal(err)
@@ -72,7 +77,14 @@ func startWithManyTenants(b *testing.B) *Node {
 	if err != nil {
 		b.Fatal(err)
 	}
-	simtest.StartGateway(b, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
+	ended := make(chan error, 1)
+	go func() { ended <- n.Run(b.Context()) }()
+	b.Cleanup(func() { <-ended })
+	for end := time.Now().Add(waitLimit); getAdmin(n, "/readyz").Code != http.StatusOK; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			b.Fatal("the node does not become ready")
+		}
+	}
 	return n
 }
 
