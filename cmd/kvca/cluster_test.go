@@ -13,6 +13,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/internal/statusview"
 	"kvca/proxy"
 	"kvca/state"
 )
@@ -201,7 +202,7 @@ func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
 	late := runMember(t, "late", nodes, nil)
 	late.eventually(t, "showing the role", func() bool {
 		var out strings.Builder
-		return writeStatus(&out, late.status(t)) == nil && strings.Contains(strings.Join(strings.Fields(out.String()), " "), "IN EFFECT p prefill nixl")
+		return statusview.Write(&out, late.status(t), statusview.Options{}) == nil && strings.Contains(strings.Join(strings.Fields(out.String()), " "), "IN EFFECT p prefill nixl")
 	})
 }
 

@@ -74,7 +74,7 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 			}
 			by := map[bool]string{true: "events", false: "peer gw-0"}[all]
 			nodes[1].eventually(t, "told by "+by, func() bool { return nodes[1].status(t).Index.Sources[0].By == by })
-			out, errs, code := kvca(t, "", "status", "--admin", nodes[1].AdminURL())
+			out, errs, code := kvca(t, "", "status", "--details", "--admin", nodes[1].AdminURL())
 			if code != 0 || !strings.Contains(out, "precise index") || !strings.Contains(out, by) {
 				t.Errorf("status: %q, errors %q", out, errs)
 			}

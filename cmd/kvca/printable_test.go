@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/cmd/kvca/internal/statusview"
 )
 
 // hostile clears the screen, names the window, forges a row of a table, turns the
@@ -58,7 +60,7 @@ func hostileNode(t *testing.T, status int) string {
 func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
 	good, bad := hostileNode(t, http.StatusOK), hostileNode(t, http.StatusTeapot)
 	for _, args := range [][]string{
-		{"status", "--admin", good}, {"status", "--admin", good, "--json"}, {"explain", "--admin", good}, {"explain", "--admin", good, "--json"}, {"status", "--admin", bad}, {"explain", "--admin", bad},
+		{"status", "--admin", good, "--details"}, {"status", "--admin", good, "--json"}, {"explain", "--admin", good}, {"explain", "--admin", good, "--json"}, {"status", "--admin", bad}, {"explain", "--admin", bad},
 	} {
 		out, errs, _ := kvca(t, aChat, args...)
 		if all := out + errs; strings.ContainsAny(all, commands) || strings.Contains(all, "\ngpu-9") || !strings.Contains(all, `\u001b[2J`) {
@@ -72,10 +74,10 @@ func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
 		}
 	}
 	for _, url := range []string{good, bad} {
-		p := statusScreen{at: time.Now(), width: 500, height: 50}
-		p.status, _, p.fault = fetchStatus(t.Context(), adminClient{base: url})
+		p := statusview.Screen{At: time.Now(), Options: statusview.Options{Width: 500}, Height: 50}
+		p.Status, _, p.Fault = fetchStatus(t.Context(), adminClient{base: url})
 		var screen bytes.Buffer
-		if err := draw(&screen, p.lines()); err != nil {
+		if err := draw(&screen, p.Lines()); err != nil {
 			t.Fatal(err)
 		}
 		if text := screen.String(); strings.Contains(text, "\x1b[2J") || strings.ContainsAny(text, "\x07\u202e\u009b\x7f") {

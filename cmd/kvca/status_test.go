@@ -49,6 +49,10 @@ func TestStatusTable(t *testing.T) {
 			{"id":"gpu-3","url":"http://10.1.0.3:8000","models":[],"health":"unhealthy","standing":"unhealthy","last_error":"health check answered 404","owner":"gw-1"},
 			{"id":"gpu-4","url":"http://10.1.0.4:8000","models":["a"],"health":"healthy","standing":"broken","owner":"gw-1"}],
 		"findings":[{"kind":"slow_engine","backend":"gpu-1","problem":"gpu-1 is slow.","cost":"That costs.","advice":"Drain it."}],"last_minute_lacks":["gw-2"],
+		"usage":{"total":{"requests":412,"failed":2,"running":24,"waiting":52,"longest_wait_s":130.4},
+			"tenants":[{"name":"batch","requests":22,"failed":2,"refused":7,"prompt_tokens":1200000,"output_tokens":34000,"cached_share":0.02,"waiting":52,"longest_wait_s":130.4,"share":0.75},
+				{"name":"chat","requests":390,"prompt_tokens":81000,"estimated_tokens":500,"cached_share":0.81,"first_token_p90_ms":1210,"share":0.25}],
+			"models":[{"name":"meta-llama/Llama-3.1-8B-Instruct","requests":412,"failed":2,"refused":7,"prompt_tokens":1281000,"first_token_p90_ms":1210,"waiting":52,"share":1}]},
 		"block_map":{"blocks":5,"locations":7,"bytes":88080384,"max_bytes":100663296,"expired":1,"evicted":2,"full":true},
 		"queue":{"waiting":6},"reservations":{"held":3,"granted":10,"refused":1,"degraded":2},"divergence":{"gw-2":40,"gw-3":0}}`)
 	out, errs, code := kvca(t, "", "status", "--admin", admin)
@@ -56,6 +60,9 @@ func TestStatusTable(t *testing.T) {
 		t.Fatal(errs)
 	}
 	golden(t, "testdata/status.txt", out)
+	t.Setenv("COLUMNS", "80")
+	out, _, _ = kvca(t, "", "status", "--details", "--admin", admin)
+	golden(t, "testdata/status_details.txt", out)
 	out, _, code = kvca(t, "", "status", "--json", "--admin", strings.TrimPrefix(admin, "http://"))
 	if code != 0 || !json.Valid([]byte(out)) {
 		t.Errorf("code %d, output %q", code, out)
@@ -103,7 +110,7 @@ func TestToolsReadTheNode(t *testing.T) {
 		t.Errorf("explain --json: %q, errors %q", out, errs)
 	}
 	out, errs, code = kvca(t, "", "status", "--admin", r.AdminURL())
-	for _, want := range []string{"ready         yes", "MEMBER", "alive", "sim-0", "healthy"} {
+	for _, want := range []string{"All is well: 2 backends, 1 node.", "MODEL  REQUESTS", "MEMBER", "alive", "sim-0", "healthy"} {
 		if code != 0 || !strings.Contains(out, want) {
 			t.Errorf("status: no %q in %q, errors %q", want, out, errs)
 		}
@@ -111,5 +118,13 @@ func TestToolsReadTheNode(t *testing.T) {
 	_, errs, code = kvca(t, `{"model":"none"}`, "explain", "--admin", r.AdminURL())
 	if code != 1 || !strings.Contains(errs, "404") || !strings.Contains(errs, "does not exist") {
 		t.Errorf("explain of an unknown model: code %d, errors %q", code, errs)
+	}
+}
+
+func TestDrawingAgainDoesNotClearTheScreen(t *testing.T) {
+	var out bytes.Buffer
+	err := onScreen(&out, func() error { return draw(&out, []string{"one", "two"}) })
+	if want := enterScreen + home + "one" + restOfLine + "\r\n" + "two" + restOfLine + restBelow + leaveScreen; err != nil || out.String() != want {
+		t.Errorf("%v, drew %q, want %q", err, out.String(), want)
 	}
 }

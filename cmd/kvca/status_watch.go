@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/cmd/kvca/internal/statusview"
 	"kvca/proxy/timing"
 
 	"github.com/urfave/cli/v2"
@@ -54,30 +55,22 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// showBlock shows the status and, where the node counts it, its traffic.
+// showBlock shows the status and the time.
 func showBlock(c *cli.Context) error {
 	if err := showStatus(c); err != nil || c.Bool("json") {
 		return err
 	}
-	lines := []string{""}
-	if t := fetchTraffic(c.Context, newAdminClient(c)); t != nil {
-		lines = append(lines, trafficLines(t)...)
-	}
-	lines = append(lines, time.Now().Format(time.DateTime), "")
-	_, err := fmt.Fprintln(c.App.Writer, strings.Join(lines, "\n"))
+	_, err := fmt.Fprintf(c.App.Writer, "\n%s\n\n", time.Now().Format(time.DateTime))
 	return err
 }
 
 // drawStatus draws one screen. It shows errors instead of failing, since the node may be
 // restarting.
 func drawStatus(c *cli.Context, out *os.File) error {
-	p := statusScreen{at: time.Now()}
-	p.width, p.height, _ = terminalSize(out)
-	p.status, _, p.fault = fetchStatus(c.Context, newAdminClient(c))
-	if p.fault == nil {
-		p.traffic = fetchTraffic(c.Context, newAdminClient(c))
-	}
-	return draw(out, p.lines())
+	screen := statusview.Screen{At: time.Now(), Options: statusview.Options{Details: c.Bool("details")}}
+	screen.Width, screen.Height, _ = terminalSize(out)
+	screen.Status, _, screen.Fault = fetchStatus(c.Context, newAdminClient(c))
+	return draw(out, screen.Lines())
 }
 
 // Terminal control sequences; see ECMA-48 and xterm's ctlseqs.

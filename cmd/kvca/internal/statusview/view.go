@@ -1,0 +1,77 @@
+// Package statusview lays out a node's status for a terminal: once in full ([Write]), or as a frame of
+// kvca status --watch ([Screen]). It prints texts as they are, so the caller must have escaped them.
+package statusview
+
+import (
+	"io"
+	"math"
+	"strings"
+
+	"kvca/proxy"
+)
+
+// maxUsageRows bounds the tenants and the models that are listed without details.
+const maxUsageRows = 20
+
+// Options say how a status is shown.
+type Options struct {
+	// Width is the terminal's, in characters. 0 is unlimited.
+	Width int
+	// Details adds the router's internals, and lists every tenant and model.
+	Details bool
+}
+
+// Write prints the summary, the tenants and the models, and then the findings and the fleet.
+func Write(out io.Writer, s *proxy.Status, o Options) error {
+	p, usageRows := newPage(o.Width), maxUsageRows
+	if o.Details {
+		usageRows = math.MaxInt - 1
+	}
+	p.summary(s)
+	p.usage(s.Usage, usageRows)
+	p.shares(s, usageRows)
+	p.sessions(&s.Sessions)
+	p.findings(s)
+	p.groups(s)
+	p.lastMinute(s)
+	p.table(backendTitles, rowsOf(s.Backends, backendRow))
+	p.notes(backendProblems(s))
+	p.roles(s)
+	p.discovery(s)
+	p.table(memberTitles, rowsOf(s.Members, memberRow))
+	if o.Details {
+		p.details(s)
+	}
+	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
+	return err
+}
+
+// summary adds the line that the dashboard has too, the further problems, and the node's name.
+func (p *page) summary(s *proxy.Status) {
+	summary := s.Summary
+	if summary == nil {
+		summary = proxy.Summarize(s)
+	}
+	p.text("%s", summary.Text)
+	problems := summary.Problems
+	if summary.Level != "well" && len(problems) > 0 {
+		problems = problems[1:] // the line has it
+	}
+	for _, problem := range problems[:min(len(problems), p.maxRows)] {
+		p.text("%s", problem)
+	}
+	state := "ready"
+	if !s.Ready {
+		state = "not ready"
+	}
+	p.text("Node %s of cluster %s, version %s, is %s.", s.Node, s.Cluster, s.Version, state)
+}
+
+func (p *page) findings(s *proxy.Status) {
+	for _, f := range s.Findings {
+		p.paragraph()
+		p.text("%s: %s", f.Kind, f.Problem)
+		p.text("  Cost: %s", f.Cost)
+		p.text("  What to do: %s", f.Advice)
+	}
+}

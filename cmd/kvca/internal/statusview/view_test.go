@@ -1,0 +1,89 @@
+package statusview
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"kvca/proxy"
+)
+
+func written(t *testing.T, s *proxy.Status, o Options) string {
+	t.Helper()
+	var out strings.Builder
+	if err := Write(&out, s, o); err != nil {
+		t.Fatal(err)
+	}
+	return out.String()
+}
+
+func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
+	for _, c := range []struct {
+		status, want string
+		detail       bool
+	}{
+		{status: `{"summary":{"level":"fault","text":"The node's line","problems":[{"text":"one"},{"level":"warning","text":"two"}]}}`, want: "The node's line Warning: two"},
+		{status: `{"node":"gw-1","not_ready":"it has no backend"}`, want: "gw-1 is not ready: it has no backend"},
+		{
+			status: `{"discovery":[{"source":"k8s://a","state":"unreachable","backends":2,"error":"refused","borrowed_from":"gw-2","models":["llama"]}]}`,
+			want:   "k8s://a unreachable 2 never llama k8s://a: refused k8s://a: the list of gw-2",
+		},
+		{status: `{"picker_refusals":[{"reason":"no_path","streams":5,"from":"a:4711","message":"want :path"}]}`, want: "5 streams as no_path, the latest from a:4711: want :path"},
+		{status: `{"queue":{"shares":[{"model":"m","slots":8,"tenant":"team","class":1,"weight":2,"reserved":2,"held":3,"waiting":7,"due":4}]}}`, want: "SHARE DUE m team 1 2 2 3 of 8 7 38% 50%"},
+		{status: `{"queue":{"problem":"set --max-active"}}`, want: "Warning: set --max-active"},
+		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "gw-2: no answer, or an earlier version. MODEL REQUESTS"},
+		{
+			status: `{"backends":[{"id":"a","capacity":{"kind":{"value":"slots","from":"engine"},"slots":{"value":2,"from":"configured"},"loaded_models":{"value":["m"],"from":"engine"}}}]}`,
+			want:   "a slots (engine) - 2 (configured) - - m", detail: true,
+		},
+		{
+			status: `{"backends":[{"id":"plain"},{"id":"wide","ranks":[{"requests":3,"cache_tokens":500},{"rank":1,"requests":7}]}]}`,
+			want:   "REQUESTS ON EACH wide 2 500 3, 7", detail: true,
+		},
+		{status: `{"reservations":{"held":3}}`, want: "reservations: 3 held", detail: true},
+	} {
+		var s proxy.Status
+		if err := json.Unmarshal([]byte(c.status), &s); err != nil {
+			t.Fatal(err)
+		}
+		for _, details := range []bool{false, true} {
+			got := strings.Join(strings.Fields(written(t, &s, Options{Details: details})), " ")
+			if strings.Contains(got, c.want) != (details || !c.detail) {
+				t.Errorf("with details %v, and looking for %q: %s", details, c.want, got)
+			}
+		}
+	}
+}
+
+func TestWriteLosesNoWordAndPartsNoFigureInANarrowTerminal(t *testing.T) {
+	s := busy(3, 2)
+	s.Findings = []proxy.Finding{{Kind: "slow_engine", Problem: strings.Repeat("It takes 22.0 s, not less. ", 20)}}
+	whole := written(t, s, Options{Details: true})
+	for width := 40; width <= 120; width++ {
+		text := written(t, s, Options{Width: width, Details: true})
+		tooWide := slices.ContainsFunc(strings.Split(text, "\n"), func(line string) bool { return len(line) > width })
+		lost := slices.ContainsFunc(strings.Fields(whole), func(word string) bool { return !strings.Contains(text, word) })
+		if tooWide || lost || strings.Count(text, "22.0 s") != strings.Count(whole, "22.0 s") {
+			t.Fatalf("at %d columns:\n%s", width, text)
+		}
+	}
+}
+
+func TestWriteListsAllTenantsOnlyAsDetails(t *testing.T) {
+	s := busy(50, 1)
+	if text := written(t, s, Options{}); strings.Count(text, "team-") != maxUsageRows || !strings.Contains(text, "... 30 more tenants") {
+		t.Errorf("got:\n%s", text)
+	}
+	if n := strings.Count(written(t, s, Options{Details: true}), "team-"); n != 50 {
+		t.Errorf("the details have %d of 50 tenants", n)
+	}
+}
+
+func TestShortCountTakesSixCharactersAtMost(t *testing.T) {
+	for n, want := range map[int64]string{0: "0", 9999: "9999", 12_345: "12.3k", 999_949: "999.9k", 999_951: "1.0M", 1 << 62: "4.6E"} {
+		if got := shortCount(n); got != want {
+			t.Errorf("%d is %s, want %s", n, got, want)
+		}
+	}
+}
