@@ -32,7 +32,7 @@ type Traffic struct {
 	PromptTokens int64 `json:"prompt_tokens"`
 	CachedTokens int64 `json:"cached_tokens"`
 	OutputTokens int64 `json:"output_tokens"`
-	// P50 and P90 are the time to the first byte, within 7 %; null where there was
+	// P50 and P90 are the time to a stream's first token, within 7 %; null where there was
 	// none.
 	P50      *float64 `json:"ttft_p50_ms"`
 	P90      *float64 `json:"ttft_p90_ms"`

@@ -219,9 +219,12 @@ func (b *tab) await(expression string) {
 
 const isLive = `document.getElementById('connection')?.dataset.state === 'live'`
 
+// awaitLive waits for the node's first answer, and opens the fold of the router's internals.
 func (b *tab) awaitLive() {
 	b.Helper()
 	b.await(isLive)
+	b.js(`document.getElementById('internals').open = true`, nil)
+	b.await(`document.querySelector('#map .node') && document.getElementById('decisions-note').textContent`)
 }
 
 // shot keeps a picture of the page where KVCA_SCREENSHOTS names a folder; whole is

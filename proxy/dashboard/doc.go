@@ -12,12 +12,12 @@
 //	app.js        puts the parts together         poll.js     asks, backs off, pauses when hidden
 //	api.js        requests, errors, the token     series.js   ten minutes of seconds, in place
 //	dom.js        elements, lists by key          format.js   numbers for people
-//	attention.js  what is wrong, in sentences     tiles.js    figures and charts
+//	attention.js  the summary and the problems     tiles.js    figures and charts
 //	map.js        nodes and what they own         backends.js the table, drain and undrain
 //	decisions.js  the last ones, in detail        explain.js  asks for a decision
-//	limits.js     tenants, index, this node       theme.js    light, dark
-//	discovery.js  sources and their errors        models.js   traffic by model
-//	findings.js   the node's diagnoses
+//	limits.js     slots, limits, index            theme.js    light, dark
+//	discovery.js  sources and their errors        usage.js    tenants and models
+//	findings.js   the node's diagnoses            nodes.js    the table of nodes
 //
 // The page keeps ten minutes of seconds in arrays of fixed length, at most 200
 // decisions, and the last status; tables show a page of rows at a time. One request of

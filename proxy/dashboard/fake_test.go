@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/internal/accounting"
+	"kvca/proxy/internal/clusterstatus"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -233,11 +235,31 @@ func (f *fakeNode) status() object {
 			{"tenant": "research", "owner": "gw-2", "limit": object{"requests_per_second": 20, "tokens_per_second": 200_000, "concurrent": 64}, "here": object{"requests_per_second": 4.2, "tokens_per_second": 31_000, "concurrent": 12}},
 			{"tenant": "product", "model": "llama", "owner": "gw-1", "limit": object{"concurrent": 8}, "here": object{"concurrent": 2}, "cluster": object{"concurrent": 6}},
 		}
-		s["queue"] = object{"waiting": 2}
+		s["queue"] = object{"waiting": 2, "shares": []object{{"model": "llama", "slots": 32, "tenant": "research", "class": 5, "weight": 1, "reserved": 0, "held": 23, "waiting": 2, "due": 24}}}
 		s["index"] = f.index()
 	}
+	s["usage"] = f.usage()
 	maps.Copy(s, f.extra)
+	var typed clusterstatus.Status
+	if text, _ := json.Marshal(s); json.Unmarshal(text, &typed) != nil {
+		panic("the fake's status is none of a node")
+	}
+	s["summary"] = clusterstatus.Summarize(&typed)
 	return s
+}
+
+func (f *fakeNode) usage() *accounting.Overview {
+	if f.backends == 0 {
+		return &accounting.Overview{Tenants: []accounting.Row{}, Models: []accounting.Row{}}
+	}
+	total := accounting.Row{
+		Requests: 2400, Refused: 11, PromptTokens: 9_100_000, OutputTokens: 288_000,
+		CachedShare: new(.82), FirstTokenP50: new(61.), FirstTokenP90: new(138.), Running: 23, Share: new(1.),
+	}
+	tenant, model := total, total
+	tenant.Name = "research"
+	model.Name = "llama-3.1-8b-instruct"
+	return &accounting.Overview{Tenants: []accounting.Row{tenant}, Models: []accounting.Row{model}, Total: total}
 }
 
 func (f *fakeNode) index() object {

@@ -31,7 +31,7 @@ func newLive() (*History, *clock) {
 func sampleRecord() *observe.Record {
 	return &observe.Record{
 		ID: "req-1", Endpoint: "/v1/chat/completions", Model: "m", Tenant: "t", Status: 200, Attempts: 1,
-		FirstByte: 50 * time.Millisecond, Duration: time.Second, PromptTokens: 100, CachedTokens: 60, OutputTokens: 10,
+		Streamed: true, FirstByte: 50 * time.Millisecond, Duration: time.Second, PromptTokens: 100, CachedTokens: 60, OutputTokens: 10,
 		Decision: &router.Decision{Reason: router.ReasonHit, Backend: "b", ChainBlocks: 4, MatchedBlocks: 3},
 	}
 }

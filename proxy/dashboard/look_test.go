@@ -40,7 +40,8 @@ func TestALargeClusterIsShown(t *testing.T) {
 		`document.querySelectorAll('#tiles canvas').length`:              "6",
 		`document.querySelectorAll('#decision-list tbody tr').length`:    "14",
 		`document.querySelectorAll('#sources tbody tr').length`:          "12",
-		`document.querySelector('#attention .bad .mark').textContent`:    "Fault",
+		`document.querySelector('#attention .bad').textContent`:          "Fault: gw-3 is suspect (1 of 4 problems)",
+		`document.querySelector('#slots tbody').innerText`:               "research\tllama\t5\t1\t0\t23 of 32\t2\t72 %\t75 %",
 		`document.querySelector('#pager span').textContent`:              "1 to 25 of 240",
 		`document.querySelectorAll('#tenants tbody tr').length`:          "2",
 		`document.querySelector('#tiles .value').textContent !== '–'`:    "true",
@@ -112,12 +113,12 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 	b := openFake(t, newFake(t, 3, 8, ill), view{width: 1400, height: 900})
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#decision-list tbody tr').length > 0`)
-	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row] > span:first-child", "#backend-list th button", "#backend-list td:nth-child(6)"} {
+	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row]", "#backend-list th button", "#backend-list td:nth-child(6)"} {
 		if got := b.text(lines + fmt.Sprintf("(%q)", part)); got != "1" {
 			t.Errorf("%s takes %s lines", part, got)
 		}
 	}
-	for _, part := range []string{"members", "decision-list", "backend-list"} {
+	for _, part := range []string{"tenant-usage", "members", "links", "decision-list", "backend-list"} {
 		if got := b.text(fmt.Sprintf(`(({scrollWidth, clientWidth}) => scrollWidth - clientWidth)(document.getElementById(%q))`, part)); got != "0" {
 			t.Errorf("%s is %s px wider than its place", part, got)
 		}
@@ -396,10 +397,6 @@ func TestSentencesSayOneThing(t *testing.T) {
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss', chain_blocks: 2, matched_blocks: 0}))`: "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which has 2 blocks.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss'}))`:                                     "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which is shorter than a block.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
-		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], sessions: {models: [{model: 'm', running: 14, waiting: 26, longest_wait_s: 61.2}]}}).map((f) => f.text).join('. '))`: "m: sessions " +
-			"take turns at the caches: 14 running, 26 waiting, the longest for 61 s",
-		`import('/page/attention.js').then((m) => { const [f] = m.attention({ready: true, members: [], backends: []}, {degraded: 8}); return f.word + ': ' + f.text; })`: "Note: 8 requests placed in the last minute " +
-			"without asking the node that counts the backend's load: harmless unless it lasts",
 	} {
 		var got string
 		if b.js(expression, &got); got != want {

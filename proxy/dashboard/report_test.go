@@ -18,7 +18,7 @@ func busyHistory(now int64, model string, requests int, firstByte time.Duration)
 	clock := now - 1
 	h := NewHistory(HistoryConfig{Now: func() time.Time { return time.Unix(clock, 0) }, InFlight: func() int64 { return 2 }})
 	for range requests {
-		h.Ended(&observe.Record{Model: model, Status: 200, FirstByte: firstByte, PromptTokens: 100, CachedTokens: 25})
+		h.Ended(&observe.Record{Model: model, Status: 200, Streamed: true, FirstByte: firstByte, PromptTokens: 100, CachedTokens: 25})
 	}
 	clock = now
 	return h
@@ -84,29 +84,21 @@ func FuzzAddPeer(f *testing.F) {
 	})
 }
 
-func TestPageShowsTheClustersModelsAsTextAndFitsItsCharts(t *testing.T) {
+func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 	longtest.SkipIfShort(t)
-	const hostile = `<img src=x onerror=alert(1)>`
 	f := newFake(t, 3, 8, func(f *fakeNode) { f.stepped = true })
 	f.set(func() {
 		config := f.live.cfg
 		config.AskPeers = func(_ context.Context, seconds uint16) map[string][]byte {
-			return map[string][]byte{"gw-2": busyHistory(5000, hostile, 600, time.Second).Report(seconds), "gw-3": nil}
+			return map[string][]byte{"gw-2": busyHistory(5000, "m", 600, time.Second).Report(seconds), "gw-3": nil}
 		}
 		f.live = NewHistory(config)
 		f.play(f.clock.Add(20 * time.Second))
 	})
 	b := openFake(t, f, desk)
 	b.awaitLive()
-	for expression, want := range map[string]string{
-		`document.getElementById('coverage').textContent`:                 "Traffic of 2 of 3 nodes: no figures from gw-3.",
-		`document.querySelector('#models tbody th').textContent`:          hostile,
-		`document.querySelector('#models tbody tr').cells[4].textContent`: "25 %",
-		`document.querySelectorAll('#models img').length`:                 "0",
-	} {
-		if got := b.text(expression); got != want {
-			t.Errorf("%s is %s, want %s", expression, got, want)
-		}
+	if got := b.text(`document.getElementById('coverage').innerText`); got != "The charts lack the requests of gw-3." {
+		t.Errorf("the note says %q", got)
 	}
 	// The chart has a figure a tenth of the way in, where a chart of ten minutes has none yet.
 	b.await(`(() => {

@@ -41,7 +41,7 @@ func (s *bucket) add(r *observe.Record) {
 		s.cached += r.CachedTokens
 	}
 	s.output += max(r.OutputTokens, 0)
-	if r.FirstByte > 0 {
+	if r.Streamed && r.FirstByte > 0 { // the first byte of another answer comes with its last token
 		s.firstByte.add(r.FirstByte)
 	}
 	if d := r.Decision; d != nil {

@@ -29,7 +29,7 @@ func (n *Node) openObservers() error {
 	s, w := n.settings, &n.observers
 	history := dashboard.HistoryConfig{
 		InFlight: func() int64 { return n.proxy.InFlight() },
-		Queued:   func() int64 { return n.services.Queue.WaitingAll() },
+		Queued:   func() int64 { return n.services.Queue.WaitingAll() + n.services.SessionQueue.WaitingAll() },
 	}
 	if n.peers != nil {
 		history.AskPeers = n.peers.traffic.Ask

@@ -8,19 +8,21 @@ import { Discovery } from './discovery.js';
 import { $, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
 import { showFindings } from './findings.js';
-import { timeOf } from './format.js';
+import { names, timeOf } from './format.js';
 import { Groups } from './groups.js';
 import { Limits } from './limits.js';
 import { ClusterMap } from './map.js';
-import { Models } from './models.js';
+import { Nodes } from './nodes.js';
 import { Poller } from './poll.js';
 import { Series } from './series.js';
 import { nextTheme, onTheme, theme } from './theme.js';
 import { Tiles } from './tiles.js';
+import { Usage } from './usage.js';
 
 const series = new Series();
 const tiles = new Tiles(series);
-const models = new Models();
+const usage = new Usage();
+const nodes = new Nodes();
 const decisions = new Decisions();
 const discovery = new Discovery();
 const explain = new Explain();
@@ -30,11 +32,10 @@ const groups = new Groups((words) => backends.find(words));
 const map = new ClusterMap((owner) => backends.find(`owner:${owner}`));
 
 let status = null;
-let minute = null;
 
-// A status of a thousand backends is half a megabyte: it can be three seconds old.
+// A status of a thousand backends or tenants is half a megabyte: it can be three seconds old.
 const large = 300;
-const statusIsDue = (turn) => !status || status.backends.length < large || turn % 3 === 0;
+const statusIsDue = (turn) => !status || status.backends.length + status.usage.tenants.length < large || turn % 3 === 0;
 
 // Seconds that are asked for again, in case a peer's answer was late.
 const overlap = 3;
@@ -42,13 +43,12 @@ const overlap = 3;
 async function round(signal, turn) {
   const [live, recent, said] = await Promise.all([
     askIfThere(`/live?scope=cluster&since=${Math.max(series.newest - overlap, 0)}`, { signal }),
-    askIfThere(decisions.path(), { signal }),
+    $('internals').open ? askIfThere(decisions.path(), { signal }) : null, // the node then lists candidates, which costs time
     statusIsDue(turn) ? ask('/cluster/status', { signal }) : null,
   ]);
   if (said) showStatus(said);
   if (live) showLive(live);
   if (recent) decisions.take(recent);
-  showAttention(status, minute);
 }
 
 function showStatus(said) {
@@ -58,6 +58,9 @@ function showStatus(said) {
   setText($('node'), said.node);
   setText($('where'), `${said.cluster}, ${said.ready ? 'ready' : 'not ready'}`);
   setText($('version'), `KVCA ${said.version}`);
+  showAttention(said);
+  usage.update(said);
+  nodes.update(said);
   showFindings(said, (id) => backends.find(id));
   groups.update(said);
   backends.update(said);
@@ -68,11 +71,12 @@ function showStatus(said) {
 }
 
 function showLive(live) {
-  minute = live.last_minute;
+  const missing = live.missing_nodes ?? [];
+  setText($('coverage'), `The charts lack the requests of ${names(missing)}.`);
+  setHidden($('coverage'), !missing.length);
   series.take(live);
-  tiles.update(minute);
-  models.update(live);
-  decisions.showReasons(minute);
+  tiles.update(status.usage.total);
+  decisions.showReasons(live.last_minute);
 }
 
 const words = { live: 'Live', failing: 'No answer', locked: 'Token needed', paused: 'Paused' };
@@ -117,6 +121,13 @@ $('forget').addEventListener('click', () => {
   poller.now();
 });
 $('retry').addEventListener('click', () => poller.now());
+
+// Not every browser opens a fold for a link into it.
+function openFoldOf(hash) {
+  if (document.getElementById(hash.slice(1))?.closest('#internals')) $('internals').open = true;
+}
+document.addEventListener('click', (event) => openFoldOf(event.target.closest('a')?.getAttribute('href') ?? ''));
+openFoldOf(location.hash);
 
 const showTheme = () => setText($('theme'), `Theme: ${theme()}`);
 $('theme').addEventListener('click', nextTheme);

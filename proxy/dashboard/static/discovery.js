@@ -37,20 +37,3 @@ export class Discovery {
       (row, s) => cells(s).forEach((text, i) => setText(row.cells[i + 1], text)));
   }
 }
-
-/**
- * Lists the sources that need attention. A missing service does only while the node lacks backends,
- * because the chart looks for two services by default.
- * @param {{discovery?: Source[], backends: object[], not_ready?: string}} status
- * @returns {{level: string, text: string, at: string}[]}
- */
-export function discoveryProblems({ discovery = [], backends, not_ready: notReady }) {
-  const lacksBackends = !backends.length || Boolean(notReady);
-  const found = discovery
-    .filter((s) => s.error && (s.state !== 'missing' || lacksBackends))
-    .map((s) => ({ level: s.backends ? 'warn' : 'bad', text: `${s.source}: ${s.error}`, at: '#discovery' }));
-  if (discovery.length && !backends.length && !found.length) {
-    found.push({ level: 'warn', text: 'No discovery source lists a ready backend', at: '#discovery' });
-  }
-  return found;
-}

@@ -1,7 +1,7 @@
-// Tenants and their limits, the KV index, and what this node holds.
+// Tenants' slots and limits, the KV index, and what this node holds.
 
 import { $, facts, h, keyed, setHidden, setText, table, whole } from './dom.js';
-import { bytes, count, names, none, plural, rate, share } from './format.js';
+import { bytes, count, names, none, rate, share } from './format.js';
 
 const shown = 50;
 
@@ -17,6 +17,11 @@ const indexWords = {
 
 export class Limits {
   constructor() {
+    this.slots = table('Slots of each tenant on all nodes', [
+      { title: 'Tenant' }, { title: 'Slots of' },
+      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting', 'Share', 'Due'].map((title) => ({ title, num: true })),
+    ]);
+    $('slots').append(this.slots.element);
     this.tenants = table('Tenants with limits: used of what they may, by this node, or by all where this node is the owner', [
       { title: 'Tenant' }, { title: 'Owner', minor: true }, { title: 'Requests/s', num: true }, { title: 'Tokens/s', num: true },
       { title: 'At once', num: true },
@@ -32,17 +37,27 @@ export class Limits {
   }
 
   update(status) {
+    this.showSlots(status.queue?.shares ?? []);
     this.showTenants(status);
     this.showNode(status);
     this.showIndex(status.index ?? { status: 'disabled' });
   }
 
+  showSlots(shares) {
+    setHidden($('slots'), !shares.length);
+    keyed(this.slots.body, shares.slice(0, 4 * shown), (s) => `${s.model}\n${s.group ?? ''}\n${s.tenant}`,
+      (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.tenant) }, s.tenant || '(none)'), h('td', null, s.group ? `${s.model} (${s.group})` : s.model),
+        Array.from({ length: 7 }, () => h('td', { class: 'num' }))),
+      (row, s) => [s.class, s.weight, count(s.reserved), `${count(s.held)} of ${count(s.slots)}`, count(s.waiting), share(s.held / s.slots), share(s.due / s.slots)]
+        .forEach((text, i) => setText(row.cells[i + 2], text)));
+  }
+
   // A node without tenants that have limits has no such list.
   showTenants({ limits, queue }) {
-    const waiting = queue?.waiting ?? 0;
-    setHidden($('limits'), !limits?.length && !waiting);
     const list = limits ?? [];
-    setText($('limits-note'), `${plural(list.length, 'limit')} in use; ${plural(waiting, 'request')} waiting for a turn`);
+    setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
+    setHidden($('tenants'), !list.length);
+    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Due is a tenant's fair share, or less if it sends too few requests to fill that." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {

@@ -171,15 +171,14 @@ export class ClusterMap {
       if (box) choose(box.dataset.owner);
     });
     new ResizeObserver(() => this.last && this.update(this.last)).observe($('map'));
-    this.members = table('Nodes of the cluster as this one sees them', [
-      { title: 'Node' }, { title: 'State' }, { title: 'Link' }, { title: 'Round trip', num: true }, { title: 'Lag', num: true },
-      { title: 'Owns', num: true }, { title: 'Holds', num: true }, { title: 'Divergence', num: true }, { title: 'Differs in' },
+    this.members = table('Links to the other nodes', [
+      { title: 'Node' }, { title: 'Round trip', num: true }, { title: 'Lag', num: true },
+      { title: 'Owns', num: true }, { title: 'Holds', num: true }, { title: 'Divergence', num: true },
     ]);
-    $('members').append(this.members.element);
+    $('links').append(this.members.element);
   }
 
   update(status) {
-    if (!this.last) $('members').parentElement.open = status.members.length <= 8;
     this.last = status;
     const width = $('map').clientWidth - 4; // room for a focus ring
     if (width <= 0) return;
@@ -196,7 +195,6 @@ export class ClusterMap {
     setHidden($('legend'), plan.cells.named);
     setHidden($('grouped'), plan.group === 1);
     setText($('grouped'), `a square stands for ${plan.group} backends, the worst of them shown`);
-    setText($('cluster-note'), noteOf(status));
     this.showMembers(status);
   }
 
@@ -208,23 +206,14 @@ export class ClusterMap {
   }
 
   showMembers(status) {
-    const figures = ['', '', 'num', 'num', 'num', 'num', 'num', ''];
     const ofPeer = (m, text) => (m.link === 'self' ? '' : text);
     keyed(this.members.body, status.members, (m) => m.name,
-      (m) => h('tr', null,
-        h('th', { scope: 'row' }, h('span', { class: whole(m.name) }, m.name), h('span', { class: 'address' })), figures.map((c) => h('td', { class: c || null }))),
+      (m) => h('tr', null, h('th', { scope: 'row', class: whole(m.name) }, m.name), Array.from({ length: 5 }, () => h('td', { class: 'num' }))),
       (row, m) => {
-        setText(row.cells[0].lastElementChild, m.address);
         [
-          m.state + (m.ready ? '' : ', not ready'), m.link + (m.dirty ? ', repairing' : ''), ofPeer(m, millis(m.rtt_ms)), ofPeer(m, millis(m.lag_ms)),
-          count(m.owned), count(m.held), ofPeer(m, count(status.divergence?.[m.name] ?? 0)), m.differs,
+          ofPeer(m, millis(m.rtt_ms)), ofPeer(m, millis(m.lag_ms)),
+          count(m.owned), count(m.held), ofPeer(m, count(status.divergence?.[m.name] ?? 0)),
         ].forEach((text, i) => setText(row.cells[i + 1], text ?? ''));
       });
   }
-}
-
-function noteOf(status) {
-  const alive = status.members.filter((m) => m.state === 'alive').length;
-  const of = status.members.length === 1 ? 'One node' : `${count(alive)} of ${plural(status.members.length, 'node')} alive`;
-  return `${of}, ${plural(status.backends.length, 'backend')}. A box is a node with the backends that it owns.`;
 }

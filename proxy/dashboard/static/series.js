@@ -3,7 +3,7 @@
 export const WINDOW = 600;
 const smooth = 10; // seconds that a share or a mean is of: of one second it jumps
 
-const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'p50', 'p90', 'inFlight', 'queued'];
+const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'p50', 'p90', 'inFlight', 'queued', 'running'];
 const smoothed = ['errors', 'refused', 'p50', 'p90'];
 
 export class Series {
@@ -42,6 +42,7 @@ export class Series {
   put(i, s, underWay) {
     this.inFlight[i] = s.in_flight;
     this.queued[i] = s.queued;
+    this.running[i] = Math.max(s.in_flight - s.queued, 0);
     if (underWay) return;
     this.requests[i] = s.requests;
     this.errors[i] = s.errors;

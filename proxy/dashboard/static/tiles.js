@@ -13,36 +13,36 @@ const font = '11px system-ui, sans-serif';
 const kinds = [
   {
     title: 'Requests a second', lines: [['requests', 'accent']], show: rate, floor: 1,
-    now: (s) => [rate(s.series.rate('requests', 10)), `${count(s.minute?.requests)} in the last minute`],
+    now: (s) => [rate(s.series.rate('requests', 10)), `${count(s.total.requests)} in the last minute`],
   },
   {
     title: 'First token, median', lines: [['p50Smooth', 'accent'], ['p90Smooth', 'second']], show: millis, floor: 10,
-    now: (s) => [millis(s.minute?.ttft_p50_ms), `90th percentile ${millis(s.minute?.ttft_p90_ms)}`],
+    now: (s) => [millis(s.total.first_token_p50_ms), firstTokenNote(s.total)],
   },
   {
     title: 'From cache', lines: [['share', 'accent']], show: share, top: 1,
-    now: (s) => [share(s.minute?.prompt_tokens ? s.minute.cached_tokens / s.minute.prompt_tokens : NaN), hitNote(s.minute)],
+    now: (s) => [share(s.total.cached_share), hitNote(s.total)],
   },
   {
-    title: 'In flight', lines: [['inFlight', 'accent']], show: count, floor: 4,
-    now: (s) => [count(s.series.inFlight.at(-1)), 'being served now'],
+    title: 'Running', lines: [['running', 'accent']], show: count, floor: 4,
+    now: (s) => [count(s.total.running), 'at the engines now'],
   },
   {
     title: 'Waiting', lines: [['queued', 'accent']], show: count, floor: 4,
-    now: (s) => [count(s.series.queued.at(-1)), 'for their turn now'],
+    now: (s) => [count(s.total.waiting), 'in the gateway now'],
   },
   {
     title: 'Errors a second', lines: [['errorsSmooth', 'bad'], ['refusedSmooth', 'second']], show: rate, floor: 1,
-    now: (s) => [rate(s.series.rate('errors', 10)), errorNote(s.minute)],
+    now: (s) => [rate(s.series.rate('errors', 10)), `${count(s.total.failed)} failed, ${count(s.total.refused)} refused`],
   },
 ];
 
-function hitNote(minute) {
-  if (!minute?.requests) return 'no request in a minute';
-  return minute.prompt_tokens ? 'of prompt tokens' : 'engines report none';
+function hitNote(total) {
+  if (!total.requests) return 'no request in a minute';
+  return total.cached_share === null ? 'engines report none' : 'of prompt tokens';
 }
 
-const errorNote = (minute) => (minute ? `${count(minute.errors)} failed, ${count(minute.refused)} refused` : none);
+const firstTokenNote = (total) => (total.first_token_p90_ms === null ? 'no streamed answer' : `90th percentile ${millis(total.first_token_p90_ms)}`);
 
 // Labels less than a minute apart need their seconds.
 const times = (_chart, splits, _axis, _space, step) => splits.map((s) => (step < 60 ? timeOf : minuteOf)(new Date(s * 1000)));
@@ -137,8 +137,9 @@ export class Tiles {
     }
   }
 
-  update(minute) {
-    const state = { series: this.series, minute };
+  // total is that of `usage` in /cluster/status, so that the tiles agree with the tables above them.
+  update(total) {
+    const state = { series: this.series, total };
     this.tiles.forEach((tile) => tile.update(state));
     if ($('minutes').parentElement.open) this.fillMinutes();
   }
