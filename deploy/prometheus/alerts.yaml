@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: "no KV cache events arrive from {{ $labels.backend }}"
           meaning: "The KV index treats this engine's cache as empty while other engines of its model send events."
-          action: "The PROBLEM column of `kvca status` gives the cause. Check the event socket, its port and the engine's --kv-events-config."
+          action: "The PROBLEM column of `kvca status --details` gives the cause. Check the event socket, its port and the engine's --kv-events-config."
       - alert: KVCAMemoryNearBound
         # The block map keeps an eighth of its limit for unanswered requests, so it is full at about 0.87.
         expr: |

@@ -11,7 +11,7 @@ const shown = 14;
 
 const columns = [
   { title: 'Time' }, { title: 'Backend' }, { title: 'Reason' }, { title: 'Matched', num: true },
-  { title: 'First token', num: true }, { title: 'Status', num: true },
+  { title: 'First byte', num: true }, { title: 'Status', num: true },
 ];
 
 export class Decisions {
@@ -133,7 +133,7 @@ function requestFacts(d) {
   const list = [
     ['Request', d.request_id], ['Endpoint', d.endpoint], ['Model', d.alias ? `${d.model}, asked for as ${d.alias}` : d.model],
     ['Status', d.code ? `${d.status}, ${d.code}` : d.status], ['Attempts', d.attempts],
-    ['First token', d.ttft_ms ? millis(d.ttft_ms) : 'none'], ['Duration', millis(d.duration_ms)], ['In the gateway', millis(d.gateway_ms)],
+    ['First byte', d.ttft_ms ? millis(d.ttft_ms) : 'none'], ['Duration', millis(d.duration_ms)], ['In the gateway', millis(d.gateway_ms)],
     ['Prompt tokens', tokens(d.prompt_tokens)], ['Of them cached', tokens(d.cached_tokens)], ['Output tokens', tokens(d.output_tokens)],
   ];
   if (d.queued_ms) list.push(['Waited', millis(d.queued_ms)]);

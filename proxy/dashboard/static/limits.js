@@ -19,7 +19,7 @@ export class Limits {
   constructor() {
     this.slots = table('Slots of each tenant on all nodes', [
       { title: 'Tenant' }, { title: 'Slots of' },
-      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting', 'Share', 'Due'].map((title) => ({ title, num: true })),
+      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting', 'Now', 'Due'].map((title) => ({ title, num: true })),
     ]);
     $('slots').append(this.slots.element);
     this.tenants = table('Tenants with limits: used of what they may, by this node, or by all where this node is the owner', [
@@ -57,7 +57,7 @@ export class Limits {
     const list = limits ?? [];
     setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
     setHidden($('tenants'), !list.length);
-    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Due is a tenant's fair share, or less if it sends too few requests to fill that." : ''));
+    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Now is a tenant's part of the slots. Due is its fair part, or less if it sends too few requests to fill that." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {

@@ -19,9 +19,9 @@ const longWaitS = 10;
 const figures = [
   { title: 'Requests', text: (r) => count(r.requests) },
   { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
-  { title: 'Refused (429)', minor: true, text: (r) => count(r.refused) },
+  { title: 'Refused', minor: true, text: (r) => count(r.refused) },
   { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
-  { title: 'Cached', text: (r) => share(r.cached_share) },
+  { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
   { title: 'First token, median', minor: true, text: (r) => millis(r.first_token_p50_ms) },
   { title: 'First token, p90', text: (r) => millis(r.first_token_p90_ms) },
   { title: 'Waiting', text: (r) => count(r.waiting) },
