@@ -21,16 +21,8 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	return p.turns.RoomForPeer(pool, backends)
 }
 
-// queueLength is the number of waiters.
 // QueueProblem says why the tenants' reserves have no effect, or returns "".
 func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.config().MaxActive) }
-
-func (p *Proxy) queueLength() int64 {
-	if q := p.services.Queue; q != nil {
-		return q.WaitingAll()
-	}
-	return 0
-}
 
 // takeTurn reserves a backend for the next attempt, and makes that the request's ticket. Engines' queues know neither
 // tenants nor deadlines, so the request waits here, for a place in a cache and for a slot. If its model loses all
