@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// moduleWith returns a module whose only exported name is an alias of the internal type T.
+// moduleWith returns a module whose exported names are an alias of the internal type T, and the internal function New.
 func moduleWith(t *testing.T, declarations string) string {
 	t.Helper()
 	tree := t.TempDir()
@@ -16,7 +16,7 @@ func moduleWith(t *testing.T, declarations string) string {
 	}
 	for name, text := range map[string]string{
 		"go.mod":            "module m\ngo 1.24\n",
-		"m.go":              "package m\nimport \"m/internal\"\ntype T = internal.T\n",
+		"m.go":              "package m\nimport \"m/internal\"\ntype T = internal.T\nvar New = internal.New\n",
 		"internal/types.go": "package internal\n" + declarations,
 	} {
 		if err := os.WriteFile(filepath.Join(tree, name), []byte(text), 0o600); err != nil {
@@ -27,14 +27,18 @@ func moduleWith(t *testing.T, declarations string) string {
 }
 
 func TestBreaksBehindAnAliasAreFound(t *testing.T) {
-	const released = "type T struct{ A int; In *U }\ntype U struct{ B int }\nfunc (T) M(n int) {}\n"
+	const released = "type T struct{ A int; In *U }\ntype U struct{ B int }\nfunc (T) M(n int) {}\nfunc New() (t T) { return }\n"
 	release := moduleWith(t, released)
 	for _, c := range []struct{ old, changed, want string }{
 		{"A int", "A, More int", ""},
 		{"n int", "renamed int", ""},
+		{"*U }\ntype U", "*renamed }\ntype renamed", ""},
+		{"In *U", "In []U", "m.T.In is *value"},
+		{"(n int)", "(n *U)", "m.T.M is func(int)"},
 		{"A int", "A int; list []int", "m.T is comparable"},
 		{"A int", "A int64", "m.T.A is int"},
-		{"B int", "C int", "m.T.In's U.B is int"},
+		{"(t T)", "(t U)", "m.New is func() (m.T)"},
+		{"B int", "C int", "m.T.In's value.B is int"},
 		{"(T) M", "(*T) M", " m.T.M is func(int)"},
 	} {
 		var report strings.Builder

@@ -46,12 +46,12 @@ OPTIONS:
 	}
 }
 
-func TestOnlyTheMoveOfAPinnedTypeIsExcused(t *testing.T) {
+func TestOnlyMovedTypesAreLeftToTheOtherCheck(t *testing.T) {
 	for line, want := range map[string]bool{
 		"- ./proxy/backend.Cause: changed from Cause to kvca/proxy/internal/dialect.Cause":         true,
 		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error) Failure":      true,
 		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error, int) Failure": false,
-		"- ./proxy/backend.Origin: changed from Origin to kvca/proxy/internal/upstream.Origin":     false,
+		"- ./proxy/backend.Origin: changed from Origin to kvca/proxy/internal/upstream.Origin":     true,
 		"- ./proxy/backend.Cause: removed": false,
 	} {
 		if got := isMove(line); got != want {

@@ -39,17 +39,13 @@ func compareGoNames(ctx context.Context, w io.Writer, apidiff, releaseTree, curr
 	return errors.New("exported Go names of the release have changed")
 }
 
-// apidiff can't follow a type that has moved and left an alias. For these, proxy/backend/released_test.go
-// holds the fields, methods and constants of the release.
-var (
-	movedType = regexp.MustCompile(`(?:kvca/proxy/internal/\w+\.)?\b(Cause|Delegated|Error|Failure|ModelCard)\b`)
-	changed   = regexp.MustCompile(`^- \./proxy/backend\.\S+: changed from (.*) to (.*)$`)
-)
+var changedType = regexp.MustCompile(`^- \S+: changed from (.*) to (.*)$`)
 
-// isMove reports whether a line of apidiff shows no more than the move of such a type.
+// isMove reports whether a line of apidiff is about a type that has moved into an internal package, or one that mentions
+// such a type. apidiff can't follow the alias that it has left, so compareTypes judges these.
 func isMove(line string) bool {
-	m := changed.FindStringSubmatch(line)
-	return m != nil && movedType.MatchString(m[1]) && m[1] == movedType.ReplaceAllString(m[2], "$1")
+	m := changedType.FindStringSubmatch(line)
+	return m != nil && (m[1] == m[2] || strings.Contains(m[2], "/internal/"))
 }
 
 // runIn returns a program's trimmed standard output, or an error with its standard error.
