@@ -229,6 +229,11 @@ versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engin
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" dynamo
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-vllm
+versus-vllm: build ## KVCA, smg and vllm-router in front of real vLLM with a GPU's timing; takes two hours, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release

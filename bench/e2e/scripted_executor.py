@@ -25,11 +25,6 @@ from vllm.v1.outputs import ModelRunnerOutput  # type: ignore[import-not-found]
 STEP_SECONDS = 0.05
 
 
-def step_seconds(batch: Any) -> float:
-    """Returns how long the step for a SchedulerOutput takes. A model of a GPU's timing belongs here."""
-    return STEP_SECONDS if batch.num_scheduled_tokens else 0
-
-
 @dataclass
 class Answer:
     """The progress of one request."""
@@ -55,11 +50,16 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
         self.flags = Path(os.environ["SCRIPTED_FLAGS"])
         self.answers: dict[str, Answer] = {}
 
-    def begin_answer(self, prompt: list[int]) -> Answer:
+    def begin_answer(self, request: Any) -> Answer:
+        prompt = request.prompt_token_ids
         words = generate_words(self.tokenizer.decode(prompt), self.flags)
         tokens = chain.from_iterable(self.tokenizer.encode(w).ids for w in words)
         end = repeat(self.model_config.hf_config.eos_token_id)
         return Answer(len(prompt), chain(tokens, end))
+
+    def take_time(self, batch: Any, computed: dict[str, int]) -> None:
+        """Spends the time of a step. computed has each request's tokens before it."""
+        time.sleep(STEP_SECONDS if batch.num_scheduled_tokens else 0)
 
     def execute_model(self, batch: Any, non_block: bool = False) -> Any:
         for request in batch.finished_req_ids:
@@ -67,7 +67,7 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
         known = batch.scheduled_cached_reqs
         computed = dict(zip(known.req_ids, known.num_computed_tokens, strict=True))
         for new in batch.scheduled_new_reqs:
-            self.answers[new.req_id] = self.begin_answer(new.prompt_token_ids)
+            self.answers[new.req_id] = self.begin_answer(new)
             computed[new.req_id] = new.num_computed_tokens
         scheduled = batch.num_scheduled_tokens
         self.output = ModelRunnerOutput(
@@ -75,7 +75,7 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
             {request: i for i, request in enumerate(scheduled)},
             [self.answers[r].advance(computed[r] + n) for r, n in scheduled.items()],
         )
-        time.sleep(step_seconds(batch))
+        self.take_time(batch, computed)
         return self.sample_tokens(None, non_block)
 
     def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:

@@ -10,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import HTTPException
+from pathlib import Path
 
 from processes import Testbed, fetch
 from workloads import LOAD_SECONDS, Workload
@@ -20,8 +21,13 @@ STAGGER_SECONDS = 0.1
 
 
 def vocabulary(bed: Testbed) -> list[str]:
+    """Return the words of the testbed's model."""
+    return read_vocabulary(bed.tools / "model")
+
+
+def read_vocabulary(model: Path) -> list[str]:
     """Return words of one token each, which are about as long as the tokens of prose."""
-    tokenizer = json.loads((bed.tools / "model/tokenizer.json").read_text())
+    tokenizer = json.loads((model / "tokenizer.json").read_text())
     tokens = tokenizer["model"]["vocab"]
     return sorted(token[1:] for token in tokens if re.fullmatch("Ġ[a-z]{2,4}", token))
 

@@ -1,4 +1,4 @@
-"""dynamo_model.py DIR writes the tokenizer of Dynamo's mock engines, which need no weights."""
+"""dynamo_model.py DIR writes the tokenizer of Dynamo's mock engines and the timed vLLM, which need no weights."""
 
 import json
 import sys

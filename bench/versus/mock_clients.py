@@ -47,16 +47,17 @@ class Script:
     prompts: list[list[str]]  # the messages of each turn, in JSON
 
 
+def spell(text: Text, words: list[str]) -> str:
+    """Return a text, from words of one token each."""
+    return " ".join(random.Random(text.key).choices(words, k=text.tokens))
+
+
 def write_script(session: Session, words: list[str]) -> Script:
-    """Give a session its text, from words of one token each."""
-
-    def spell(text: Text) -> str:
-        return " ".join(random.Random(text.key).choices(words, k=text.tokens))
-
+    """Give a session its text."""
     prompts, messages = [], []
     for turn in session.turns:
         for role, texts in turn.messages:
-            content = " ".join(map(spell, texts))
+            content = " ".join(spell(text, words) for text in texts)
             messages.append(json.dumps({"role": role, "content": content}))
         prompts.append(messages.copy())
     return Script(session, prompts)
@@ -101,11 +102,15 @@ class Clients:
         end = {"X-Dynamo-Session-Final": "true"} if last else {}
         return {"X-Dynamo-Session-ID": f"session-{session}"} | end
 
+    def length_members(self, tokens: int) -> str:
+        """Return the members of a body that make its answer so long."""
+        return f'"max_tokens": {tokens}, "ignore_eos": true'
+
     def send(
         self, port: int, messages: list[str], tokens: int, headers: dict[str, str]
     ) -> Answer:
         """Send one request. Raise OSError, HTTPException or ValueError if it fails."""
-        body = f"""{{"model": "{self.model}", "max_tokens": {tokens}, "ignore_eos": true,
+        body = f"""{{"model": "{self.model}", {self.length_members(tokens)},
             "stream": true, "stream_options": {{"include_usage": true}},
             "messages": [{",".join(messages)}]}}""".encode()
         headers = headers | {"Content-Type": "application/json"}

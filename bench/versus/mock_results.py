@@ -1,7 +1,7 @@
 """The results on mock engines: their file, their table, and the promises that they must keep."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
@@ -106,7 +106,7 @@ class MockResults:
             yield ratio <= MOST_TIME, f"{text}, want {MOST_TIME} at most"
 
 
-def cells(runs: list[MockRun]) -> Iterator[str]:
+def cells(runs: Sequence[MockRun]) -> Iterator[str]:
     """Yield the figures of one row of the table."""
     yield ", ".join(f"{run.answer_seconds:.2f}" for run in runs)
     yield f"{sum(run.failed for run in runs)} of {sum(run.requests for run in runs)}"

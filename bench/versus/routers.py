@@ -22,8 +22,13 @@ def linked(admin: int, nodes: int) -> bool:
     return bool(status["ready"]) and links == nodes - 1
 
 
-def start_kvca(bed: Testbed, name: str, backends: list[str], ports: list[int]) -> None:
-    """Start a cluster with a node on each port. backends are the flags that name the engines."""
+def start_kvca(
+    bed: Testbed, name: str, backends: list[str], ports: list[int]
+) -> list[int]:
+    """Start a cluster with a node on each port, and return their admin ports.
+
+    backends are the flags that name the engines.
+    """
     gossip = {port: f"{HOST}:{next(PORTS)}" for port in ports}
     flags = backends + KVCA_FLAGS.get(name, [])
     nodes = {}
@@ -36,6 +41,7 @@ def start_kvca(bed: Testbed, name: str, backends: list[str], ports: list[int]) -
         nodes[admin] = bed.start(bed.kvca, "serve", *options.split(), *flags)
     for admin, node in nodes.items():
         node.wait_until(partial(linked, admin, len(ports)))
+    return list(nodes)
 
 
 def serves_all(port: int, model: str, engines: int) -> bool:
@@ -46,16 +52,16 @@ def serves_all(port: int, model: str, engines: int) -> bool:
 
 
 def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
-    """Start smg, smg-mesh or sglang-router on each port."""
+    """Start smg, smg-mesh, sglang-router or vllm-router on each port."""
     program = name.removesuffix("-mesh")
     mesh = {port: next(PORTS) for port in ports}
     for port in ports:
-        options = f"""launch --policy cache_aware --host {HOST} --port {port}
+        options = f"""--policy cache_aware --host {HOST} --port {port}
             --prometheus-host {HOST} --prometheus-port {next(PORTS)}""".split()
         if program == "smg":
-            options += ["--disable-tokenizer-autoload"]
-        else:
-            options += ["--tokenizer-path", str(bed.tools / "model")]
+            options = ["launch", *options, "--disable-tokenizer-autoload"]
+        elif program == "sglang-router":
+            options = ["launch", *options, "--tokenizer-path", str(bed.tools / "model")]
         if name == "smg-mesh":
             options += ["--enable-mesh", f"--mesh-server-name=node-{port}"]
             options += [f"--mesh-host={HOST}", f"--mesh-port={mesh[port]}"]

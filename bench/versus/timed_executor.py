@@ -1,0 +1,63 @@
+"""A vLLM executor whose steps take as long as on GPUs, and compute nothing.
+
+A request's seed is the number of tokens in its answer. No router reads that, as none knows the
+length of a real answer. The text follows from the length, so clients know it in advance.
+"""
+
+import time
+from concurrent.futures import Future
+from itertools import chain, repeat
+from pathlib import Path
+from typing import Any
+
+from answers import read_vocabulary
+from gpu_timing import step_seconds
+from mock_clients import spell
+from scripted_executor import Answer, ScriptedExecutor
+from timed_workloads import answer_text
+
+# A GPU does not wait for a busy CPU as this process does. Later steps make up for so much delay.
+MOST_DELAY_SECONDS = 0.25
+
+
+class RunningStep(Future[Any]):
+    """A step whose output is known, but is held back until a time of time.monotonic."""
+
+    def __init__(self, output: Any, end: float) -> None:
+        super().__init__()
+        self.end = end
+        self.set_result(output)
+
+    def result(self, timeout: float | None = None) -> Any:
+        time.sleep(max(0, self.end - time.monotonic()))
+        return super().result(timeout)
+
+
+class TimedExecutor(ScriptedExecutor):
+    """As on a GPU, vLLM schedules each step while the one before it runs."""
+
+    def _init_executor(self) -> None:
+        super()._init_executor()
+        self.words = read_vocabulary(Path(self.model_config.model))
+        self.busy_until = 0.0
+
+    @classmethod
+    def supports_async_scheduling(cls) -> bool:
+        return True
+
+    def begin_answer(self, request: Any) -> Answer:
+        text = answer_text(request.sampling_params.seed or 2)
+        tokens = self.tokenizer.encode(spell(text, self.words)).ids[: text.tokens]
+        end = repeat(self.model_config.hf_config.eos_token_id)
+        return Answer(len(request.prompt_token_ids), chain(tokens, end))
+
+    def take_time(self, batch: Any, computed: dict[str, int]) -> None:
+        work = [(computed[r], new) for r, new in batch.num_scheduled_tokens.items()]
+        # No step begins before one of its requests has come.
+        delay = 0 if batch.scheduled_new_reqs else MOST_DELAY_SECONDS
+        start = max(self.busy_until, time.monotonic() - delay)
+        self.busy_until = start + step_seconds(work)
+
+    def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
+        step = RunningStep(self.output, self.busy_until)
+        return step if non_block else step.result()

@@ -1,0 +1,107 @@
+"""Starts real vLLM engines with a GPU's timing, and a router in front of them."""
+
+import json
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from gpu_timing import STEP_TOKENS
+from processes import HOST, PORTS, Process, Testbed, fetch
+from routers import start_kvca, start_rival
+from timed_clients import TOOL_MEMBERS
+from timed_workloads import CACHE_TOKENS, ENGINES, KV_EVENTS
+
+HERE = Path(__file__).resolve().parent
+MODEL = "timed"
+BLOCK_TOKENS = 16
+ENGINE_START_SECONDS = 900  # the first start compiles all of vLLM's Python
+# To save CPU, a stream has an event for its first token and then for every 16th.
+ARGUMENTS = f"""--served-model-name {MODEL} --host {HOST} --enforce-eager
+    --distributed-executor-backend timed_executor.TimedExecutor
+    --block-size {BLOCK_TOKENS} --num-gpu-blocks-override {CACHE_TOKENS // BLOCK_TOKENS}
+    --max-model-len {CACHE_TOKENS // 2} --max-num-batched-tokens {STEP_TOKENS} --max-num-seqs 1024
+    --enable-prefix-caching --enable-prompt-tokens-details --enable-scale-out
+    --disable-uvicorn-access-log --stream-interval 16""".split()
+
+
+@dataclass(frozen=True)
+class TimedEngine:
+    """The ports of one engine. It publishes KV events behind every router."""
+
+    port: int = field(default_factory=PORTS.__next__)
+    events: int = field(default_factory=PORTS.__next__)
+    replay: int = field(default_factory=PORTS.__next__)
+
+    def arguments(self, model: Path) -> str:
+        """Return vLLM's arguments as a JSON list."""
+        events = {
+            "enable_kv_cache_events": True,
+            "publisher": "zmq",
+            "endpoint": f"tcp://*:{self.events}",
+            "replay_endpoint": f"tcp://{HOST}:{self.replay}",
+            "buffer_steps": 100,  # else a router would begin with the events of earlier runs
+        }
+        own = [f"--port={self.port}", f"--kv-events-config={json.dumps(events)}"]
+        return json.dumps([f"--model={model}", *ARGUMENTS, *own])
+
+    def warm_up(self) -> bool:
+        """Make the first requests, which load code and would slow the first run. Raise OSError."""
+        messages = [{"role": "user", "content": "Hello " * 2000}]
+        body = {"model": MODEL, "messages": messages, "seed": 40, **TOOL_MEMBERS}
+        fetch(self.port, "/v1/chat/completions/render", body)
+        return bool(fetch(self.port, "/v1/chat/completions", body | {"stream": True}))
+
+    def time_empty_request(self) -> float:
+        """Return the milliseconds of a health check, which grow if the engine lacks CPU."""
+        start = time.monotonic()
+        fetch(self.port, "/health")
+        return 1000 * (time.monotonic() - start)
+
+    def empty_cache(self) -> bool:
+        """Report whether the engine has dropped all blocks, which it can't while requests run."""
+        return bool(json.loads(fetch(self.port, "/reset_prefix_cache", {}))["success"])
+
+
+@dataclass(frozen=True)
+class TimedFleet:
+    """Engines that serve one run after another, since they take a minute to start."""
+
+    launcher: Process
+    engines: list[TimedEngine]
+
+    def empty_caches(self) -> None:
+        """Raise RuntimeError if an engine has ended or stays busy."""
+        for engine in self.engines:
+            self.launcher.wait_until(engine.empty_cache)
+
+    def start_router(self, bed: Testbed, name: str, port: int) -> int | None:
+        """Start a router with its defaults. Return its admin port if it is KVCA."""
+        urls = [f"http://{HOST}:{engine.port}" for engine in self.engines]
+        if not name.startswith("kvca"):
+            start_rival(bed, name, urls, [port])
+            return None
+        flags = [f"--backend=e{i}={url}" for i, url in enumerate(urls)]
+        if name == KV_EVENTS:
+            flags += [
+                f"--events=e{i}=tcp://{HOST}:{e.events},tcp://{HOST}:{e.replay}"
+                for i, e in enumerate(self.engines)
+            ]
+        return start_kvca(bed, name, flags, [port])[0]
+
+
+def start_timed_fleet(bed: Testbed) -> TimedFleet:
+    """Start the engines. Raise RuntimeError if one fails."""
+    engines = [TimedEngine() for _ in range(ENGINES)]
+    launcher = bed.start(
+        bed.tools / "vllm/bin/python",
+        HERE / "timed_launcher.py",
+        *(engine.arguments(bed.tools / "vllm/model") for engine in engines),
+        PYTHONPATH=f"{HERE}:{HERE.parent / 'e2e'}",
+        PYTHONPYCACHEPREFIX=str(bed.tools / "vllm/bytecode"),
+        RAYON_NUM_THREADS="1",
+        SCRIPTED_FLAGS=str(bed.scratch),
+        VLLM_USE_FASTOKENS="1",
+    )
+    for engine in engines:
+        launcher.wait_until(engine.warm_up, ENGINE_START_SECONDS)
+    return TimedFleet(launcher, engines)

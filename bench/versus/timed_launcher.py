@@ -1,0 +1,61 @@
+"""timed_launcher.py ARGUMENTS... runs a real vLLM for each JSON list of arguments.
+
+Run it with vLLM's Python. The engines are forks, so that vLLM is imported once, and they stay in
+the launcher's process group. The launcher fails as soon as one of them ends.
+"""
+
+import copy
+import json
+import os
+import sys
+from importlib import import_module
+from typing import Any
+
+from scripted_launcher import fork_engine_cores
+
+# Only install.sh's environment has these; the type checker runs without them.
+detokenizer = import_module("vllm.v1.engine.detokenizer")
+platform = import_module("vllm.platforms.cpu").CpuPlatform
+server = import_module("vllm.entrypoints.launchers.api_server.entry")
+
+DETOKENIZED_TOKENS = 8
+
+
+def schedule_ahead() -> None:
+    """Keep vLLM's asynchronous scheduling, which it switches off on a CPU."""
+    configure = platform.check_and_update_config
+
+    def configure_as_for_gpus(config: Any) -> None:
+        configure(config)
+        config.scheduler_config.async_scheduling = True
+
+    platform.check_and_update_config = staticmethod(configure_as_for_gpus)
+
+
+def detokenize_only_prompt_ends() -> None:
+    """Save the CPU with which vLLM turns each whole prompt back into text before its answer."""
+    initialize = detokenizer.FastIncrementalDetokenizer.__init__
+
+    def initialize_from_end(self: Any, tokenizer: Any, request: Any) -> None:
+        short = copy.copy(request)
+        short.prompt_token_ids = request.prompt_token_ids[-DETOKENIZED_TOKENS:]
+        initialize(self, tokenizer, short)
+
+    detokenizer.FastIncrementalDetokenizer.__init__ = initialize_from_end
+
+
+def main() -> None:
+    """Start the engines, and wait."""
+    fork_engine_cores()
+    schedule_ahead()
+    detokenize_only_prompt_ends()
+    for arguments in sys.argv[1:]:
+        if os.fork() == 0:
+            sys.argv[1:] = json.loads(arguments)
+            sys.exit(server.main())
+    os.wait()
+    sys.exit("an engine has ended")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,70 @@
+"""Checks the simulator against the runs on timed engines, by KVCA's recording of each workload."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from gpu_timing import DECODE_SPEED, PREFILL_SPEED
+from timed_results import Promises, TimedResults, TimedRun
+from timed_workloads import TIMED_WORKLOADS
+from workloads import LEAST_REQUEST, LOAD_SECONDS
+
+# The simulator's policy for each real router. It has no model of vllm-router.
+POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request", "smg": "smg"}
+MODEL_TOLERANCE = 0.15  # of a model's mean answer
+SPEED_TOLERANCE = 0.25  # of a fitted speed
+TRUE_SPEEDS = {"prompt": PREFILL_SPEED, "output": DECODE_SPEED}
+FITTED_SPEED = re.compile(r"(\d+) (prompt|output) tokens/s[^(]*\((\w+)\)")
+
+
+def recording_path(folder: Path, workload: str, seed: int) -> Path:
+    """Return where the recording of a run behind KVCA is kept."""
+    return folder.resolve() / f"{workload}-{seed}.jsonl.gz"
+
+
+def run_json(kvca: Path, *arguments: object) -> list[dict[str, Any]]:
+    """Return the objects that a command prints. Raise SubprocessError if it fails."""
+    command = [str(word) for word in (kvca, *arguments, "--json")]
+    output = subprocess.check_output(command, text=True, timeout=LOAD_SECONDS)
+    return [json.loads(line) for line in output.splitlines()]
+
+
+def check_simulator(results: TimedResults, kvca: Path, folder: Path) -> Promises:
+    """Yield the promises of the models and of the plan, for each run behind KVCA."""
+    for name in TIMED_WORKLOADS:
+        for seed in results.select(name, "kvca"):
+            recording = recording_path(folder, name, seed)
+            keys = [(name, router, seed) for router in POLICIES]
+            runs = [results.runs[key] for key in keys if key in results.runs]
+            if recording.exists():
+                promises = [*check_models(kvca, recording, runs)]
+                promises += check_speeds(kvca, recording)
+            else:
+                promises = [(False, "its recording is gone: repeat the run of kvca")]
+            for kept, text in promises:
+                yield kept, f"{name}, seed {seed}: {text}"
+
+
+def check_models(kvca: Path, recording: Path, runs: list[TimedRun]) -> Promises:
+    """Compare each router's mean answer in the simulator with its real one."""
+    policies = ",".join(POLICIES[run.router] for run in runs)
+    models = run_json(kvca, "simulate", "--trace", recording, "--policy", policies)
+    for run, model in zip(runs, models, strict=True):
+        seconds = model["last_token_s"]["mean"]
+        off = seconds / run.answer_seconds - 1
+        text = f"the simulated {model['policy']} takes {seconds:.2f} s, and the real one {run.answer_seconds:.2f}"
+        yield abs(off) <= MODEL_TOLERANCE, f"{text} ({off:+.0%})"
+
+
+def check_speeds(kvca: Path, recording: Path) -> Promises:
+    """Compare the speeds that a plan calls fitted with those of the engines."""
+    (plan,) = run_json(kvca, "plan", recording)
+    found = FITTED_SPEED.findall(plan["fitted_engine"])
+    speeds = {kind: (int(speed), source) for speed, kind, source in found}
+    for kind, true in TRUE_SPEEDS.items():
+        speed, source = speeds[kind]
+        kept = source != "fitted" or abs(speed / true - 1) <= SPEED_TOLERANCE
+        text = f"the plan has {speed} {kind} tokens/s ({source}), and the engines {true:.0f}"
+        yield kept, text

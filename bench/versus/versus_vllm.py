@@ -1,0 +1,139 @@
+"""Compares KVCA with least-request, smg and vllm-router, in front of real vLLM with a GPU's timing.
+
+`make versus-vllm` runs it in a network namespace. Each run has a new router and empty caches. The
+simulator then plays KVCA's recordings. The exit code is 1 if KVCA or a model of a router breaks a
+promise, or if the machine was too busy for a run.
+"""
+
+import argparse
+import json
+import signal
+import socket
+import sys
+import time
+from dataclasses import asdict
+from itertools import chain, cycle, product
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+from answers import read_vocabulary
+from mock_clients import wait_for_figures, write_script
+from processes import (
+    HOST,
+    PORTS,
+    START_SECONDS,
+    Process,
+    Testbed,
+    executable,
+    fetch,
+    testbed,
+)
+from results import append_run, write_report
+from routers import SETTLE_SECONDS
+from timed_clients import TimedClients
+from timed_fleet import MODEL, TimedFleet, start_timed_fleet
+from timed_models import check_simulator, recording_path
+from timed_results import TimedResults, TimedRun
+from timed_workloads import TIMED_WORKLOADS
+from versus_dynamo import version_of
+from workloads import LOAD_SECONDS
+
+ROUTERS = sorted({name for load in TIMED_WORKLOADS.values() for name in load.routers})
+WATCH_SECONDS = 1  # between two looks at an engine and at KVCA's findings
+
+
+def start_recorder(bed: Testbed, admin: int, path: Path) -> Process:
+    """Record a node's traffic, in place of an earlier recording."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+    return bed.start(bed.kvca, "record", f"--admin={HOST}:{admin}", f"--output={path}")
+
+
+def watch_run(fleet: TimedFleet, admin: int | None, clients: Process) -> dict[str, Any]:
+    """Watch the engines, and KVCA if it has an admin port, until the clients end.
+
+    Return the fields that TimedRun adds.
+    """
+    kinds: set[str] = set()
+    lags_ms = []
+    deadline = time.monotonic() + LOAD_SECONDS
+    for engine in cycle(fleet.engines):
+        lags_ms.append(engine.time_empty_request())
+        if admin:
+            status = json.loads(fetch(admin, "/cluster/status"))
+            kinds.update(finding["kind"] for finding in status.get("findings") or [])
+        if clients.child.poll() is not None or time.monotonic() > deadline:
+            break
+        time.sleep(WATCH_SECONDS)
+    return {"findings": sorted(kinds), "engine_lag_ms": round(mean(lags_ms), 1)}
+
+
+def measure(
+    args: argparse.Namespace, fleet: TimedFleet, name: str, router: str, seed: int
+) -> TimedRun:
+    """Play one workload through one router. Raise RuntimeError if a program fails."""
+    workload = TIMED_WORKLOADS[name]
+    words = read_vocabulary(args.tools / "vllm/model")
+    scripts = [write_script(session, words) for session in workload.sessions(seed)]
+    fleet.empty_caches()
+    with testbed(args.tools, args.kvca, MODEL) as bed:
+        port = next(PORTS)
+        admin = fleet.start_router(bed, router, port)
+        recorder = None
+        if admin and router == "kvca":
+            path = recording_path(args.recordings, name, seed)
+            recorder = start_recorder(bed, admin, path)
+        time.sleep(SETTLE_SECONDS)
+        clients = TimedClients(router, [port], MODEL, scripts, 0, workload.tools)
+        play = clients.start(bed)
+        figures = watch_run(fleet, admin, play)
+        figures |= wait_for_figures(play)
+        if recorder:
+            recorder.child.send_signal(signal.SIGINT)
+            recorder.finish(START_SECONDS)
+    return TimedRun(name, router, seed, version_of(args.kvca), **figures)
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--tools", type=Path, required=True, help="the folder of install.sh")
+    add("--kvca", type=executable, default="bin/kvca")
+    add("--out", type=Path, default="bench/results/versus-vllm.jsonl")
+    add("--recordings", type=Path, default="bin/versus-vllm", help="their folder")
+    add("--workloads", nargs="+", choices=TIMED_WORKLOADS, default=TIMED_WORKLOADS)
+    add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
+    add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
+    add("--append", action="store_true", help="keep the other runs that --out has")
+    args = parser.parse_args()
+    if [name for _, name in socket.if_nameindex()] != ["lo"]:
+        # The engines' event sockets listen on all interfaces.
+        parser.error("want a network with only loopback: run make versus-vllm")
+    return args
+
+
+def main() -> int:
+    """Make the runs, write the report beside their file, and return the exit code."""
+    args = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    args.out.open("a" if args.append else "w").close()
+    runs = [
+        (name, router, seed)
+        for seed, name in product(args.seeds, args.workloads)
+        for router in TIMED_WORKLOADS[name].routers
+        if router in args.routers
+    ]
+    if runs:
+        with testbed(args.tools, args.kvca) as bed:
+            fleet = start_timed_fleet(bed)
+            for run in runs:
+                append_run(args.out, asdict(measure(args, fleet, *run)))
+    results = TimedResults(args.out)
+    simulator = check_simulator(results, args.kvca, args.recordings)
+    return write_report(args.out, results.table(), chain(results.promises(), simulator))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
