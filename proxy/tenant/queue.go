@@ -81,6 +81,9 @@ type Waiter struct {
 	// Lease gets the slot of an admitted request. Without one, the queue can't know for how long the slot is
 	// held, so the tenant is charged alike for each request.
 	Lease *Lease
+	// Slot, unless it is nil, gets the room of an admitted request. The caller releases it in place of calling Booked. Room
+	// that this node has given then stays taken however long the booking takes.
+	Slot *Slot
 }
 
 // entry is one request that waits.
@@ -328,7 +331,11 @@ func (q *Queue) cancelWaiter(e *entry, cause error) error {
 			return err
 		}
 		e.Lease.Release()
-		q.Booked(e.pool)
+		if e.Slot != nil {
+			e.Slot.Release()
+		} else {
+			q.Booked(e.pool)
+		}
 	}
 	if cause != ErrRequeue {
 		q.countCancelled(cause)

@@ -56,22 +56,31 @@ func (q *Queue) nextWaiter(group string, now time.Time, hasRoom func(*entry) boo
 // admitWaiter admits a scheduled entry. q.mu is held.
 func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
 	q.scheduled.Admit(&e.scheduled, now)
-	q.unbooked.addWaiter(e.pool, group, now)
+	if e.Slot != nil {
+		q.unbooked.addEntered(e.pool, group, 1)
+	} else {
+		q.unbooked.addWaiter(e.pool, group, now)
+	}
 	if e.node != "" {
 		q.admitRemote(e, group, now)
 	} else {
 		q.metrics.turns.WithLabelValues("own").Inc()
-		q.admitLocal(e, group)
+		q.admitLocal(e, Slot{group: group})
 	}
 }
 
-// admitLocal admits a local waiter, whose lease q.scheduled has counted. q.mu is held.
-func (q *Queue) admitLocal(e *entry, group string) {
+// admitLocal admits a local waiter, whose lease q.scheduled has counted. s has its group, and says who has
+// admitted it. q.mu is held.
+func (q *Queue) admitLocal(e *entry, s Slot) {
+	s.queue, s.pool = q, e.pool
+	if e.Slot != nil {
+		*e.Slot = s
+	}
 	q.local.Drop(&e.listed)
 	delete(q.remote.localByID, e.id)
 	q.forgetScheduler(e.pool)
 	if e.Lease != nil {
-		q.grantLease(e.Lease, Lease{pool: e.pool, group: group, tenant: e.Tenant, waited: true})
+		q.grantLease(e.Lease, Lease{pool: e.pool, group: s.group, tenant: e.Tenant, waited: true})
 	}
 	e.done <- nil
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// bookingTimeout is how long a request that has waited holds a slot without being booked. It must outlast routing,
-// which may wait for a copy of the prompt and for peers. It ends a booking whose message is lost.
+// bookingTimeout is how long a peer's waiter, or one without Waiter.Slot, holds a slot without being booked. It must outlast
+// routing, which may wait for a copy of the prompt and for peers. It ends a booking whose message is lost.
 const bookingTimeout = time.Second
 
 // SetGroups tells the queue which pools have backends in common: group returns the same name for all
@@ -18,11 +18,13 @@ func (q *Queue) SetGroups(group func(pool string) string) {
 	q.groupOf = group
 }
 
-// Slot is the room that TryEnter has given to a request. The zero value holds none.
+// Slot is the room that a request was given, by TryEnter or after a wait. The zero value holds none.
 type Slot struct {
 	queue *Queue
 	pool  string
 	group string
+	// fromPeer says that another node has admitted the request, and counts it.
+	fromPeer bool
 }
 
 // TryEnter admits a request without a wait, if the pool has room and no waiter on any node could take that. The
@@ -80,6 +82,10 @@ func (s *Slot) Release() {
 		return
 	}
 	s.queue = nil
+	if s.fromPeer {
+		q.Booked(s.pool)
+		return
+	}
 	q.mu.Lock()
 	q.unbooked.addEntered(s.pool, s.group, -1)
 	q.mu.Unlock()
@@ -109,7 +115,7 @@ func (u *unbookedCounts) markBooked(pool, group string) {
 // admittedCounts counts unbooked requests by the name of a pool or a group. It has entries only while there are such
 // requests.
 type admittedCounts struct {
-	entered map[string]int // by TryEnter
+	entered map[string]int // that hold a Slot
 	// waited has when each admission after a wait expires, the oldest first. The request may be on another node.
 	waited map[string][]time.Time
 }

@@ -139,6 +139,27 @@ func TestSlotStaysTakenWhileRoutingWaits(t *testing.T) {
 	})
 }
 
+// In a large burst, a node may take seconds to book what it has admitted.
+func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		f.free.Store(1)
+		var slot Slot
+		if _, err := q.Wait(t.Context(), "p", Waiter{Slot: &slot}, f.room); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * bookingTimeout)
+		if _, ok := q.TryEnter("p", f.room); ok {
+			t.Fatal("a second request got the slot")
+		}
+		slot.Release()
+		if _, ok := q.TryEnter("p", f.room); !ok {
+			t.Error("the slot is not free again")
+		}
+	})
+}
+
 func TestLostBookingExpiresInABusyPool(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)

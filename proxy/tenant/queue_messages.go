@@ -101,7 +101,7 @@ func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 			q.scheduled.AddHeld(group, e.Tenant, 1, now)
 		}
 		q.remote.noteAdmission(m.Pool, node)
-		q.admitLocal(e, group)
+		q.admitLocal(e, Slot{group: group, fromPeer: true})
 	}
 	if e == nil || e.Lease != nil {
 		q.reportLeases(node, group, m.Tenant)

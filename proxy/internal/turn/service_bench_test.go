@@ -65,14 +65,14 @@ func newBenchService(b *testing.B) *Service {
 		Roster: func() *tenant.Roster { return roster }, Allows: func(*tenant.Tenant, string) bool { return true },
 	})
 	s.Apply(Settings{MaxActive: benchSlots, Shares: group.Shares{"next": 10}})
-	await(b, func() bool { return routes.Room(fleet.All(), benchSlots) == benchEngines*benchSlots })
+	await(b, "all engines are healthy", func() bool { return routes.Room(fleet.All(), benchSlots) == benchEngines*benchSlots })
 	return s
 }
 
-func await(b *testing.B, ok func() bool) {
+func await(b *testing.B, what string, ok func() bool) {
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			b.Fatal("the fleet has not reached its state")
+			b.Fatal("waited in vain until " + what)
 		}
 	}
 }
@@ -94,6 +94,9 @@ func (r *benchRequest) Waiter() tenant.Waiter { return tenant.Waiter{Tenant: r.t
 
 func (r *benchRequest) Candidates() (*router.Request, []*router.Backend) {
 	q := &router.Request{Model: "m", Pin: r.pin}
+	if r.pin != nil {
+		return q, []*router.Backend{r.pin}
+	}
 	backends, _ := r.service.cfg.Fleet.Model(q.Model)
 	r.service.KeepOnSide(q, backends, r.side)
 	return q, backends
@@ -118,23 +121,22 @@ func take(ctx context.Context, s *Service, n int, tenant string) (release func()
 
 // fill lets tenants without a reserve take all slots that they may, and benchWaiters more wait, until the benchmark ends.
 func fill(b *testing.B, s *Service) {
-	const slots, atOnce = benchEngines * benchSlots, 200
+	const slots = benchEngines * benchSlots
+	const requests = slots - slots/5 + benchWaiters
 	var all sync.WaitGroup
 	b.Cleanup(all.Wait)
-	for sent := 0; s.cfg.Queue.WaitingAll() < benchWaiters; sent += atOnce {
-		for n := sent; n < sent+atOnce; n++ {
-			all.Go(func() {
-				if release, err := take(b.Context(), s, n, "job "+strconv.Itoa(n)); err == nil {
-					<-b.Context().Done()
-					release()
-				}
-			})
-		}
-		await(b, func() bool { return slots-s.room(Pool{})+int(s.cfg.Queue.WaitingAll()) == sent+atOnce })
+	for n := range requests {
+		all.Go(func() {
+			if release, err := take(b.Context(), s, n, "job "+strconv.Itoa(n)); err == nil {
+				<-b.Context().Done()
+				release()
+			}
+		})
 	}
-	if free := s.room(Pool{}); free < slots/5 || free > slots/5+2 {
-		b.Fatalf("%d of %d slots are free, want the reserved fifth", free, slots)
-	}
+	await(b, "all but the reserved fifth of the slots are taken, and the other requests wait", func() bool {
+		free := s.room(Pool{})
+		return free >= slots/5 && free <= slots/5+2 && slots-free+int(s.cfg.Queue.WaitingAll()) == requests
+	})
 }
 
 func cpuSeconds(b *testing.B) float64 {

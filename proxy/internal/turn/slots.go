@@ -76,14 +76,14 @@ func (w *waiter) try(ctx context.Context) (Turn, error) {
 	}
 	service := w.Service
 	room := func() int { return service.room(pool) }
-	if slot, entered := queue.TryLease(t.pool, described.Tenant, t.lease, room); entered {
-		defer slot.Release()
-	} else {
+	slot, entered := queue.TryLease(t.pool, described.Tenant, t.lease, room)
+	defer slot.Release()
+	if !entered {
 		described.Lease = t.lease
+		described.Slot = &slot
 		if err := w.wait(ctx, pool, described, room); err != nil {
 			return Turn{}, err
 		}
-		defer queue.Booked(t.pool)
 		if w.mustMove(pool) {
 			t.lease.Release()
 			return Turn{}, tenant.ErrRequeue
