@@ -28,7 +28,7 @@ type GroupStatus struct {
 	Backends int `json:"backends"`
 	Eligible int `json:"eligible"`
 	// LastMinute is what they have answered for all nodes, whichever model was asked for.
-	LastMinute backendstats.Figures `json:"last_minute"`
+	LastMinute BackendFigures `json:"last_minute"`
 	// Trial is what they have answered of this model since the shares were set, and the verdict.
 	Trial trial.Result `json:"trial"`
 }

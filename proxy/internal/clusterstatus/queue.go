@@ -12,8 +12,8 @@ import (
 	"kvca/router"
 )
 
-// QueueStatus is what waits in this node, and how the tenants share the slots.
-type QueueStatus struct {
+// queueStatus is what waits in this node, and how the tenants share the slots.
+type queueStatus struct {
 	Waiting int64 `json:"waiting"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
 	// It is nil for none. A pointer keeps the type comparable, as it is released.
@@ -42,8 +42,8 @@ type SlotShare struct {
 }
 
 // QueueStatus returns the state of the queue.
-func (s *Sources) QueueStatus() QueueStatus {
-	status := QueueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive)}
+func (s *Sources) QueueStatus() queueStatus {
+	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive)}
 	if s.Queue == nil {
 		return status
 	}

@@ -29,7 +29,7 @@ type Status struct {
 	Reservations  reservations     `json:"reservations"`
 	Divergence    map[string]int64 `json:"divergence"`
 	Limits        []quota.Status   `json:"limits,omitempty"`
-	Queue         QueueStatus      `json:"queue"`
+	Queue         queueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
 	// Summary says whether all is well. Releases up to 0.5.0 lack it.
@@ -53,6 +53,9 @@ type Status struct {
 // MaxListed bounds the limits and the shares of slots that status lists.
 const MaxListed = 1000
 
+// BackendFigures are what a backend has answered in the last minute, over the whole cluster.
+type BackendFigures = backendstats.Figures
+
 // BackendStatus is a backend as this node and its cluster see it.
 type BackendStatus struct {
 	backend.Status
@@ -63,7 +66,7 @@ type BackendStatus struct {
 	// Peers is the backend's health as each peer sees it.
 	Peers map[string]string `json:"peers"`
 	// LastMinute is what it has answered for all nodes; zero if it was idle.
-	LastMinute backendstats.Figures `json:"last_minute,omitzero"`
+	LastMinute BackendFigures `json:"last_minute,omitzero"`
 }
 
 type blockMapStatus struct {

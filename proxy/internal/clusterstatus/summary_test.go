@@ -69,7 +69,11 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 		"a service that is not needed": {func(s *Status) {
 			s.Discovery = []state.SourceStatus{{Source: "k8s://b", State: state.SourceMissing, Error: "no service"}}
 		}, well},
-		"lost events":        {func(s *Status) { s.Index = kvlookup.Status{Lost: []string{"m"}} }, "Fault: the KV events for m have stopped: the block map decides"},
+		"lost events": {func(s *Status) { s.Index = kvlookup.Status{Lost: []string{"m"}} }, "Fault: the KV events for m have stopped: the block map decides"},
+		"waiters at an earlier release": {func(s *Status) {
+			s.Usage = nil
+			s.Queue.Waiting = 6
+		}, "Warning: 6 requests waiting in this node"},
 		"an earlier release": {func(s *Status) { s.Usage = nil }, well},
 	} {
 		s := calmStatus()
