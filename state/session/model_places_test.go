@@ -86,3 +86,20 @@ func TestPromptThatQuestionsShareTakesRoomAheadOfSessions(t *testing.T) {
 		t.Errorf("%+v is ahead, want the questions' prompt once", ahead)
 	}
 }
+
+func TestOneOfSessionsThatGrowInStepHasAllOthersAhead(t *testing.T) {
+	var table Places
+	for id := range uint64(5) {
+		table.Record(running(1+id, 0, 0, 64))
+	}
+	most := 0
+	for id := range uint64(5) {
+		next := running(5-id, 0, 0, 65)
+		next.Turn = 1
+		most = max(most, table.UsageAhead(&next, time.Second).Sessions)
+		table.Record(next)
+	}
+	if most != 4 {
+		t.Errorf("at most %d are ahead of any, so none gives way in a cache that holds four", most)
+	}
+}

@@ -79,10 +79,14 @@ func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	defer t.mu.Unlock()
 	t.expire(now)
 	stayPerByte := func(p *Place) float64 { return float64(now-p.Since) / float64(p.Bytes+1) }
+	ranked := p
+	if last := t.byID[p.ID]; last != nil { // or, of sessions that grow in step, each would be the largest at its turn
+		ranked = &last.Place
+	}
 	var prompts promptUnion
 	u.Bytes = prompts.add(p, 1) - p.Bytes
 	for _, e := range t.placesOf(p.Cache).residents {
-		if e.ID != p.ID && (e.IsQuestion() || cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(p)), cmp.Compare(e.ID, p.ID)) < 0) {
+		if e.ID != p.ID && (e.IsQuestion() || cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(ranked)), cmp.Compare(e.ID, p.ID)) < 0) {
 			u = u.With(prompts.add(&e.Place, 1))
 		}
 	}
