@@ -112,13 +112,10 @@ func (r *routing) avoidance(b *router.Backend, scopes ...backend.Scope) router.E
 	return router.Exclusion{Why: "avoided", Reason: r.models.pool.AvoidReason(b, scopes...)}
 }
 
-// excludeReserved excludes the reserved backends, if another one has a free slot.
+// excludeReserved excludes the reserved backends, if the request has another. That may look full, but its owner knows better.
 func (p *Proxy) excludeReserved(r *routing, reserved []*router.Backend) {
-	if len(reserved) == 0 {
-		return
-	}
-	others := slices.DeleteFunc(p.router.Choices(&r.request, r.backends), func(b *router.Backend) bool { return slices.Contains(reserved, b) })
-	if len(others) == 0 || p.router.RoomFor(&r.request, others, p.config().MaxActive) == 0 {
+	isOther := func(b *router.Backend) bool { return !slices.Contains(reserved, b) }
+	if len(reserved) == 0 || !slices.ContainsFunc(p.router.Choices(&r.request, r.backends), isOther) {
 		return
 	}
 	for _, b := range reserved {

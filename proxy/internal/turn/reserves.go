@@ -183,8 +183,7 @@ func (s *Service) reserveScope(pool string) string {
 }
 
 // reservedBackends returns those of a pool's backends whose free slots are all kept for tenants that can use no others.
-// The queue leaves that many slots free, but can't choose which. So an admitted request should take another backend if
-// one has a free slot.
+// The queue leaves that many slots free, but can't choose which. So an admitted request tries the other backends first.
 func (s *Service) reservedBackends(pool Pool) (reserved []*router.Backend) {
 	side, set := pool.Side, s.reserveSetOf(pool.Model)
 	if set == nil {

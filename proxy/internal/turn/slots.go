@@ -138,6 +138,7 @@ func (w *waiter) book(ctx context.Context, at line, t Turn) (booked Turn, err er
 			return Turn{}, ctx.Err()
 		}
 		w.waited += settleTime
+		terms.Reserved = nil // the queue has counted their slots, so it would admit the request again and again
 		err = w.request.Book(ctx, terms)
 	}
 	if err != nil {

@@ -37,8 +37,8 @@ type Needs struct {
 type Terms struct {
 	// NeedsSlot, MayWait and OthersWait are for the fields of router.Request.
 	NeedsSlot, MayWait, OthersWait bool
-	// Reserved are backends whose free slots are kept for other tenants. The request should take one only if no other has
-	// a free slot.
+	// Reserved are backends whose free slots are kept for other tenants. The request must not take one unless it can use
+	// no other backend.
 	Reserved []*router.Backend
 }
 
