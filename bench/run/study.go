@@ -21,11 +21,16 @@ func runStudy(ctx context.Context, args []string) error {
 	traces := f.String("traces", "bench/trace/testdata", "folder with mooncake_conversation.jsonl.gz and agent_sessions.jsonl.gz")
 	only := f.String("only", "", "sections, with commas between them; all if empty")
 	f.IntVar(&o.Seeds, "seeds", 3, "seeds, 1 to 100")
+	f.Uint64Var(&o.FirstDraw, "first-draw", 1, "number of the first of -draws; tune with those below 10000")
+	f.Uint64Var(&o.Draws, "draws", 0, "how many draws the section random plays, up to 10000; 0 for the reported ones")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if o.Seeds < 1 || o.Seeds > 100 {
 		return errors.New("-seeds: want 1 to 100")
+	}
+	if o.Draws > 10_000 {
+		return errors.New("-draws: want 0 to 10000")
 	}
 	o.Only = strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
 	file := ""

@@ -92,7 +92,7 @@ func TestOpponentsTableLeadsWithTheLastToken(t *testing.T) {
 func TestAnswerSetupsHaveAWorkloadForEachSeed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, s := range answerSetups {
-		first, second := generateAnswers(traceKey{s.workload, s.limit, 1}), generateAnswers(traceKey{s.workload, s.limit, 2})
+		first, second := generateAnswers(traceKey{workload: s.workload, limit: s.limit, seed: 1}), generateAnswers(traceKey{workload: s.workload, limit: s.limit, seed: 2})
 		if first == nil || first.Sessions[0].Requests[0].OutputTokens == second.Sessions[0].Requests[0].OutputTokens {
 			t.Errorf("%v: no workload, or the same for two seeds", s)
 		}

@@ -14,6 +14,7 @@ import (
 var sections = []section{
 	{"opponents", opponentsIntro, opponents},
 	{"answers", answersIntro, answers},
+	{"random", randomIntro, random},
 	{"steps", stepsIntro, steps},
 	{"rules", rulesIntro, rules},
 	{"unstreamed", unstreamedIntro, compare(unstreamed)},

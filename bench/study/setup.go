@@ -17,8 +17,11 @@ type setup struct {
 	// concurrent sessions of a closed loop.
 	rate float64
 	// limit is of requests, in whole sessions; 0 is all of the workload's.
-	limit   int
-	oneSeed bool
+	limit int
+	// draw numbers the applications of the workload "random", and answerTokensPerS is how much they ask for.
+	draw             uint64
+	answerTokensPerS float64
+	oneSeed          bool
 }
 
 func (s setup) String() string {

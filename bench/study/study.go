@@ -21,6 +21,8 @@ type Options struct {
 	Only []string
 	// Seeds is how often a setup is simulated, at least once.
 	Seeds int
+	// FirstDraw and Draws number the draws of the section "random". Where Draws is 0, they are the reported ones.
+	FirstDraw, Draws uint64
 	// Conversations and Agents are the paths of the recorded traces.
 	Conversations, Agents string
 }
@@ -95,6 +97,9 @@ type traceKey struct {
 	workload string
 	limit    int
 	seed     uint64
+	// As in setup:
+	draw             uint64
+	answerTokensPerS float64
 }
 
 func newRunner(ctx context.Context, o Options) *runner {
@@ -112,20 +117,24 @@ func (r *runner) run(s setup) sample {
 	}
 	var running sync.WaitGroup
 	for i := range results {
-		s := s
-		s.Seed, s.oneSeed = uint64(i+1), false
-		once, _ := r.results.LoadOrStore(fmt.Sprintf("%#v", s), sync.OnceValue(func() *sim.Result {
-			result, err := r.simulate(s)
-			if err != nil {
-				r.fail(fmt.Errorf("%s on %v, seed %d: %w", s.Policy, s, s.Seed, err))
-				return &sim.Result{}
-			}
-			return result
-		}))
-		running.Go(func() { results[i] = once.(func() *sim.Result)() })
+		running.Go(func() { results[i] = r.runSeed(s, uint64(i+1)) })
 	}
 	running.Wait()
 	return results
+}
+
+// runSeed is run for one seed.
+func (r *runner) runSeed(s setup, seed uint64) *sim.Result {
+	s.Seed, s.oneSeed = seed, false
+	once, _ := r.results.LoadOrStore(fmt.Sprintf("%#v", s), sync.OnceValue(func() *sim.Result {
+		result, err := r.simulate(s)
+		if err != nil {
+			r.fail(fmt.Errorf("%s on %v, seed %d: %w", s.Policy, s, s.Seed, err))
+			return &sim.Result{}
+		}
+		return result
+	}))
+	return once.(func() *sim.Result)()
 }
 
 func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
@@ -134,7 +143,7 @@ func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
 	if err := r.ctx.Err(); err != nil {
 		return nil, err
 	}
-	key := traceKey{s.workload, s.limit, s.Seed}
+	key := traceKey{s.workload, s.limit, s.Seed, s.draw, s.answerTokensPerS}
 	t, ok := r.traces.Get(key)
 	if !ok {
 		if t, err = r.open(key); err != nil {

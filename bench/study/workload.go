@@ -26,6 +26,8 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return chats(k.seed, 1), nil
 	case "chats-20":
 		return chats(k.seed, 20), nil
+	case randomWorkload:
+		return randomTrace(k), nil
 	case "burst":
 		return burst(k.seed), nil
 	case "agent":

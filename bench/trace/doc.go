@@ -40,6 +40,7 @@
 // agents with long contexts that all run from the start, and Rollouts is a batch with several samples of each prompt.
 // RolloutSteps is several such batches, one after the other, whose samples may be episodes of many turns.
 // Mixed puts several kinds of client on one fleet, and says of each request which kind has sent it (Request.Client).
+// Applications does so for clients that DrawApplications has drawn at random.
 //
 // Each depends on its options and seed only, and each session draws from a generator of its own: the same seed at another
 // rate or for a longer time has the same sessions, closer together or more of them. Their prompts say where messages end (Marks),

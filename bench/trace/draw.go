@@ -38,6 +38,15 @@ func (d draw) tokens(median, spread float64, most int) int {
 	return int(min(d.logNormal(median, spread)+1, float64(most)))
 }
 
+// between is a number from low to high whose logarithm is uniform.
+func (d draw) between(low, high float64) float64 { return low * math.Pow(high/low, d.Float64()) }
+
+// count is between, rounded.
+func (d draw) count(low, high float64) int { return int(math.Round(d.between(low, high))) }
+
+// oneOf draws one of the choices, each with the same chance.
+func oneOf[T any](d draw, choices ...T) T { return choices[d.IntN(len(choices))] }
+
 // pareto is a number from least to most with a heavy tail, which is the heavier the lower shape is.
 func (d draw) pareto(least, shape, most float64) float64 {
 	return min(least*math.Exp(d.ExpFloat64()/shape), most)

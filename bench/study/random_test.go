@@ -1,0 +1,91 @@
+package study
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"kvca/bench/report"
+	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
+)
+
+// matchOf has a seed for each ratio.
+func matchOf(ratios ...float64) (m match) {
+	for _, ratio := range ratios {
+		m.ours = append(m.ours, &sim.Result{AnswerS: ratio})
+		m.theirs = append(m.theirs, &sim.Result{AnswerS: 1})
+	}
+	return m
+}
+
+func TestRandomDrawsAreCheckedByMeanLossesAndWorst(t *testing.T) {
+	for broken, c := range map[string]struct {
+		usual float64
+		worst []float64
+	}{
+		"":                 {0.97, []float64{1.09, 1.04}},
+		"geometric mean":   {0.995, []float64{1, 1}},
+		"3 of 41 draws":    {0.97, []float64{1.04, 1.04, 1.04}},
+		"highest ratio 1.": {0.97, []float64{1.11}},
+	} {
+		matches := slices.Repeat([]match{matchOf(c.usual)}, 38)
+		for _, ratio := range c.worst {
+			matches = append(matches, matchOf(ratio))
+		}
+		var out report.Writer
+		reportMatches(&out, matches)
+		want := min(len(broken), 1)
+		if text := out.String(); strings.Count(text, "BROKEN") != want || strings.Count(text, "BROKEN: "+broken) != want {
+			t.Errorf("want only %q broken:\n%s", broken, text)
+		}
+	}
+}
+
+func TestDrawGetsMoreSeedsWhileTheyDisagree(t *testing.T) {
+	for _, c := range []struct {
+		ratios  []float64
+		settled bool
+	}{
+		{[]float64{1}, false},
+		{[]float64{1.2, 1.21}, true},
+		{[]float64{1, 1.1}, false},
+		{[]float64{0.7, 0.9}, false},
+		{slices.Repeat([]float64{0.5, 1.5}, mostMatchSeeds/2), true},
+	} {
+		if got := matchOf(c.ratios...).isSettled(); got != c.settled {
+			t.Errorf("%v: settled is %v", c.ratios, got)
+		}
+	}
+}
+
+func TestEveryDrawIsAValidFleetAndEveryVariantIsDrawn(t *testing.T) {
+	fleets := ""
+	for number := range uint64(reportedDraws) {
+		d := drawSetup(firstReportedDraw + number)
+		if err := d.Validate(); err != nil {
+			t.Errorf("draw %d: %v", d.draw, err)
+		}
+		fleets += d.fleet
+	}
+	for _, v := range slices.Concat(variants...) {
+		if !strings.Contains(fleets, v.name) {
+			t.Errorf("no reported draw has %s", v.name)
+		}
+	}
+}
+
+func TestDrawIsPlayedAtItsLoadAndComparedOnOtherSeeds(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r := newRunner(t.Context(), Options{Seeds: 1})
+	m := r.playDraw(6)
+	if err := context.Cause(r.ctx); err != nil {
+		t.Fatal(err)
+	}
+	got := m.theirs[0]
+	running := float64(got.Requests) * got.AnswerS / got.VirtualS / float64(m.Backends)
+	if got.Seed == 1 || got.Policy != m.opponent || m.ours[0].Policy != "cost" || running < m.running/2 || running > 2*m.running {
+		t.Errorf("%s ran %.1f requests on an engine with seed %d, want about %.1f", got.Policy, running, got.Seed, m.running)
+	}
+}
