@@ -89,7 +89,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	}
 	t.cached.Store(int64(math.Ceil(float64(cached) / float64(prompt) * float64(t.bytes))))
 	t.promptTokens.Store(prompt)
-	t.expectation.slot.overwrite.learn(t.model, t.cached.Load())
+	t.learnSaved(t.cached.Load())
 	if t.expectation.crowded {
 		return
 	}

@@ -40,7 +40,7 @@ type overwrite struct {
 }
 
 // learn counts an answer that had so many bytes of CBR cached. What survives depends on flags that engines do not tell.
-func (o overwrite) learn(m *model, cached int64) {
+func (o overwrite) learn(survival *estimate.Mean, cached int64) {
 	if o.cause == notOverwritten || o.to-o.from < 2*estimate.MinPromptBytes {
 		return
 	}
@@ -48,7 +48,7 @@ func (o overwrite) learn(m *model, cached int64) {
 	if cached > (o.from+o.to)/2 {
 		found = 1
 	}
-	m.survival[o.cause].Add(estimate.Share, found)
+	survival.Add(estimate.Share, found)
 }
 
 // slotView is what one decision knows of the request's conversation on caches of slots.
@@ -63,14 +63,6 @@ type slotView struct {
 
 // conversation names the prompts that continue each other in one slot; 0 for none.
 func (q *Request) conversation() session.Key { return cmp.Or(q.Session.Key, q.Conversation) }
-
-// root names the prompts that share a prefix; 0 for none.
-func (q *Request) root() uint64 {
-	if len(q.Chain) == 0 {
-		return 0
-	}
-	return q.Chain[0]
-}
 
 // othersSince counts the other conversations that used the eligible backend i from a time on.
 func (q *selection) othersSince(i int, at time.Duration) int {
@@ -96,11 +88,10 @@ func (q *selection) correctForSlots(m *model) {
 		case !q.states[i].slotted:
 		case !q.eligible[i].hasLoaded(q.req.Model):
 			q.held[i] = 0
-		case view.known && i == view.home:
-		case (view.known || q.req.Phase != cbr.FollowUp || q.held[i] <= shared) && q.prefixIsBusy(i):
-			q.held[i] = 0
-		case view.known:
-			q.held[i] = min(q.held[i], shared)
+		case view.known && i != view.home:
+			q.held[i] = min(q.heldInSlots(i, true), shared)
+		default:
+			q.held[i] = q.heldInSlots(i, q.req.Phase != cbr.FollowUp || q.held[i] <= shared)
 		}
 		q.longest = max(q.longest, q.held[i])
 	}

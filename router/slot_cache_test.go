@@ -141,3 +141,58 @@ func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
 		}
 	}
 }
+
+func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
+	for _, saves := range []bool{false, true} {
+		g := newRig(t, 1, nil)
+		capacity := slotCache(2)
+		capacity.SavesSlots = saves
+		g.describeAll(capacity)
+		ask := func(document, n int) *Request {
+			return request(cbr.Bootstrap, text(document, 20_000), text(100+n, 100))
+		}
+		for n, document := range []int{0, 1, 0, 2} { // the last takes the slot of 1
+			g.serve(ask(document, n))
+		}
+		for document, want := range []bool{true, saves, true} {
+			if d, _ := g.Explain(ask(document, 9), g.members); (d.Reason == ReasonHit) != want {
+				t.Errorf("saves is %v: document %d has the reason %s", saves, document, d.Reason)
+			}
+		}
+	}
+}
+
+func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.describeAll(slotCache(4))
+	g.start(request(cbr.Bootstrap, text(0, 20_000), text(1, 100)), nil)
+	g.serve(request(cbr.Bootstrap, text(2, 20_000)))
+	if d, _ := g.Explain(request(cbr.Bootstrap, text(0, 20_000), text(3, 100)), g.members); d.Reason != ReasonMiss {
+		t.Errorf("the reason is %s", d.Reason)
+	}
+}
+
+func TestRequestThatWaitedForASlotOverwritesIt(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.describeAll(slotCache(1))
+	first := g.start(request(cbr.Bootstrap, text(0, 20_000)), nil)
+	second := g.route(request(cbr.Bootstrap, text(1, 20_000)))
+	first.Close()
+	second.Begin()
+	second.Close()
+	for document, want := range []Reason{ReasonMiss, ReasonHit} {
+		if d, _ := g.Explain(request(cbr.Bootstrap, text(document, 20_000), "and?"), g.members); d.Reason != want {
+			t.Errorf("document %d has the reason %s, want %s", document, d.Reason, want)
+		}
+	}
+}
+
+func TestFollowUpFindsItsSlotBeforeTheLastTurnIsClosed(t *testing.T) {
+	g := newRig(t, 2, nil)
+	g.describeAll(slotCache(4))
+	c := newChat(1, text(0, 20_000))
+	last := g.start(c.next(), nil)
+	if at := g.answer(c.next(), -1); at != last.Backend {
+		t.Errorf("it left %s for %s", last.Backend.ID, at.ID)
+	}
+}

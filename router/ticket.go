@@ -80,6 +80,7 @@ func (t *Ticket) Begin() {
 	if t.session != 0 {
 		t.recordTurn(t.session, t.bytes, now)
 	}
+	t.enterSlot()
 	t.measureBegin(now)
 	t.unexpect()
 	t.router.loads.Prefilled(t.id)
