@@ -162,7 +162,7 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	if b.slowness() == 1 && slowness > 1 {
 		c.Slowness = slowness
 	}
-	c.AnswerTokens = roundedCount(m.OutputTokens(0))
+	c.AnswerTokens = roundedCount(m.Answers.Mean())
 	c.ContextPerPrefill = roundedCount(1/m.Snapshot().ContextShare, m.KnowsSteps())
 	return c
 }

@@ -29,7 +29,7 @@ func (g *rig) running() (counts []int64) {
 func TestSharedPromptSpreadsOnlyForLongAnswers(t *testing.T) {
 	for output, want := range map[int64]int{2: 1, 2000: 4} {
 		g := newRig(t, 4, nil)
-		g.generate(request(cbr.Bootstrap, "a question"), output)
+		g.teachAnswers(output)
 		for user := range 12 {
 			g.start(request(cbr.Bootstrap, text(0, 48_000), text(1+user, 200)), nil)
 		}
@@ -126,7 +126,7 @@ func TestTermsAddUpToWhatTheLedgerCompares(t *testing.T) {
 func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
 	g := newRig(t, 2, nil)
 	g.batches = batchesOf(struct{ Loads }{g.loads})
-	g.generate(request(cbr.Bootstrap, "a question"), 2000)
+	g.teachAnswers(2000)
 	for user := range 8 {
 		g.start(request(cbr.Bootstrap, text(0, 48_000), text(1+user, 200)), nil)
 	}

@@ -41,7 +41,8 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 	in.Weights = c.weights(q.router.cfg.ActiveBytes)
 	in.Model = m.Snapshot()
 	in.Request = cost.Request{Bytes: q.req.Bytes, FollowUp: q.req.Phase == cbr.FollowUp}
-	in.Request.OutputTokens, in.Request.Context = m.expectedAnswer(q.req)
+	in.Request.OutputTokens, in.Request.Context = m.expectedAnswer(q.req, q.now)
+	in.Request.SampleTokens = q.sampleTokens(m)
 	in.Prefix = cost.Prefix{Longest: q.longest, Shared: q.shared, Sharers: q.sharers}
 	in.Session = cost.Session{
 		Agent: q.req.Session.Agent, Starts: q.hint.starts, Continues: q.continuesSession(),
@@ -52,16 +53,6 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 	q.readSlotCaches(m)
 	q.readLoading(m)
 	in.Evicted = q.evictedPlaces(in.Evicted[:0])
-}
-
-// expectedAnswer returns how many tokens the request's answer is expected to have, and what the request adds to each
-// step halfway through it, in bytes of CBR.
-func (m *model) expectedAnswer(req *Request) (tokens, contextBytes float64) {
-	if req.Work != WorkAnswer {
-		return 0, 0
-	}
-	tokens, _ = m.OutputTokens(req.MaxOutputTokens)
-	return tokens, float64(req.Bytes) + tokens*m.BytesPerToken()/2
 }
 
 // readCandidates fills the input's candidates. pressure is CostConfig.Pressure.

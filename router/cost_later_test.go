@@ -66,7 +66,7 @@ func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
 func TestTwoSessionsOnOneBackendPartForAnIdleOne(t *testing.T) {
 	g := newRig(t, 2, nil)
 	g.members[1].SetStanding(Starting)
-	g.generate(request(cbr.Bootstrap, "a question"), 1000)
+	g.teachAnswers(1000)
 	a := g.startAgents(2)
 	g.members[1].SetStanding(Available)
 	moves := 0
@@ -178,7 +178,7 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 	}{"the others say that they have ended": {true, 4}, "the others just stop": {false, 32}} {
 		g := newRig(t, 2, nil)
 		g.members[1].SetStanding(Starting)
-		g.generate(request(cbr.Bootstrap, "a question"), 1000)
+		g.teachAnswers(1000)
 		a := g.startAgents(8)
 		for range 20 {
 			a.round()
@@ -196,5 +196,22 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 		if got := g.running(); got[1] < 2 {
 			t.Errorf("%s: the sessions run as %v after %d turns", name, got, c.rounds)
 		}
+	}
+}
+
+func TestCopyIsNotCreditedBehindAQueueOfPrompts(t *testing.T) {
+	prefill := func(queued int) float64 {
+		g := newRig(t, 2, func(c *Config) { c.Cost.Busy = 0 })
+		for user := range 12 {
+			g.start(request(cbr.Bootstrap, text(0, 48_000), text(1+user, 600)), g.members[0])
+		}
+		other := request(cbr.Bootstrap, text(50, queued))
+		other.Pin = g.members[1]
+		other.Work = WorkPrompt
+		defer g.route(other).Close()
+		return g.terms(request(cbr.Bootstrap, text(0, 48_000), text(99, 600)))[1].Prefill
+	}
+	if short, long := prefill(600), prefill(1_200_000); short > 48_000 || long < 2*48_000 {
+		t.Errorf("a copy costs %v behind a short prompt, and %v behind one of 30 seconds", short, long)
 	}
 }

@@ -63,8 +63,11 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
-	_, contextBytes := m.expectedAnswer(req)
+	_, contextBytes := m.expectedAnswer(req, q.now)
 	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
+	if q.samples > 0 {
+		m.AddSample(q.samples)
+	}
 	t.timing = q.startTiming(chosen, m)
 	q.openSession(t)
 	q.expect(t, chosen)

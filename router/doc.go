@@ -7,6 +7,7 @@
 //	        order -> Loads chooses and books -> the chain is expected there
 //	Begin   the backend began a successful response: its locations are learned,
 //	        the expectation and the novel-block load are given back
+//	        (that of an unstreamed answer may end sooner: see unseen_prefills.go)
 //	Close   the request is over, however it ended: what is left is given back
 //
 // The Ticket that Route returns carries these steps and takes each at most once,

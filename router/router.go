@@ -116,6 +116,7 @@ type Router struct {
 	coordinator Coordinator // the same as loads, nil without a cluster
 	batches     Batches     // the same as loads, or else noBatches
 	placements  placements
+	prefills    unseenPrefills
 	registry    registry
 	maxActive   atomic.Int64
 	policyNames atomic.Pointer[policyNames]
@@ -188,6 +189,7 @@ func (r *Router) now() time.Duration { return r.cfg.Now() }
 // The errors are ErrNoBackend, and a *FullError for a request that NeedsSlot.
 func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*Ticket, error) {
 	copies := copyState{began: r.now()}
+	r.releaseUnseenPrefills(copies.began)
 	for {
 		copies.decisions++
 		t, err := r.decide(ctx, req, members, &copies)
@@ -296,6 +298,7 @@ func (r *Router) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+			r.releaseUnseenPrefills(r.now())
 			r.vacuum(ctx)
 		}
 	}

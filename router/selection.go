@@ -33,6 +33,8 @@ type selection struct {
 	// shared is the length in bytes of CBR of the shared prefix, and sharers the number of its continuations.
 	shared  int64
 	sharers int
+	// samples counts the requests with this same first prompt that wait for its prefill, this one included. It is 0 for a lone one.
+	samples int
 	// indexes has the index among the eligible for a backend's number, if it is eligible.
 	indexes []int32
 	// lastResort is true if no backend was eligible and the list holds those
@@ -222,6 +224,7 @@ func (q *selection) lookUpPrompt() {
 	q.findSharedPrefix()
 	q.findMark()
 	q.computeCached()
+	q.findSamples()
 	q.findSession()
 }
 

@@ -11,6 +11,7 @@ import (
 
 // A ticket times its request, and each estimate takes only the times that measure it:
 //
+//	answer's length   the end of a whole answer, and the age of a stream that still runs
 //	speed of prefill  the begin, if it ends the prefill of a known length that did not wait for a slot or for room
 //	loading time      the begin, if it ends the prefill
 //	wait for a slot   the end of any request that computes
@@ -43,6 +44,8 @@ type timing struct {
 	slowness float64
 	// outputTokens is the length of the whole answer, 0 if it is unknown. outputLimit is the client's.
 	outputTokens, outputLimit int64
+	// class is that of the prompt, for the length of its answer.
+	class estimate.PromptClass
 }
 
 // unstreamedMemory is for how long an unstreamed answer is taken to be running.
@@ -57,6 +60,7 @@ func (q *selection) startTiming(i int, m *model) timing {
 	t := timing{
 		routed: q.now, novel: q.novel(q.held[i]), beginsLate: req.Unstreamed && req.Work == WorkAnswer,
 		totals: q.router.batches.Totals(f.number, q.now), slowness: q.eligible[i].slowness(), outputLimit: req.MaxOutputTokens,
+		class: req.class(),
 	}
 	if t.beginsLate {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
@@ -69,6 +73,9 @@ func (q *selection) startTiming(i int, m *model) timing {
 	}
 	startsAtOnce := t.departures <= int64(f.slots) && (f.room == 0 || active <= f.room)
 	t.steps = startsAtOnce && !req.PartialPrompt
+	if t.beginsLate && startsAtOnce && t.novel > 0 {
+		q.expectPrefillEnd(i, m, load.Novel)
+	}
 
 	knownWork := q.hint.expired == 0 && !req.PartialPrompt && !req.Media
 	// The load of an unstreamed request stays booked long after its prefill.
@@ -103,6 +110,9 @@ func (t *Ticket) IgnoreTimes() {
 // measureBegin learns from the time to the first output. The caller holds the ticket's lock.
 func (t *Ticket) measureBegin(now time.Duration) {
 	t.timing.began = now
+	if t.streamsAnswer() {
+		t.model.Answers.BeginStream(t.timing.class, now)
+	}
 	if t.expectation.loads && !t.timing.beginsLate && now > t.timing.routed {
 		t.model.LoadSeconds.Add(estimate.Duration, (now - t.timing.routed).Seconds())
 	}
@@ -113,9 +123,7 @@ func (t *Ticket) measureEnd() {
 	now := t.router.now()
 	totals := t.router.batches.Totals(t.Backend.Slot, now)
 	t.leaveSlot(now)
-	if t.timing.outputTokens > 0 {
-		t.model.AddOutput(t.timing.outputTokens, t.timing.outputLimit)
-	}
+	t.measureLength()
 	if !t.begun || t.expectation.loads {
 		return
 	}
@@ -130,6 +138,20 @@ func (t *Ticket) measureEnd() {
 		t.measurePrefill(float64(t.timing.prefill), float64(t.timing.novel), took)
 	}
 	t.measureSteps(now, totals)
+}
+
+// streamsAnswer reports whether the request's answer is written between its begin and its end.
+func (t *Ticket) streamsAnswer() bool { return t.work == WorkAnswer && !t.timing.beginsLate }
+
+// measureLength learns the length of answers from one that ends. The caller holds the ticket's lock.
+func (t *Ticket) measureLength() {
+	answers := &t.model.Answers
+	if t.begun && t.streamsAnswer() {
+		answers.EndStream(t.timing.class, t.timing.began)
+	}
+	if t.timing.outputTokens > 0 {
+		answers.Add(t.timing.class, t.timing.outputTokens, t.timing.outputLimit)
+	}
 }
 
 // measurePrefill learns from the time in which the backend has computed so many bytes of CBR, of which some were the

@@ -12,7 +12,7 @@ import (
 // taught names the estimates of the model m that have left their defaults.
 func (g *rig) taught() (names []string) {
 	m, b := g.models.get("m"), g.members[0]
-	_, knowsOutput := m.OutputTokens(0)
+	_, knowsOutput := m.Answers.Mean()
 	for name, learned := range map[string]bool{
 		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
 		"prefill":    m.prefillSpeed().From != FromDefault,
@@ -155,8 +155,8 @@ func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
 	if c := g.Capacity(g.members[0], "m"); c.AnswerTokens != Count(300, FromDefault) || c.ContextPerPrefill != Count(1000, FromDefault) {
 		t.Errorf("at first %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
-	g.generate(request(cbr.Bootstrap, "a question"), 2000)
-	g.generate(request(cbr.Bootstrap, "a broken count"), 1e15)
+	g.teachAnswers(2000)
+	g.generate(request(cbr.Bootstrap, text(1, 600)), 1e15)
 	if c := g.Capacity(g.members[0], "m"); c.AnswerTokens != Count(2000, FromTraffic) || c.ContextPerPrefill.From != FromTraffic {
 		t.Errorf("after an answer %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
@@ -186,18 +186,27 @@ func (g *rig) generate(req *Request, tokens int64) {
 	ticket.Close()
 }
 
+// teachAnswers makes the model expect answers of a length, and serves one of them.
+func (g *rig) teachAnswers(tokens int64) {
+	req := request(cbr.Bootstrap, text(1000, 600))
+	for range 40 {
+		g.models.get("m").Answers.Add(req.class(), tokens, 0)
+	}
+	g.generate(req, tokens)
+}
+
 func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	g := newRig(t, 1, nil)
-	g.generate(request(cbr.Bootstrap, "a question"), 2000)
-	probe := request(cbr.Bootstrap, "ping")
+	g.teachAnswers(2000)
+	probe := request(cbr.Bootstrap, text(1, 600))
 	probe.MaxOutputTokens = 1
 	for range 50 {
 		g.generate(probe, 1)
 	}
 	m := g.models.get("m")
-	unlimited, _ := m.expectedAnswer(&Request{})
-	limited, _ := m.expectedAnswer(probe)
-	if unlimited != 2000 || limited != 1 {
+	unlimited, _ := m.expectedAnswer(&Request{Bytes: probe.Bytes}, g.clock)
+	limited, _ := m.expectedAnswer(probe, g.clock)
+	if !within(unlimited, 2000, 0.001) || limited != 1 {
 		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
 	}
 }
@@ -213,5 +222,65 @@ func TestSlowStartTeachesNoStepTime(t *testing.T) {
 	ticket.Close()
 	if slices.Contains(g.taught(), "step") {
 		t.Error("an answer during a slow start taught the time of a step")
+	}
+}
+
+func TestPromptsThatWereNearlyDoneRaiseNoPrefillSpeed(t *testing.T) {
+	const bytesPerSecond = 40_000
+	g := newRig(t, 1, nil)
+	for i := range 30 {
+		long := g.route(request(cbr.Bootstrap, text(2*i, 2*bytesPerSecond)))
+		g.clock += 1900 * time.Millisecond
+		var short []*Ticket
+		for k := range 8 {
+			short = append(short, g.route(request(cbr.Bootstrap, text(1000+8*i+k, bytesPerSecond/10))))
+		}
+		g.clock += 100 * time.Millisecond
+		long.Begin()
+		for _, ticket := range short {
+			g.clock += 100 * time.Millisecond
+			ticket.Begin()
+		}
+		g.clock += time.Second
+		for _, ticket := range append(short, long) {
+			ticket.Close()
+		}
+	}
+	if speed := g.models.get("m").prefillSpeed().Value; !within(speed, bytesPerSecond, 0.05) {
+		t.Errorf("learned %.0f bytes a second, want %d", speed, bytesPerSecond)
+	}
+}
+
+func TestUnstreamedPromptLeavesTheQueueWhenItShouldBeComputed(t *testing.T) {
+	for name, c := range map[string]struct {
+		policy           string
+		learned, waits   bool
+		after            time.Duration
+		wantStillInQueue bool
+	}{
+		"computed":            {"cost", true, false, 2100 * time.Millisecond, false},
+		"not yet":             {"cost", true, false, 1900 * time.Millisecond, true},
+		"an unknown speed":    {"cost", false, false, time.Minute, true},
+		"it waits for a slot": {"cost", true, true, time.Minute, true},
+		"the reference":       {"two-phase", true, false, time.Minute, true},
+	} {
+		g := newRig(t, 1, func(cfg *Config) { cfg.Policy = c.policy })
+		if c.learned {
+			g.models.get("m").AddPrefill(estimate.PrefillSample{Bytes: 10_000, OwnBytes: 10_000, Seconds: 1})
+		}
+		if c.waits {
+			g.describeAll(Capacity{Slots: Count(1, FromEngine)})
+			g.members[0].SetBypass(1)
+		}
+		req := request(cbr.Bootstrap, text(1, 20_000))
+		req.Unstreamed = true
+		ticket := g.route(req)
+		g.clock += c.after
+		g.serve(request(cbr.Bootstrap, "the next request"))
+		if load := g.ledger.Load(0); (load.Novel > 0) != c.wantStillInQueue || load.Active != 1 {
+			t.Errorf("%s: the load is %+v", name, load)
+		}
+		ticket.Begin()
+		ticket.Close()
 	}
 }

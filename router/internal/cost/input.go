@@ -41,6 +41,8 @@ type Request struct {
 	// OutputTokens is the expected length of the answer, and Context what the request adds to each step halfway
 	// through it. Both are 0 for a request that generates nothing.
 	OutputTokens, Context float64
+	// SampleTokens is the expected length of the answer if the same first prompt is being computed for another request, else 0.
+	SampleTokens float64
 	// FollowUp says that the prompt has an earlier answer in it.
 	FollowUp bool
 }

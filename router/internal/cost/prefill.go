@@ -9,6 +9,8 @@ const (
 	pinnedPressure = 3
 	// maxLaterRequests bounds for how many requests a difference of load is believed to last.
 	maxLaterRequests = 64
+	// busyQueueSeconds is the queue of prompts at which a backend is half as fit for a copy.
+	busyQueueSeconds = 1.0 / 3
 	// waitersToOverwrite is behind how many waiters a conversation counts as lost.
 	waitersToOverwrite = 2
 )
@@ -56,31 +58,61 @@ func (p *Prices) copyCost(c *Candidate) float64 {
 	return p.perNovel * float64(p.Prefix.Shared-c.Held) / (1 + (1-c.Pressure)*float64(p.Prefix.Sharers-1)/half)
 }
 
-// priceCopy credits a copy of the shared prefix with what it saves the steps of the requests to come, up to its whole
-// cost. These are taken to be as many as there were. A difference of load counts as lasting where it is more than
-// twofold, and a cache under pressure would not keep the copy.
+// fitForCopy is how far a copy on a candidate would pay, from 0 to 1. A cache under pressure would not keep it, and an engine
+// that is behind with its prompts has no time to spare for it.
+func (p *Prices) fitForCopy(c *Candidate) float64 {
+	busy := busyQueueSeconds * p.Model.PrefillRate
+	return (1 - c.Pressure) * busy / (busy + float64(c.Queued))
+}
+
+// priceCopy credits a copy of the known prefix with what it saves the steps of this request and of those to come, up to
+// its whole cost.
 func priceCopy(p *Prices, costs []float64) {
+	atHolder := p.stepsAtHolder()
+	if atHolder <= 0 && p.Request.SampleTokens == 0 {
+		return
+	}
+	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests) // as many as there were
+	for i, steps := range p.steps {
+		c := &p.Candidates[i]
+		credit := p.sampleCredit(c)
+		if c.Held < p.Prefix.Shared && atHolder > 2*steps { // a smaller difference of load may not last
+			gain := p.Weights.NovelFactor * requests * (atHolder - 2*steps) * p.fitForCopy(c)
+			credit = max(credit, min(gain, p.copyCost(c)))
+		}
+		costs[i] -= credit
+	}
+}
+
+// stepsAtHolder is the least sharedSteps, less the request's own, where the shared prefix is cached. It is 0 if it is nowhere.
+func (p *Prices) stepsAtHolder() float64 {
 	shared := p.Prefix.Shared
 	if shared == 0 || p.Prefix.Longest < shared {
-		return
+		return 0
 	}
-	atHolder := math.Inf(1)
+	least := math.Inf(1)
 	for i, steps := range p.steps {
-		if steps < atHolder && p.Candidates[i].Held >= shared {
-			atHolder = steps
+		if steps < least && p.Candidates[i].Held >= shared {
+			least = steps
 		}
 	}
-	atHolder -= p.ownSteps()
-	if atHolder <= 0 {
-		return
+	return least - p.ownSteps()
+}
+
+// sampleCredit is what it is worth to part the samples of one prompt. A hard prompt has long answers in all of them, and
+// their engine would work alone at the end. A prompt that is no longer than its answer takes a small part of that time, so its
+// copy is free. From twice that length on it has its full price.
+func (p *Prices) sampleCredit(c *Candidate) float64 {
+	missing := float64(p.Prefix.Longest - c.Held)
+	if p.Request.SampleTokens == 0 || missing <= 0 {
+		return 0
 	}
-	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests)
-	for i, steps := range p.steps {
-		if c := &p.Candidates[i]; c.Held < shared {
-			gain := p.Weights.NovelFactor * requests * max(atHolder-2*steps, 0) * (1 - c.Pressure)
-			costs[i] -= min(gain, p.copyCost(c))
-		}
+	price := p.perNovel * float64(p.Prefix.Longest-max(c.Held, p.Prefix.Shared))
+	if c.Held < p.Prefix.Shared {
+		price += p.copyCost(c)
 	}
+	share := min(max(2*p.Request.SampleTokens*p.Model.BytesPerToken/missing-1, 0), 1)
+	return price * share
 }
 
 // priceThrashing is the prefill of a conversation that waiters will overwrite. A waiting request pins no blocks in

@@ -32,11 +32,12 @@ func TestShortPromptsDoNotDisplaceLongOnes(t *testing.T) {
 }
 
 func TestLimitIsTheGuessUntilAnAnswerHasEnded(t *testing.T) {
-	var m Model
-	before, _ := m.OutputTokens(24_000)
-	m.AddOutput(500, 24_000)
-	if after, _ := m.OutputTokens(24_000); before != 12_000 || after != 500 {
-		t.Errorf("expected %v tokens and then %v, want 12,000 and 500", before, after)
+	var a Answers
+	query := Query{Class: ClassOf(4000, false), Limit: 24_000}
+	before := a.Expected(query)
+	a.Add(query.Class, 500, query.Limit)
+	if after := a.Expected(query); before != 12_000 || after <= defaultOutputTokens || after > 500 {
+		t.Errorf("expected %v tokens and then %v, want 12,000 and 300 to 500", before, after)
 	}
 }
 

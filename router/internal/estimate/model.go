@@ -12,8 +12,6 @@ const (
 	DefaultBytesPerToken = 4.0
 	// DefaultPrefillRate, in bytes a second, is 10,000 tokens: a large model on four GPUs.
 	DefaultPrefillRate = 40_000
-	// defaultOutputTokens is a chat's reply.
-	defaultOutputTokens = 300
 )
 
 const (
@@ -27,7 +25,6 @@ const (
 var (
 	bytesPerToken = Kind{Memory: 16, Min: 0.25, Max: 64}
 	prefillRate   = Kind{Memory: 16, Min: 1, Max: 1 << 26}
-	outputTokens  = Kind{Memory: 128, Max: 1 << 18} // lengths vary widely
 	sessionGoesOn = Kind{Memory: 128, Max: 1}
 	logInterval   = Kind{Memory: 128, Min: -3, Max: 7} // from 50 ms to 18 minutes
 
@@ -40,16 +37,19 @@ var (
 
 // Model is what is learned of one model.
 type Model struct {
+	// Answers are the lengths of its answers.
+	Answers Answers
 	// LoadSeconds is the time that a backend takes to load the model.
 	LoadSeconds Mean
 	// Forgone is the time that requests have lost since the last load, because no further backend had the
 	// model. It is in bytes of prefill.
 	Forgone atomic.Int64
 
-	bytesPerToken, prefillRate, outputTokens Mean
-	step                                     stepTime
-	agentsGoOn, chatsGoOn                    Mean
-	logInterval                              Mean // of the seconds between a session's turns
+	bytesPerToken, prefillRate Mean
+	samples                    atomic.Uint64 // as float64 bits
+	step                       stepTime
+	agentsGoOn, chatsGoOn      Mean
+	logInterval                Mean // of the seconds between a session's turns
 }
 
 // Snapshot is a model's estimates at one moment.
@@ -70,18 +70,15 @@ type Snapshot struct {
 // Snapshot reads the estimates.
 func (m *Model) Snapshot() Snapshot {
 	rate, _ := m.PrefillRate()
-	s := Snapshot{
+	return Snapshot{
 		BytesPerToken: m.BytesPerToken(),
 		PrefillRate:   rate,
+		StepSeconds:   m.StepSeconds(),
 		ContextShare:  m.step.contextShare(rate),
 		AgentsGoOn:    m.agentsGoOn.Or(0),
 		ChatsGoOn:     m.chatsGoOn.Or(0),
 		Forgone:       float64(m.Forgone.Load()),
 	}
-	if fit := m.step.fit.Load(); fit != nil {
-		s.StepSeconds = fit.mean[ofSeconds]
-	}
-	return s
 }
 
 // promptWeight is how much a text of so many bytes counts as a sample, 0 to 1. Template and overhead make the error
@@ -122,31 +119,22 @@ type PrefillSample struct {
 	Seconds float64
 }
 
-// Weight is how much the sample counts, 0 to 1.
-func (s PrefillSample) Weight() float64 { return promptWeight(s.OwnBytes) }
+// Weight is how much the sample counts, 0 to 1. The prompts ahead may have been nearly done, so a sample that consists mostly of them says little.
+func (s PrefillSample) Weight() float64 {
+	return promptWeight(s.OwnBytes) * square(s.OwnBytes/max(s.Bytes, 1))
+}
 
 // AddPrefill learns from one prefill.
 func (m *Model) AddPrefill(s PrefillSample) {
 	m.prefillRate.AddRatio(prefillRate, s.Bytes, s.Seconds, s.Weight())
 }
 
-// OutputTokens is the expected length of an answer with the client's limit, which is 0 for none. Until an answer has
-// ended, the limit is all that is known, and half of it is expected. learned is false then.
-func (m *Model) OutputTokens(limit int64) (tokens float64, learned bool) {
-	tokens = m.outputTokens.Or(max(defaultOutputTokens, min(float64(limit), outputTokens.Max)/2))
-	if limit > 0 {
-		tokens = min(tokens, float64(limit))
+// StepSeconds is as in Snapshot.
+func (m *Model) StepSeconds() float64 {
+	if fit := m.step.fit.Load(); fit != nil {
+		return fit.mean[ofSeconds]
 	}
-	return tokens, m.outputTokens.Known()
-}
-
-// AddOutput learns from an answer of so many tokens, with the client's limit or 0. An answer that a low
-// limit has cut off says nothing of the others.
-func (m *Model) AddOutput(tokens, limit int64) {
-	cutOff := limit > 0 && tokens >= limit
-	if !cutOff || float64(limit) >= m.outputTokens.Or(defaultOutputTokens) {
-		m.outputTokens.Add(outputTokens, float64(tokens))
-	}
+	return 0
 }
 
 // AddStep learns from one whole answer. It returns the seconds a token that an ordinary backend would have taken, and
@@ -163,6 +151,15 @@ func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 
 // KnowsSteps reports whether an answer has taught Snapshot.ContextShare.
 func (m *Model) KnowsSteps() bool { return m.step.fit.Load() != nil }
+
+// AddSample counts a request that is the n-th under way with the same first prompt. A race loses one.
+func (m *Model) AddSample(n int) {
+	const keep = 1 - 1.0/128 // for each sample, so that smaller groups replace a large one
+	m.samples.Store(math.Float64bits(max(keep*m.Samples(), float64(n))))
+}
+
+// Samples is how many requests with the same first prompt have lately arrived together, or 0 if none have.
+func (m *Model) Samples() float64 { return math.Float64frombits(m.samples.Load()) }
 
 // AddFirstTurn counts a turn that starts a session.
 func (m *Model) AddFirstTurn(agent bool) { m.goOn(agent).Add(sessionGoesOn, 0) }
