@@ -50,9 +50,9 @@ func (p *page) shares(s *proxy.Status, most int) {
 			of += " (" + t.Group + ")"
 		}
 		return fmt.Sprintf("%s\t%s\t%d\t%g\t%d\t%d of %d\t%d\t%.0f%%\t%.0f%%",
-			of, cmp.Or(t.Tenant, "-"), t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
+			cmp.Or(t.Tenant, "-"), of, t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
 	})
-	p.limitedTable("SLOTS OF\tTENANT\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING\tNOW\tDUE", rows, most, "shares of slots")
+	p.limitedTable("TENANT\tSLOTS OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING\tNOW\tDUE", rows, most, "shares of slots")
 }
 
 // sessions adds how many sessions run and wait.

@@ -30,7 +30,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 			want:   "k8s://a unreachable 2 never llama k8s://a: refused k8s://a: the list of gw-2",
 		},
 		{status: `{"picker_refusals":[{"reason":"no_path","streams":5,"from":"a:4711","message":"want :path"}]}`, want: "5 streams as no_path, the latest from a:4711: want :path"},
-		{status: `{"queue":{"shares":[{"model":"m","slots":8,"tenant":"team","class":1,"weight":2,"reserved":2,"held":3,"waiting":7,"due":4}]}}`, want: "NOW DUE m team 1 2 2 3 of 8 7 38% 50%"},
+		{status: `{"queue":{"shares":[{"model":"m","slots":8,"tenant":"team","class":1,"weight":2,"reserved":2,"held":3,"waiting":7,"due":4}]}}`, want: "NOW DUE team m 1 2 2 3 of 8 7 38% 50%"},
 		{status: `{"queue":{"problem":"set --max-active"}}`, want: "Warning: set --max-active"},
 		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "gw-2: no answer, or an earlier version. MODEL REQUESTS"},
 		{
