@@ -111,7 +111,7 @@ func (d *Directory) Reload() error {
 // logFaults logs what was refused of a file that is in force.
 func (d *Directory) logFaults(err error) {
 	if err != nil {
-		d.log.Error("keys file has invalid entries: their previous version stays in force, and the rest of the file is applied", slog.String("error", err.Error()))
+		d.log.Error("keys file has invalid entries: each keeps the version that this process had, or else is not served; the rest of the file is applied", slog.String("error", err.Error()))
 	}
 }
 
