@@ -324,8 +324,8 @@ groups:
       severity: warning
   - alert: KVCAEventsSilent
     annotations:
-      action: The PROBLEM column of `kvca status` gives the cause. Check the event
-        socket, its port and the engine's --kv-events-config.
+      action: The PROBLEM column of `kvca status --details` gives the cause. Check
+        the event socket, its port and the engine's --kv-events-config.
       meaning: The KV index treats this engine's cache as empty while other engines
         of its model send events.
       summary: no KV cache events arrive from {{ $labels.backend }}
@@ -358,6 +358,19 @@ groups:
         and again
     expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
     for: 2m
+    labels:
+      severity: warning
+  - alert: KVCALongWaits
+    annotations:
+      action: '`kvca status` shows which teams hold the slots. Add engines, give this
+        team an earlier class or a reserve, or limit another one.'
+      meaning: For ten minutes, some have waited longer than 10 s for a slot, or for
+        room in a cache under --session-wait.
+      summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value
+        | humanizeDuration }}
+    expr: max by (job, tenant) (max_over_time(kvca_tenant_longest_wait_seconds[2m]))
+      > 10
+    for: 10m
     labels:
       severity: warning
   - alert: KVCAQueueShed
@@ -398,15 +411,24 @@ groups:
       severity: critical
   - alert: KVCAReloadFailed
     annotations:
-      action: The log lists each error with its line. `kvca config check FILE` finds
-        the same errors before you install a file.
-      meaning: A changed file is invalid, so the node keeps its previous settings.
-        A restart would fail.
-      summary: '{{ $labels.instance }} refused new settings'
-    expr: |
-      increase(kvca_config_reload_total{result!="ok"}[15m]) > 0
-        or increase(kvca_tls_reload_total{result!="ok"}[15m]) > 0
-        or increase(kvca_keys_reload_total{result!="ok"}[15m]) > 0
+      action: '`kvca status` names the file, and the log each error with its line.
+        `kvca config check FILE` finds the same errors before you install a file.'
+      meaning: The file is invalid, so the node keeps its previous settings, keys
+        or certificate. A revoked key may still work, and a restart may fail.
+      summary: '{{ $labels.instance }} has refused a changed file'
+    expr: kvca_findings{kind="refused_file"} > 0
+    for: 1m
+    labels:
+      severity: warning
+  - alert: KVCANodesDiffer
+    annotations:
+      action: '`kvca status` names the node and the part. `kvca config running` shows
+        what a node has in force.'
+      meaning: A node has missed a change. How a request is served depends on its
+        node, and a revoked key may still work.
+      summary: the nodes have different keys, tenants, settings or backends in force
+    expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
+    for: 5m
     labels:
       severity: warning
   - alert: KVCADiscoveryFails
