@@ -47,7 +47,7 @@ dynamo() {
   fi
 }
 
-# vLLM for the timed engines, with their tokenizer. It takes 8 GB. fastokens saves them most of their CPU.
+# vLLM for the timed engines, with their tokenizer. It takes 6 GB. fastokens saves them most of their CPU.
 vllm() {
   if [[ ! -d $tools/vllm/model ]]; then
     python_packages vllm uv uv

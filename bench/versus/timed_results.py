@@ -91,7 +91,12 @@ def check_runs(name: str, runs: list[TimedRun]) -> Promises:
     # A router that drops requests has less to do, so its times would flatter it.
     failed = sum(run.failed for run in runs)
     yield failed == 0, f"{name}: {failed} requests failed"
-    # Least-request wastes caches, and the findings that say so are true.
-    found = {k for run in runs if run.router != LEAST_REQUEST for k in run.findings}
+    # Least-request can make any workload thrash.
+    found = {
+        kind
+        for run in runs
+        for kind in run.findings
+        if (run.router, kind) != (LEAST_REQUEST, "thrashing")
+    }
     false = sorted(found - set(TIMED_WORKLOADS[name].true_findings))
     yield not false, f"{name}: false findings: {', '.join(false) or 'none'}"
