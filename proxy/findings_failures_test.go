@@ -126,6 +126,22 @@ func TestABalancerIsFound(t *testing.T) {
 		d.hold(unstreamed)
 		d.wantOnly(finding.BalancerBackend, "service", "of the prompts cached", "k8s://")
 	})
+	inDiagnosedFleet(t, "not in an engine that is short of room", func(d *diagnosed) {
+		d.add("a", delayed(time.Second, reporting(0.95)))
+		d.start("full", delayed(time.Second, everyThird(reporting(0.95), reporting(0)))).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, "vllm:num_requests_running 1\nvllm:kv_cache_usage_perc 0.9\nvllm:generation_tokens_total %d\n", time.Now().Unix())
+		})
+		d.register(backend.Config{ID: "full"})
+		d.hold(unstreamed)
+		for range 30 {
+			time.Sleep(2 * time.Second)
+			for _, f := range d.status().Findings {
+				if f.Kind != finding.Thrashing {
+					d.Fatalf("got %+v", f)
+				}
+			}
+		}
+	})
 	inDiagnosedFleet(t, "by its metrics", func(d *diagnosed) {
 		var scrapes atomic.Int64
 		d.addStartedAt("service", func() int64 { return 1000 * (1 + scrapes.Add(1)%4) })
