@@ -57,6 +57,7 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 
 // readCandidates fills the input's candidates. pressure is CostConfig.Pressure.
 func (q *selection) readCandidates(pressure time.Duration) {
+	nowMillis := uint64(q.now/time.Millisecond) + 1 // 0 stands for never
 	candidates := slices.Grow(q.input.Candidates[:0], len(q.states))[:len(q.states)]
 	for i := range candidates {
 		c, f, load := &candidates[i], &q.states[i], &q.loads[i]
@@ -76,25 +77,25 @@ func (q *selection) readCandidates(pressure time.Duration) {
 			c.SecondsPerSlot = q.eligible[i].queue.secondsPerSlot.Or(1 / float64(f.slots))
 		}
 		if f.mirrored {
-			c.Pressure = float64(q.pressure(i, pressure)) / maxPressure
+			level := uint8(f.pressure)
+			if was := f.pressure >> 8; was == 0 || nowMillis-was >= uint64(pressureCacheTime/time.Millisecond) {
+				level = q.renewPressure(i, pressure, nowMillis)
+			}
+			c.Pressure = float64(level) / maxPressure
 			c.Pinned = math.Float64frombits(q.eligible[i].usage.Load())
 		}
 	}
 	q.input.Candidates = candidates
 }
 
-// pressure is cost.Candidate.Pressure of the eligible backend i, from 0 to maxPressure.
-func (q *selection) pressure(i int, scale time.Duration) uint8 {
+// renewPressure works out and stores cost.Candidate.Pressure of the eligible backend i, from 0 to maxPressure.
+func (q *selection) renewPressure(i int, scale time.Duration, nowMillis uint64) uint8 {
 	f := &q.states[i]
-	now := uint64(q.now/time.Millisecond) + 1 // 0 stands for never
-	if was := f.pressure >> 8; was != 0 && now-was < uint64(pressureCacheTime/time.Millisecond) {
-		return uint8(f.pressure)
-	}
 	level := uint8(0)
 	if age, full := q.router.locations.Age(f.number, q.now); full {
 		level = pressureLevel(age, scale)
 	}
-	q.eligible[i].pressure.Store(now<<8 | uint64(level))
+	q.eligible[i].pressure.Store(nowMillis<<8 | uint64(level))
 	return level
 }
 

@@ -112,7 +112,11 @@ func (l *Ledger) choose(o *Order) Grant {
 	best, least, equal := 0, score(views, o, &o.Candidates[0]), uint64(1)
 	tie := o.Tie
 	for i := 1; i < len(o.Candidates); i++ {
-		s := score(views, o, &o.Candidates[i])
+		c := &o.Candidates[i]
+		s := math.Inf(1)
+		if !isFull(views, c) { // score, which is too large to be inlined
+			s = freeScore(views, o, c)
+		}
 		if s > least {
 			continue
 		}
@@ -139,6 +143,11 @@ func score(views []Load, o *Order, c *Candidate) float64 {
 	if isFull(views, c) {
 		return math.Inf(1)
 	}
+	return freeScore(views, o, c)
+}
+
+// freeScore is the score of a candidate that has a free slot.
+func freeScore(views []Load, o *Order, c *Candidate) float64 {
 	load := at(views, c.Slot)
 	load.Active += c.Bypass
 	weight := float64(load.Active)
