@@ -107,7 +107,7 @@ func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	trust := sample.trust(prefillRate) // not at the guess below, which doubtful samples would raise in their own favour
-	if !learned && s.weight > 0 { // a fast engine: guess that prefill takes half the time
+	if !learned && s.weight > 0 {      // a fast engine: guess that prefill takes half the time
 		prefillRate = max(prefillRate, 2*s.mean[ofPrefill]/s.mean[ofSeconds])
 	}
 	stallRate := prefillRate
