@@ -1,11 +1,6 @@
 package combinations
 
-import (
-	"flag"
-	"fmt"
-	"slices"
-	"testing"
-)
+import "fmt"
 
 // promise is the name of a check, as failures and the report print it.
 type promise string
@@ -66,39 +61,6 @@ var (
 	promiseNotHeld     = newPromise("no turn is held where holding does not pay")
 )
 
-// knownFailure switches a check off in the seeds that have all of some features, or in all seeds.
-type knownFailure struct {
-	promise  promise
-	features []string
-	reason   string
-}
-
-// switchedOff lists the checks that the gateway fails. They still judge, and the report counts their failures.
-// Delete a row together with the repair of its reason.
-var switchedOff = []knownFailure{
-	{promiseFallback, []string{"missing-path"}, "A retry that has waited in the queue gets no fallback if the model's other engines lack its path."},
-	{promiseFallback, []string{"sglang", "roles"}, "A model that has lost its prefill engines gets no fallback while a decode engine counts as healthy."},
-}
-
-var allChecks = flag.Bool("all-checks", false, "also fail on the checks of the list switchedOff")
-
-func (k knownFailure) String() string {
-	if len(k.features) == 0 {
-		return fmt.Sprintf("%q", k.promise)
-	}
-	return fmt.Sprintf("%q with %s", k.promise, featureList(k.features))
-}
-
-// knownFailureOf returns the row that switches a check off in this scenario.
-func (s *scenario) knownFailureOf(p promise) (knownFailure, bool) {
-	for _, k := range switchedOff {
-		if k.promise == p && !slices.ContainsFunc(k.features, func(name string) bool { return !s.has(name) }) {
-			return k, true
-		}
-	}
-	return knownFailure{}, false
-}
-
 // maxFailures bounds what a run prints.
 const maxFailures = 5
 
@@ -106,10 +68,6 @@ const maxFailures = 5
 func (w *world) fail(p promise, format string, args ...any) {
 	w.tallyMu.Lock()
 	defer w.tallyMu.Unlock()
-	if known, isOff := w.knownFailureOf(p); isOff && !*allChecks {
-		w.tally.Known[known.String()] = 1
-		return
-	}
 	w.failures[p]++
 	if w.failures[p] <= maxFailures {
 		w.t.Errorf("broken promise %q: %s", p, fmt.Sprintf(format, args...))
@@ -138,20 +96,5 @@ func (w *world) expectAtMost(p promise, figure, limit float64, format string, ar
 	w.expect(p, figure <= limit, "%.3g, want at most %.3g: "+format, append([]any{figure, limit}, args...)...)
 	w.tallyMu.Lock()
 	defer w.tallyMu.Unlock()
-	if _, isOff := w.knownFailureOf(p); !isOff {
-		w.tally.Closest[p] = max(w.tally.Closest[p], figure/limit)
-	}
-}
-
-func TestSwitchedOffChecksNameFeaturesAndAReason(t *testing.T) {
-	for _, k := range switchedOff {
-		if k.reason == "" {
-			t.Errorf("%v has no reason", k)
-		}
-		for _, name := range k.features {
-			if !slices.ContainsFunc(features, func(f feature) bool { return f.name == name }) {
-				t.Errorf("%v: there is no feature %q", k, name)
-			}
-		}
-	}
+	w.tally.Closest[p] = max(w.tally.Closest[p], figure/limit)
 }

@@ -96,8 +96,7 @@ var brokenPromise = regexp.MustCompile(`broken promise "[^"]*"`)
 
 // runChild has no limit in real time, since the child finds its own hang.
 func runChild(seed uint64, names []string) run {
-	child := exec.Command(os.Args[0], "-test.run", "^TestCombinations", "-seed", fmt.Sprint(seed), "-features", featureList(names),
-		fmt.Sprint("-all-checks=", *allChecks))
+	child := exec.Command(os.Args[0], "-test.run", "^TestCombinations", "-seed", fmt.Sprint(seed), "-features", featureList(names))
 	// One processor makes a run cheaper and more repeatable. A quarter have two, for the faults that need them.
 	processors := 1
 	if seed%8 < 2 {

@@ -18,14 +18,12 @@ type tally struct {
 	Closest map[promise]float64
 	// Excused counts failed requests by the reason.
 	Excused map[string]int
-	// Known counts the runs that have failed a check which is switched off.
-	Known map[string]int
 }
 
 func newTally() tally {
 	return tally{
 		Calm: map[string]int{}, Rough: map[string]int{}, Judged: map[promise]int{}, JudgingRuns: map[promise]int{},
-		Closest: map[promise]float64{}, Excused: map[string]int{}, Known: map[string]int{},
+		Closest: map[promise]float64{}, Excused: map[string]int{},
 	}
 }
 
@@ -38,7 +36,6 @@ func (t tally) add(other tally) {
 	addCounts(t.Rough, other.Rough)
 	addCounts(t.Judged, other.Judged)
 	addCounts(t.Excused, other.Excused)
-	addCounts(t.Known, other.Known)
 	for p, part := range other.Closest {
 		t.Closest[p] = max(t.Closest[p], part)
 	}
@@ -69,12 +66,6 @@ func (t tally) String() string {
 	fmt.Fprintln(&text, "requests of rough seeds that each excuse has covered:")
 	for _, reason := range slices.Sorted(maps.Keys(t.Excused)) {
 		fmt.Fprintf(&text, "%9d  %s\n", t.Excused[reason], reason)
-	}
-	if !*allChecks {
-		fmt.Fprintln(&text, "seeds that have failed a check which is switched off:")
-		for _, k := range switchedOff {
-			fmt.Fprintf(&text, "%9d  %v\n", t.Known[k.String()], k)
-		}
 	}
 	return text.String()
 }
