@@ -335,6 +335,22 @@ func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
 	}, withQueue(2), withFallback)
 }
 
+func TestRetryThatLosesItsLastEngineWhileItWaitsGoesToTheFallback(t *testing.T) {
+	inVirtualFleet(t, "removed", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		f.add("busy", delayed(time.Minute, chatAnswer))
+		running := f.beginMany(1, "m")
+		f.add("refusing", status(429))
+		retry := f.beginMany(1, "m")
+		time.Sleep(time.Second)
+		f.must(f.pool.Drain("busy"))
+		if r := <-retry[0]; !r.has(200, "fine") || r.header.Get("X-Kvca-Model") != "small" || r.took > 2*time.Second {
+			f.Error(r)
+		}
+		<-running[0]
+	}, withQueue(1), withFallback)
+}
+
 // byModel answers requests for the model small in one way, and others in another.
 func byModel(big, small http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {

@@ -97,7 +97,12 @@ func (r *routing) otherModelFits(fits func(model string) bool) bool {
 // failing.
 func (r *routing) hasBetterModel() bool {
 	m, current := &r.models, r.parsed.Model
-	return r.hasOtherModel() && !m.canServe(current) || r.otherModelFits(m.servesWell) && !m.servesWell(current)
+	return r.hasOtherModel() && (!m.canServe(current) || r.hasTriedAll()) || r.otherModelFits(m.servesWell) && !m.servesWell(current)
+}
+
+// hasTriedAll reports whether a retry has no eligible backend left in its model.
+func (r *routing) hasTriedAll() bool {
+	return len(r.request.Tried) > 0 && r.request.BestEligibility(r.backends) != router.Eligible
 }
 
 // servingModel names the model that an answer is from.
@@ -121,6 +126,9 @@ func (r *routing) reportModel(m servingModel) {
 // can serve it at this moment, and books the request against that model's limits.
 func (x *admission) switchModel() error {
 	r := &x.routing
+	if r.hasTriedAll() {
+		r.models.failed = append(r.models.failed, r.parsed.Model)
+	}
 	x.release(modelReleases)
 	x.caller.admitted = false
 	if err := x.body.restoreModel(); err != nil {

@@ -68,7 +68,9 @@ func (t Turn) Release(unbook func()) {
 func (s *Service) Take(ctx context.Context, r Request) (t Turn, waited time.Duration, err error) {
 	w := waiter{Service: s, request: r}
 	for {
-		if t, err = w.takeForModel(ctx); err != errLeave {
+		t, err = w.takeForModel(ctx)
+		leaves := err == errLeave || err == router.ErrNoBackend && r.MustLeave() // its last backend may go during routing
+		if !leaves {
 			return t, w.waited, err
 		}
 		if err = r.Leave(); err != nil {
