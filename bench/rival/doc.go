@@ -13,8 +13,9 @@
 //
 //	name               rule                                                                         constants
 //	smg                who has the most, if that is more than a share of the prompt and its load    .3, 64, 1.5; tree of 67,108,864 characters
-//	                   is not far above the mean; else fewest requests                              a worker, trimmed each 60 s
-//	smg-library        the same                                                                     .5, 32, 1.1; 10,000 characters, 30 s
+//	                   is not far above the mean; else fewest requests                              a worker, trimmed each 60 s;
+//	                   overloaded workers are passed over while others remain                       8 waiting, or 80 % KV usage; 10 s
+//	smg-library        the same, but it sees no overload                                            .5, 32, 1.1; 10,000 characters, 30 s
 //	smg-prefill-cost   seconds of prefill and KV pressure, by the engines' events                   1,024 tokens a request, .15 s
 //	llm-d              3 prefix + 2 queue + 2 (1 - KV usage), scraped; as in all rules of llm-d,    lists of the caches' size; 50 ms;
 //	                   saturated pods are passed over while others remain                           5 waiting, or 80 % KV usage

@@ -55,7 +55,7 @@ const (
 )
 
 var designs = []design{
-	{name: "smg", rule: fixed(cacheAware{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 60*time.Second), counts: deepest},
+	{name: "smg", rule: fixed(cacheAware{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 60*time.Second), counts: deepest, scrape: smgFiguresEvery},
 	{name: "smg-library", rule: fixed(cacheAware{.5, 32, 1.1}), keeps: smgTree(smgLibraryChars, 30*time.Second), counts: deepest},
 	{name: "smg-prefill-cost", rule: newPrefillCost, counts: truth, scrape: figuresEvery},
 	{name: "llm-d", rule: fixed(unsaturated{scorers{3, 2, 2, 0}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},

@@ -52,6 +52,28 @@ func TestSMGTakesTheLeastLoadedHolderOfTheLongestPrefix(t *testing.T) {
 	r.only(prompt(1, 4), 1)
 }
 
+func TestSMGLeavesOutOverloadedWorkersUntilItsNextLook(t *testing.T) {
+	r := newRig(t, "smg", 3)
+	r.teach(prompt(1, 10), 0)
+	r.load(0, 2)
+	r.load(1, 1)
+	after := func(wait time.Duration, want int) {
+		t.Helper()
+		r.now += wait
+		r.Tick(r.now)
+		r.only(prompt(1, 10), want)
+	}
+	r.engines[0].usage, r.engines[0].waiting = .79, 7
+	after(0, 0)
+	r.engines[0].usage = .8
+	after(9*time.Second, 0)
+	after(time.Second, 2)
+	r.engines[2].waiting = 8
+	after(10*time.Second, 1)
+	r.engines[1].usage = 1
+	after(10*time.Second, 2) // all are overloaded, and it has the fewest requests
+}
+
 func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
 	r := newRig(t, "smg-library", 1) // 10,000 characters: 19 units
 	r.route(prompt(1, 30))

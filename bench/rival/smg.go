@@ -3,6 +3,7 @@ package rival
 import (
 	"cmp"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -20,9 +21,10 @@ func (t thresholds) isShort(q *selection, matched int) bool {
 
 // cacheAware is SMG's cache_aware over HTTP. It takes the least loaded of the backends that hold the longest known
 // prefix. It spills to the least loaded of all if that prefix is short, or if that holder's load is far above the mean.
+// Overloaded backends are left out. If all are overloaded, the least loaded gets the request.
 //
-// Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults and the cap on the absolute
-// threshold are from the --help of 1.13.0.
+// Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults, the cap on the absolute
+// threshold and the overload protection are from the --help of 1.13.0.
 //
 // This version is more favourable than the original: it sees all holders of a prefix (there eight), each worker has the
 // whole bound of the tree, and a worker that is gone is forgotten.
@@ -31,7 +33,21 @@ type cacheAware thresholds
 // smgLeastMargin is the least that the cap on the absolute threshold can be, in requests.
 const smgLeastMargin = 4
 
+// A backend is overloaded from so many waiting requests or this KV usage on, until its figures are read again.
+const (
+	smgOverloadedQueue = 8
+	smgOverloadedUsage = 0.8
+	smgFiguresEvery    = 10 * time.Second
+)
+
 func (c cacheAware) choose(q *selection) int {
+	hasRoom := func(b int) bool {
+		return q.figures[b].waiting < smgOverloadedQueue && q.figures[b].usage < smgOverloadedUsage
+	}
+	if !slices.ContainsFunc(q.live, hasRoom) {
+		return q.leastRequests()
+	}
+	q = q.filter(hasRoom)
 	longest := q.longestMatch()
 	if thresholds(c).isShort(q, longest) {
 		return q.leastRequests()

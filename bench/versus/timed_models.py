@@ -16,7 +16,11 @@ POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request", "smg": "smg"}
 MODEL_TOLERANCE = 0.15  # of a model's mean answer
 SPEED_TOLERANCE = 0.25  # of a fitted speed
 TRUE_SPEEDS = {"prompt": PREFILL_SPEED, "output": DECODE_SPEED}
+SPEED_FLAGS = {"prompt": "--prefill-speed", "output": "--decode-speed"}
 FITTED_SPEED = re.compile(r"(\d+) (prompt|output) tokens/s[^(]*\((\w+)\)")
+
+# Tokens a second and where that figure is from, for "prompt" and "output".
+Speeds = dict[str, tuple[int, str]]
 
 
 def recording_path(folder: Path, workload: str, seed: int) -> Path:
@@ -39,18 +43,36 @@ def check_simulator(results: TimedResults, kvca: Path, folder: Path) -> Promises
             keys = [(name, router, seed) for router in POLICIES]
             runs = [results.runs[key] for key in keys if key in results.runs]
             if recording.exists():
-                promises = [*check_models(kvca, recording, runs)]
-                promises += check_speeds(kvca, recording)
+                speeds = read_speeds(kvca, recording)
+                promises = [*check_models(kvca, recording, runs, speeds)]
+                promises += check_speeds(speeds)
             else:
                 promises = [(False, "its recording is gone: repeat the run of kvca")]
             for kept, text in promises:
                 yield kept, f"{name}, seed {seed}: {text}"
 
 
-def check_models(kvca: Path, recording: Path, runs: list[TimedRun]) -> Promises:
-    """Compare each router's mean answer in the simulator with its real one."""
-    policies = ",".join(POLICIES[run.router] for run in runs)
-    models = run_json(kvca, "simulate", "--trace", recording, "--policy", policies)
+def read_speeds(kvca: Path, recording: Path) -> Speeds:
+    """Return the speeds that a plan finds in a recording."""
+    (plan,) = run_json(kvca, "plan", recording)
+    found = FITTED_SPEED.findall(plan["fitted_engine"])
+    return {kind: (int(speed), source) for speed, kind, source in found}
+
+
+def check_models(
+    kvca: Path, recording: Path, runs: list[TimedRun], speeds: Speeds
+) -> Promises:
+    """Compare each router's mean answer in the simulator with its real one.
+
+    A speed that the recording does not show is set, as the simulator's warning asks of its user.
+    """
+    flags = [f"--policy={POLICIES[run.router]}" for run in runs]
+    flags += [
+        f"{SPEED_FLAGS[kind]}={TRUE_SPEEDS[kind]:.0f}"
+        for kind, (_, source) in speeds.items()
+        if source != "fitted"
+    ]
+    models = run_json(kvca, "simulate", "--trace", recording, *flags)
     for run, model in zip(runs, models, strict=True):
         seconds = model["last_token_s"]["mean"]
         off = seconds / run.answer_seconds - 1
@@ -58,11 +80,8 @@ def check_models(kvca: Path, recording: Path, runs: list[TimedRun]) -> Promises:
         yield abs(off) <= MODEL_TOLERANCE, f"{text} ({off:+.0%})"
 
 
-def check_speeds(kvca: Path, recording: Path) -> Promises:
+def check_speeds(speeds: Speeds) -> Promises:
     """Compare the speeds that a plan calls fitted with those of the engines."""
-    (plan,) = run_json(kvca, "plan", recording)
-    found = FITTED_SPEED.findall(plan["fitted_engine"])
-    speeds = {kind: (int(speed), source) for speed, kind, source in found}
     for kind, true in TRUE_SPEEDS.items():
         speed, source = speeds[kind]
         kept = source != "fitted" or abs(speed / true - 1) <= SPEED_TOLERANCE
