@@ -63,11 +63,12 @@ func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
 
 func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	longtest.SkipIfShort(t)
-	// Prefills that are short against a step hardly stall the answers beside them.
+	// No engine has the speed from which the fit starts. Prefills that are short against a step hardly stall the
+	// answers beside them.
 	for _, c := range []struct {
 		prefill       float64
 		source, match string
-	}{{1, fitted, "good"}, {0.1, unknown, "unknown"}} {
+	}{{0.4, fitted, "good"}, {3, fitted, "good"}, {0.1, unknown, "unknown"}} {
 		truth := engine.Profile70B
 		truth.KVTokens = 60_000
 		scalePrefill(&truth, c.prefill)
@@ -75,7 +76,8 @@ func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 		r := thrashing(t, truth)
 		r.Lines = r.Lines[50:240] // all of these have waited
 		f := mustFit(t, r, Engines{})
-		if off := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds(); off < 0.8 || off > 1.33 || f.Sources.Prefill != c.source || f.Match != c.match {
+		off := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds()
+		if c.source == fitted && (off < 0.8 || off > 1.33) || f.Sources.Prefill != c.source || f.Match != c.match {
 			t.Errorf("the engines compute %.0f tokens/s, and the match of %v is %s", float64(time.Second/truth.PerPromptToken), f, f.Match)
 		}
 	}
