@@ -242,11 +242,12 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	c := &configured{running: startUntilReady(t, n, one.http), log: log}
 	goodCert, otherCert := contentOf(t, one.cert), contentOf(t, other.cert)
 
-	for _, f := range []struct{ name, file, good, bad, fault string }{
-		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is not a hash"},
-		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits"},
-		{"no certificate", one.cert, goodCert, "what is no certificate", "failed to find any PEM data in certificate"},
-		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key"},
+	const entryStays, fileStays = "each keeps the version that this process had", "stays in force"
+	for _, f := range []struct{ name, file, good, bad, fault, outcome string }{
+		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is not a hash", entryStays},
+		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits", entryStays},
+		{"no certificate", one.cert, goodCert, "what is no certificate", "failed to find any PEM data in certificate", fileStays},
+		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key", fileStays},
 	} {
 		overwrite(t, f.file, f.bad)
 		var said []string
@@ -255,7 +256,7 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 				said = append(said, line)
 			}
 		}
-		if len(said) != 1 || !strings.Contains(said[0], "stays in force") || !strings.Contains(said[0], f.file) || !strings.Contains(said[0], f.fault) {
+		if len(said) != 1 || !strings.Contains(said[0], f.outcome) || !strings.Contains(said[0], f.file) || !strings.Contains(said[0], f.fault) {
 			t.Errorf("%s: want one line that names the file and has %q:\n%s", f.name, f.fault, strings.Join(said, ""))
 		}
 		one.http.CloseIdleConnections() // the next one sees the certificate that is in force
