@@ -3,6 +3,8 @@
 `make versus-vllm` runs it in a network namespace. Each run has a new router and empty caches. The
 simulator then plays KVCA's recordings. The exit code is 1 if KVCA or a model of a router breaks a
 promise, or if the machine was too busy for a run.
+
+The simulator is told the speeds that a recording does not show. llm-d's picker is not run.
 """
 
 import argparse

@@ -14,5 +14,7 @@
 //	make combinations TIME=30m
 //	go test ./cmd/kvca/internal/combinations -run Combinations -seed 7 -features queue,fallback -v
 //
+// The simulated engine has no WebSockets, audio or Ollama API, so the test sees only how such requests are refused.
+//
 // A new option of kvca serve needs a feature that draws it, or a reason in options_test.go.
 package combinations
