@@ -172,6 +172,18 @@ func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
 	}
 }
 
+func TestRequestOfAnotherNodeIsNotTakenToOccupyEveryPrefix(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.describeAll(slotCache(8))
+	for document := range 6 {
+		g.serve(request(cbr.Bootstrap, text(document, 20_000), text(100, 100)))
+	}
+	g.members[0].SetBypass(1)
+	if d, _ := g.Explain(request(cbr.Bootstrap, text(0, 20_000), text(101, 100)), g.members); d.Reason != ReasonHit {
+		t.Errorf("the reason is %s", d.Reason)
+	}
+}
+
 func TestRequestThatWaitedForASlotOverwritesIt(t *testing.T) {
 	g := newRig(t, 1, nil)
 	g.describeAll(slotCache(1))

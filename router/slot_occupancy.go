@@ -101,7 +101,8 @@ func (b *Backend) savesPrompts() bool {
 
 // heldInSlots is how many of the bytes that the block map believes in would be in the slot that the eligible backend i gives
 // the request. The map forgets no overwritten prompt, and does not know which slots are busy. isShared says that those bytes
-// are no conversation's own, so that any running request may have their slot.
+// are no conversation's own, so that any running request may have their slot. Only this node's requests count as
+// occupying one: which prefix a peer's request has is unknown, and a hit that is given up overwrites a slot elsewhere.
 func (q *selection) heldInSlots(i int, isShared bool) int64 {
 	f, b := &q.states[i], q.eligible[i]
 	if q.held[i] < int64(q.router.cfg.BlockSize) {
@@ -118,10 +119,6 @@ func (q *selection) heldInSlots(i int, isShared bool) int64 {
 	if missing && !q.router.hasPeers() && !b.savesPrompts() {
 		held, missing = upTo(match.blocks), false
 	}
-	unseen := int64(0) // requests of peers, and those that bypass the gateway
-	if isShared {
-		unseen = max(f.active-o.requests, 0)
-	}
 	switch {
 	case f.active == 0 || f.active >= int64(f.slots): // a request that waits gets a slot that has its prefix
 		return held
@@ -129,9 +126,7 @@ func (q *selection) heldInSlots(i int, isShared bool) int64 {
 		return held
 	case !isShared && upTo(match.blocks) > q.shared: // the last turn may not be closed yet
 		return held
-	case match.idleCopies <= unseen:
-		return 0
-	case match.idleBlocks < match.blocks:
+	case match.idleBlocks == 0 || match.idleBlocks < match.blocks:
 		return upTo(match.idleBlocks)
 	}
 	return held

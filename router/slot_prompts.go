@@ -74,17 +74,14 @@ func (s slotPrompts) release(slot *slotPrompt) {
 type slotMatch struct {
 	// blocks is the most that any slot holds, and idleBlocks the most that an idle one does.
 	blocks, idleBlocks int
-	// idleCopies counts the idle slots that hold any of it.
-	idleCopies int64
 }
 
 func (s slotPrompts) match(chain []uint64) (m slotMatch) {
 	for _, slot := range s {
 		blocks := commonBlocks(slot.chain, chain)
 		m.blocks = max(m.blocks, blocks)
-		if !slot.busy && blocks > 0 {
+		if !slot.busy {
 			m.idleBlocks = max(m.idleBlocks, blocks)
-			m.idleCopies++
 		}
 	}
 	return m
