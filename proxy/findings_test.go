@@ -5,7 +5,6 @@
 package proxy
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -13,7 +12,6 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -24,27 +22,6 @@ import (
 	"kvca/proxy/internal/finding"
 	"kvca/router"
 )
-
-// diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
-type diagnosed struct {
-	*virtualFleet
-	admin   http.Handler
-	ctx     context.Context
-	clients sync.WaitGroup
-	seeds   atomic.Int64
-}
-
-func inDiagnosedFleet(t *testing.T, name string, test func(*diagnosed), options ...rigOption) {
-	inVirtualFleet(t, name, func(f *virtualFleet) {
-		f.must(f.proxy.RegisterState(f.registry, f.blocks, f.ledger))
-		ctx, cancel := context.WithCancel(f.Context())
-		d := &diagnosed{virtualFleet: f, ctx: ctx, admin: NewAdmin(AdminConfig{Proxy: f.proxy, Map: f.blocks, Ledger: f.ledger, Gatherer: f.registry})}
-		d.clients.Go(func() { f.proxy.Diagnose(ctx, f.blocks, nil) })
-		defer d.clients.Wait()
-		defer cancel()
-		test(d)
-	}, options...)
-}
 
 var roundRobin rigOption = func(_ *rigConfig, c *router.Config, _ *poolConfig) { c.Policy = "round-robin" }
 
