@@ -47,6 +47,24 @@ func TestGoodbyeOfASourceIsSaidUntilItIsTaken(t *testing.T) {
 	}
 }
 
+func TestWithdrawalThatFindsNoRoomLosesNoChangeOfAnotherSource(t *testing.T) {
+	f, e, feed := pair(t)
+	other, err := f.nodes[0].Feed("b1", 0, "m")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.refuse = func(kind byte, _ []byte) bool { return kind == wire.KVOffer }
+	other.Close()
+	clear(e.runs)
+	feed.Reset()
+	f.pass(time.Second, 1000)
+	f.refuse = nil
+	f.pass(time.Second, 1000)
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
+		t.Error(why)
+	}
+}
+
 func TestACopyThatIsDroppedAsAWholeIsAskedForAgain(t *testing.T) {
 	f, e, feed := pair(t)
 	n := f.nodes[1]

@@ -149,16 +149,17 @@ func (x *Service) handleAck(p *peer, r *wire.Reader) {
 // flushPeer sends a peer its pending offers, changes and pages. budget is the remaining bytes for
 // pages. Only the flush calls it.
 func (x *Service) flushPeer(p *peer, all []feedChanges, budget *int) {
+	// Changes go first, since only this flush has them. All else can be sent by a later one.
+	for i := range all {
+		if t := p.senders.get(all[i].f.state.id); t != nil && t.f == all[i].f {
+			x.sendChanges(p, t, &all[i])
+		}
+	}
 	due, gone := p.senders.pending()
 	for i, id := range gone {
 		if !p.Send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: id, Gone: true})) {
 			p.senders.queueWithdrawals(gone[i:])
 			return
-		}
-	}
-	for i := range all {
-		if t := p.senders.get(all[i].f.state.id); t != nil && t.f == all[i].f {
-			x.sendChanges(p, t, &all[i])
 		}
 	}
 	room := copyWindow
