@@ -1,6 +1,9 @@
 package rival
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // retention is how long a router believes what it has learned. All of the
 // routers here learn when they route, before the engine has computed anything.
@@ -17,6 +20,8 @@ type retention struct {
 	every time.Duration
 	// forgets is whether a backend that is gone is forgotten.
 	forgets bool
+	// lag is for how long later requests don't see where one has gone.
+	lag time.Duration
 }
 
 // pairBound is the most (unit, backend) pairs of one belief that has no bound in
@@ -30,6 +35,14 @@ type belief struct {
 	lists   []list
 	pairs   int
 	trimmed time.Duration
+	unseen  []routed // within the lag, oldest first
+}
+
+// routed is where a prompt has gone, and when.
+type routed struct {
+	names   []uint64
+	backend int
+	at      time.Duration
 }
 
 // list is the order of a backend's entries, oldest touch first.
@@ -44,6 +57,15 @@ func newBelief(backends int, keep retention) *belief {
 		b.lists[i] = list{oldest: none, newest: none}
 	}
 	return b
+}
+
+// note learns where a prompt has gone, at once or after the lag. Path must be that of names.
+func (b *belief) note(names []uint64, backend int, now time.Duration) {
+	if b.lag > 0 {
+		b.unseen = append(b.unseen, routed{slices.Clone(names), backend, now})
+	} else {
+		b.learn(names, backend, now)
+	}
 }
 
 // learn makes the backend a holder of all names. Path must be that of names.
@@ -109,8 +131,13 @@ func (b *belief) drop(e int32) {
 	b.pairs--
 }
 
-// age drops expired entries, and enforces the periodic bounds when they are due.
+// age learns what has outlasted the lag, drops expired entries, and enforces the periodic bounds when they are due.
 func (b *belief) age(now time.Duration) {
+	for ; len(b.unseen) > 0 && now-b.unseen[0].at >= b.lag; b.unseen = b.unseen[1:] {
+		r := b.unseen[0]
+		b.look(r.names)
+		b.learn(r.names, r.backend, r.at)
+	}
 	if b.ttl > 0 {
 		for i := range b.lists {
 			for e := b.lists[i].oldest; e != none && now-b.entries[e].at > b.ttl; e = b.lists[i].oldest {
@@ -158,6 +185,7 @@ func (b *belief) kept(l *list) int {
 
 // forget drops all that is believed of a backend. It must not be a common list's.
 func (b *belief) forget(backend int) {
+	b.unseen = slices.DeleteFunc(b.unseen, func(r routed) bool { return r.backend == backend })
 	for l := b.list(backend); l.oldest != none; {
 		b.drop(l.oldest)
 	}

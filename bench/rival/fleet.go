@@ -212,7 +212,7 @@ func (f *Fleet) Route(gateway int, r *Request, now time.Duration) *Ticket {
 	t.Backend = f.rule.choose(&f.selection)
 	f.noteColdRequest(g, t.Backend)
 	if g.belief != nil {
-		g.belief.learn(r.Names, t.Backend, now)
+		g.belief.note(r.Names, t.Backend, now)
 	}
 	t.book(r, now)
 	return t

@@ -3,6 +3,7 @@ package rival
 import (
 	"cmp"
 	"slices"
+	"time"
 )
 
 // scorers is llm-d's sum of weighted scores, each from 0 to 1; the highest wins, ties are broken at
@@ -36,6 +37,16 @@ const (
 func llmdLists(c *Config) retention {
 	tokens := cmp.Or(c.CacheTokens, llmdBlocks*llmdBlockTokens)
 	return retention{units: max(1, tokens/c.UnitTokens), tailFirst: true, forgets: true}
+}
+
+// llmdLateLists is llmdLists for requests that don't see each other within 5 ms: llm-d picks for several at once, and writes its
+// lists in the background. The real picker sent 128 requests behind one system prompt to one pod if they came that far apart,
+// and to all four if they came 2 ms apart. That saves its scorers from herding. The affinity rules would only lose by it, and
+// get their best case.
+func llmdLateLists(c *Config) retention {
+	keep := llmdLists(c)
+	keep.lag = 5 * time.Millisecond
+	return keep
 }
 
 // A pod is saturated from this many waiting requests on, or from this share of its KV cache in use.

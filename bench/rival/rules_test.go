@@ -89,6 +89,20 @@ func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
 	}
 }
 
+func TestLLMDSpreadsOnlyRequestsThatComeTogether(t *testing.T) {
+	for gap, want := range map[time.Duration]int{0: 4, 5 * time.Millisecond: 1} {
+		r := newRig(t, "llm-d", 4)
+		pods := make(map[int]bool)
+		for own := range uint64(40) {
+			pods[r.route(fork(1, 2+own, 5, 10)).Backend] = true
+			r.now += gap
+		}
+		if len(pods) != want {
+			t.Errorf("requests that are %v apart went to %d pods, want %d", gap, len(pods), want)
+		}
+	}
+}
+
 func TestLLMDWeighsPrefixQueueAndUsage(t *testing.T) {
 	r := newRig(t, "llm-d", 3)
 	r.teach(prompt(1, 10), 0)
@@ -132,6 +146,7 @@ func TestColdRequestsGoWhereTheLastOneIsLongestAgo(t *testing.T) {
 		}
 	}
 	// A hit leaves the order as it is.
+	r.now += time.Second
 	r.only(prompt(1, 4), 0)
 	r.route(prompt(1, 4))
 	r.only(prompt(9, 4), 2)
@@ -164,7 +179,7 @@ func TestLLMDKeepsTheBeginningsThatFitTheCache(t *testing.T) {
 	r := newRig(t, "llm-d", 1, func(c *Config) { c.CacheTokens = 10 * unit })
 	r.route(prompt(1, 8))
 	r.route(prompt(2, 6))
-	r.fillSelection(&r.gateways[0], 0, prompt(1, 8), 0)
+	r.fillSelection(&r.gateways[0], 0, prompt(1, 8), time.Second)
 	if got := r.selection.match[0]; got != 4 {
 		t.Errorf("%d units match, want 4", got)
 	}
