@@ -230,8 +230,8 @@ versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engin
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-vllm
-versus-vllm: build ## KVCA, smg and vllm-router in front of real vLLM with a GPU's timing; takes two hours, ARGS=--help for less.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router
+versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes three hours, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 # What is given to others.

@@ -57,6 +57,13 @@ vllm() {
   fi
 }
 
+# llm-d's endpoint picker. It needs a newer Go than KVCA, which the go command downloads.
+llm_d() {
+  if [[ ! -x $tools/llm-d/bin/epp ]]; then
+    GOTOOLCHAIN=go1.27.3 GOBIN=$tools/llm-d/bin go install github.com/llm-d/llm-d-router/cmd/epp@v1.0.0
+  fi
+}
+
 shift
 (($#)) || set -- llama ollama nginx smg sglang-router model sglang
 for tool; do
@@ -73,6 +80,7 @@ for tool; do
     sglang) sglang_on_cpu ;;
     dynamo) dynamo ;;
     vllm) vllm ;;
+    llm-d) llm_d ;;
     *) echo "no tool $tool: want one that $0 lists" >&2 && exit 2 ;;
   esac
 done

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from gpu_timing import STEP_TOKENS
+from llm_d import PROFILES, start_llm_d
 from processes import HOST, PORTS, Process, Testbed, fetch
 from routers import start_kvca, start_rival
 from timed_clients import TOOL_MEMBERS
@@ -76,7 +77,11 @@ class TimedFleet:
 
     def start_router(self, bed: Testbed, name: str, port: int) -> int | None:
         """Start a router with its defaults. Return its admin port if it is KVCA."""
-        urls = [f"http://{HOST}:{engine.port}" for engine in self.engines]
+        ports = [engine.port for engine in self.engines]
+        urls = [f"http://{HOST}:{engine}" for engine in ports]
+        if name in PROFILES:
+            start_llm_d(bed, name, ports, CACHE_TOKENS, port)
+            return None
         if not name.startswith("kvca"):
             start_rival(bed, name, urls, [port])
             return None

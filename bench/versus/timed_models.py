@@ -12,7 +12,8 @@ from timed_workloads import TIMED_WORKLOADS
 from workloads import LEAST_REQUEST, LOAD_SECONDS
 
 # The simulator's policy for each real router. It has no model of vllm-router.
-POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request", "smg": "smg"}
+POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request"}
+POLICIES |= {name: name for name in ("smg", "llm-d", "llm-d-affinity")}
 MODEL_TOLERANCE = 0.15  # of a model's mean answer
 SPEED_TOLERANCE = 0.25  # of a fitted speed
 TRUE_SPEEDS = {"prompt": PREFILL_SPEED, "output": DECODE_SPEED}

@@ -39,7 +39,7 @@ class TimedResults:
     def table(self) -> Iterator[str]:
         """Yield the versions that were measured, and a Markdown table."""
         versions = ", ".join(sorted({run.version for run in self.runs.values()}))
-        yield f"KVCA at {versions}, smg and vllm-router, in front of real vLLM with a GPU's timing. llm-d was not run."
+        yield f"KVCA at {versions}, smg, vllm-router and llm-d's picker, in front of real vLLM with a GPU's timing."
         yield ""
         header = ["workload", "router", "answer by seed, s", "failed", *MEANS]
         header.append("engine lag, ms")

@@ -17,7 +17,7 @@ ENGINES = 4
 CACHE_TOKENS = 131_072  # of one engine
 ARRIVAL_SECONDS = 80  # for so long, people begin chats and ask about documents
 KV_EVENTS = "kvca-events"
-RIVALS = (LEAST_REQUEST, "smg", "vllm-router")
+RIVALS = (LEAST_REQUEST, "smg", "vllm-router", "llm-d", "llm-d-affinity")
 
 
 def answer_text(tokens: int) -> Text:

@@ -1,4 +1,4 @@
-"""Compares KVCA with least-request, smg and vllm-router, in front of real vLLM with a GPU's timing.
+"""Compares KVCA with least-request, smg, vllm-router and llm-d, in front of real vLLM with a GPU's timing.
 
 `make versus-vllm` runs it in a network namespace. Each run has a new router and empty caches. The
 simulator then plays KVCA's recordings. The exit code is 1 if KVCA or a model of a router breaks a

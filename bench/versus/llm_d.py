@@ -1,0 +1,67 @@
+"""Starts llm-d's real endpoint picker behind the Envoy of deploy/envoy."""
+
+import json
+from pathlib import Path
+
+from processes import HOST, PORTS, Testbed, greet
+
+ENVOY_CONFIG = Path(__file__).resolve().parents[2] / "deploy/envoy/envoy.yaml"
+ENVOY_PORT, PICKER_PORT = 10000, 9002  # as ENVOY_CONFIG has them
+BLOCK_TOKENS = 64  # the least that the picker tracks
+
+# The plugins that choose a pod, with the weights of the scorers. The names are the simulator's.
+PROFILES: dict[str, dict[str, int | None]] = {
+    # The Helm chart's default.
+    "llm-d": {
+        "queue-scorer": 2,
+        "kv-cache-utilization-scorer": 2,
+        "prefix-cache-scorer": 3,
+    },
+    # The guide "optimized baseline".
+    "llm-d-affinity": {"prefix-cache-affinity-filter": None, "token-load-scorer": 1},
+}
+
+
+def picker_config(name: str, endpoints: Path, cache_tokens: int) -> dict[str, object]:
+    """Return the configuration of a profile. It tells the caches' size, which the picker would overestimate."""
+    cache = {
+        "autoTune": False,
+        "blockSizeTokens": BLOCK_TOKENS,
+        "lruCapacityPerServer": cache_tokens // BLOCK_TOKENS,
+    }
+    steps = [
+        {"pluginRef": plugin, **({"weight": weight} if weight else {})}
+        for plugin, weight in PROFILES[name].items()
+    ]
+    return {
+        "apiVersion": "llm-d.ai/v1",
+        "kind": "EndpointPickerConfig",
+        "plugins": [
+            {"type": "file-discovery", "parameters": {"path": str(endpoints)}},
+            {"type": "approx-prefix-cache-producer", "parameters": cache},
+            {"type": "inflight-load-producer"},
+            *({"type": plugin} for plugin in PROFILES[name]),
+        ],
+        "schedulingProfiles": [{"name": "default", "plugins": steps}],
+        "dataLayer": {"discovery": {"endpoints": {"pluginRef": "file-discovery"}}},
+    }
+
+
+def start_llm_d(
+    bed: Testbed, name: str, engines: list[int], cache_tokens: int, port: int
+) -> None:
+    """Start a picker of PROFILES for the engines' ports, and Envoy on a port. Raise RuntimeError if that fails."""
+    endpoints, config = bed.scratch / "endpoints.json", bed.scratch / "picker.json"
+    pods = [{"name": f"e{p}", "address": HOST, "port": str(p)} for p in engines]
+    endpoints.write_text(json.dumps({"endpoints": pods}))
+    config.write_text(json.dumps(picker_config(name, endpoints, cache_tokens)))
+    options = f"""--config-file {config} --pool-name engines --pool-namespace default
+        --grpc-port {PICKER_PORT} --grpc-health-port {next(PORTS)} --metrics-port {next(PORTS)}
+        --health-checking --secure-serving=false --metrics-endpoint-auth=false --tracing=false"""
+    picker = bed.start(bed.tools / "llm-d/bin/epp", *options.split())
+
+    envoy = bed.scratch / "envoy.yaml"
+    envoy.write_text(ENVOY_CONFIG.read_text().replace(f" {ENVOY_PORT}}}", f" {port}}}"))
+    options = f"--config-path {envoy} --concurrency 1 --disable-hot-restart -l warn"
+    bed.start(bed.tools / "envoy/bin/envoy", *options.split())
+    picker.wait_until(lambda: greet(port, bed.model))
