@@ -126,22 +126,6 @@ func TestABalancerIsFound(t *testing.T) {
 		d.hold(unstreamed)
 		d.wantOnly(finding.BalancerBackend, "service", "of the prompts cached", "k8s://")
 	})
-	inDiagnosedFleet(t, "not in an engine that is short of room", func(d *diagnosed) {
-		d.add("a", delayed(time.Second, reporting(0.95)))
-		d.start("full", delayed(time.Second, everyThird(reporting(0.95), reporting(0)))).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprintf(w, "vllm:num_requests_running 1\nvllm:kv_cache_usage_perc 0.9\nvllm:generation_tokens_total %d\n", time.Now().Unix())
-		})
-		d.register(backend.Config{ID: "full"})
-		d.hold(unstreamed)
-		for range 30 {
-			time.Sleep(2 * time.Second)
-			for _, f := range d.status().Findings {
-				if f.Kind != finding.Thrashing {
-					d.Fatalf("got %+v", f)
-				}
-			}
-		}
-	})
 	inDiagnosedFleet(t, "by its metrics", func(d *diagnosed) {
 		var scrapes atomic.Int64
 		d.addStartedAt("service", func() int64 { return 1000 * (1 + scrapes.Add(1)%4) })
@@ -244,4 +228,45 @@ func TestGroupsAreShownSideBySide(t *testing.T) {
 			}
 		}
 	}, roundRobin, withShare(80))
+}
+
+func TestAnEngineThatWasShortOfRoomIsNeitherABalancerNorSlow(t *testing.T) {
+	longtest.SkipIfShort(t)
+	for name, c := range map[string]struct {
+		answer  http.HandlerFunc
+		options []rigOption
+	}{
+		"it misses":         {delayed(time.Second, everyThird(reporting(0.95), reporting(0))), nil},
+		"its requests wait": {delayed(5*time.Second, reporting(0.95)), []rigOption{roundRobin}},
+	} {
+		inDiagnosedFleet(t, name, func(d *diagnosed) {
+			d.add("a", delayed(time.Second, reporting(0.95)))
+			emptied := time.Now().Add(40 * time.Second)
+			d.start("full", c.answer).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+				usage := 0.95
+				if time.Now().After(emptied) {
+					usage = 0.1
+				}
+				fmt.Fprintf(w, "vllm:num_requests_running 1\nvllm:kv_cache_usage_perc %v\nvllm:generation_tokens_total %d\n", usage, time.Now().Unix())
+			})
+			d.register(backend.Config{ID: "full"})
+			d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
+			blamed := func(watch time.Duration) *Finding {
+				for end := time.Now().Add(watch); time.Now().Before(end); time.Sleep(2 * time.Second) {
+					for _, f := range d.status().Findings {
+						if f.Kind != finding.Thrashing {
+							return &f
+						}
+					}
+				}
+				return nil
+			}
+			if f := blamed(95 * time.Second); f != nil {
+				d.Fatalf("within a minute of its full cache: %+v", f)
+			}
+			if blamed(2*time.Minute) == nil {
+				d.Error("a cache that has long had room still excuses it")
+			}
+		}, c.options...)
+	}
 }

@@ -169,6 +169,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Lock()
 	waitingForSlot := load.WaitingForSlot(&w.engine.load)
 	w.engine.load = load
+	w.engine.kvUsage.add(load.KVUsage, time.Now())
 	w.mu.Unlock()
 	const most = 1 << 20 // requests; what is beyond is no number to route by
 	w.facts.SetUsage(load.KVUsage, int64(min(load.Running, most)))

@@ -86,6 +86,7 @@ type engineState struct {
 	generation      uint64
 	restarts        recentEvents // see Status.RecentRestarts
 	processSwitches recentEvents
+	kvUsage         recentPeak
 	history         processHistory
 	role            engineRole
 	transfers       transferBreaker

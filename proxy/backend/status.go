@@ -57,6 +57,8 @@ type Status struct {
 	// that time which reached a far older process than the one before.
 	RecentRestarts  int `json:"-"`
 	ProcessSwitches int `json:"-"`
+	// PeakKVUsage is the highest KVUsage of the last one to two minutes.
+	PeakKVUsage float64 `json:"-"`
 
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
@@ -102,6 +104,7 @@ func (b *Backend) Status() Status {
 	s.BaseModels = b.engine.withoutAdapters()
 	s.RecentRestarts = b.engine.restarts.count(time.Now())
 	s.ProcessSwitches = b.engine.processSwitches.count(time.Now())
+	s.PeakKVUsage = b.engine.kvUsage.value(time.Now())
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)

@@ -16,6 +16,8 @@ const (
 	// An engine is compared if it has minAnswers, in minSlices parts of the minute. One stall ends many at once.
 	minAnswers = 5
 	minSlices  = 3
+	// fullUsage is the part of a cache in use from which requests wait for room.
+	fullUsage = 0.9
 )
 
 // kindOfEngine is equal for engines that should be equally fast.
@@ -39,13 +41,15 @@ type timing struct {
 	noticeable time.Duration
 	// sizes are the counters whose mean for a request makes this time longer.
 	sizes []stats.Counter
+	// hasWait says that it includes the wait for room in the cache.
+	hasWait bool
 }
 
 // timings begin with the one that says most about the hardware.
 var timings = []timing{
-	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, stats.LaterTokenLogs, stats.DecodedAnswers, 5 * time.Millisecond, nil},
-	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, stats.FirstTokens, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}},
-	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}},
+	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, stats.LaterTokenLogs, stats.DecodedAnswers, 5 * time.Millisecond, nil, false},
+	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, stats.FirstTokens, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}, true},
+	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}, true},
 }
 
 // slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
@@ -77,7 +81,7 @@ func (t *timing) slowAmong(group []*Backend) (found []Finding) {
 	usual := max(median(group, t.of), 1)
 	for _, b := range group {
 		own, factor := t.of(b), t.of(b)/usual
-		if factor < slowFactor || own-usual < float64(t.noticeable.Microseconds()) {
+		if factor < slowFactor || own-usual < float64(t.noticeable.Microseconds()) || t.hasWait && b.PeakKVUsage >= fullUsage {
 			continue
 		}
 		if work := t.work(b, group, factor); factor < slowFactor*work*work || !t.isSteady(b, group) {
