@@ -240,16 +240,19 @@ func TestAnEngineThatWasShortOfRoomIsNeitherABalancerNorSlow(t *testing.T) {
 		"its requests wait": {delayed(5*time.Second, reporting(0.95)), []rigOption{roundRobin}},
 	} {
 		inDiagnosedFleet(t, name, func(d *diagnosed) {
-			d.add("a", delayed(time.Second, reporting(0.95)))
-			emptied := time.Now().Add(40 * time.Second)
-			d.start("full", c.answer).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
-				usage := 0.95
-				if time.Now().After(emptied) {
-					usage = 0.1
-				}
-				fmt.Fprintf(w, "vllm:num_requests_running 1\nvllm:kv_cache_usage_perc %v\nvllm:generation_tokens_total %d\n", usage, time.Now().Unix())
-			})
-			d.register(backend.Config{ID: "full"})
+			addFullFor := func(id string, full time.Duration, answer http.HandlerFunc) {
+				began := time.Now()
+				d.start(id, answer).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+					usage := 0.1
+					if time.Since(began) < full {
+						usage = 0.95
+					}
+					fmt.Fprintf(w, "vllm:num_requests_running 1\nvllm:kv_cache_usage_perc %v\nvllm:generation_tokens_total %d\n", usage, time.Now().Unix())
+				})
+				d.register(backend.Config{ID: id})
+			}
+			addFullFor("roomy", 0, delayed(time.Second, reporting(0.95)))
+			addFullFor("full", 40*time.Second, c.answer)
 			d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
 			blamed := func(watch time.Duration) *Finding {
 				for end := time.Now().Add(watch); time.Now().Before(end); time.Sleep(2 * time.Second) {
