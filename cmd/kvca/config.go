@@ -29,7 +29,7 @@ func checkCommand() *cli.Command {
 		ArgsUsage: "[FILE]",
 		Description: examples(
 			"kvca config check /etc/kvca/kvca.yaml",
-			"kvca config check --keys-file keys.new.yaml",
+			"kvca config check --strict /etc/kvca/kvca.yaml --keys-file keys.new.yaml",
 		) + "\n\n" +
 			"Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
 			"Flags of `kvca serve` are accepted too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
@@ -73,11 +73,15 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 	case err != nil:
 		return err
 	case len(s.Warnings) > 0 && c.Bool("strict"):
-		return fmt.Errorf("config check: %d warnings", len(s.Warnings))
+		return fmt.Errorf("config check: %s", count(len(s.Warnings), "warning"))
 	case file == "":
 		file = "settings"
 	}
-	_, err = fmt.Fprintf(c.App.Writer, "%s: no faults\n", file)
+	verdict := "no faults"
+	if len(s.Warnings) > 0 {
+		verdict = "a node would start, with " + count(len(s.Warnings), "warning")
+	}
+	_, err = fmt.Fprintf(c.App.Writer, "%s: %s\n", file, verdict)
 	return err
 }
 

@@ -161,6 +161,9 @@ func TestConfigCheck(t *testing.T) {
 	if out, errs, code := kvca(t, "", "config", "check", good); code != 0 || out != good+": no faults\n" || errs != "" {
 		t.Errorf("code %d, output %q, errors %q", code, out, errs)
 	}
+	if out, _, code := kvca(t, "", "config", "check", good, "--group-share", "next=10"); code != 0 || out != good+": a node would start, with 1 warning\n" {
+		t.Errorf("with a warning: code %d, output %q", code, out)
+	}
 	bad := simtest.WriteFile(t, "kvca.yaml", "listen: 1\nadmin: 2\n")
 	_, errs, code := kvca(t, "", "config", "check", bad)
 	if code != 1 || strings.Count(errs, "\n") != 2 || !strings.Contains(errs, bad+`:1: listen: "1"`) || !strings.Contains(errs, bad+`:2: admin: "2"`) {
