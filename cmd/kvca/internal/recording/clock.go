@@ -120,5 +120,8 @@ func parseDate(value string) (ms float64, form string, err error) {
 		}
 		form = "dates with a time zone"
 	}
+	if strings.Contains(value, ",") && !strings.Contains(value, ":") {
+		return 0, "", errors.New("has a comma that may be a decimal point or separate thousands: want a point, or no separator")
+	}
 	return 0, "", errors.New("can't be read: want a number, or a date and time such as 2026-01-31 09:30:00.250")
 }

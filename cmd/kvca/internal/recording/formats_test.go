@@ -159,6 +159,7 @@ func TestWhatIsAmbiguousIsRefusedWithItsLine(t *testing.T) {
 		"line 1: it has no time":             `{"custom_id":"1","body":{"model":"m","messages":[{"role":"user","content":"hi"}]}}`,
 		"line 1: want one whole JSON object": `[{"conversations":[]}]`,
 		"line 1: the columns":                "timestamp,time,input_tokens,output_tokens\n",
+		`"1,003" has a comma`:                "time;input_tokens;output_tokens\n1,003;700;10\n",
 	} {
 		if _, err := read(strings.NewReader(text), 0, Options{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)
