@@ -34,6 +34,10 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 		return nil, err
 	}
 	s.takeEngines(c, r, fit)
+	if flags := fit.FittedFlags(); flags != "" && r.Fleet.Engines == 0 {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("the engines are fitted as if %d had served this file, and another --backends gives other engines: "+
+			"to compare fleets of these, add %s", s.backends, flags))
+	}
 	if r.Partial {
 		from, to := r.Period(r.Lines)
 		r.Warnings = append(r.Warnings, fmt.Sprintf("memory does not hold all %d requests, so only their peak is played, from %s to %s: --from and --to choose another time", r.FileRequests, from, to))

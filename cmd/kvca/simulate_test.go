@@ -181,3 +181,22 @@ func TestSimulateWarnsOfAPoorMatchBesideItsFigures(t *testing.T) {
 		t.Errorf("%s%s", out, errs)
 	}
 }
+
+func TestSimulateSaysHowToKeepTheEnginesThatItFitsToALog(t *testing.T) {
+	longtest.SkipIfShort(t)
+	var lines strings.Builder
+	for i := range 60 {
+		start, tokens := 1_770_000_000+2.013*float64(i), 1000+100*i
+		first := start + float64(tokens)/8000
+		fmt.Fprintf(&lines, `{"timestamp":%f,"completion_start_time":%f,"end_time":%f,"prompt":"%d",`+
+			`"usage":{"prompt_tokens":%d,"completion_tokens":50,"prompt_tokens_details":{"cached_tokens":0}}}`+"\n", start, first, first+1, i, tokens)
+	}
+	args := []string{"simulate", "--trace", simtest.WriteFile(t, "log.jsonl", lines.String())}
+	_, errs, _ := kvca(t, "", append(args, "--backends", "4")...)
+	_, advice, _ := strings.Cut(errs, "to compare fleets of these, add ")
+	flags, _, _ := strings.Cut(advice, "\n")
+	out, errs, _ := kvca(t, "", append(append(args, "--backends", "2"), strings.Fields(flags)...)...)
+	if strings.Count(out, "(given)") != 3 || strings.Contains(errs, "fitted") {
+		t.Errorf("with the flags %q:\n%s%s", flags, out, errs)
+	}
+}

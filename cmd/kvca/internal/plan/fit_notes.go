@@ -75,6 +75,21 @@ func (f *Fit) whyUnfitted(r *recording.Recording) string {
 	return "times to the first token vary too much for their prompts' sizes to show"
 }
 
+// FittedFlags returns the flags that would give the speeds and the cache size which rest on the recording, "" if none does.
+func (f *Fit) FittedFlags() string {
+	var flags []string
+	add := func(source, flag string, value float64) {
+		if source == fitted || source == unknown {
+			flags = append(flags, fmt.Sprintf("%s %.0f", flag, value))
+		}
+	}
+	p := &f.Config.Profile
+	add(f.Sources.Prefill, "--prefill-speed", 1/p.PerPromptToken.Seconds())
+	add(f.Sources.Decode, "--decode-speed", 1/p.DecodeStep.Seconds())
+	add(f.Sources.Cache, "--cache-tokens", float64(p.KVTokens))
+	return strings.Join(flags, " ")
+}
+
 // String describes one engine.
 func (f *Fit) String() string {
 	c, p := &f.Config, &f.Config.Profile
