@@ -15,10 +15,14 @@ const (
 	caveatUntested  = "untested speeds"
 	caveatUnlike    = "unlike the file"
 	caveatShortFile = "short file"
+	caveatNoWaiting = "clients don't wait"
 )
 
 // maxBusyFactor is by how much the requests that run at once may differ between a file and its simulation.
 const maxBusyFactor = 2
+
+// maxUnwaitingShare is the share of the requests that may be later turns without the times of their answers.
+const maxUnwaitingShare = 0.2
 
 func (p *Plan) caveat(applies bool, caveat string) {
 	if applies {
@@ -44,7 +48,23 @@ func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	if !f.timed() {
 		p.compareBusy(w)
 	}
+	p.checkTurnsWait(w.lines)
 	p.Caveats = append(p.Caveats, r.Caveats...)
+}
+
+// checkTurnsWait warns if many requests are later turns that can't be played behind the answer before them. Slow answers then
+// lower no rate, so that a fleet passes which would hold up the real clients.
+func (p *Plan) checkTurnsWait(lines []*recording.Line) {
+	unwaiting := 0
+	for _, l := range lines {
+		if l.FollowUp && l.Duration == 0 && l.Unanswered == "" {
+			unwaiting++
+		}
+	}
+	many := float64(unwaiting) > maxUnwaitingShare*float64(len(lines))
+	p.note(many, "the file does not show when answers ended, so later turns come at their recorded times however slow the answers are: "+
+		"clients that wait for each answer need more engines to keep this rate; set --tpot-p90 to the time per token that you have today")
+	p.caveat(many, caveatNoWaiting)
 }
 
 // compareBusy is the one test of a file that has times of answers, but too little for a fit: about as many requests

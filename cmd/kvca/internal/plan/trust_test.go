@@ -85,3 +85,16 @@ func TestFileWithoutAFitIsComparedByTheRequestsThatRanAtOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestPlanSaysThatTurnsWithoutTimesOfAnswersDoNotWait(t *testing.T) {
+	for _, c := range []struct {
+		line recording.Line
+		want bool
+	}{{recording.Line{FollowUp: true}, true}, {recording.Line{FollowUp: true, Duration: 900}, false}, {recording.Line{}, false}} {
+		p := &Plan{Setups: make([]Setup, 1)}
+		p.judgeAnswer(new(recording.Recording), new(Fit), &sizing{excerpt: excerpt{lines: []*recording.Line{&c.line}}})
+		if slices.Contains(p.Caveats, caveatNoWaiting) != c.want {
+			t.Errorf("%+v has the caveats %q", c.line, p.Caveats)
+		}
+	}
+}
