@@ -52,6 +52,19 @@ func TestPrefixOfAGroupTakesRoomOnce(t *testing.T) {
 	}
 }
 
+func TestSessionBackFromALongPausePaysOnlyForWhatItComputes(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	person := g.question()
+	person.turn()
+	g.clock += time.Minute
+	g.fill()
+	person.ask()
+	fleet := g.readFleet(g.pool, g.members)
+	if added := person.request.Place.turn.Added(fleet, &fleet.Caches[0], 100); added != 100 {
+		t.Errorf("it is charged for evicting with %d bytes, and computes 100", added)
+	}
+}
+
 func TestSessionBackFromALongPauseIsNotHeld(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	person, coder, lessImportant := g.question(), g.agent(agentBytes), g.agent(agentBytes)

@@ -26,6 +26,8 @@ type Turn struct {
 	// is how much of the prompt that should still have, 0 if a miss would say nothing of the residents' share.
 	home          *Cache
 	expectedBytes int64
+	// hasYielded says that it has given up its place, and entered anew.
+	hasYielded bool
 }
 
 // Waits reports whether the turn has to wait.
@@ -78,6 +80,7 @@ func (t *Turn) Enter(f *Fleet) {
 	p.Stage = session.Running
 	p.At = f.Now
 	p.Since = f.Now
+	t.hasYielded = t.home != nil
 	t.home = nil
 	t.Settle(f)
 }
@@ -133,7 +136,7 @@ func (t *Turn) Evicted(f *Fleet, c *Cache) float64 {
 // Added returns the bytes of CBR that the turn adds to the residents of a cache, where it has to compute novel bytes. One that
 // has given up its place adds all that it needs, also where the engine still has some of it.
 func (t *Turn) Added(f *Fleet, c *Cache, novel int64) int64 {
-	if t.home != nil {
+	if !t.hasYielded {
 		return novel
 	}
 	return max(novel, t.needIn(f, c))
