@@ -249,7 +249,7 @@ func (f *Fit) replay(s *simulator) {
 		f.simulated = s.run(f.Config, f.played)
 	}
 	f.judgeMatch()
-	if f.Sources.Prefill != given && f.Sources.Decode == fitted && f.looksOverloaded() {
+	if f.Sources.Prefill != given && f.Sources.Decode != assumed && f.timed() && f.looksOverloaded() {
 		f.fitOverloaded(s)
 	}
 	f.markUnknownSpeeds()

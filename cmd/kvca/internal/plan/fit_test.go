@@ -83,6 +83,21 @@ func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	}
 }
 
+func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T) {
+	longtest.SkipIfShort(t)
+	truth := engine.Profile70B
+	truth.KVTokens = 60_000
+	scalePrefill(&truth, 0.4)
+	scaleDecode(&truth, 8)
+	scaleLoad(&truth, 0.2)
+	r := thrashing(t, truth)
+	r.Lines = r.Lines[50:240] // all of these have waited
+	f := mustFit(t, r, Engines{DecodeSpeed: 1 / truth.DecodeStep.Seconds()})
+	if off := f.Config.Profile.DecodeStep.Seconds() / truth.DecodeStep.Seconds(); f.Match != "good" || off < 0.99 || off > 1.01 {
+		t.Errorf("the match of %v is %s", f, f.Match)
+	}
+}
+
 func TestEnginesAreAtLeastAsFastAsARecordingProves(t *testing.T) {
 	r, _ := recordOn(t, engine.Profile8B)
 	for _, l := range r.Lines {

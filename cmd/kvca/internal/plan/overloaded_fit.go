@@ -70,13 +70,13 @@ func (f *Fit) descend(s *simulator, step float64, scale func(*engine.Profile, fl
 	}
 }
 
-// try changes the profile, gives its steps the recorded time, and simulates it.
+// try changes the profile, gives its steps the recorded time unless that is given, and simulates it.
 func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
 	step := answers.fasterStep
 	change(&f.Config.Profile)
 	f.keepPlausible()
 	f.simulated = s.run(f.Config, f.played)
-	for round := 0; round < speedRounds && math.Abs(step(f.recorded)/step(f.simulated)-1) > stepTolerance; round++ {
+	for round := 0; f.Sources.Decode == fitted && round < speedRounds && math.Abs(step(f.recorded)/step(f.simulated)-1) > stepTolerance; round++ {
 		scaleDecode(&f.Config.Profile, min(step(f.recorded)/step(f.simulated), maxCorrection))
 		f.keepPlausible()
 		f.simulated = s.run(f.Config, f.played)
