@@ -46,17 +46,20 @@ func (x *admission) findSuspect(o *attempt.Outcome) suspect {
 	switch {
 	case o.Cause == backend.NoSuchRank && x.namedRank():
 		return suspectAdditions
-	case x.isUnexplained(o):
+	case !x.isUnexplained(o):
+		return suspectRequest
+	case x.routing.request.Work != router.WorkNone:
 		return x.noteUnexplained(o)
+	case o.EngineFailure() != backend.NoFailure: // counting tokens may move, but does not show how a backend serves
+		return suspectEngine
 	}
 	return suspectRequest
 }
 
-// isUnexplained reports whether an engine has refused to compute the request, and no other rule says what follows.
+// isUnexplained reports whether an engine has refused the request, and no other rule says what follows.
 // At a path of the operator's, a request that has failed may have had an effect.
 func (x *admission) isUnexplained(o *attempt.Outcome) bool {
-	q := &x.routing.request
-	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || q.Work == router.WorkNone || q.Pin != nil || x.client.endpoint.custom {
+	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || x.routing.request.Pin != nil || x.client.endpoint.custom {
 		return false
 	}
 	if o.Retryable() || o.Status() == http.StatusUnauthorized || o.Status()/100 == 2 && (o.Answer == nil || !o.Answer.CanMove()) {

@@ -186,6 +186,20 @@ func TestFailureAtAnOperatorsPathIsNotRepeated(t *testing.T) {
 	}, withCustomPath)
 }
 
+func TestRequestWithoutWorkLeavesAnEngineThatFails(t *testing.T) {
+	for _, path := range []string{"/v1/messages/count_tokens", "/v1/responses/input_tokens", "/tokenize"} {
+		for code, want := range map[int]int64{500: 2, 400: 1} {
+			inVirtualFleet(t, fmt.Sprint(path, " ", code), func(f *virtualFleet) {
+				a, b, c := f.add("a", status(code)), f.add("b", status(code)), f.add("c", status(code))
+				f.want(f.ask(path, chat("hi")), code)
+				if n := a.served.Load() + b.served.Load() + c.served.Load(); int64(n) != want {
+					f.Errorf("it was sent %d times, want %d", n, want)
+				}
+			})
+		}
+	}
+}
+
 func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		home := f.add("home", chatAnswer)
