@@ -44,13 +44,11 @@ func (f *Fit) keepPlausible() {
 func (f *Fit) shortestStep() float64 { return max(f.recorded.fasterStep()/maxSlowdown, minOutputToken) }
 
 // markUnknownSpeeds takes the mark fitted from each speed that the recording does not determine: one that ended
-// at its bound, that lies far beyond all that was recorded, or that rests on stalls which the simulation does not have.
+// at its bound, that lies far beyond all that was recorded, or that the recorded times do not show.
 func (f *Fit) markUnknownSpeeds() {
 	const nearBound = 1.05
 	promptToken, step := f.Config.Profile.PerPromptToken.Seconds(), f.Config.Profile.DecodeStep.Seconds()
-	stalled := f.Recorded.TPOTP90 > minStall*f.recorded.fasterStep()
-	stallsShowIt := stalled && f.Match != "poor" && f.missesTPOT() == nil
-	if f.Sources.Prefill == fitted && (f.fittedToStalls && !stallsShowIt || promptToken < nearBound*minPromptToken) {
+	if f.Sources.Prefill == fitted && (!f.showsPrefillSpeed() || promptToken < nearBound*minPromptToken) {
 		f.Sources.Prefill = unknown
 	}
 	if f.Sources.Decode == fitted && (f.recorded.fasterStep() > maxExtrapolation*step || step < nearBound*minOutputToken) {
@@ -59,6 +57,15 @@ func (f *Fit) markUnknownSpeeds() {
 	if f.Match == "good" && !isKnown(f.Sources.Prefill) { // the size of every fleet depends on it
 		f.Match = "unknown"
 	}
+}
+
+// showsPrefillSpeed reports whether what the prefill speed was fitted to determines it: first tokens, or stalls.
+func (f *Fit) showsPrefillSpeed() bool {
+	if !f.fittedToStalls {
+		return !f.recorded.largePrefillsQueued(f.Config.Backends)
+	}
+	stalled := f.Recorded.TPOTP90 > minStall*f.recorded.fasterStep()
+	return stalled && f.Match != "poor" && f.missesTPOT() == nil
 }
 
 func isKnown(source string) bool { return source != assumed && source != unknown }

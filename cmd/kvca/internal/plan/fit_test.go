@@ -98,6 +98,29 @@ func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T)
 	}
 }
 
+func TestPrefillsOfOneBurstShowNoSpeed(t *testing.T) {
+	const large = 40
+	for gap, want := range map[int64]string{0: unknown, 500: fitted} {
+		r := &recording.Recording{Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: 200_000}, HasCachedTokens: true}
+		for i := range int64(200) {
+			l := &recording.Line{ID: uint64(i + 1), Timestamp: 500 * i, Input: 128, Output: 20, TTFT: 50, Units: []recording.Run{{uint64(1 + 100*i), 1}}}
+			if i < large {
+				l.Timestamp = gap * i
+				l.Input, l.Units[0][1] = 16*128, 16
+				l.TTFT = 250
+			}
+			if i < large && gap == 0 {
+				l.TTFT = 900
+			}
+			l.Duration = l.TTFT + 600
+			r.Lines = append(r.Lines, l)
+		}
+		if f := mustFit(t, r, Engines{}); f.Sources.Prefill != want {
+			t.Errorf("with %d ms between the long prompts, want the prefill speed %s: %v", gap, want, f)
+		}
+	}
+}
+
 func TestEnginesAreAtLeastAsFastAsARecordingProves(t *testing.T) {
 	r, _ := recordOn(t, engine.Profile8B)
 	for _, l := range r.Lines {

@@ -76,6 +76,23 @@ func (all answers) showPrefillSpeed() bool {
 	return slowerThanNoise && min(one, other) > leastTime && max(one, other) < maxDisagreement*min(one, other)
 }
 
+// largePrefillsQueued reports whether nearly all of the prefills that the speed is read from came in a crowd: other
+// prompts had more tokens for each engine. Their times then show the queue, which is alike for both halves.
+func (all answers) largePrefillsQueued(engines int) bool {
+	all = all.streamed()
+	_, large := all.bySize()
+	crowd := func(a sim.Answer) float64 {
+		others := -computed(a)
+		for _, b := range all {
+			if b.Arrived < a.Arrived+a.TTFT && a.Arrived < b.Arrived+b.TTFT {
+				others += computed(b)
+			}
+		}
+		return others / float64(engines) / max(computed(a), 1)
+	}
+	return large[len(large)/2:].quantile(fasterShare, crowd) > 1
+}
+
 // nearestProfile returns the profile whose times for one token are closest to these. A time of 0 is unknown.
 // Engines of about the same speeds also slow down alike as their batches grow.
 func nearestProfile(promptToken, outputToken float64) engine.Profile {
