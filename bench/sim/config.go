@@ -185,8 +185,9 @@ func (c Config) Validate() error {
 		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
 	want(c.SessionWait == 0 || c.SessionWait > 0 && !slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend }),
 		"session wait: %v: want 0s, or more in a run whose only disturbances add backends", c.SessionWait)
-	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends && c.isProduct() && len(c.Disturb) == 0,
-		"prefill engines: %d: want 0, or fewer than the backends with a policy of the product and no disturbance", c.PrefillEngines)
+	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)
+	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q can't split requests: want one of KVCA's own, such as cost", c.Policy)
+	want(c.PrefillEngines <= 0 || len(c.Disturb) == 0, "prefill engines: %d: want 0 in a run that adds backends or has faults", c.PrefillEngines)
 	want(c.Router.BlockSize == 0 || c.Router.BlockSize == unitBytes, "block size: %d: want the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
 	for i := range c.Disturb {
 		if err := c.Disturb[i].check(max(c.Nodes, 1), max(c.Backends, 1)); err != nil {
