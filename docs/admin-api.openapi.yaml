@@ -725,7 +725,7 @@ components:
         node: { type: string }
         settings: { type: string, description: "A configuration file, with each value's origin as a comment." }
         backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings and of discovery files, with their keys." }
-        tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note and expiry, and a salt is has_cache_salt." }
+        tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note, its expiry and a fingerprint under the hash key, and a salt is has_cache_salt." }
         refused: { type: array, items: { type: string }, description: The flags whose files have changes that are not in force. }
     UsageRow:
       type: object

@@ -21,7 +21,7 @@ func runningCommand() *cli.Command {
 			"kvca config running --admin gw-2:8081 --token-file admin.token",
 		) + "\n\n" +
 			"Asks the node's admin API, so a change that the node has missed or refused does not show. Keys appear only\n" +
-			"with their notes and expiries. A token that may only read is not enough.",
+			"with a fingerprint, note and expiry. A token that may only read is not enough.",
 		Flags: append(adminFlags(), &cli.BoolFlag{Name: "changed", Usage: "omit default values", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			raw, err := newAdminClient(c).call(c.Context, http.MethodGet, fmt.Sprint("/config?changed=", c.Bool("changed")), nil)

@@ -58,8 +58,16 @@ type Description struct {
 
 // KeyDescription is a key without its hash.
 type KeyDescription struct {
-	Note    string    `json:"note,omitempty"`
-	Expires time.Time `json:"expires,omitzero"`
+	// Fingerprint tells keys apart. It is keyed like SecretDigests.
+	Fingerprint string    `json:"fingerprint"`
+	Note        string    `json:"note,omitempty"`
+	Expires     time.Time `json:"expires,omitzero"`
+}
+
+func (k *key) describe(secret []byte) KeyDescription {
+	mac := hmac.New(sha256.New, secret)
+	fmt.Fprintf(mac, "fingerprint %x", k.digest)
+	return KeyDescription{Fingerprint: hex.EncodeToString(mac.Sum(nil)[:4]), Note: k.note, Expires: k.expires}
 }
 
 // LimitsDescription is Limits under the names of the keys file.
@@ -78,12 +86,12 @@ func describeLimits(l Limits) LimitsDescription {
 	return d
 }
 
-// Describe returns the tenants that are in force, in the order of Tenants.
-func (d *Directory) Describe() []Description {
+// Describe returns the tenants that are in force, in the order of Tenants. secret is as for Digests.
+func (d *Directory) Describe(secret []byte) []Description {
 	s := d.snapshot.Load()
 	keys := make(map[string][]KeyDescription)
 	for _, k := range s.sortedKeys() {
-		keys[k.tenant.Name] = append(keys[k.tenant.Name], KeyDescription{Note: k.note, Expires: k.expires})
+		keys[k.tenant.Name] = append(keys[k.tenant.Name], k.describe(secret))
 	}
 	list := make([]Description, len(s.tenants))
 	for i, t := range s.tenants {

@@ -43,13 +43,18 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 func (n *Node) secretSettings() map[string]string {
 	d := tenant.SecretDigests{}
 	if n.tenants != nil {
-		key := n.settings.Proxy.Key
-		d = n.tenants.Digests(fmt.Append(nil, "compare nodes ", key.K0, key.K1))
+		d = n.tenants.Digests(n.digestSecret())
 	}
 	return map[string]string{
 		"keys":        cluster.HiddenValue(strconv.Itoa(d.KeyCount), d.Keys),
 		"cache salts": cluster.HiddenValue("", d.Salts),
 	}
+}
+
+// digestSecret keys the digests of secrets. It is the same on all nodes of a cluster.
+func (n *Node) digestSecret() []byte {
+	key := n.settings.Proxy.Key
+	return fmt.Append(nil, "compare nodes ", key.K0, key.K1)
 }
 
 // listedBackends returns the backends of the settings and of the discovery files, sorted by ID.

@@ -60,8 +60,15 @@ func TestRevokedKeyThatOneNodeKeepsIsAFindingOnBoth(t *testing.T) {
 	if text := getAdmin(b.Node, "/config").Body.String(); !strings.Contains(text, `"note":"key-a"`) || strings.Contains(text, "aaaaaaaa") {
 		t.Errorf("b has %s in force, want the old key's note, and not its hash", text)
 	}
+	fingerprint := func(n *configured) string {
+		return regexp.MustCompile(`"fingerprint":"\w{8}"`).FindString(getAdmin(n.Node, "/config").Body.String())
+	}
+	if fingerprint(a) == fingerprint(b) {
+		t.Errorf("two different keys both show %q", fingerprint(a))
+	}
 
 	overwrite(t, keysB, keysWith("b"))
+	awaitCondition(t, "equal fingerprints", func() bool { return fingerprint(a) == fingerprint(b) })
 	awaitCondition(t, "the finding's end", func() bool {
 		return !strings.Contains(getAdmin(a.Node, "/cluster/status").Body.String(), "nodes_differ")
 	})

@@ -47,7 +47,7 @@ func (n *Node) serveInForce(w http.ResponseWriter, r *http.Request) {
 	_ = n.current.Load().Show(&settings, r.URL.Query().Get("changed") == "true") // a Builder never fails
 	answer := InForce{Node: n.settings.Proxy.Node, Settings: settings.String(), Backends: n.listedBackends(), Refused: n.refusedFiles()}
 	if n.tenants != nil {
-		answer.Tenants = n.tenants.Describe()
+		answer.Tenants = n.tenants.Describe(n.digestSecret())
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
