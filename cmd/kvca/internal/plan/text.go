@@ -83,6 +83,7 @@ func (p *Plan) matchSection() section {
 	if p.Recorded == (Figures{}) {
 		return s
 	}
+	s.Text = append(s.Text, fmt.Sprintf("All figures leave out the first %.0f %% of the requests, which warm the simulated caches.", 100*warmUpShare))
 	row := func(name string, f Figures) []string {
 		return append([]string{name, fmt.Sprintf("%.3f", f.HitRate), strconv.Itoa(f.ComputedTokens), seconds(f.TTFTMean)}, f.timeCells()...)
 	}
