@@ -252,7 +252,18 @@ func (f *Fit) replay(s *simulator) {
 	if f.Sources.Prefill != given && f.Sources.Decode != assumed && f.timed() && f.looksOverloaded() {
 		f.fitOverloaded(s)
 	}
+	if f.Sources.Prefill == fitted && f.Sources.Decode == given {
+		f.fitBatchCost(s)
+	}
 	f.markUnknownSpeeds()
+}
+
+// fitBatchCost fits how much a batch slows each answer, which the given speed of a lone request leaves open.
+func (f *Fit) fitBatchCost(s *simulator) {
+	for _, step := range searchSteps {
+		f.descend(s, step*step, scaleLoad)
+	}
+	f.judgeMatch()
 }
 
 // timed reports whether the times of the recorded answers could be compared with simulated ones.

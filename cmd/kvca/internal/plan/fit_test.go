@@ -98,6 +98,17 @@ func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T)
 	}
 }
 
+func TestAGivenDecodeSpeedLeavesTheCostOfABatchToBeFitted(t *testing.T) {
+	truth := engine.Profile70B
+	scaleLoad(&truth, 20)
+	r, _ := recordOn(t, truth)
+	f := mustFit(t, r, Engines{Profile: "70b", DecodeSpeed: 1 / truth.DecodeStep.Seconds()})
+	p := f.Config.Profile
+	if off := float64(p.PerKVToken) / float64(truth.PerKVToken); f.Match != "good" || off < 0.7 || off > 1.4 || p.DecodeStep != truth.DecodeStep {
+		t.Errorf("the match of %v is %s, and a batch costs %.2f times what it does", f, f.Match, off)
+	}
+}
+
 func TestPrefillsOfOneBurstShowNoSpeed(t *testing.T) {
 	const large = 40
 	for gap, want := range map[int64]string{0: unknown, 500: fitted} {
