@@ -4,7 +4,7 @@
 simulator then plays KVCA's recordings. The exit code is 1 if KVCA or a model of a router breaks a
 promise, or if the machine was too busy for a run.
 
-The simulator is told the speeds that a recording does not show. llm-d's picker is not run.
+The simulator is told the speeds that a recording does not show.
 """
 
 import argparse
