@@ -129,6 +129,26 @@ func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
+func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
+	tenants := withRoster(
+		tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "chat", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
+	inVirtualFleet(t, "stored responses", func(f *virtualFleet) {
+		f.add("a", delayed(answerTime, chatAnswer))
+		c := f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
+		f.proxy.responses.Put("resp_1", "c", "job")
+		var pending []<-chan reply
+		for range 3 {
+			pending = append(pending, f.begin("/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_1"}`, "Authorization", "job"))
+		}
+		if n := c.served.Load(); n != 2 {
+			f.Errorf("%d requests run on four slots, of which two are reserved", n)
+		}
+		for _, done := range pending {
+			f.want(<-done, 200)
+		}
+	}, withQueue(4), tenants)
+}
+
 func TestLeaseEndsWithItsAttempt(t *testing.T) {
 	inVirtualFleet(t, "a retry", func(f *virtualFleet) {
 		for _, id := range []string{"a", "b"} {

@@ -18,6 +18,8 @@ type Reserves struct {
 	// Nested says that these slots are only some of those that the pool can take, such as an adapter's. They stop no
 	// request by themselves. What they keep free comes on top of the pool's other Reserves.
 	Nested bool
+	// Pinned says that the pool has only slots of these Nested ones, so they do stop its requests.
+	Pinned bool
 
 	table *ReserveTable // nil unless they are from one
 }
@@ -129,7 +131,7 @@ func (g *group) barOf(all []Reserves) (bar reserveBar) {
 		}
 	}
 	for _, r := range all {
-		if !r.Nested && r.Free <= g.useOf(r).kept(nested) {
+		if !r.Nested && r.Free <= g.useOf(r).kept(nested) || r.Pinned && r.Free <= g.useOf(r).kept(0) {
 			bar.own = all[0]
 			bar.tight = append(bar.tight, r)
 		}

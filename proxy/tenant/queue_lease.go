@@ -88,7 +88,7 @@ func (q *Queue) reservesBeside(unbooked int) func(pool string) []Reserves {
 		}
 		all = q.reservesOf(pool)
 		for i := range all {
-			if !all[i].Nested { // what those keep free must not shrink by requests that go elsewhere
+			if !all[i].Nested || all[i].Pinned { // what those keep free must not shrink by requests that go elsewhere
 				all[i].Free -= unbooked
 			}
 		}

@@ -160,10 +160,8 @@ func (s *Service) reservesOf(pool string) []tenant.Reserves {
 	for _, other := range set.nested {
 		r := s.reservesIn(other.only, other.model, side)
 		r.Nested = true
+		r.Pinned = other.backends[pin]
 		all = append(all, r)
-		if other.backends[pin] {
-			all = append(all, s.reservesIn(other.all, other.model, side))
-		}
 	}
 	all = slices.DeleteFunc(all, func(r tenant.Reserves) bool { return r.Slots == 0 })
 	if !slices.ContainsFunc(all, func(r tenant.Reserves) bool { return len(r.Percent) > 0 }) {
