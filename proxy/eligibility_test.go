@@ -362,6 +362,18 @@ func byModel(big, small http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
+func TestFallbackServesWhereOnlyAnEngineWithoutThePathIsLeft(t *testing.T) {
+	atBothDoors(t, "the other is drained", func(f *virtualFleet) {
+		f.add("lacks", http.NotFound)
+		lacks := f.pool.All()[0]
+		f.add("drained", chatAnswer)
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		f.pool.ReportMissingPath(lacks, chatPath)
+		f.must(f.pool.Drain("drained"))
+		f.want(f.ask(chatPath, chat("hi")), 200)
+	}, withFallback)
+}
+
 func TestFallbackOnTheSameServer(t *testing.T) {
 	breaks := delayed(time.Second, aborts)
 	for name, c := range map[string]struct {

@@ -65,15 +65,20 @@ func (r *routing) readFleet() {
 }
 
 func (r *routing) excludeWithoutPath() {
-	path := r.client.endpoint.path
-	lacking := r.models.pool.BackendsWithoutPath(path)
-	hasPath := func(b *router.Backend) bool { return !r.excludes(b) && !slices.Contains(lacking, b) }
-	if len(lacking) == 0 || !slices.ContainsFunc(r.backends, hasPath) {
-		return
+	for _, b := range r.models.withoutPath(r.backends) {
+		r.request.Exclude(b, r.avoidance(b, backend.Scope{Path: r.client.endpoint.path}))
 	}
-	for _, b := range lacking {
-		r.request.Exclude(b, r.avoidance(b, backend.Scope{Path: path}))
+}
+
+// withoutPath returns the backends that lack the request's path, or nil if none of members has it. One of them then
+// gives the client its own refusal.
+func (m *modelResolver) withoutPath(members []*router.Backend) []*router.Backend {
+	lacking := m.pool.BackendsWithoutPath(m.client.endpoint.path)
+	hasPath := func(b *router.Backend) bool { return !m.excluded.excludes(b) && !slices.Contains(lacking, b) }
+	if len(lacking) == 0 || !slices.ContainsFunc(members, hasPath) {
+		return nil
 	}
+	return lacking
 }
 
 // readCandidates is readFleet for a decision. It also excludes the backends that could serve the

@@ -51,8 +51,11 @@ func (m *modelResolver) canServeWithout(model string, without func(*router.Backe
 		return false
 	}
 	members, _ := m.pool.Model(model)
+	lacking := m.withoutPath(members)
 	members = m.cfg.shares().Serving(members)
-	usable := func(b *router.Backend) bool { return isAvailable(b) && !m.excluded.excludes(b) && !without(b) }
+	usable := func(b *router.Backend) bool {
+		return isAvailable(b) && !m.excluded.excludes(b) && !slices.Contains(lacking, b) && !without(b)
+	}
 	return slices.ContainsFunc(members, func(b *router.Backend) bool {
 		role, transfer := b.Role()
 		isPartner := func(other *router.Backend) bool {
