@@ -64,6 +64,7 @@ type fleetSync struct {
 	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
 	commands        map[string]string // the peers' Backend.Command as last passed on, by id
 	refusedBackends map[string]string // URLs that could not be added, by id
+	drained         map[string]bool   // IDs that drain here, or did when they were removed and still do on a peer
 	// configuredOn lists the backends configured on each peer, including departed peers.
 	configuredOn map[string]map[string]bool
 }
@@ -214,11 +215,12 @@ func (fs *fleetSync) applyRosters() {
 		}
 	}
 	fs.probed = health
+	fs.noteDrained(backends, given)
 	if !fs.cfg.LearnBackends {
 		return
 	}
 	for id, b := range given {
-		if !own[id] && !fs.facts.removed(id) {
+		if !own[id] && !fs.drained[id] && !fs.facts.removed(id) {
 			fs.addLearned(b)
 		}
 	}
@@ -226,6 +228,23 @@ func (fs *fleetSync) applyRosters() {
 		fs.readiness.hasBackends.Store(true)
 		state.Wake(fs.readiness.progress)
 	}
+}
+
+// noteDrained renews drained. Nodes remove a drained backend one after another, and the first would else learn it
+// from the others, without its drain.
+func (fs *fleetSync) noteDrained(own []Backend, given map[string]Backend) {
+	drained := make(map[string]bool)
+	for id := range fs.drained {
+		if given[id].Health == healthDraining {
+			drained[id] = true
+		}
+	}
+	for _, b := range own {
+		if b.Health == healthDraining {
+			drained[b.ID] = true
+		}
+	}
+	fs.drained = drained
 }
 
 // readRosters returns the backends configured on peers, and their health there. It also updates
@@ -251,6 +270,9 @@ func (fs *fleetSync) readRosters() (given map[string]Backend, health map[string]
 	}
 	return given, health
 }
+
+// healthDraining is the Health of a backend that takes no new requests.
+const healthDraining = "draining"
 
 // maxRosters bounds the nodes whose lists are remembered.
 const maxRosters = 256
