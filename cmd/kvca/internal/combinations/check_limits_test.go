@@ -168,10 +168,17 @@ func (r *request) leastTokens() float64 {
 	return max(float64(len(r.body))/4-100, 0)
 }
 
+// abortedBeforeOutput reports whether an operator's abort has left the request's answer empty. That costs no tokens.
+func (w *world) abortedBeforeOutput(r *request) bool {
+	return r.api != nil && r.api.generates && !answerText.Match(r.answer) && w.hadIncident("", r.widened(onItsWay, 0), aborting)
+}
+
 // checkRate compares each stretch of a tenant's served requests with a rate. It holds within 5 %, beside a second's
 // burst, a request by which each node may overdraw its part, and one more as a margin.
 func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*request) float64) {
-	served := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool { return r.tenant != t || !r.succeeded || w.nodeChanged(r.span) })
+	served := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool {
+		return r.tenant != t || !r.succeeded || w.nodeChanged(r.span) || w.abortedBeforeOutput(r)
+	})
 	if rate == 0 || len(served) == 0 {
 		return
 	}

@@ -134,7 +134,7 @@ func (w *world) enginesExcuse(r *request) excuse {
 		return excuse{"an engine's own error moves a request only within its model", met}
 	case r.door == pickerDoor:
 		return excuse{"Envoy does not retry", met}
-	case r.attempts() >= maxAttempts && len(faults) > 1, r.failedEngines() > 1:
+	case r.attempts() >= maxAttempts && len(faults) > 1, r.failedEngines()+w.frozenUnder(r) > 1:
 		return excuse{"attempts are limited", met}
 	}
 	return excuseIf(w.mayLackRetry(r), "retries are limited", met)
@@ -233,6 +233,16 @@ func (r *request) failedAt(v *visit) bool {
 	isCut := r.api != nil && r.api.generates && v.engine.role != engine.RolePrefill && !isWhole(v.answer)
 	return !v.whole || disguised || v.status == http.StatusInternalServerError ||
 		v.status == http.StatusOK && (isCut || errorEvent.Match(v.answer) || abortedEnd.Match(v.answer))
+}
+
+// frozenUnder counts the attempts that may have gone to a frozen engine, where they leave no visit.
+func (w *world) frozenUnder(r *request) (n int) {
+	for _, e := range w.fleet {
+		if !r.visited(e, forever) && w.hadIncident(e.id, r.span, "frozen") {
+			n++
+		}
+	}
+	return min(n, r.attempts()-len(r.visits))
 }
 
 // failedEngines counts the visits that failed so. After two the request may be what kills them, and gets no third.
