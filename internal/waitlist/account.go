@@ -34,8 +34,8 @@ type account struct {
 	tag     float64   // slot-seconds for each unit of weight, on the scale of class.clock
 	rank    float64   // the lowest goes next
 	settled time.Time // up to when tag and rank count
-	// wasCharged says that its last turn took a charged slot.
-	wasCharged bool
+	// chargedTurns is how many of its last turns in a row took a charged slot.
+	chargedTurns int
 }
 
 // class has the accounts of one class of a group.
@@ -96,12 +96,13 @@ func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 		c.clock = max(c.clock, a.tag)
 	}
 	charged = a.hasRival()
-	a.wasCharged = charged
+	a.chargedTurns++
 	if !charged || !e.Timed {
 		a.tag += at.usualHold / a.weight
 	}
 	if !charged { // the clock keeps up, so the turn makes no debt, and lessens those of the other tenants
 		c.clock = max(c.clock, a.tag)
+		a.chargedTurns = 0
 	}
 	return charged
 }

@@ -109,9 +109,9 @@ func (g *group) learnHold(ended int) {
 }
 
 // AddHeld changes how many of a group's slots a tenant holds, to no less than 0. Admit has counted the
-// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt, unless the
-// tenant is competing: then they correct a peer's count, which has missed an admission. Slots that are not charged count
-// as the first to end.
+// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt, except as far as
+// the tenant has had charged turns: then they correct a peer's count, which has missed an admission. Slots that are not
+// charged count as the first to end.
 func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	g := l.groupNamed(group)
 	at := l.advance(g, now)
@@ -119,8 +119,8 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	if ended := min(-slots, h.slots); ended > 0 {
 		g.learnHold(ended)
 	}
-	if slots > 0 && g.isCompeting(tenant) {
-		h.charged += slots
+	if slots > 0 {
+		h.charged = max(h.charged, min(h.charged+slots, g.competingTurns(tenant)))
 	}
 	h.slots = max(h.slots+slots, 0)
 	h.old = min(h.old, h.slots)
@@ -129,14 +129,14 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	l.forgetIfEmpty(g)
 }
 
-// isCompeting reports whether a tenant's last turn was charged, and another tenant still waits.
-func (g *group) isCompeting(tenant string) bool {
+// competingTurns returns how many of a tenant's last turns in a row were charged, or 0 if no other tenant still waits.
+func (g *group) competingTurns(tenant string) (turns int) {
 	for c := range g.class {
-		if a := g.class[c].accounts[tenant]; a != nil && a.wasCharged && a.hasRival() {
-			return true
+		if a := g.class[c].accounts[tenant]; a != nil && a.hasRival() {
+			turns += a.chargedTurns
 		}
 	}
-	return false
+	return turns
 }
 
 // Held returns how many of a group's slots a tenant holds.

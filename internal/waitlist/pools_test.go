@@ -104,6 +104,15 @@ func TestCorrectedCountOfSlotsStaysCharged(t *testing.T) {
 	}
 }
 
+func TestLateReportOfSlotsOfAnIdleFleetMakesNoDebt(t *testing.T) {
+	l := newDebtor()
+	l.AddHeld("g", "job", 5, start)
+	l.AddHeld("g", "job", -6, start.Add(10*time.Second))
+	if got := l.debt("job"); got != 10 {
+		t.Errorf("after one charged turn of 10 s, the job owes %v slot-seconds", got)
+	}
+}
+
 func TestTurnWithoutARivalMakesNoDebt(t *testing.T) {
 	l := New(10, 10, time.Hour)
 	l.wait("job", 0)
