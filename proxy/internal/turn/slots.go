@@ -16,6 +16,9 @@ const (
 	// settleTime is how long a request keeps its admission after it has found no slot, before it tries once more. By then
 	// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about a slot.
 	settleTime = 10 * time.Millisecond
+	// reservedPauses is how many such pauses a request makes before it takes a slot on a backend whose free ones are
+	// reserved. A report that comes just after the first would else cost the reserve a slot.
+	reservedPauses = 3
 	// noFleet is a fingerprint of backends that no peer has, so peers decline to schedule a waiter with it.
 	noFleet = math.MaxUint64
 )
@@ -132,17 +135,29 @@ func (w *waiter) book(ctx context.Context, at line, t Turn) (booked Turn, err er
 		}
 	}()
 	terms := Terms{NeedsSlot: true, MayWait: w.awaited == nil, OthersWait: w.othersWait(at), Reserved: w.reservedBackends(at.pool)}
+	pauses := 1
+	if len(terms.Reserved) > 0 {
+		pauses = reservedPauses
+	}
 	err = w.request.Book(ctx, terms)
-	if full := (*router.FullError)(nil); errors.As(err, &full) && full.Backend == nil {
+	for ; pauses > 0 && foundNoSlot(err); pauses-- {
 		if !timing.Sleep(ctx, settleTime) {
 			return Turn{}, ctx.Err()
 		}
 		w.waited += settleTime
-		terms.Reserved = nil // the queue has counted their slots, so it would admit the request again and again
+		if pauses == 1 { // the queue has counted their slots, so it would admit the request again and again
+			terms.Reserved = nil
+		}
 		err = w.request.Book(ctx, terms)
 	}
 	if err != nil {
 		return Turn{}, err
 	}
 	return t, nil
+}
+
+// foundNoSlot reports whether a booking has failed because all of its backends were full.
+func foundNoSlot(err error) bool {
+	var full *router.FullError
+	return errors.As(err, &full) && full.Backend == nil
 }
