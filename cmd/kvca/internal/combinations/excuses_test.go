@@ -122,7 +122,7 @@ func (w *world) enginesExcuse(r *request) excuse {
 		return excuse{"the engine had begun its work", faults}
 	case !w.canServe(r, models[0], nil):
 		return excuse{"no engine of the model has the path or the context", faults}
-	case r.endedAsTooLong() && !w.canServe(r, models[0], troubled):
+	case r.endedAsTooLong() && !w.canServe(r, models[0], r.exceptLastEngine(troubled)):
 		return excuse{"a prompt that is too long for the healthy engines does not fall back", faults}
 	case !slices.ContainsFunc(models, func(model string) bool { return w.canServe(r, model, troubled) }):
 		return excuse{"no healthy engine could serve it", faults}
@@ -186,6 +186,12 @@ func (r *request) endedAsTooLong() bool {
 	}
 	last := r.visits[len(r.visits)-1]
 	return last.status == http.StatusBadRequest && !last.engine.fits(r)
+}
+
+// exceptLastEngine leaves out the engine of the last visit, which was in service whatever its incidents.
+func (r *request) exceptLastEngine(engines []*engineHost) []*engineHost {
+	last := r.visits[len(r.visits)-1].engine
+	return slices.DeleteFunc(slices.Clone(engines), func(e *engineHost) bool { return e == last })
 }
 
 func (r *request) attempts() int {
