@@ -146,13 +146,13 @@ type Fleet interface {
 	// be called from any goroutine.
 	Backends() []Backend
 	// Add takes a backend that a peer was given (learned), or that an operator gave
-	// to all nodes.
+	// to all nodes. With the Health "draining" it begins drained.
 	Add(b Backend) error
 	// Drop removes a backend of any origin, because an operator removed it.
 	Drop(id string) error
 	// Remove ends a learned backend that no peer names any more.
 	Remove(id string) error
-	// Drain follows what an operator did at a peer.
+	// Drain follows what an operator did at a peer, and the peers that a backend was learned from.
 	Drain(id string, on bool) error
 	// Probe is a hint: a peer sees another health than this node.
 	Probe(id string)

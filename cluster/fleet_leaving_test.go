@@ -1,35 +1,53 @@
 package cluster
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
 
-func TestDrainedBackendThatANodeHasRemovedIsNotLearnedAgain(t *testing.T) {
+// setHealth changes what a node reports of a backend, and lets its peers hear of that.
+func (n *testNode) setHealth(id, health string) {
+	n.fleet.mu.Lock()
+	n.fleet.list[slices.IndexFunc(n.fleet.list, func(b Backend) bool { return b.ID == id })].Health = health
+	n.fleet.mu.Unlock()
+	n.c.FleetChanged()
+	time.Sleep(time.Second)
+}
+
+func TestLearnedBackendDrainsWhileAllItsSourcesDrainIt(t *testing.T) {
 	inBubble(t, 36, func(w *world) {
-		w.start(2, 2, func(c *Config) { c.LearnBackends = true })
+		w.start(3, 2, func(c *Config) { c.LearnBackends = true })
 		w.eventually("together", 5*time.Second, w.together)
-		setHealth := func(n *testNode, health string) {
-			n.fleet.mu.Lock()
-			n.fleet.list[0].Health = health
-			n.fleet.mu.Unlock()
-			n.c.FleetChanged()
-			time.Sleep(time.Second)
+		learner, first, second := w.nodes[0], w.nodes[1], w.nodes[2]
+		id := learner.fleet.Backends()[0].ID
+		want := func(when string, drained bool) {
+			t.Helper()
+			list := learner.fleet.Backends()
+			learner.fleet.mu.Lock()
+			defer learner.fleet.mu.Unlock()
+			if len(list) != 2 || !list[1].Learned || learner.fleet.drained[id] != drained {
+				t.Errorf("%s, the node has %+v and drains %v, want the drain to be %t", when, list, learner.fleet.drained, drained)
+			}
 		}
-		first, peer := w.nodes[0], w.nodes[1]
-		setHealth(first, healthDraining)
-		setHealth(peer, healthDraining)
-		if err := first.fleet.Remove(first.fleet.Backends()[0].ID); err != nil {
+		first.setHealth(id, healthDraining)
+		second.setHealth(id, healthDraining)
+		if err := learner.fleet.Remove(id); err != nil {
 			t.Fatal(err)
 		}
-		first.c.FleetChanged()
 		time.Sleep(time.Second)
-		if list := first.fleet.Backends(); len(list) != 1 {
-			t.Errorf("while the peer still drains it, the node has %+v", list)
+		want("when it learns what its peers drain", true)
+		if added := learner.fleet.Backends()[1]; added.Health != healthDraining {
+			t.Errorf("it was added as %+v, so it could get a request before its drain", added)
 		}
-		setHealth(peer, "healthy")
-		if list := first.fleet.Backends(); len(list) != 2 {
-			t.Errorf("once the peer uses it again, the node has %+v", list)
+		for _, source := range []*testNode{first, second} {
+			source.setHealth(id, "healthy")
+			want("while one peer uses it", false)
+			source.setHealth(id, healthDraining)
+			want("when that peer drains it again", true)
 		}
+		learner.c.Drained(id, true)
+		first.setHealth(id, "healthy")
+		want("under an operator's drain", true)
 	})
 }

@@ -64,7 +64,7 @@ type fleetSync struct {
 	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
 	commands        map[string]string // the peers' Backend.Command as last passed on, by id
 	refusedBackends map[string]string // URLs that could not be added, by id
-	drained         map[string]bool   // IDs that drain here, or did when they were removed and still do on a peer
+	drains          map[string]bool   // as last passed to the fleet, by id
 	// configuredOn lists the backends configured on each peer, including departed peers.
 	configuredOn map[string]map[string]bool
 }
@@ -75,7 +75,7 @@ func (c *Cluster) FleetChanged() { state.Wake(c.fleetChanged) }
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
 // goroutine that changes the fleet.
 func (fs *fleetSync) syncLoop(ctx context.Context) {
-	followed := make(map[string]bool) // drains that were done here
+	fs.drains = make(map[string]bool)
 	changes := make(map[string]member.Fact)
 	for {
 		select {
@@ -85,7 +85,6 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 		}
 		fs.sendRoster()
 		fs.applyChanges(changes)
-		fs.applyDrains(followed)
 		fs.applyRosters()
 		fs.applyRoles()
 		if fs.waiter.wait(ctx, nil, rosterEvery+time.Duration(len(fs.roster))*rosterEach) == Cancelled {
@@ -171,23 +170,26 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	}
 }
 
-// applyDrains applies each drain by an operator once. Repeating this node's own is harmless.
-func (fs *fleetSync) applyDrains(followed map[string]bool) {
-	present := make(map[string]bool)
-	for _, b := range fs.roster {
-		present[b.ID] = true
-	}
-	maps.DeleteFunc(followed, func(id string, _ bool) bool { return !present[id] })
-	for id, fact := range fs.facts.drains() {
-		on := fact.Value != 0
-		if was, done := followed[id]; !present[id] || done && was == on {
+// applyDrains drains the backends that an operator has drained, and the learned ones that all their sources drain. It
+// applies each change once. Repeating this node's own is harmless. given is that of readRosters.
+func (fs *fleetSync) applyDrains(given map[string]Backend) {
+	ordered, drains := fs.facts.drains(), make(map[string]bool)
+	for _, b := range fs.cfg.Fleet.Backends() {
+		order, hasOrder := ordered[b.ID]
+		on := order.Value != 0 || b.Learned && given[b.ID].Health == healthDraining
+		was, applied := fs.drains[b.ID]
+		if !hasOrder && !on && !applied {
 			continue
 		}
-		followed[id] = on
-		if err := fs.cfg.Fleet.Drain(id, on); err != nil && fs.routesTo(id) {
-			fs.cfg.Logger.Warn("cannot apply a peer's drain", "backend", id, "drain", on, "error", err)
+		drains[b.ID] = on
+		if applied && was == on {
+			continue
+		}
+		if err := fs.cfg.Fleet.Drain(b.ID, on); err != nil && fs.routesTo(b.ID) {
+			fs.cfg.Logger.Warn("cannot apply a peer's drain", "backend", b.ID, "drain", on, "error", err)
 		}
 	}
+	fs.drains = drains
 }
 
 // routesTo reports whether a backend is there now: it may have gone since the roster was
@@ -196,7 +198,7 @@ func (fs *fleetSync) routesTo(id string) bool {
 	return slices.ContainsFunc(fs.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
 }
 
-// applyRosters adds and removes learned backends, and probes those whose health a peer reports
+// applyRosters adds, drains and removes learned backends, and probes those whose health a peer reports
 // differently.
 func (fs *fleetSync) applyRosters() {
 	given, health := fs.readRosters()
@@ -215,12 +217,16 @@ func (fs *fleetSync) applyRosters() {
 		}
 	}
 	fs.probed = health
-	fs.noteDrained(backends, given)
-	if !fs.cfg.LearnBackends {
-		return
+	if fs.cfg.LearnBackends {
+		fs.learnMissing(given, own)
 	}
+	fs.applyDrains(given)
+}
+
+// learnMissing adds those of the peers' backends that are not among the node's own.
+func (fs *fleetSync) learnMissing(given map[string]Backend, own map[string]bool) {
 	for id, b := range given {
-		if !own[id] && !fs.drained[id] && !fs.facts.removed(id) {
+		if !own[id] && !fs.facts.removed(id) {
 			fs.addLearned(b)
 		}
 	}
@@ -230,25 +236,9 @@ func (fs *fleetSync) applyRosters() {
 	}
 }
 
-// noteDrained renews drained. Nodes remove a drained backend one after another, and the first would else learn it
-// from the others, without its drain.
-func (fs *fleetSync) noteDrained(own []Backend, given map[string]Backend) {
-	drained := make(map[string]bool)
-	for id := range fs.drained {
-		if given[id].Health == healthDraining {
-			drained[id] = true
-		}
-	}
-	for _, b := range own {
-		if b.Health == healthDraining {
-			drained[b.ID] = true
-		}
-	}
-	fs.drained = drained
-}
-
-// readRosters returns the backends configured on peers, and their health there. It also updates
-// configuredOn, where a departed peer's entry stays, since its backends may still exist.
+// readRosters returns the backends configured on peers, and their health there. One of given is draining only if it is
+// on all those peers. readRosters also updates configuredOn, where a departed peer's entry stays, since its backends may
+// still exist.
 func (fs *fleetSync) readRosters() (given map[string]Backend, health map[string]string) {
 	given, health = make(map[string]Backend), make(map[string]string)
 	for _, p := range fs.peers.all() {
@@ -260,8 +250,13 @@ func (fs *fleetSync) readRosters() (given map[string]Backend, health map[string]
 		}
 		names := make(map[string]bool)
 		for _, b := range roster {
-			if health[b.ID] = b.Health; !b.Learned {
-				given[b.ID], names[b.ID] = b, true
+			health[b.ID] = b.Health
+			if b.Learned {
+				continue
+			}
+			names[b.ID] = true
+			if _, listed := given[b.ID]; !listed || b.Health != healthDraining {
+				given[b.ID] = b
 			}
 		}
 		if fs.configuredOn[p.name] = names; len(fs.configuredOn) > maxRosters {
@@ -291,7 +286,11 @@ func (fs *fleetSync) addLearned(b Backend) {
 	if fs.refusedBackends[b.ID] == b.URL {
 		return
 	}
-	b.Learned, b.Health = true, ""
+	b.Learned = true
+	if b.Health != healthDraining {
+		b.Health = ""
+	}
+	delete(fs.drains, b.ID) // that was a backend which has been removed
 	if err := fs.cfg.Fleet.Add(b); err != nil {
 		fs.refusedBackends[b.ID] = b.URL
 		fs.cfg.Logger.Warn("cannot add a peer's backend", "backend", b.ID, "url", b.URL, "error", err)

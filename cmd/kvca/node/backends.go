@@ -76,7 +76,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 func (f *poolAdapter) Add(b cluster.Backend) error {
 	return f.pool.Add(backend.Config{
 		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
-		Group: b.Group, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
+		Group: b.Group, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort, Draining: b.Health == healthDraining,
 	})
 }
 
