@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"errors"
 	"hash/maphash"
 
 	"kvca/proxy/backend"
@@ -35,21 +34,6 @@ func (x *admission) route(ctx context.Context, reserved []*router.Backend) error
 func (x *admission) explainRoute() (router.Decision, error) {
 	x.readCandidates()
 	return x.p.router.Explain(&x.routing.request, x.routing.backends)
-}
-
-// reroute gives up the ticket of a split request for another one. Its KV transfer would expire during a wait, so
-// it keeps its turn, and goes to a full backend if no slot is free.
-func (x *admission) reroute(ctx context.Context) error {
-	q := &x.routing.request
-	x.p.metrics.retries.Inc()
-	x.ticket.Close()
-	q.MayWait = false
-	err := x.route(ctx, nil)
-	if full := (*router.FullError)(nil); errors.As(err, &full) {
-		q.NeedsSlot = false
-		return x.route(ctx, nil)
-	}
-	return err
 }
 
 // currentBackends lists the backends that may serve a model at this moment: only pin if that is set,

@@ -335,6 +335,28 @@ func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
 	}, withQueue(2), withFallback)
 }
 
+func TestWaiterThatStayedForAReplacementKeepsItsFallback(t *testing.T) {
+	inVirtualFleet(t, "the replacement goes too", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		f.add("old", delayed(time.Minute, chatAnswer))
+		pending := f.beginMany(3, "m")
+		f.start("new", delayed(time.Minute, chatAnswer)).route("/v1/models", delayed(time.Second, answersJSON(`{"data":[{"id":"m"}]}`)))
+		f.register(backend.Config{ID: "new"})
+		f.must(f.pool.Remove("old"))
+		time.Sleep(5 * time.Second)
+		f.must(f.pool.Remove("new"))
+		served := map[string]int{}
+		for _, done := range pending {
+			r := <-done
+			f.want(r, 200)
+			served[r.backend]++
+		}
+		if served["new"] != 1 || served["spare"] != 1 {
+			f.Errorf("the engines served %v, want one each", served)
+		}
+	}, withQueue(1), withFallback)
+}
+
 func TestRetryThatLosesItsLastEngineWhileItWaitsGoesToTheFallback(t *testing.T) {
 	inVirtualFleet(t, "removed", func(f *virtualFleet) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)

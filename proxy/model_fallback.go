@@ -103,9 +103,11 @@ func (r *routing) hasBetterModel() bool {
 	return r.hasOtherModel() && (!m.canServe(current) || r.hasTriedAll()) || r.otherModelFits(m.servesWell) && !m.servesWell(current)
 }
 
-// hasTriedAll reports whether a retry has no eligible backend left in its model.
+// hasTriedAll reports whether a retry has no eligible backend left in its model, or no pair where it needs one.
 func (r *routing) hasTriedAll() bool {
-	return len(r.request.Tried) > 0 && r.request.BestEligibility(r.backends) != router.Eligible
+	q := &r.request
+	wasTried := func(b *router.Backend) bool { return slices.Contains(q.Tried, b) }
+	return len(q.Tried) > 0 && (q.BestEligibility(r.backends) != router.Eligible || !r.models.canServeWithout(r.parsed.Model, wasTried))
 }
 
 // servingModel names the model that an answer is from.
@@ -143,7 +145,9 @@ func (x *admission) switchModel() error {
 	}
 	r.releaseParser()
 	r.parsedAt = parsedAt
-	r.models.noFallback = r.parsed.Model == before // or a request that names no model would switch for ever
+	if r.parsed.Model == before && r.hasBetterModel() { // it names no model, and would else switch for ever
+		r.models.noFallback = true
+	}
 	x.beginDemand()
 	return x.checkLimits()
 }

@@ -43,7 +43,11 @@ func (x *pick) moveTicket(ctx context.Context, picked *backend.Backend, served s
 		r.exclusions = exclusions{}
 		all[i].ReportReached(r.credentialScope())
 		x.countAttempt()
-		if x.reroute(ctx) == nil {
+		x.p.metrics.retries.Inc()
+		x.ticket.Close()
+		r.request.NeedsSlot = false // it runs there already
+		r.request.MayWait = false
+		if x.route(ctx, nil) == nil {
 			return all[i]
 		}
 	}

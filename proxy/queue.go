@@ -54,7 +54,7 @@ func (t *turnRequest) Needs() turn.Needs {
 func (t *turnRequest) Candidates() (*router.Request, []*router.Backend) {
 	r := &t.x.routing
 	t.x.readCandidates()
-	if t.x.result.Attempts == 0 { // prefill engines may have come or gone
+	if t.x.ticket == nil { // prefill engines may have come or gone
 		r.request.MaySplit = r.maySplit()
 	}
 	return &r.request, r.backends
@@ -77,7 +77,7 @@ func (t *turnRequest) Waiter() tenant.Waiter {
 	w.Bytes = t.x.body.booked
 	w.Since = r.parsedAt
 	w.Cached = func() float64 { return t.x.p.router.CachedShare(&r.request, r.backends) }
-	if len(r.request.Tried) > 0 {
+	if t.x.ticket != nil {
 		w.Class = 0
 	}
 	return w

@@ -39,7 +39,7 @@ type retryState struct {
 // retryLoop tries one backend after another, and answers the client.
 func (x *exchange) retryLoop(ctx context.Context) error {
 	var s retryState
-	defer func() { s.split.Close() }()
+	defer s.endSplit()
 	noRoute := x.takeTurn(ctx)
 	if noRoute != nil && noRoute != router.ErrNoBackend {
 		return noRoute
@@ -60,13 +60,21 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 }
 
 // routeRetry reserves a backend for a retry. The slot of the attempt before may have gone with its
-// backend, so the request passes the queue again, unless its KV transfer would expire meanwhile.
+// backend, so the request passes the queue again. It may leave that for a fallback model.
 func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
-	if s.split != nil {
-		return x.reroute(ctx)
-	}
+	model := x.routing.parsed.Model
 	x.releaseTicket()
-	return x.takeTurn(ctx)
+	err := x.takeTurn(ctx)
+	if x.routing.parsed.Model != model {
+		s.endSplit()
+	}
+	return err
+}
+
+// endSplit closes the splitter, which is of one model.
+func (s *retryState) endSplit() {
+	s.split.Close()
+	s.split = nil
 }
 
 // finishRetries gives the client the outcome of the last attempt. If that has no response, or only
@@ -89,11 +97,14 @@ func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
 // attempt's connection and its use of the body end with this call.
 func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, err error) {
 	x.end = attempt.Open
-	o := x.send(x.withWork(ctx), s)
+	o, again := x.send(x.withWork(ctx), s)
 	defer o.Close()
-	if ctx.Err() != nil {
+	switch {
+	case ctx.Err() != nil:
 		o.Err = ctx.Err()
-	} else if o.Status()/100 == 2 {
+	case again:
+		return true, nil
+	case o.Status()/100 == 2:
 		x.awaitOutput(&o) // which may make it retryable
 	}
 	if !o.Began() {
@@ -119,17 +130,19 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 	return true, nil
 }
 
-// send sends the request as its ticket says: whole, or as two legs.
-func (x *exchange) send(ctx context.Context, s *retryState) attempt.Outcome {
+// send sends the request as its ticket says: whole, or as two legs. again is that of split.Splitter.Send.
+func (x *exchange) send(ctx context.Context, s *retryState) (o attempt.Outcome, again bool) {
 	if s.split == nil && x.ticket.Prefill == nil {
-		return x.attempt(ctx)
+		return x.attempt(ctx), false
 	}
 	if s.split == nil {
 		s.split = x.newSplitter()
 	}
-	o := s.split.Send(ctx)
-	s.broken += s.split.TakeBroken()
-	return o
+	o, again = s.split.Send(ctx)
+	if again && o.BrokeUnderRequest() {
+		s.broken++
+	}
+	return o, again
 }
 
 // prepareRetry reports whether the request goes on to another backend, and prepares that decision.
@@ -144,8 +157,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 		x.sendBare(o)
 		return true
 	}
-	noPair := o.Err == router.ErrNoBackend // the model has none left for a split request
-	if o.Spent || s.broken >= maxBroken || !o.Retryable() && o.Cause != backend.TooLong && !noPair && suspected != suspectEngine {
+	if o.Spent || s.broken >= maxBroken || !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine {
 		return false
 	}
 	x.p.pool.AwaitReplacement(x.client.r.Context(), r.request.Model)
@@ -158,7 +170,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 
 // prepareMove is the part of prepareRetry that counts toward the request's attempts and the retry budget.
 func (x *exchange) prepareMove(o *attempt.Outcome, s *retryState, suspected suspect) bool {
-	r, noPair := &x.routing, o.Err == router.ErrNoBackend
+	r := &x.routing
 	s.attempts++
 	tried := x.ticket.Backend
 	if suspected == suspectEngine {
@@ -166,7 +178,7 @@ func (x *exchange) prepareMove(o *attempt.Outcome, s *retryState, suspected susp
 	}
 	r.markTried(tried, o)
 	r.readFleet() // a group without a share may be all that is left
-	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted() && !noPair)
+	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
 	if suspected == suspectEngine && (next != retryBackend || r.request.BestEligibility(r.backends) != router.Eligible) {
 		return false // only an engine that serves the same model can show whose fault it was
 	}
@@ -177,10 +189,10 @@ func (x *exchange) prepareMove(o *attempt.Outcome, s *retryState, suspected susp
 	if next == retryBackend {
 		return true
 	}
-	s.split.Close()
-	s.split = nil // its transfer is of this model
-	r.models.failed = append(r.models.failed, r.parsed.Model)
-	return x.switchModel() == nil && r.maySwitchModel() // else the client gets its own model's failure
+	s.endSplit()
+	failed := r.parsed.Model
+	r.models.failed = append(r.models.failed, failed)
+	return x.switchModel() == nil && r.parsed.Model != failed // else the client gets its own model's failure
 }
 
 // markTried keeps b out of the request's retries, and narrows its last resorts. An engine's refusal

@@ -53,7 +53,6 @@ func (h splitHost) Ticket() *router.Ticket                        { return h.x.t
 func (h splitHost) Cancelled() bool                               { return h.x.client.r.Context().Err() != nil }
 func (h splitHost) Aborted() bool                                 { return h.x.isAborted() }
 func (h splitHost) CountAttempt()                                 { h.x.countAttempt() }
-func (h splitHost) Reroute(ctx context.Context) error             { return h.x.reroute(ctx) }
 func (h splitHost) SendWhole(ctx context.Context) attempt.Outcome { return h.x.attempt(ctx) }
 func (h splitHost) AwaitOutput(o *attempt.Outcome)                { h.x.awaitOutput(o) }
 

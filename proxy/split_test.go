@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -361,6 +362,34 @@ func TestPrefillEnginesAddNoRoomToTheQueue(t *testing.T) {
 			t.Errorf("room for %d requests, want %d", free, want)
 		}
 		g.pool.Drain("d0")
+	}
+}
+
+func TestRetryOfASplitRequestWaitsForASlot(t *testing.T) {
+	for name, protocol := range protocols {
+		t.Run(name, func(t *testing.T) {
+			g := newSplitRig(t, protocol, "p0 d0 d1", withQueue(1))
+			first, end := make(chan struct{}), make(chan struct{})
+			keepsItsSlot := func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+				rewrites(func(s string) string { close(first); <-end; return s })(w, r, e)
+			}
+			g.fail(nil, []fault{keepsItsSlot, refuses(429)})
+			var clients sync.WaitGroup
+			defer clients.Wait()
+			defer close(end)
+			send := func(seed int) {
+				resp, err := g.try(chatPath, splitChat(seed, false))
+				if err != nil {
+					t.Error(err)
+				} else if text := read(t, resp); resp.StatusCode != 200 {
+					t.Errorf("request %d got %d %s", seed, resp.StatusCode, text)
+				}
+			}
+			clients.Go(func() { send(1) })
+			<-first
+			clients.Go(func() { send(2) })
+			g.await("the retry waits", func() bool { return g.proxy.services.Queue.WaitingAll() == 1 })
+		})
 	}
 }
 

@@ -14,10 +14,9 @@ import (
 
 // Host is the request path, as far as a Splitter needs it. Only the request's goroutine calls it.
 type Host interface {
-	// Ticket is the current reservation. Reroute closes it and makes another.
+	// Ticket is the reservation of the current attempt.
 	Ticket() *router.Ticket
-	Reroute(ctx context.Context) error
-	// Aborted reports whether a control request has ended the request. Reroute then fails.
+	// Aborted reports whether a control request has ended the request. It then gets no further ticket.
 	Aborted() bool
 	// Exclude keeps a backend that has failed a leg out of further decisions if another can take its place, and reports that.
 	Exclude(b *router.Backend) bool

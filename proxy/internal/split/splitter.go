@@ -21,7 +21,6 @@ type Splitter struct {
 	request Request
 
 	prefills, decodes int // legs so far
-	broken            int // connections that broke under legs which the host has not seen
 
 	unsent   *transfer        // NIXL: what no decode engine has received yet
 	suspect  *backend.Backend // NIXL: the prefill engine whose transfer seems lost
@@ -29,32 +28,9 @@ type Splitter struct {
 	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
 }
 
-// TakeBroken returns how many connections broke under legs whose outcome Send did not return, since
-// the last call.
-func (s *Splitter) TakeBroken() (n int) {
-	n, s.broken = s.broken, 0
-	return n
-}
-
-// Send makes an attempt at a request that is or was split. It may replace the ticket.
-func (s *Splitter) Send(ctx context.Context) attempt.Outcome {
-	for {
-		o, again := s.send(ctx)
-		if !again || ctx.Err() != nil {
-			return o
-		}
-		if o.BrokeUnderRequest() {
-			s.broken++
-		}
-		o.Close()
-		if err := s.host.Reroute(ctx); err != nil {
-			return attempt.Outcome{Err: err}
-		}
-	}
-}
-
-// send sends what the ticket asks for. again says that the request is to be routed anew.
-func (s *Splitter) send(ctx context.Context) (o attempt.Outcome, again bool) {
+// Send makes the attempt that the ticket asks for, at a request that is or was split. again says that the splitter has
+// dealt with the failure, and that the request is to be routed anew. A transfer that expires meanwhile is not used.
+func (s *Splitter) Send(ctx context.Context) (o attempt.Outcome, again bool) {
 	unsent := s.unsent
 	s.unsent = nil
 	if s.host.Ticket().Prefill == nil && !unsent.fits(s.host.Ticket().Backend) {

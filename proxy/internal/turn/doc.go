@@ -16,8 +16,7 @@
 // The queue's admission is no more than the right to try that next. So nodes whose views differ can't overfill an engine
 // while its owner answers. A request that finds no slot after all waits again, and keeps its age.
 //
-// Two things take no slot from the queue, since a KV transfer would expire meanwhile: the prefill leg of a split request,
-// and the retry of one. That retry takes a free slot if there is one.
+// A split request takes a slot of its decode engine, and none for its prefill leg.
 //
 // # Who may take it
 //

@@ -221,14 +221,6 @@ func (w *world) tookOver(s side, v *visit) bool {
 	})
 }
 
-// cameWithTransfer reports whether a visit is the retry of a split request whose decode leg failed on the other side.
-// Such a retry does not wait in the queue, where its transfer would expire.
-func (r *request) cameWithTransfer(s side, v *visit) bool {
-	before := r.visits[:slices.Index(r.visits, v)]
-	return slices.ContainsFunc(before, func(leg *visit) bool { return leg.engine.role == "prefill" }) &&
-		slices.ContainsFunc(before, func(leg *visit) bool { return leg.engine.role == "decode" && !s.has(leg.engine) })
-}
-
 // checkSlots compares the answers of a side's engines with --max-active.
 func (w *world) checkSlots(s side) {
 	maxActive := 0
@@ -251,8 +243,7 @@ func (w *world) checkSlots(s side) {
 	}
 	most, at := w.peak(func(r *request, v *visit) bool {
 		// What a troubled engine holds takes no slots from the others. A pinned request needs only its own engine's.
-		return s.has(v.engine) && !w.tookOver(s, v) && !r.cameWithTransfer(s, v) &&
-			!w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
+		return s.has(v.engine) && !w.tookOver(s, v) && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
 	})
 	if most > 0 {
 		w.expect(promisePeak, most <= slots*w.nodes, "%v had %d requests at %v on %d slots", s, most, at, slots)
