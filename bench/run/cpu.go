@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/bench/load"
@@ -151,12 +152,14 @@ func closeAll(list []*contender) {
 }
 
 func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
+	order := slices.Clone(list)
 	for range c.rounds {
 		for _, w := range c.workloads {
-			if err := c.measureRound(ctx, list, w); err != nil {
+			if err := c.measureRound(ctx, order, w); err != nil {
 				return err
 			}
 		}
+		slices.Reverse(order) // the first pays for the change of the workload
 	}
 	for _, g := range list {
 		usage, err := testbed.UsageOf(g.PID)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"kvca/bench/load"
@@ -47,6 +48,26 @@ func (c *cpuRun) print(r *rig, list []*contender) {
 	for _, w := range c.workloads {
 		checkCost(r.Writer, list, w)
 	}
+	if own := slices.IndexFunc(list, func(g *contender) bool { return g.Name == "kvca" }); c.earlier != "" && own >= 0 && own < len(list)-1 {
+		ratio, margin := compareCost(list[own], list[len(list)-1])
+		r.Printf("* kvca takes %.3f ± %.3f times the CPU of -earlier, over all rounds and workloads\n", ratio, margin)
+	}
+}
+
+// compareCost returns the geometric mean of a's CPU over b's in the same round, and twice its standard error. The
+// latter is NaN for fewer than two rounds.
+func compareCost(a, b *contender) (ratio, margin float64) {
+	var n, sum, squares float64
+	for w, costs := range a.cost {
+		for round := range min(len(costs), len(b.cost[w])) {
+			difference := math.Log(costs[round] / b.cost[w][round])
+			n++
+			sum += difference
+			squares += difference * difference
+		}
+	}
+	ratio = math.Exp(sum / n)
+	return ratio, 2 * ratio * math.Sqrt((squares-sum*sum/n)/(n-1)/n)
 }
 
 func costTable(list []*contender, columns []workload) *report.Table {

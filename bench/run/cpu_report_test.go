@@ -1,6 +1,7 @@
 package main
 
 import (
+	"math"
 	"testing"
 
 	"kvca/bench/report"
@@ -20,5 +21,14 @@ func TestCostIsCheckedAgainstTheCheapestPeer(t *testing.T) {
 `
 	if out.String() != want {
 		t.Errorf("report:\n%s", &out)
+	}
+}
+
+func TestCostIsComparedRoundByRound(t *testing.T) {
+	w := workload{growingPrompts, largeShape}
+	own := &contender{cost: map[workload][]float64{w: {110, 240}}}
+	earlier := &contender{cost: map[workload][]float64{w: {100, 200}}}
+	if ratio, margin := compareCost(own, earlier); math.Abs(ratio-1.149) > 0.001 || math.Abs(margin-0.1) > 0.001 {
+		t.Errorf("got %.4f ± %.4f, want 1.149 ± 0.100", ratio, margin)
 	}
 }
