@@ -11,7 +11,7 @@ import (
 	"unsafe"
 )
 
-// Supported says whether Wrap and HasInput do anything on this system.
+// Supported says whether Wrap, HasInput and SendAndAwait do anything on this system.
 const Supported = true
 
 // maxDirectBytes bounds a direct call, since the garbage collector can't interrupt one.
@@ -77,6 +77,36 @@ func HasInput(idle net.Conn) bool {
 	}
 	_, errno, err := c.receive(make([]byte, 1), false)
 	return err != nil || errno != syscall.EAGAIN
+}
+
+// SendAndAwait sends a request on an idle connection, unless that has input as for HasInput. If the socket takes all of
+// it at once, SendAndAwait calls wrote, and waits until a Read would not. That saves the Read which finds nothing yet.
+// Otherwise the caller has to write the rest, and gets any error from that. It sends nothing on a connection that Wrap
+// left as it was.
+func SendAndAwait(idle net.Conn, request []byte, wrote func()) (sent int, hasInput bool) {
+	c, ok := idle.(*conn)
+	if !ok {
+		return 0, false
+	}
+	c.in.mu.Lock()
+	defer c.in.mu.Unlock()
+	c.in.buf, c.in.wait = make([]byte, 1), false
+	// The poller forgets earlier input when raw.Read begins. So the check and the request must both come after that.
+	_ = c.raw.Read(func(fd uintptr) (done bool) { // the next Read or Write has the same error
+		if sent > 0 {
+			return true
+		}
+		c.in.run(fd)
+		if hasInput = c.in.errno != syscall.EAGAIN; hasInput {
+			return true
+		}
+		if sent = c.TryWrite(request); sent == 0 || sent < len(request) {
+			return true
+		}
+		wrote()
+		return false
+	})
+	return sent, hasInput
 }
 
 func (c *conn) receive(b []byte, wait bool) (int, syscall.Errno, error) {

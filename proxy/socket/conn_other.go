@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Supported says whether Wrap and HasInput do anything on this system.
+// Supported says whether Wrap, HasInput and SendAndAwait do anything on this system.
 const Supported = false
 
 // Wrap returns c.
@@ -15,6 +15,9 @@ func Wrap(c net.Conn) net.Conn { return c }
 
 // HasInput returns false.
 func HasInput(net.Conn) bool { return false }
+
+// SendAndAwait sends nothing.
+func SendAndAwait(net.Conn, []byte, func()) (sent int, hasInput bool) { return 0, false }
 
 // Unacknowledged returns 0.
 func Unacknowledged(net.Conn) time.Duration { return 0 }

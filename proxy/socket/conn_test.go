@@ -77,3 +77,22 @@ func TestReadErrorsAreThoseOfPackageNet(t *testing.T) {
 		}
 	}
 }
+
+func TestSendAndAwaitEndsWithWhateverEndsARead(t *testing.T) {
+	if !Supported {
+		t.Skip("on this system it sends nothing")
+	}
+	for want, cause := range map[error]func(near net.Conn, far *net.TCPConn){
+		nil:                    func(_ net.Conn, far *net.TCPConn) { far.Write([]byte("!")) },
+		io.EOF:                 func(_ net.Conn, far *net.TCPConn) { far.CloseWrite() },
+		net.ErrClosed:          func(near net.Conn, _ *net.TCPConn) { go near.Close() },
+		os.ErrDeadlineExceeded: func(near net.Conn, _ *net.TCPConn) { near.SetReadDeadline(time.Now()) },
+	} {
+		near, far := connect(t)
+		near.SetReadDeadline(time.Now().Add(10 * time.Second))
+		sent, hasInput := SendAndAwait(near, []byte("ask"), func() { cause(near, far) }) // before it begins to wait
+		if _, err := near.Read(make([]byte, 1)); sent != 3 || hasInput || !errors.Is(err, want) {
+			t.Errorf("sent %d bytes, had input: %t, and then read %v; want %v", sent, hasInput, err, want)
+		}
+	}
+}

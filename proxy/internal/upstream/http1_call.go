@@ -15,6 +15,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"kvca/proxy/socket"
 )
 
 // http1Conn is a connection of an http1Pool.
@@ -84,13 +86,16 @@ func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 // engine that has answered early may never read the rest.
 const maxInlineWrite = 20 * time.Millisecond
 
-// write sends head and body by one system call, if the socket takes them.
+// errHasInput is for an idle connection that the backend has closed, or on which it has sent what would pass for the next answer.
+var errHasInput = errors.New("the idle connection has input")
+
+// write sends head and body by one system call, if the socket takes them. It may wait for the answer's first byte.
 func (c *http1Call) write(e *roundTrip, head []byte) error {
 	if len(head)+len(e.data) <= writeBufferBytes { // fits every socket's buffer
-		n, err := c.conn.Write(append(head, e.data...))
-		c.sentSome = n > 0
-		c.wroteRequest(err)
-		return err
+		return c.writeShort(append(head, e.data...), e.reused)
+	}
+	if e.reused && socket.HasInput(c.conn.Conn) {
+		return errHasInput
 	}
 	c.conn.SetWriteDeadline(time.Now().Add(maxInlineWrite))
 	n, err := (&net.Buffers{head, e.data}).WriteTo(c.conn.Conn)
@@ -104,6 +109,24 @@ func (c *http1Call) write(e *roundTrip, head []byte) error {
 	c.sentSome, c.upload, e.body.rest = true, make(chan error, 1), e.data[int(n)-ofHead:]
 	go c.writeRest(string(head[ofHead:]), &e.body)
 	return nil
+}
+
+func (c *http1Call) writeShort(request []byte, wasIdle bool) error {
+	if wasIdle {
+		sent, hasInput := socket.SendAndAwait(c.conn.Conn, request, func() { c.wroteRequest(nil) })
+		c.sentSome = sent > 0
+		request = request[sent:]
+		switch {
+		case hasInput:
+			return errHasInput
+		case len(request) == 0:
+			return nil
+		}
+	}
+	n, err := c.conn.Write(request)
+	c.sentSome = c.sentSome || n > 0
+	c.wroteRequest(err)
+	return err
 }
 
 // writeRest finishes a slow upload. It ends with the connection at the latest; end waits for it.

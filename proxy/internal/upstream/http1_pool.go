@@ -7,8 +7,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"kvca/proxy/socket"
 )
 
 // http1Pool holds the plain HTTP/1.1 connections to one backend. A request is written and read on
@@ -58,22 +56,16 @@ func (p *http1Pool) roundTrip(ctx context.Context, e *roundTrip) (*http.Response
 	}
 }
 
-// get returns the most recently used connection that is still open, or a new one. At the bound it
-// waits as long as ctx lasts.
+// get returns the most recently used connection, or a new one. At the bound it waits as long as ctx lasts.
 func (p *http1Pool) get(ctx context.Context) (*http1Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	select {
-	case p.inUse <- struct{}{}:
-	case <-ctx.Done():
+	if !p.acquire(ctx) {
 		return nil, ctx.Err()
 	}
-	for c := p.popIdle(); c != nil; c = p.popIdle() {
-		if !socket.HasInput(c.Conn) {
-			return c, nil
-		}
-		c.Close() // the backend has closed it, or has sent what would pass for the next answer
+	if c := p.popIdle(); c != nil {
+		return c, nil
 	}
 	conn, err := p.dial(ctx, "tcp", p.address)
 	if err != nil {
@@ -81,6 +73,21 @@ func (p *http1Pool) get(ctx context.Context) (*http1Conn, error) {
 		return nil, err
 	}
 	return newHTTP1Conn(conn.(timedConn)), nil
+}
+
+// acquire adds an element to inUse, unless ctx ends first.
+func (p *http1Pool) acquire(ctx context.Context) bool {
+	select {
+	case p.inUse <- struct{}{}: // much cheaper than a select of two channels
+		return true
+	default:
+	}
+	select {
+	case p.inUse <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 func (p *http1Pool) popIdle() *http1Conn {

@@ -108,10 +108,12 @@ func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
 		defer s.Close()
 		via := plainTransport(t, s.Listener.Addr().String(), Config{})
 		fetch(t.Context(), via, "POST", []byte("first"))
-		disturb(<-conns)
-		time.Sleep(20 * time.Millisecond) // the way through the kernel
-		if got, err := fetch(t.Context(), via, "POST", []byte("second")); got != "second" || err != nil {
-			t.Errorf("after %s: %q, %v", name, got, err)
+		for _, body := range []string{"short", strings.Repeat("x", 2*writeBufferBytes)} {
+			disturb(<-conns)
+			time.Sleep(20 * time.Millisecond) // the way through the kernel
+			if got, err := fetch(t.Context(), via, "POST", []byte(body)); got != body || err != nil {
+				t.Errorf("%d bytes after %s: %.20q, %v", len(body), name, got, err)
+			}
 		}
 	}
 }
