@@ -42,16 +42,17 @@ func remoteHost(r *http.Request) string {
 func (c *client) setForwardedHeaders(h http.Header) {
 	host := remoteHost(c.r)
 	prior := h["X-Forwarded-For"]
+	values := []string{host, c.r.Host, scheme(c.r)} // one allocation for three headers
 	if len(c.cfg.TrustedProxies) == 0 || !c.cfg.trustsProxy(parseAddr(host)) {
 		delete(h, "Forwarded")
 		prior = nil
-		h["X-Forwarded-Host"] = []string{c.r.Host}
-		h["X-Forwarded-Proto"] = []string{scheme(c.r)}
+		h["X-Forwarded-Host"] = values[1:2:2]
+		h["X-Forwarded-Proto"] = values[2:]
 	}
 	if len(prior) > 0 {
-		host = strings.Join(prior, ", ") + ", " + host
+		values[0] = strings.Join(prior, ", ") + ", " + host
 	}
-	h["X-Forwarded-For"] = []string{host}
+	h["X-Forwarded-For"] = values[:1:1]
 }
 
 func scheme(r *http.Request) string {

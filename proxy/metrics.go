@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,6 +31,9 @@ type metrics struct {
 	searches       *prometheus.CounterVec
 	modelFallbacks *prometheus.CounterVec
 	sockets        prometheus.Gauge
+
+	requestSeries seriesCache[requestLabels, requestSeries]
+	usageSeries   seriesCache[usageLabels, usageSeries]
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -65,20 +67,22 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 }
 
 func (m *metrics) request(r *observe.Record) {
-	m.requests.WithLabelValues(r.Endpoint, r.Model, strconv.Itoa(r.Status)).Inc()
-	observeWithExemplar(m.duration.WithLabelValues(r.Endpoint), r.Duration.Seconds(), r.Trace)
-	if r.FirstByte > 0 {
-		observeWithExemplar(m.firstByte.WithLabelValues(r.Endpoint), r.FirstByte.Seconds(), r.Trace)
+	s := m.requestSeries.get(requestLabels{r.Endpoint, r.Model, r.Status, r.FirstByte > 0}, m.findRequestSeries)
+	s.requests.Inc()
+	observeWithExemplar(s.duration, r.Duration.Seconds(), r.Trace)
+	if s.firstByte != nil {
+		observeWithExemplar(s.firstByte, r.FirstByte.Seconds(), r.Trace)
 	}
 }
 
 func (m *metrics) gateway(d time.Duration) { m.gatewayTime.Observe(d.Seconds()) }
 
 func (m *metrics) usage(model string, u answer.Usage) {
-	m.prompt.WithLabelValues(model).Add(float64(u.Prompt))
-	m.completion.WithLabelValues(model).Add(float64(u.Completion))
-	if u.Cached > 0 {
-		m.cached.WithLabelValues(model).Add(float64(u.Cached))
+	s := m.usageSeries.get(usageLabels{model, u.Cached > 0}, m.findUsageSeries)
+	s.prompt.Add(float64(u.Prompt))
+	s.completion.Add(float64(u.Completion))
+	if s.cached != nil {
+		s.cached.Add(float64(u.Cached))
 	}
 }
 

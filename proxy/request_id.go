@@ -57,7 +57,8 @@ func (x *admission) attemptID(b *backend.Backend) string {
 	if x.caller.trusted {
 		return c.id
 	}
-	return c.id + "-" + strconv.FormatUint(mathrand.Uint64(), 36) // no secret
+	var digits [13]byte
+	return c.id + "-" + string(strconv.AppendUint(digits[:0], mathrand.Uint64(), 36)) // no secret
 }
 
 // claimBodyID reports whether the request is the only one of this node with that id in its body. It then holds the

@@ -55,7 +55,7 @@ type Book struct {
 	accounts map[Pair]*account
 	pairs    int // the accounts that count toward MaxPairs
 	times    map[Pair]*times
-	open     map[*Entry]struct{} // bounded by the requests in flight
+	open     []*Entry // in no order; bounded by the requests in flight
 	minute   minute
 }
 
@@ -68,8 +68,7 @@ type account struct {
 // NewBook returns a Book that has counted nothing.
 func NewBook() *Book {
 	return &Book{
-		started: time.Now(), charged: make(map[string]int64), accounts: make(map[Pair]*account),
-		times: make(map[Pair]*times), open: make(map[*Entry]struct{}),
+		started: time.Now(), charged: make(map[string]int64), accounts: make(map[Pair]*account), times: make(map[Pair]*times),
 	}
 }
 
@@ -82,8 +81,10 @@ func (b *Book) Count(r Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	pair := Pair{cmp.Or(r.Tenant, NoTenant), r.Model}
-	if _, known := b.charged[pair.Tenant]; !known && len(b.charged) >= MaxTenants {
-		pair.Tenant = Others
+	if len(b.charged) >= MaxTenants {
+		if _, known := b.charged[pair.Tenant]; !known {
+			pair.Tenant = Others
+		}
 	}
 	b.charged[pair.Tenant] += r.Charged
 	a := b.accountOf(pair)
@@ -97,31 +98,29 @@ func (b *Book) Count(r Request) {
 
 // accountOf returns the account in which a pair is counted. b.mu is held.
 func (b *Book) accountOf(pair Pair) *account {
-	if b.accounts[pair] == nil && b.pairs >= MaxPairs {
-		pair.Model = Others
+	if a := b.accounts[pair]; a != nil {
+		return a
 	}
-	a := b.accounts[pair]
-	if a == nil {
-		a = new(account)
-		b.accounts[pair] = a
-		if pair.Model != Others {
-			b.pairs++
-		}
+	if b.pairs >= MaxPairs && pair.Model != Others {
+		return b.accountOf(Pair{pair.Tenant, Others})
 	}
-	return a
+	if pair.Model != Others {
+		b.pairs++
+	}
+	b.accounts[pair] = new(account)
+	return b.accounts[pair]
 }
 
 // timesOf returns the histograms in which a pair is counted. b.mu is held.
 func (b *Book) timesOf(pair Pair) *times {
-	if b.times[pair] == nil && len(b.times) >= MaxTimedPairs {
-		pair = Pair{Others, Others}
+	if t := b.times[pair]; t != nil {
+		return t
 	}
-	t := b.times[pair]
-	if t == nil {
-		t = new(times)
-		b.times[pair] = t
+	if shared := (Pair{Others, Others}); len(b.times) >= MaxTimedPairs && pair != shared {
+		return b.timesOf(shared)
 	}
-	return t
+	b.times[pair] = new(times)
+	return b.times[pair]
 }
 
 // Forget frees the series of tenants and models that no longer exist, an hour after their last request.

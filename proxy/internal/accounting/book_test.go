@@ -234,3 +234,16 @@ func BenchmarkRequest(b *testing.B) {
 		book.Count(r)
 	}
 }
+
+func TestEntriesMayCloseInAnyOrder(t *testing.T) {
+	b, entries := NewBook(), make([]Entry, 4)
+	for i, tenant := range []string{"a", "b", "c", "d"} {
+		b.Open(&entries[i], tenant, "m")
+	}
+	for _, i := range []int{0, 3, 3, 1} {
+		entries[i].Close()
+	}
+	if open := b.lastMinute().Tenants; len(open) != 1 || open["c"] == nil || open["c"].InFlight != 1 {
+		t.Errorf("in flight are %v, want one request of c", open)
+	}
+}

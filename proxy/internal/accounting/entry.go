@@ -2,6 +2,7 @@ package accounting
 
 import (
 	"cmp"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -10,6 +11,8 @@ import (
 type Entry struct {
 	book *Book
 	pair Pair
+	// index is its place in Book.open, which Book.mu guards.
+	index int
 	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does not wait.
 	waitsSince atomic.Int64
 }
@@ -20,7 +23,8 @@ func (b *Book) Open(e *Entry, tenant, model string) {
 	e.pair = Pair{cmp.Or(tenant, NoTenant), model}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.open[e] = struct{}{}
+	e.index = len(b.open)
+	b.open = append(b.open, e)
 }
 
 // BeginWait counts the request as waiting in the gateway, until EndWait.
@@ -42,7 +46,10 @@ func (e *Entry) Close() {
 	e.book = nil
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.open, e)
+	last := len(b.open) - 1
+	b.open[last].index = e.index
+	b.open[e.index] = b.open[last]
+	b.open = slices.Delete(b.open, last, last+1)
 }
 
 // shortestWait is more than routing takes, so that a request counts as waiting only if something holds it.
@@ -65,7 +72,7 @@ func (f *flight) add(other flight) {
 // eachFlight calls do for each open entry. b.mu is held.
 func (b *Book) eachFlight(do func(Pair, flight)) {
 	now := time.Since(b.started)
-	for e := range b.open {
+	for _, e := range b.open {
 		f := flight{InFlight: 1}
 		if since := time.Duration(e.waitsSince.Load()); since > 0 && now-since >= shortestWait {
 			f.Waiting = 1

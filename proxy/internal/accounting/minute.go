@@ -66,12 +66,13 @@ type tallies map[string]*tally
 
 // of returns the tally of a name, or that of Others if there are already most.
 func (t tallies) of(name string, most int) *tally {
-	if t[name] == nil && len(t) >= most {
-		name = Others
+	if known := t[name]; known != nil {
+		return known
 	}
-	if t[name] == nil {
-		t[name] = new(tally)
+	if len(t) >= most && name != Others {
+		return t.of(Others, most)
 	}
+	t[name] = new(tally)
 	return t[name]
 }
 

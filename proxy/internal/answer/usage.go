@@ -63,10 +63,11 @@ func (w *Scanner) readTimings(b []byte) {
 
 // Usage is what the answer said, once it has gone by.
 func (w *Scanner) Usage() (Usage, bool) {
-	u := w.reported
 	if len(w.usageText) > 0 {
-		u = ParseUsage(w.usageText)
+		w.reported = ParseUsage(w.usageText)
+		w.usageText = w.usageText[:0]
 	}
+	u := w.reported
 	if u.Prompt == 0 {
 		u = w.nativeUsage.usage()
 	}

@@ -66,10 +66,11 @@ func (s *Service) PlaceCounts(model string) router.PlaceCounts {
 // it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
 // one, and keeps its age. The only error is the context's.
 func (w *waiter) takePlace(ctx context.Context, mayHold bool) error {
-	h := hold{waiter: w, began: time.Now(), limit: w.sessionWait()}
-	if h.limit == 0 {
+	limit := w.sessionWait()
+	if limit == 0 {
 		return nil
 	}
+	h := hold{waiter: w, began: time.Now(), limit: limit}
 	reason := ""
 	for h.ask() {
 		if !mayHold {
