@@ -86,6 +86,24 @@ func TestSingleCallsOfOneTenantLeaveHoldingOnForOthers(t *testing.T) {
 	}
 }
 
+func TestCallsThatNeededNoRoomDoNotKeepACacheFull(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	common := text(0, agentBytes)
+	for i := range 150 {
+		a := g.agent(0)
+		a.opening = text(i+1, 1000)
+		a.messages[0] = common + a.opening
+		a.owner.Tenant = 7
+		a.turn()
+	}
+	if g.clock += minIdle * 3 / 4; !g.hasPlace() {
+		t.Error("an agent has to wait for calls that have ended")
+	}
+	if residents := g.PlaceCounts("m").Residents; residents != 1 {
+		t.Errorf("%d places are kept, want that of the call which brought the common prompt", residents)
+	}
+}
+
 func TestTenantWhoseSessionsComeBackIsHeldAgain(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	for range 40 {

@@ -36,6 +36,7 @@ type agent struct {
 	messages []string
 	session  Session
 	owner    session.Owner
+	opening  string // tells its conversation from others that begin alike
 	request  *Request
 	ticket   *Ticket
 }
@@ -82,7 +83,7 @@ func (a *agent) ask() (waits bool) {
 		phase = cbr.Bootstrap
 	}
 	a.request = request(phase, a.messages...)
-	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100])
+	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100]+a.opening)
 	a.request.Place = a.g.AskPlace(a.request, a.g.members, Applicant{Pool: a.g.pool, Owner: a.owner})
 	a.messages = append(a.messages, "a", "q")
 	return a.request.Place != nil && a.request.Place.Waits()

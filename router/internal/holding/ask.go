@@ -50,7 +50,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	}
 	isLate := false
 	if last, known := f.Table.Previous(req.Conversation, req.Chain, req.Bytes); known {
-		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, min(f.refill()/shortPausesPerRefill, maxShortPause))
+		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, shortPause(f.refill()))
 		t.continueFrom(f, &last, req.BlockSize)
 	} else if req.Agent {
 		p.Opens = true
@@ -62,6 +62,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	t.pays = f.Pays() && (!p.IsQuestion() || f.hasSessions())
 	shared := f.Table.SharedBytes(p, nil, f.Now)
 	p.Bytes = max(req.Bytes-shared, 0)
+	t.neededNoRoom = isShort(p.Bytes, f.meanBytes)
 	p.Probe = ownProbe(req.Chain, int(shared)/req.BlockSize)
 	if t.home == nil {
 		t.moveTo(t.roomiest(f))
@@ -71,6 +72,10 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	}
 	f.Table.Record(*p)
 	return t
+}
+
+func shortPause(refill time.Duration) time.Duration {
+	return min(refill/shortPausesPerRefill, maxShortPause)
 }
 
 // ownProbe returns a probe behind the shared blocks of a chain, so that it finds no other session's place.
@@ -129,7 +134,7 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 	p := &t.place
 	othersWait := f.state.Waiters.Sessions > 0
 	switch {
-	case !f.Pays(), isShort(p.Bytes, f.meanBytes), !f.canEverHold(p.PromptBytes):
+	case !f.Pays(), t.neededNoRoom, !f.canEverHold(p.PromptBytes):
 		return true
 	case t.home != nil:
 		return !t.yields(f)

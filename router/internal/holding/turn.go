@@ -28,6 +28,8 @@ type Turn struct {
 	expectedBytes int64
 	// hasYielded says that it has given up its place, and entered anew.
 	hasYielded bool
+	// neededNoRoom says that residents had nearly all of its prompt when it entered.
+	neededNoRoom bool
 }
 
 // Waits reports whether the turn has to wait.
@@ -77,6 +79,7 @@ func (t *Turn) Precedence() float64 {
 // Enter ends the wait, whether or not a cache has room.
 func (t *Turn) Enter(f *Fleet) {
 	p := &t.place
+	t.neededNoRoom = t.NeedsNoRoom(f.Now)
 	p.Stage = session.Running
 	p.At = f.Now
 	p.Since = f.Now
@@ -155,13 +158,18 @@ func (t *Turn) ExpectedBytes(generation uint64) int64 {
 // prefillRate is as in Fleet: a new gateway knows it only from the first answers on.
 func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) {
 	p := &t.place
-	state := t.table.Model(p.Model, prefillTime(t.cacheBytes, prefillRate), at)
+	refill := prefillTime(t.cacheBytes, prefillRate)
+	state := t.table.Model(p.Model, refill, at)
 	p.Stage = session.Paused
 	p.At = at
 	p.Evidence = e
-	p.Keep = state.Keep
-	if p.IsQuestion() {
+	switch {
+	case p.IsQuestion():
 		p.Keep = state.QuestionKeep
+	case p.Opens && t.neededNoRoom:
+		p.Keep = min(state.Keep, shortPause(refill))
+	default:
+		p.Keep = state.Keep
 	}
 	t.table.Record(*p)
 }
