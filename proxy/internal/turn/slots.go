@@ -135,14 +135,22 @@ func (w *waiter) book(ctx context.Context, at line, t Turn) (booked Turn, err er
 		}
 	}()
 	terms := Terms{NeedsSlot: true, MayWait: w.awaited == nil, OthersWait: w.othersWait(at), Reserved: w.reservedBackends(at.pool)}
+	if err = w.bookWithPauses(ctx, terms); err != nil {
+		return Turn{}, err
+	}
+	return t, nil
+}
+
+// bookWithPauses is Request.Book, which it repeats after settleTime if no slot is found.
+func (w *waiter) bookWithPauses(ctx context.Context, terms Terms) error {
 	pauses := 1
 	if len(terms.Reserved) > 0 {
 		pauses = reservedPauses
 	}
-	err = w.request.Book(ctx, terms)
+	err := w.request.Book(ctx, terms)
 	for ; pauses > 0 && foundNoSlot(err); pauses-- {
 		if !timing.Sleep(ctx, settleTime) {
-			return Turn{}, ctx.Err()
+			return ctx.Err()
 		}
 		w.waited += settleTime
 		if pauses == 1 { // the queue has counted their slots, so it would admit the request again and again
@@ -150,10 +158,7 @@ func (w *waiter) book(ctx context.Context, at line, t Turn) (booked Turn, err er
 		}
 		err = w.request.Book(ctx, terms)
 	}
-	if err != nil {
-		return Turn{}, err
-	}
-	return t, nil
+	return err
 }
 
 // foundNoSlot reports whether a booking has failed because all of its backends were full.
