@@ -55,9 +55,14 @@ func (h *NodeShare) RecordDemand(now time.Duration, l Limit, tokens int64) {
 	}
 }
 
-// Take admits a request if the share covers it.
+// Take admits a request if the share covers it. While the owner has no more tokens, any that are left here suffice, as
+// they would there: other requests may have taken a part of what was granted for this one.
 func (h *NodeShare) Take(now time.Duration, tokens int64) bool {
-	if h.shortfall(tokens) != (Amount{}) {
+	lacking := h.shortfall(tokens)
+	if h.tokens > 0 && h.why == Tokens && now < h.refusedUntil {
+		lacking.Tokens = 0
+	}
+	if lacking != (Amount{}) {
 		return false
 	}
 	if h.limit.Requests > 0 {
