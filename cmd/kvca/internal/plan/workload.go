@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"math"
 	"time"
 
 	"kvca/bench/trace"
@@ -38,8 +39,9 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 		end              float64 // ms
 	}
 	w, places, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]place, len(lines)), make(origins)
+	var answers answerRounding
 	for _, l := range lines {
-		r, start := request(l), float64(l.Timestamp-lines[0].Timestamp)
+		r, start := request(l, &answers), float64(l.Timestamp-lines[0].Timestamp)
 		cached := 0
 		if recording.Millis(start) < warmTime {
 			cached = origins.cachedBefore(r.Names, l.Cached/trace.UnitTokens)
@@ -109,7 +111,7 @@ func (w workload) withWarmUp() (t *trace.Trace, requests int) {
 }
 
 // request rounds a prompt to whole units, and the one token that engines always compute.
-func request(l *recording.Line) trace.Request {
+func request(l *recording.Line, answers *answerRounding) trace.Request {
 	names, units := l.Names(), recording.Units(l.Input)
 	for i, id := range names {
 		names[i] = scramble(id)
@@ -124,13 +126,34 @@ func request(l *recording.Line) trace.Request {
 	if l.Duration > 0 { // else its turns are not one session, and the simulator must know them by their opening
 		r.Marks = []trace.Mark{}
 	}
-	if l.Output >= trace.UnitTokens/4 { // engines cache only whole units of an answer; the mean length stays
-		r.OutputTokens = max(len(r.Answer)*trace.UnitTokens, 1)
+	if l.Output >= trace.UnitTokens/4 {
+		r.OutputTokens = answers.round(l.Output, len(r.Answer))
 	}
 	if l.Agent {
 		r.Agent, r.Parent = scramble(l.Session), scramble(l.Parent)
 	}
 	return r
+}
+
+// answerRounding gives answers the length of their units, since simulated engines cache only whole ones. That keeps the
+// mean length unless the prompts are all about as long. So an answer keeps its own length where the sum would drift.
+type answerRounding struct{ recorded, played int } // tokens so far
+
+// The played tokens stay within maxDriftTokens plus maxDriftShare of the recorded ones.
+const (
+	maxDriftTokens = 2 * trace.UnitTokens
+	maxDriftShare  = 0.03
+)
+
+// round returns the tokens to play for an answer that has so many tokens and units.
+func (a *answerRounding) round(tokens, units int) int {
+	a.recorded += tokens
+	played := max(units*trace.UnitTokens, 1)
+	if math.Abs(float64(a.played+played-a.recorded)) > maxDriftTokens+maxDriftShare*float64(a.recorded) {
+		played = tokens
+	}
+	a.played += played
+	return played
 }
 
 // scramble spreads consecutive ids as hashes are spread. 0 stays 0.
