@@ -1,6 +1,7 @@
 package router
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -86,21 +87,28 @@ func TestSingleCallsOfOneTenantLeaveHoldingOnForOthers(t *testing.T) {
 	}
 }
 
-func TestCallsThatNeededNoRoomDoNotKeepACacheFull(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	common := text(0, agentBytes)
-	for i := range 150 {
-		a := g.agent(0)
-		a.opening = text(i+1, 1000)
-		a.messages[0] = common + a.opening
-		a.owner.Tenant = 7
-		a.turn()
-	}
-	if g.clock += minIdle * 3 / 4; !g.hasPlace() {
-		t.Error("an agent has to wait for calls that have ended")
-	}
-	if residents := g.PlaceCounts("m").Residents; residents != 1 {
-		t.Errorf("%d places are kept, want that of the call which brought the common prompt", residents)
+func TestManyCallsThatNeededNoRoomDoNotKeepACacheFull(t *testing.T) {
+	for count, wantKept := range map[int]int{30: 30, 200: 0} {
+		g := newPlaceRig(t, 1)
+		common := text(0, agentBytes)
+		var calls []*agent
+		for i := range count {
+			a := g.agent(0)
+			a.opening = text(i+1, 1000)
+			a.messages[0] = common + a.opening
+			a.owner.Tenant = 7
+			a.begin()
+			calls = append(calls, a)
+		}
+		for batch := range slices.Chunk(calls, 100) { // the second ends when the first has shown that they do not come back
+			for _, a := range batch {
+				a.end()
+			}
+			g.clock += minIdle * 3 / 4
+		}
+		if kept := g.PlaceCounts("m").Residents; kept != wantKept {
+			t.Errorf("%d of %d calls keep their place, want %d", kept, count, wantKept)
+		}
 	}
 }
 

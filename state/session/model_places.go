@@ -203,6 +203,19 @@ func (t *Places) OpeningsGoOn(model, tenant Key, refill time.Duration) bool {
 	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) > 0
 }
 
+// HasSurplusOpenings reports whether a tenant's openings are not known to go on, although it has more residents than it
+// takes to find that out. refill is as for Model.
+func (t *Places) HasSurplusOpenings(model, tenant Key, refill time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.models[model]
+	if m == nil || m.tenants[tenant] == nil || m.tenants[tenant].residents.Sessions <= minPauses {
+		return false
+	}
+	pauses := m.afterOpening[tenant]
+	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) == 0
+}
+
 // OwesPlace reports whether a place's tenant has more than its share, while another one waits: one of
 // an earlier class, or one of the same class that has less for its weight even with one more place.
 func (t *Places) OwesPlace(p *Place) bool {

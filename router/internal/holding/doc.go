@@ -30,8 +30,8 @@
 //     a single question.
 //   - A turn waits only so that its session can keep a place. It saves nothing to hold a session that is back from a
 //     pause that did not pay, such as a person's, or a prompt that is longer than any cache. They run at once, and
-//     so does a prompt that needs next to no room. Any number of those may come, so as a first turn it keeps its place
-//     only through a short pause.
+//     so does a prompt that needs next to no room. Any number of such first turns may come before their tenant is
+//     judged. Beyond those that it takes to judge it, they keep their place only through a short pause.
 //   - Holding a single question saves nothing for itself either, but questions could take all the room. While
 //     others wait, they have questionShare of the caches, and beyond that wait too.
 //   - A resident runs on until it has to yield: the residents of its cache have outgrown that, its tenant has more

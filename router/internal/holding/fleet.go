@@ -36,6 +36,7 @@ type Table interface {
 // Judge is a Table that knows whose first turns are followed up. See session.Places.OpeningsGoOn.
 type Judge interface {
 	OpeningsGoOn(model, tenant session.Key, refill time.Duration) bool
+	HasSurplusOpenings(model, tenant session.Key, refill time.Duration) bool
 }
 
 // Cache is the cache of one backend, or of one of its ranks.

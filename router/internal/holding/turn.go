@@ -166,12 +166,17 @@ func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) 
 	switch {
 	case p.IsQuestion():
 		p.Keep = state.QuestionKeep
-	case p.Opens && t.neededNoRoom:
+	case t.isSurplusOpening(refill):
 		p.Keep = min(state.Keep, shortPause(refill))
 	default:
 		p.Keep = state.Keep
 	}
 	t.table.Record(*p)
+}
+
+func (t *Turn) isSurplusOpening(refill time.Duration) bool {
+	j, ok := t.table.(Judge)
+	return ok && t.place.Opens && t.neededNoRoom && j.HasSurplusOpenings(t.place.Model, t.place.Owner.Tenant, refill)
 }
 
 // End frees the place of a turn that was not answered.
