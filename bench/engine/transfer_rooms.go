@@ -44,7 +44,7 @@ func (f *Fabric) receiveRoomLeg(c *call, body members, raw []byte) (leg, error) 
 	case !body.has("bootstrap_room") && (cfg.Role == RoleBoth || !c.generates()):
 		return nil, nil
 	case !body.has("bootstrap_room"):
-		return nil, f.violation(http.StatusBadRequest, "a %s engine got a request without bootstrap_room", cfg.Role)
+		return nil, f.violation(http.StatusBadRequest, "Disaggregated request received without bootstrap room id, at a %s engine", cfg.Role)
 	case cfg.Role == RoleBoth:
 		return nil, f.violation(http.StatusBadRequest, "an engine without a role got a bootstrap_room")
 	case json.Unmarshal(body["bootstrap_room"], &number) != nil || number < 0:

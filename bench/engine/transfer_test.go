@@ -138,7 +138,7 @@ func TestFabricCatchesAFaultyGateway(t *testing.T) {
 		{"cache salt", NIXLPull, func(x splitPair) *timed { return x.split(`,"cache_salt":"other"`) }},
 		{"changed", NIXLPull, func(x splitPair) *timed { return x.send(x.d, strings.Replace(x.prefill(""), "20.0", "20", 1)) }},
 		{"X-Request-Id", NIXLPush, func(x splitPair) *timed { return sendLeg(x.t.Context(), x.d, "two", x.prefill("")) }},
-		{"without bootstrap_room", SGLangRooms, func(x splitPair) *timed { return x.send(x.d, "") }},
+		{"without bootstrap room", SGLangRooms, func(x splitPair) *timed { return x.send(x.d, "") }},
 		{"no integer", SGLangRooms, func(x splitPair) *timed { return x.send(x.d, inRoom+`,"bootstrap_room":9.2e18`) }},
 		{"not at p:1", SGLangRooms, func(x splitPair) *timed { return x.send(x.p, inRoom+`,"bootstrap_port":1`) }},
 		{"prefill leg was alone", SGLangRooms, func(x splitPair) *timed { return x.send(x.p, inRoom) }},

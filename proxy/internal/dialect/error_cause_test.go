@@ -22,3 +22,11 @@ func TestVLLMsErrorEventsHaveTheirCause(t *testing.T) {
 		}
 	}
 }
+
+// Such a request can't be split. It must not open the breaker of an engine that serves its pairs well.
+func TestSGLangsRefusalOfAWholeRequestIsNoFailureOfTheEngine(t *testing.T) {
+	const event = `{"code":"server_error","message":"Invalid request: Disaggregated request received without bootstrap room id"}`
+	if got := ParseEventCause(0, []byte(event)); got != BadRequest {
+		t.Errorf("cause %d, want %d", got, BadRequest)
+	}
+}

@@ -63,6 +63,7 @@ var sglang = &Dialect{
 		fullQueue: []string{"queue", "higher priority", "waiting timeout"},
 		tooLong:   []string{"maximum allowed length", "is longer than the maximum", "exceeds the maximum number of tokens"},
 		badRequest: []string{ // a streamed /v1/responses calls them server_error
+			"disaggregated request received without",
 			"temperature must", "top_p must", "top_k must", "min_p must", "_penalty must", "_new_tokens must", "sampling_seed must",
 			"logit_bias must", "logit_bias values must", "only one of json_schema", "stop strings are allowed",
 		},

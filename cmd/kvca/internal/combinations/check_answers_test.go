@@ -82,7 +82,7 @@ func (w *world) checkTransfers() {
 	}
 	sentWhole := slices.ContainsFunc(w.requests, func(r *request) bool { return len(r.visits) > 0 && !w.maySplit(r) })
 	for violation := range strings.Lines(err.Error()) {
-		if !sentWhole || !strings.Contains(violation, "without bootstrap_room") {
+		if !sentWhole || !strings.Contains(violation, "without bootstrap room") {
 			w.fail(promiseTransfer, "%s", violation)
 		}
 	}
