@@ -3,9 +3,9 @@ package turn
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/router"
 )
 
@@ -29,7 +29,7 @@ func (r *lateReport) Book(_ context.Context, terms Terms) error {
 
 func TestAdmittedRequestTakesAReservedSlotOnlyIfNoOtherIsReported(t *testing.T) {
 	for delay, want := range map[time.Duration]bool{0: false, 25 * time.Millisecond: false, time.Second: true} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			r := &lateReport{heard: time.Now().Add(delay)}
 			w := waiter{request: r}
 			err := w.bookWithPauses(t.Context(), Terms{Reserved: make([]*router.Backend, 1)})
