@@ -81,9 +81,10 @@ func (q *selection) correctForSlots(m *model) {
 	}
 	shared := q.shared
 	q.findHome(m, shared)
-	view := &q.slotView
+	view, longest := &q.slotView, q.longest
 	q.longest = 0
 	for i := range q.states {
+		hadMost := q.held[i] == longest && longest > shared
 		switch {
 		case !q.states[i].slotted:
 		case !q.eligible[i].hasLoaded(q.req.Model):
@@ -92,6 +93,10 @@ func (q *selection) correctForSlots(m *model) {
 			q.held[i] = min(q.heldInSlots(i, true), shared)
 		default:
 			q.held[i] = q.heldInSlots(i, q.req.Phase != cbr.FollowUp || q.held[i] <= shared)
+		}
+		if !view.known && hadMost && q.held[i] <= shared && q.req.Phase == cbr.FollowUp { // the block map shows its home
+			view.home = i
+			view.lost = true
 		}
 		q.longest = max(q.longest, q.held[i])
 	}

@@ -29,6 +29,29 @@ func TestConversationsThatOverwriteEachOtherGetAServerEach(t *testing.T) {
 	}
 }
 
+func TestOverwrittenConversationStaysWhenItsNameChanges(t *testing.T) {
+	g := newRig(t, 2, nil)
+	g.describeAll(slotCache(1))
+	var chats []*chat
+	for user := range 16 {
+		chats = append(chats, newChat(user+1, "system"))
+	}
+	homes := map[*chat]*Backend{}
+	for turn := range 4 {
+		for _, c := range chats {
+			req := c.next()
+			if turn == 3 { // as when an unnamed conversation has become long enough for a name of its own
+				req.Conversation++
+			}
+			b := g.answer(req, -1)
+			if turn == 3 && b != homes[c] {
+				t.Errorf("user %d moved to %s", c.user, b.ID)
+			}
+			homes[c] = b
+		}
+	}
+}
+
 func TestQuestionsAboutOneDocumentStayInItsSlot(t *testing.T) {
 	g := newRig(t, 3, nil)
 	g.describeAll(slotCache(1))
