@@ -112,13 +112,18 @@ func (n *Node) logBackendError(err error) {
 	}
 }
 
-// reloadLoop reloads on SIGHUP and when the configuration file changes, until ctx ends.
-func (n *Node) reloadLoop(ctx context.Context) {
+// listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP does not end the process.
+func (n *Node) listenForReloads(ctx context.Context) (loop func()) {
 	if n.reloadFrom == nil {
-		return
+		return func() {}
 	}
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGHUP)
+	return func() { n.reloadLoop(ctx, signals) }
+}
+
+// reloadLoop reloads on a signal and when the configuration file changes, until ctx ends.
+func (n *Node) reloadLoop(ctx context.Context, signals chan os.Signal) {
 	defer signal.Stop(signals)
 	tick := time.NewTicker(filewatch.Interval)
 	defer tick.Stop()

@@ -23,7 +23,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work.Go(func() { n.router.Run(background) })
 	work.Go(func() { n.runKVIndex(background) })
 	work.Go(func() { n.observers.history.Run(background) })
-	work.Go(func() { n.reloadLoop(background) })
+	work.Go(n.listenForReloads(background))
 	work.Go(func() { n.diagnose(background) })
 	work.Go(func() { n.watchEngineState(background) })
 	if n.discovery != nil {
