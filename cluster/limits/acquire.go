@@ -27,6 +27,10 @@ const (
 type waiter struct {
 	signal chan struct{}
 	tokens int64
+	// ask is the number of the ask that was sent for this request, or 0 if it waits behind another's.
+	ask uint64
+	// admitted means that the answer to its ask has booked it.
+	admitted bool
 }
 
 // wake wakes all requests that wait for the key.
@@ -47,13 +51,22 @@ func (q *Quotas) askOwner(ctx context.Context, s *quotaShard, k *quotaKey, token
 	end := now + cluster.HealthyFactor*q.host.OwnerBudget
 	for extended := false; ; extended = true {
 		limit, why := q.ownerTimeout(k, now, &end, extended)
-		if why == "" && (len(k.waiting) >= maxQuotaWaiting || !k.share.Asking() && !q.sendAsk(s, k, now, tokens)) {
+		if why == "" && len(k.waiting) >= maxQuotaWaiting {
 			why = cluster.ReasonBusy
 		}
 		if why != "" {
 			return q.decideDegraded(k, now, tokens, why)
 		}
-		how := q.waitForGrant(ctx, s, k, tokens, limit)
+		var ask uint64
+		if !k.share.Asking() {
+			if ask = q.sendAsk(s, k, now, tokens); ask == 0 {
+				return q.decideDegraded(k, now, tokens, cluster.ReasonBusy)
+			}
+		}
+		how, admitted := q.waitForGrant(ctx, s, k, tokens, ask, limit)
+		if admitted {
+			return quota.Verdict{OK: true}
+		}
 		now = q.host.Now()
 		q.updateOwner(k, q.host.View(), now)
 		if v, done := q.tryAcquire(s, k, now, tokens); done {
@@ -96,26 +109,26 @@ func (q *Quotas) ownerTimeout(k *quotaKey, now time.Duration, end *time.Duration
 	return min(max(p.health.Timeout(q.host.OwnerBudget), far), *end-now), ""
 }
 
-// waitForGrant releases the lock and waits for an answer.
-func (q *Quotas) waitForGrant(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64, limit time.Duration) cluster.WaitResult {
+// waitForGrant releases the lock and waits for an answer. See waiter for ask and admitted.
+func (q *Quotas) waitForGrant(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64, ask uint64, limit time.Duration) (how cluster.WaitResult, admitted bool) {
 	w := q.waits.Get().(*waiter)
-	w.tokens = tokens
+	defer q.waits.Put(w)
+	*w = waiter{signal: w.signal, tokens: tokens, ask: ask}
 	k.waiting = append(k.waiting, w)
 	s.mu.Unlock()
-	how := q.host.Wait(ctx, w.signal, limit)
+	how = q.host.Wait(ctx, w.signal, limit)
 	s.mu.Lock()
 	k.waiting = slices.DeleteFunc(k.waiting, func(o *waiter) bool { return o == w })
 	select {
 	case <-w.signal:
 	default:
 	}
-	q.waits.Put(w)
-	return how
+	return how, w.admitted
 }
 
 // sendAsk requests quota for one request and all waiting ones, or prefetches if tokens is 0. It returns
-// false if the link refuses the frame.
-func (q *Quotas) sendAsk(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) bool {
+// the number of the ask, or 0 if the link refuses the frame.
+func (q *Quotas) sendAsk(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) uint64 {
 	behind := quota.Amount{Requests: int64(len(k.waiting)), Slots: len(k.waiting)}
 	for _, w := range k.waiting {
 		behind.Tokens += w.tokens
@@ -124,10 +137,19 @@ func (q *Quotas) sendAsk(s *quotaShard, k *quotaKey, now time.Duration, tokens i
 	s.frame = wire.AppendQuotaAsk(s.frame[:0], k.name, &a)
 	if k.owner == nil || !k.owner.Send(link.Urgent, wire.QuotaAsk, s.frame) {
 		k.share.GiveUp()
-		return false
+		return 0
 	}
 	k.askedAt = now
-	return true
+	return a.Seq
+}
+
+// admitAsker books the request that a grant was asked for, before another can take of that grant.
+func (k *quotaKey) admitAsker(now time.Duration, g *quota.Grant) {
+	for _, w := range k.waiting {
+		if w.ask != 0 && w.ask == g.Seq {
+			w.ask, w.admitted = 0, k.share.TakeGranted(now, w.tokens, g)
+		}
+	}
 }
 
 // decideDegraded decides without the owner, using an equal part of the limit.
@@ -184,6 +206,7 @@ func (q *Quotas) handleGrant(p *peer, r *wire.Reader) {
 	default:
 		k.share.Apply(now, &a.Grant)
 		q.endFallback(k, now)
+		k.admitAsker(now, &a.Grant)
 		q.metrics.count(&a.Grant)
 	}
 	p.health.RecordAnswer()

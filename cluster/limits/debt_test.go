@@ -132,3 +132,42 @@ func TestDebtMovesToANodeThatJoins(t *testing.T) {
 		t.Fatal("no key has moved")
 	})
 }
+
+func TestSmallRefundDoesNotOpenAnOverdrawnKey(t *testing.T) {
+	inVirtualTime(t, 51, func(w *world) {
+		w.three()
+		_, others := w.ownerOf("key")
+		use(t, others[0], "key", 5000, 4950, 10*time.Millisecond)
+		if v := acquire(others[0], "key", 5000); v.OK {
+			t.Error("50 tokens that came back let 5,000 more start, while the key owes 4,000")
+		}
+	})
+}
+
+// A second request arrives while the first waits for the owner. It may find a rest of tokens, or wake first.
+func TestRequestThatOverdrawsTheKeyStartsWhateverArrivesWithIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		rest, second int64
+		bothStart    bool
+	}{
+		"a short request":                   {0, 100, false},
+		"a short request that finds a rest": {50, 40, true},
+		"another long request":              {0, 3000, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, 52, func(w *world) {
+				w.three()
+				_, others := w.ownerOf("key")
+				use(t, others[0], "key", 10+c.rest, 10, 0)
+				second := make(chan quota.Verdict)
+				time.AfterFunc(100*time.Microsecond, func() { second <- acquire(others[0], "key", c.second) })
+				if v := acquire(others[0], "key", 3300); !v.OK {
+					t.Errorf("the request for which the owner has booked the tokens gets %+v", v)
+				}
+				if v := <-second; v.OK != c.bothStart {
+					t.Errorf("the second request gets %+v", v)
+				}
+			})
+		})
+	}
+}

@@ -212,22 +212,3 @@ func TestBookOfALoneNodeStartsFull(t *testing.T) {
 		t.Error("what was given back is not there")
 	}
 }
-
-func TestRequestThatOverdrewTheKeyStartsAlthoughAnotherTookOfItsGrant(t *testing.T) {
-	l, now := Limit{Tokens: 2000, Burst: time.Second}, time.Hour
-	owner := NewOwner(0)
-	var h NodeShare
-	h.RecordDemand(now, l, 3300)
-	ask := h.Ask(now, 3300, Amount{})
-	grant := owner.Grant(now, 1, &ask)
-	h.Apply(now, &grant)
-	if !h.Take(now, 100) || !h.Take(now, 3300) {
-		t.Errorf("after the grant %+v, a short request and the one that asked do not both start", grant)
-	}
-	if h.Take(now, 1) {
-		t.Error("a request starts although no tokens are left")
-	}
-	if r, _ := h.Return(now); r.Back.Tokens != -100 {
-		t.Errorf("the owner hears of %d tokens, want a debt of 100", r.Back.Tokens)
-	}
-}

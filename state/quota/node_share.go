@@ -55,13 +55,22 @@ func (h *NodeShare) RecordDemand(now time.Duration, l Limit, tokens int64) {
 	}
 }
 
-// Take admits a request if the share covers it. While the owner has no more tokens, any that are left here suffice, as
-// they would there: other requests may have taken a part of what was granted for this one.
+// Take admits a request if the share covers it.
 func (h *NodeShare) Take(now time.Duration, tokens int64) bool {
+	return h.take(now, tokens, h.shortfall(tokens))
+}
+
+// TakeGranted is Take for the request whose ask g answers, after Apply. If the owner gave tokens, it has let that
+// request start, even though others have used the share since the ask. What they used becomes a debt.
+func (h *NodeShare) TakeGranted(now time.Duration, tokens int64, g *Grant) bool {
 	lacking := h.shortfall(tokens)
-	if h.tokens > 0 && h.why == Tokens && now < h.refusedUntil {
+	if g.Given.Tokens > 0 {
 		lacking.Tokens = 0
 	}
+	return h.take(now, tokens, lacking)
+}
+
+func (h *NodeShare) take(now time.Duration, tokens int64, lacking Amount) bool {
 	if lacking != (Amount{}) {
 		return false
 	}
