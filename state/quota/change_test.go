@@ -212,3 +212,12 @@ func TestBookOfALoneNodeStartsFull(t *testing.T) {
 		t.Error("what was given back is not there")
 	}
 }
+
+func TestRefundIsNoNegativeUse(t *testing.T) {
+	var h NodeShare
+	h.RecordDemand(time.Hour, Limit{Tokens: 2000}, 1)
+	h.Settle(time.Hour, -500)
+	if used := h.Used(time.Hour + time.Second); used.Tokens != 0 {
+		t.Errorf("the node has used %v tokens a second", used.Tokens)
+	}
+}

@@ -322,5 +322,5 @@ func (h *NodeShare) InUse() int { return h.inUse }
 func (h *NodeShare) Used(now time.Duration) Rates {
 	h.spent.roll(now)
 	h.spentTokens.roll(now)
-	return Rates{Requests: h.spent.rate, Tokens: h.spentTokens.rate, Concurrent: h.inUse}
+	return Rates{Requests: h.spent.rate, Tokens: max(h.spentTokens.rate, 0), Concurrent: h.inUse}
 }
