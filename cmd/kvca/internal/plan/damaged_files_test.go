@@ -58,6 +58,7 @@ var damages = []damage{
 	{name: "whole minutes", formats: tables + logs + published, request: roundTimes(60)},
 	{name: "seconds for ms", formats: "Mooncake", cause: "--time-unit", request: func(q *knownRequest, _ *rand.Rand) { q.start /= 1000 }},
 	{name: "cut prompts", formats: "LiteLLM, spend log", request: func(q *knownRequest, random *rand.Rand) { q.cutTo = 2048 * min(random.IntN(10), 1) }},
+	{name: "lost counts", formats: "Azure, BurstGPT, Vidur", cause: recording.CaveatMissing, request: func(q *knownRequest, random *rand.Rand) { q.input *= random.IntN(2) }},
 	{name: "overlap", formats: tables + logs + published, lines: overlap},
 	{name: "joined recordings", formats: "recording", cause: "also in line", lines: overlap},
 	{name: "shuffle", lines: func(lines []string, random *rand.Rand) []string {

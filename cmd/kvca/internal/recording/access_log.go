@@ -30,15 +30,15 @@ type accessLog struct {
 func (f *accessLog) parse(line []byte, e *entry) (keep bool, err error) {
 	members, err := accessMembers(line)
 	if err != nil || !members.has("kept") {
-		return false, skipError{reason: "no line of the access log", cause: err}
+		return false, skipError{reason: "no line of the access log", cause: err, noLoad: err == nil}
 	}
 	if members.text("method") != http.MethodPost || cbr.EndpointOf(members.text("endpoint")) == cbr.Other {
-		return false, skipError{reason: "no request for a completion"}
+		return false, skipError{reason: "no request for a completion", noLoad: true}
 	}
 	status, _ := strconv.Atoi(members.text("status"))
 	e.Unanswered = tap.WhyUnanswered(&observe.Record{Status: status, Code: members.text("code")})
 	if e.Unanswered == "" && status != http.StatusOK {
-		return false, skipError{reason: "refused for a reason that more engines would not change"}
+		return false, skipError{reason: "refused for a reason that more engines would not change", noLoad: true}
 	}
 	e.Model, e.group = members.text("model"), members.text("backend")
 	f.policy = cmp.Or(members.text("policy"), f.policy)

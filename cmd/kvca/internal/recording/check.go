@@ -11,6 +11,7 @@ const (
 	CaveatCoarseTimes = "coarse times"
 	CaveatTimeUnit    = "unit of time assumed"
 	CaveatEqualLines  = "equal lines"
+	CaveatMissing     = "requests missing"
 	CaveatUpperBound  = "upper bound"
 	CaveatPartOfModel = "one of several groups"
 )
@@ -20,6 +21,8 @@ const (
 	hitTolerance = 0.1
 	// minJudged is how many requests a file needs for its hit rate or its durations to be judged.
 	minJudged = 40
+	// maxMissingShare is the part of a file's requests that may be left out without a caveat.
+	maxMissingShare = 0.03
 )
 
 func (r *Recording) caveat(applies bool, caveat string) {
@@ -47,6 +50,14 @@ func (r *Recording) complete(entries []*entry, f format, seed uint64) error {
 		r.checkConcurrency(entries)
 	}
 	return nil
+}
+
+// checkMissing warns if the file has skipped or lost many requests, beside those that were read.
+func (r *Recording) checkMissing(missing, read int) {
+	share := float64(missing) / float64(missing+read)
+	many := missing > 1 && share > maxMissingShare
+	r.warn(many, "%.0f %% of the requests can't be played, so the real traffic may need more engines", 100*share)
+	r.caveat(many, CaveatMissing)
 }
 
 // checkCachedTokens makes the prompts share as much as the engines found cached. They share less where a log has cut

@@ -2,8 +2,11 @@ package recording
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+
+	"kvca/proxy/observe/accesslog"
 )
 
 func TestOneOddRowCostsNoOtherRow(t *testing.T) {
@@ -52,6 +55,31 @@ func TestModelOfTheEnginesJoinsItsGroups(t *testing.T) {
 			if r := mustRead(t, export(rows), Options{Model: model}); len(r.Lines) != want {
 				t.Errorf("%s: %s has %d requests, want %d", name, model, len(r.Lines), want)
 			}
+		}
+	}
+}
+
+func TestManyRequestsThatAreNotPlayedAreACaveat(t *testing.T) {
+	table := "timestamp,input_tokens,output_tokens\n" + rows(midnight, 1.5, 100, 700, 10)
+	requests := logFile(liteLLMLine)
+	access := writtenAccessLog(t, accesslog.JSON)
+	for name, c := range map[string]struct {
+		text    string
+		missing bool
+	}{
+		"a total row":              {table + "Total,70000,1000\n", false},
+		"rows without a time":      {table + strings.Repeat("#N/A,700,10\n", 100), true},
+		"rows without counts":      {table + strings.Repeat("1799971250,,\n", 10), true},
+		"damaged rows":             {table + strings.Repeat("1799971250,#REF!,10\n", 10), true},
+		"halves of logged lines":   {requests + strings.Repeat(`{"startTime":17`+"\n", 10), true},
+		"messages in a log":        {requests + strings.Repeat("INFO ready\n", 10), false},
+		"embeddings":               {requests + strings.Repeat(`{"call_type":"embedding"}`+"\n", 10), false},
+		"halves of access lines":   {access + strings.Repeat(`{"time":"2027`+"\n", 10), true},
+		"messages of the gateway":  {access + strings.Repeat(`{"msg":"serving"}`+"\n", 10), false},
+		"requests of no inference": {access + strings.Repeat(`{"kept":false,"method":"GET"}`+"\n", 10), false},
+	} {
+		if r := mustRead(t, c.text, Options{}); slices.Contains(r.Caveats, CaveatMissing) != c.missing {
+			t.Errorf("%s: the caveats are %q, and the warnings %q", name, r.Caveats, r.Warnings)
 		}
 	}
 }

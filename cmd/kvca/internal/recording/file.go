@@ -32,6 +32,7 @@ type file struct {
 	prefixes recentPrefixes
 	remarks  remarks
 	damage   damage
+	unplayed int // skipped lines that may have been load
 	cutOff   int // the line, 0 for none
 	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then on.
 	entries        []*entry
@@ -88,6 +89,9 @@ func (f *file) add(line []byte) (full bool, err error) {
 		f.remarks.add("skipped: "+skip.reason, number)
 		if skip.damaged {
 			f.damage.add(number, skip.cause)
+		}
+		if !skip.noLoad {
+			f.unplayed++
 		}
 		err = nil
 	}
@@ -197,6 +201,7 @@ func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
 func (f *file) recording() (*Recording, error) {
 	r := &Recording{Warnings: f.damage.explain(f.remarks.sentences()), fileStart: f.survey.start}
 	r.warn(f.cutOff > 0, "the file is cut off in line %d: the lines before it are used", f.cutOff)
+	r.checkMissing(f.unplayed+f.survey.lost, f.survey.requests)
 	if err := f.chooseModel(r); err != nil {
 		return nil, err
 	}

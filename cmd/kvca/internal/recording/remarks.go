@@ -17,6 +17,8 @@ type skipError struct {
 	cause  error // nil if the reason says all
 	// damaged says that the line should have been a request.
 	damaged bool
+	// noLoad says that the line is known to be no work for engines. Any other leaves a request out of the plan.
+	noLoad bool
 }
 
 func (e skipError) Error() string {

@@ -37,7 +37,7 @@ func newRequestLog(o Options) *requestLog {
 func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 	var members object
 	if err := json.Unmarshal(line, &members); err != nil {
-		return false, skipError{reason: "no JSON object", cause: err}
+		return false, skipError{reason: "no JSON object", cause: err, noLoad: !jsonStart.Match(line)}
 	}
 	keep, err = f.readRequest(members, e)
 	return keep, damaged(err)
@@ -46,7 +46,7 @@ func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 // readRequest is parse for the members of a line, or of a table's row.
 func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error) {
 	if !generates(members) {
-		return false, skipError{reason: "no engine was asked for a completion"}
+		return false, skipError{reason: "no engine was asked for a completion", noLoad: true}
 	}
 	if err := f.readUsage(members, e); err != nil {
 		return false, err
@@ -74,7 +74,7 @@ func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error
 		return true, nil
 	}
 	if e.prompt, err = f.bodies.hash(body, endpoint, e.Model); err != nil {
-		return false, skipError{reason: "a body that the gateway would refuse"}
+		return false, skipError{reason: "a body that the gateway would refuse", noLoad: true}
 	}
 	if e.Input > 0 && isCut(body) || e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte
 		e.prompt = nil
