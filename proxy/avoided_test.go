@@ -65,3 +65,22 @@ func TestAvoidanceIsLoggedOnceAMinute(t *testing.T) {
 		}
 	})
 }
+
+func TestPathThatAllEnginesLackGetsNoRetryAndNoFinding(t *testing.T) {
+	const path = "/v1/messages/count_tokens"
+	inDiagnosedFleet(t, "with a fallback model", func(d *diagnosed) {
+		engines := []*virtualEngine{d.add("a", http.NotFound), d.add("b", http.NotFound), d.addListing("spare", `{"id":"small"}`, http.NotFound)}
+		for range 10 {
+			d.want(d.ask(path, chat("hi")), 404)
+		}
+		if tries := engines[0].served.Load() + engines[1].served.Load() + engines[2].served.Load(); tries != 3+9 {
+			d.Errorf("%d tries, want 3 for the first request and 1 for each other", tries)
+		}
+		d.wantNone(10 * time.Second)
+		d.add("newer", chatAnswer)
+		d.want(d.ask(path, chat("hi")), 200)
+		if found := d.status().Findings; len(found) != 2 || found[0].Backend != "a" || found[1].Backend != "b" {
+			d.Errorf("beside an engine with the path, the findings are %v", found)
+		}
+	}, withFallback)
+}

@@ -12,7 +12,7 @@ import (
 const (
 	maxAskedHeaders = 4 << 10 // of what a preflight asks for
 	preflightAge    = "600"   // seconds for which a browser need not ask again
-	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After"
+	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After, X-Should-Retry"
 	corsPrefix      = "Access-Control-"
 )
 

@@ -25,6 +25,7 @@ var (
 type exclusions struct {
 	outside func(*router.Backend) bool // tells the backends that the door can't use; may be nil
 	lost    []*router.Backend          // they gave it no answer, and may still work on it
+	isRetry bool                       // a backend has failed it
 	// ruledOut holds only for the request's current model.
 	ruledOut map[*router.Backend]router.Exclusion
 }
@@ -70,12 +71,12 @@ func (r *routing) excludeWithoutPath() {
 	}
 }
 
-// withoutPath returns the backends that lack the request's path, or nil if none of members has it. One of them then
-// gives the client its own refusal.
+// withoutPath returns the backends that lack the request's path. For a first attempt it returns nil if none of members has the
+// path, so that the client gets an engine's own refusal.
 func (m *modelResolver) withoutPath(members []*router.Backend) []*router.Backend {
 	lacking := m.pool.BackendsWithoutPath(m.client.endpoint.path)
 	hasPath := func(b *router.Backend) bool { return !m.excluded.excludes(b) && !slices.Contains(lacking, b) }
-	if len(lacking) == 0 || !slices.ContainsFunc(members, hasPath) {
+	if len(lacking) == 0 || !m.excluded.isRetry && !slices.ContainsFunc(members, hasPath) {
 		return nil
 	}
 	return lacking

@@ -92,6 +92,9 @@ func (x *pick) forward(ctx context.Context) error {
 	if x.end == attempt.Aborted && o.Err != nil {
 		return x.abortedError()
 	}
+	if o.Source != nil && (o.Failure == backend.BrokenConnection || o.HasInternalError()) && x.addVictim(nil, o.Source).AtLimit() {
+		o.ForbidRetry()
+	}
 	if o.Err != nil {
 		return x.upstreamError(o.Err)
 	}

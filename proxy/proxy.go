@@ -15,6 +15,7 @@ import (
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/ollama"
 	"kvca/proxy/internal/preamble"
 	"kvca/proxy/internal/split"
@@ -33,6 +34,7 @@ type Proxy struct {
 	services          Services
 	budget            bodyBudget
 	retries           retryBudget
+	crashes           *crash.Detector
 	responses         *stored.Locator
 	sockets           websocket.Set
 	metrics           *metrics
@@ -62,6 +64,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
+	p.crashes = crash.NewDetector(s.Pool, s.Logger)
 	p.accounts = accounting.NewBook()
 	p.backendStats = backendstats.NewTracker()
 	p.backendStats.GroupOf = p.groupOfBackend

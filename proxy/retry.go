@@ -8,6 +8,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/split"
 	"kvca/router"
 )
@@ -21,15 +22,11 @@ const (
 	retryModel               // try a fallback model
 )
 
-// maxBroken is how many engines may fail under one request, by a broken connection or an error of their own. The
-// request may be what kills them, so no further engine gets it.
-const maxBroken = 2
-
 // retryState is what a request keeps from one attempt to the next. None of it refers to a
 // connection or to the request's body.
 type retryState struct {
-	attempts   int             // that count toward Config.Attempts
-	broken     int             // engines that failed under the request
+	attempts   int // that count toward Config.Attempts
+	victims    crash.Victims
 	refusal    *http.Response  // a copy of the latest error response, for the client if nothing better comes
 	refusedBy  servingModel    // of refusal
 	refusedFor backend.Cause   // of refusal
@@ -90,7 +87,15 @@ func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
 		x.end = attempt.Refused
 		x.routing.reportModel(s.refusedBy)
 	}
+	if s.victims.AtLimit() && x.end != attempt.Aborted {
+		o.ForbidRetry()
+	}
 	return x.respond(o)
+}
+
+// addVictim counts an engine that has failed under the request.
+func (x *admission) addVictim(victims crash.Victims, b *backend.Backend) crash.Victims {
+	return x.p.crashes.AddVictim(victims, &crash.Request{ID: x.client.id, Tenant: x.caller.name(), Origin: x.routing.origin(), Header: x.client.r.Header}, b)
 }
 
 // tryBackend makes one attempt, and answers the client unless the request is to be routed again. The
@@ -139,8 +144,9 @@ func (x *exchange) send(ctx context.Context, s *retryState) (o attempt.Outcome, 
 		s.split = x.newSplitter()
 	}
 	o, again = s.split.Send(ctx)
-	if again && o.BrokeUnderRequest() {
-		s.broken++
+	_, transfer := x.ticket.Backend.Role() // vLLM's 500 may be no more than a lost transfer
+	if again && (o.BrokeUnderRequest() || transfer.Required && o.HasInternalError()) {
+		s.victims = x.addVictim(s.victims, o.Source)
 	}
 	return o, again
 }
@@ -150,14 +156,14 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	r := &x.routing
 	suspected := x.findSuspect(o)
 	brokeConnection := o.Failure == backend.BrokenConnection && !x.client.endpoint.socket // a handshake is no work
-	if brokeConnection || suspected == suspectEngine && o.EngineFailure() != backend.NoFailure {
-		s.broken++
+	if brokeConnection || o.HasInternalError() {
+		s.victims = x.addVictim(s.victims, o.Source)
 	}
 	if suspected == suspectAdditions && !o.Spent { // needs no budget: the engine has done no work, and it happens once
 		x.sendBare(o)
 		return true
 	}
-	if o.Spent || s.broken >= maxBroken || !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine {
+	if o.Spent || s.victims.AtLimit() || !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine {
 		return false
 	}
 	x.p.pool.AwaitReplacement(x.client.r.Context(), r.request.Model)
@@ -200,6 +206,7 @@ func (x *exchange) prepareMove(o *attempt.Outcome, s *retryState, suspected susp
 func (r *routing) markTried(b *router.Backend, o *attempt.Outcome) {
 	q := &r.request
 	q.Tried = append(q.Tried, b)
+	r.isRetry = true
 	if o.Err == nil && !o.EngineLost() {
 		q.Rejects = router.LastResortFailing
 		return

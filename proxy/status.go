@@ -44,7 +44,7 @@ func (p *Proxy) statusSources() *clusterstatus.Sources {
 }
 
 func (p *Proxy) statusNotes() clusterstatus.Notes {
-	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.engineState.Losses(), PrefixChanges: p.prefixChanges.list()}
+	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.engineState.Losses(), PrefixChanges: p.prefixChanges.list(), Suspects: p.crashes.Confirmed()}
 	if p.services.RefusedFiles != nil {
 		notes.RefusedFiles = p.services.RefusedFiles()
 	}

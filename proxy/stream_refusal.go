@@ -41,7 +41,7 @@ func (c *responder) writeErrorEvent(fault *apierror.Error) {
 func incompleteRefusal(resp *http.Response) *apierror.Error {
 	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After")) // a date is left out
 	return &apierror.Error{
-		Status: resp.StatusCode, Code: "backend_refused", RetryAfter: seconds,
+		Status: resp.StatusCode, Code: "backend_refused", RetryAfter: seconds, NoRetry: resp.Header.Get("X-Should-Retry") == "false",
 		Message: fmt.Sprintf("The backend answered with status %d, but its explanation stalled, broke off or was too long.", resp.StatusCode),
 	}
 }

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,9 @@ const (
 // least load, so it would draw most of them.
 type avoidList struct {
 	pairs atomic.Int32 // written under mu
+	// servedAt has the time.Time of the last answer for each modelPath, as far as it came while pairs was above 0. It is
+	// bounded by the base models times the endpoints.
+	servedAt sync.Map
 
 	mu        sync.Mutex
 	entries   map[Scope]map[*router.Backend]avoidEntry
@@ -152,4 +156,22 @@ func (p *Pool) BackendsWithoutPath(path string) []*router.Backend {
 		return nil
 	}
 	return p.Avoided(Scope{Path: path})
+}
+
+// modelPath is an endpoint of a base model.
+type modelPath struct{ model, path string }
+
+func (b *Backend) noteServedPath(path string) {
+	if b.pool.MayHaveAvoided() {
+		b.pool.avoided.servedAt.Store(modelPath{b.BaseModel(), path}, time.Now())
+	}
+}
+
+// lacksServedPath is Status.LacksServedPath. A path that all engines lack is no fault of one of them. b.mu is held.
+func (b *Backend) lacksServedPath(models []string) bool {
+	path := b.avoidReports[avoidMissingPath].latest.Path
+	return path != "" && slices.ContainsFunc(models, func(model string) bool {
+		at, served := b.pool.avoided.servedAt.Load(modelPath{model, path})
+		return served && time.Since(at.(time.Time)) < missingPathTime
+	})
 }

@@ -143,6 +143,7 @@ func (b *Backend) Refuses(kind RequestKind) (refuses bool) {
 // ReportServed ends the backend's refusals of a kind. It takes no lock while there are none.
 func (b *Backend) ReportServed(kind RequestKind) {
 	b.streaks.servedAt.Store(time.Now().UnixNano())
+	b.noteServedPath(kind.Path)
 	if b.streaks.count.Load() > 0 {
 		b.streaks.update(kind, func(s *streak) { *s = streak{} })
 	}

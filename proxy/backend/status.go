@@ -53,6 +53,8 @@ type Status struct {
 	PrefixCachingOff bool `json:"prefix_caching_off,omitempty"`
 	// BaseModels are those of Models that are no adapters.
 	BaseModels []string `json:"-"`
+	// LacksServedPath says that another backend of its model has served the path which this one last lacked.
+	LacksServedPath bool `json:"-"`
 	// RecentRestarts are those of the last ten minutes that came without a drain. ProcessSwitches are the scrapes in
 	// that time which reached a far older process than the one before.
 	RecentRestarts  int `json:"-"`
@@ -102,6 +104,7 @@ func (b *Backend) Status() Status {
 	s.TransfersPaused = b.engine.transfers.paused()
 	s.PrefixCachingOff = b.engine.cache.prefixCachingOff
 	s.BaseModels = b.engine.withoutAdapters()
+	s.LacksServedPath = b.lacksServedPath(s.BaseModels)
 	s.RecentRestarts = b.engine.restarts.count(time.Now())
 	s.ProcessSwitches = b.engine.processSwitches.count(time.Now())
 	s.PeakKVUsage = b.engine.kvUsage.value(time.Now())

@@ -284,7 +284,7 @@ spec:
           more often, a backend is a balancer, prompts change at their start and defeat
           the cache, or a trial is worse or misses its share.
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|balancer_backend|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|crashing_request|balancer_backend|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
         > 0.5
       for: 2m
       labels:

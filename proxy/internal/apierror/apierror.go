@@ -25,7 +25,12 @@ type Error struct {
 	Param   string
 	// RetryAfter is in seconds, 0 for none.
 	RetryAfter int
+	// NoRetry adds the header of ForbidRetry.
+	NoRetry bool
 }
+
+// ForbidRetry sets the response header by which the SDKs of OpenAI and Anthropic don't send a failed request again.
+func ForbidRetry(h http.Header) { h["X-Should-Retry"] = []string{"false"} }
 
 // CodeTooLong is OpenAI's code for a prompt that exceeds the model's context.
 const CodeTooLong = "context_length_exceeded"

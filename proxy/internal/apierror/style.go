@@ -150,6 +150,9 @@ func (e *Error) Write(w http.ResponseWriter, s Style, requestID string) {
 	if e.RetryAfter > 0 {
 		h.Set("Retry-After", strconv.Itoa(e.RetryAfter))
 	}
+	if e.NoRetry {
+		ForbidRetry(h)
+	}
 	w.WriteHeader(e.Status)
 	w.Write(b) // a client that is gone loses nothing
 }

@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/upstream"
 	"kvca/proxy/observe"
 )
@@ -116,6 +117,23 @@ func (o *Outcome) EngineLost() bool {
 // BrokeUnderRequest reports whether the request may have killed the engine.
 func (o *Outcome) BrokeUnderRequest() bool {
 	return o.Failure == backend.BrokenConnection && !errors.Is(o.Err, backend.ErrStaleConnection)
+}
+
+// HasInternalError reports whether the engine has answered with an error of its own that has no known cause, such as a 500.
+func (o *Outcome) HasInternalError() bool {
+	return o.Err == nil && !o.Retryable() && o.EngineFailure() == backend.BadStatus
+}
+
+// ForbidRetry makes the failure tell the client not to send the request again.
+func (o *Outcome) ForbidRetry() {
+	if o.Err == nil {
+		apierror.ForbidRetry(o.Response.Header)
+		return
+	}
+	o.Err = &apierror.Error{
+		Status: http.StatusBadGateway, Code: "backend_failed", NoRetry: true,
+		Message: "Two backends in a row failed while they had this request, so the request may crash engines. Don't send it again unchanged.",
+	}
 }
 
 // BlamesRequest reports whether the engine finds fault with the request itself.

@@ -6,6 +6,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/finding"
 	"kvca/state/blockmap"
 	"kvca/state/collect"
@@ -14,6 +15,7 @@ import (
 // Notes are what the request path and the node have noted for the findings. See finding.Fleet for each.
 type Notes struct {
 	Node          string
+	Suspects      []crash.Suspect
 	Losses        []control.Loss
 	PrefixChanges []PrefixChange
 	RefusedFiles  []string
@@ -30,7 +32,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	blocks := m.Stats()
 	fleet := finding.Fleet{
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
-		Trials: s.trials(), UndividedModels: s.undividedModels(),
+		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects,
 		Node: notes.Node, Losses: notes.Losses, RefusedFiles: notes.RefusedFiles, Differences: notes.Differences,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()

@@ -15,6 +15,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/crash"
 )
 
 // The kinds of finding.
@@ -28,6 +29,7 @@ const (
 	EngineErrors      = "engine_errors"
 	CutStreams        = "cut_streams"
 	EmptyAnswers      = "empty_answers"
+	CrashingRequest   = "crashing_request"
 	RepeatedRestarts  = "repeated_restarts"
 	BalancerBackend   = "balancer_backend"
 	EmptyGroup        = "empty_group"
@@ -44,7 +46,7 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
-		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
+		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer,
 	}
@@ -67,6 +69,8 @@ type Finding struct {
 // Fleet is what a node knows.
 type Fleet struct {
 	Backends []Backend
+	// Suspects are the requests that may have crashed engines.
+	Suspects []crash.Suspect
 	// Losses are the engines that lack adapters or weights that commands have set.
 	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
@@ -112,7 +116,7 @@ func Diagnose(f *Fleet) []Finding {
 	balancing := balancers(f.Backends)
 	missing := slices.Concat(off, balancing)
 	return mergeAlike(slices.Concat(
-		failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
+		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f),
 	))
@@ -187,7 +191,7 @@ var avoidAdvice = map[string]string{
 func avoided(backends []Backend) (found []Finding) {
 	for _, b := range backends {
 		for _, a := range b.Avoided {
-			if avoidAdvice[a.Reason] == "" {
+			if avoidAdvice[a.Reason] == "" || a.Reason == "missing_path" && !b.LacksServedPath {
 				continue
 			}
 			found = append(found, Finding{

@@ -122,7 +122,7 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 	text, err := io.ReadAll(io.LimitReader(r.Response.Body, limit))
 	r.Response.Body.Close()
 	if err != nil {
-		r.Outcome = attempt.Outcome{Err: err, Failure: backend.BrokenConnection}
+		r.Outcome = attempt.Outcome{Source: r.Source, Err: err, Failure: backend.BrokenConnection}
 		return
 	}
 	r.text, r.Response.Body = text, io.NopCloser(bytes.NewReader(text))

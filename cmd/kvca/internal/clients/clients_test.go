@@ -3,6 +3,7 @@ package clients
 import (
 	"errors"
 	"log/slog"
+	"maps"
 	"net/http"
 	"strconv"
 	"strings"
@@ -28,9 +29,13 @@ type gateway struct {
 
 func startGateway(t *testing.T, engines int) *gateway {
 	t.Helper()
-	settings, err := config.Load(config.Sources{Flags: map[string][]string{
-		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}, "simulate": {strconv.Itoa(engines)}, "simulate-speed": {"100"},
-	}})
+	return startGatewayWith(t, map[string][]string{"simulate": {strconv.Itoa(engines)}, "simulate-speed": {"100"}})
+}
+
+func startGatewayWith(t *testing.T, flags map[string][]string) *gateway {
+	t.Helper()
+	maps.Copy(flags, map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}})
+	settings, err := config.Load(config.Sources{Flags: flags})
 	if err != nil {
 		t.Fatal(err)
 	}
