@@ -31,10 +31,15 @@ func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.confi
 func (x *admission) takeTurn(ctx context.Context) error {
 	request := &turnRequest{x: x, admitted: x.ticket != nil}
 	x.entry.BeginWait()
-	t, waited, err := x.p.turns.Take(ctx, request)
+	t, err := x.p.turns.Take(ctx, request, request.Needs(), &request.wait)
+	for err == turn.ErrLeave {
+		if err = request.Leave(); err == nil {
+			t, err = x.p.turns.Take(ctx, request, request.Needs(), &request.wait)
+		}
+	}
 	x.entry.EndWait()
 	x.turn = t
-	x.result.Queued += waited
+	x.result.Queued += request.wait.Waited()
 	return request.clientError(ctx, err)
 }
 
@@ -44,6 +49,7 @@ type turnRequest struct {
 	// admitted says that the request has had a turn or has waited for one, with this model or another.
 	admitted bool
 	prepared bool
+	wait     turn.Wait
 }
 
 func (t *turnRequest) Needs() turn.Needs {

@@ -1,4 +1,4 @@
-// Package turn lets a request wait until it may run. A request calls Service.Take once for each attempt, and passes three
+// Package turn lets a request wait until it may run. A request calls Service.Take for each attempt and model, and passes three
 // things in it:
 //
 //  1. Its side. In a trial, only the backends of its conversation's side may take it (sides.go, and package group).

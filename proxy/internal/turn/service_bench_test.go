@@ -86,9 +86,7 @@ type benchRequest struct {
 	ticket  *router.Ticket
 }
 
-func (*benchRequest) Needs() Needs    { return Needs{Slot: true} }
 func (*benchRequest) MustLeave() bool { return false }
-func (*benchRequest) Leave() error    { return nil }
 
 func (r *benchRequest) Waiter() tenant.Waiter { return tenant.Waiter{Tenant: r.tenant, Weight: 1} }
 
@@ -115,7 +113,7 @@ func take(ctx context.Context, s *Service, n int, tenant string) (release func()
 	if n%10 == 0 {
 		r.pin = s.cfg.Fleet.All()[n/10%benchEngines]
 	}
-	t, _, err := s.Take(ctx, r)
+	t, err := s.Take(ctx, r, Needs{Slot: true}, new(Wait))
 	return func() { t.Release(r.ticket.Close) }, err
 }
 

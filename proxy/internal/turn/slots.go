@@ -43,7 +43,7 @@ func (w *waiter) takeSlot(ctx context.Context) (Turn, error) {
 			return t, err
 		}
 	}
-	return Turn{}, errLeave
+	return Turn{}, ErrLeave
 }
 
 // RoomFor returns the free slots of the pool in which a request would wait.

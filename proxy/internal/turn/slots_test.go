@@ -31,7 +31,7 @@ func TestAdmittedRequestTakesAReservedSlotOnlyIfNoOtherIsReported(t *testing.T) 
 	for delay, want := range map[time.Duration]bool{0: false, 25 * time.Millisecond: false, time.Second: true} {
 		simtest.Test(t, func(t *testing.T) {
 			r := &lateReport{heard: time.Now().Add(delay)}
-			w := waiter{request: r}
+			w := waiter{request: r, Wait: new(Wait)}
 			err := w.bookWithPauses(t.Context(), Terms{Reserved: make([]*router.Backend, 1)})
 			if err != nil || r.tookReserve != want {
 				t.Errorf("with a report after %v: error %v, took the reserve: %t", delay, err, r.tookReserve)

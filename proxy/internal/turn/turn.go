@@ -9,16 +9,12 @@ import (
 	"kvca/router"
 )
 
-// Request is a request that asks for its turn. Take calls it on the caller's goroutine.
+// Request is a request that asks for its turn with one model. Take calls it on the caller's goroutine.
 type Request interface {
-	// Needs says what the request asks for with its present model.
-	Needs() Needs
 	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
 	Candidates() (*router.Request, []*router.Backend)
 	// MustLeave reports whether the request waits in vain, because it is aborted or another model should serve it.
 	MustLeave() bool
-	// Leave follows MustLeave. It moves the request to another model, or returns the error that ends it.
-	Leave() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() tenant.Waiter
 	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
@@ -42,8 +38,8 @@ type Terms struct {
 	Reserved []*router.Backend
 }
 
-// errLeave is for a request whose Request.MustLeave is true.
-var errLeave = errors.New("left the queue")
+// ErrLeave is for a request whose Request.MustLeave is true.
+var ErrLeave = errors.New("left the queue")
 
 // Turn is what a request holds of the queue while it has a slot. The zero value holds nothing.
 type Turn struct {
@@ -62,30 +58,32 @@ func (t Turn) Release(unbook func()) {
 	}
 }
 
-// Take waits for a place in a cache, then for a slot, and books the request. waited is 0 if it did not wait. The errors are
-// tenant.ErrQueueFull, tenant.ErrWaited, the context's and those of the request. Without one, the turn must be released.
+// Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero value has not begun.
+type Wait struct {
+	deadline time.Time
+	waited   time.Duration
+}
+
+// Waited is how long the request has waited so far.
+func (w *Wait) Waited() time.Duration { return w.waited }
+
+// Take waits for a place in a cache, then for a slot, and books the request. The errors are ErrLeave, tenant.ErrQueueFull,
+// tenant.ErrWaited, the context's and those of Request.Book. Without an error, the turn must be released.
 // The place stays in router.Request.Place for the request's retries, and must be closed in any case.
-func (s *Service) Take(ctx context.Context, r Request) (t Turn, waited time.Duration, err error) {
-	w := waiter{Service: s, request: r}
-	for {
-		t, err = w.takeForModel(ctx)
-		leaves := err == errLeave || err == router.ErrNoBackend && r.MustLeave() // its last backend may go during routing
-		if !leaves {
-			return t, w.waited, err
-		}
-		if err = r.Leave(); err != nil {
-			return Turn{}, w.waited, err
-		}
-		w.awaited = nil
+func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (Turn, error) {
+	w := waiter{Service: s, request: r, Wait: wait}
+	t, err := w.take(ctx, needs)
+	if err == router.ErrNoBackend && r.MustLeave() { // its last backend may go during routing
+		return Turn{}, ErrLeave
 	}
+	return t, err
 }
 
 // LimitsSlots reports whether requests need slots.
 func (s *Service) LimitsSlots() bool { return s.settings.Load().MaxActive > 0 && s.cfg.Queue != nil }
 
-// takeForModel is Take for the request's present model, and may return errLeave.
-func (w *waiter) takeForModel(ctx context.Context) (Turn, error) {
-	needs, before := w.request.Needs(), w.waited
+func (w *waiter) take(ctx context.Context, needs Needs) (Turn, error) {
+	before := w.waited
 	if needs.Place {
 		if err := w.takePlace(ctx, needs.MayBeHeld); err != nil {
 			return Turn{}, err
@@ -95,7 +93,7 @@ func (w *waiter) takeForModel(ctx context.Context) (Turn, error) {
 	case needs.Slot && w.LimitsSlots():
 		return w.takeSlot(ctx)
 	case w.waited > before && w.request.MustLeave():
-		return Turn{}, errLeave
+		return Turn{}, ErrLeave
 	}
 	return Turn{}, w.request.Book(ctx, Terms{})
 }
@@ -103,8 +101,7 @@ func (w *waiter) takeForModel(ctx context.Context) (Turn, error) {
 // waiter is one call of Take.
 type waiter struct {
 	*Service
-	request  Request
-	deadline time.Time
-	waited   time.Duration
-	awaited  *cacheWait // nil until the router says so, which it does once
+	*Wait
+	request Request
+	awaited *cacheWait // nil until the router says so, which it does once
 }
