@@ -82,6 +82,7 @@ func (t *turnRequest) Waiter() tenant.Waiter {
 	r, w := &t.x.routing, t.x.caller.waiter()
 	w.Bytes = t.x.body.booked
 	w.Since = r.parsedAt
+	w.Timeout = turn.NamedTimeout(t.x.client.r.Header)
 	w.Cached = func() float64 { return t.x.p.router.CachedShare(&r.request, r.backends) }
 	if t.x.ticket != nil {
 		w.Class = 0

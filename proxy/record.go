@@ -50,6 +50,7 @@ func (x *admission) publishRecord() {
 	x.p.metrics.request(r)
 	x.p.accounts.Count(accounting.Request{Record: r, Charged: x.caller.charged, Computes: x.routing.request.Work != router.WorkNone})
 	x.countForBackend(r)
+	x.p.turns.Ended(r)
 	if x.span != nil {
 		x.span.End(r)
 	}

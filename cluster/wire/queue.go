@@ -6,12 +6,18 @@ import (
 	"kvca/state/queuemsg"
 )
 
+// The flags of a queue message.
+const (
+	leasedBit = 1 << iota
+	overdueBit
+)
+
 // AppendQueueMessage appends a QueueMessage or SlotUsage frame.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
-	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, 1))
+	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit))
 	if m.Op == queuemsg.SlotUsage {
 		b = appendUsage(b, m.Usage)
 	}
@@ -38,7 +44,9 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		m.Size = r.Amount()
 	}
 	if r.Rest() > 0 {
-		m.Leased = r.U8()&1 != 0
+		flags := r.U8()
+		m.Leased = flags&leasedBit != 0
+		m.Overdue = flags&overdueBit != 0
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()

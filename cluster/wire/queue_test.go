@@ -16,6 +16,7 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 			ID: rapid.Uint64().Draw(t, "id"), Tenant: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "tenant"),
 			Class: rapid.Uint8().Draw(t, "class"), Weight: rapid.Float64().Draw(t, "weight"), Waited: drawSpan(t), Left: drawSpan(t), Backends: rapid.Uint64().Draw(t, "backends"),
 			HeadStart: drawSpan(t), Size: rapid.Int64Min(0).Draw(t, "size"), Leased: rapid.Bool().Draw(t, "leased"),
+			Overdue: rapid.Bool().Draw(t, "overdue"),
 		}
 		whole := AppendQueueMessage(nil, &want)
 		r := NewReader(append(whole[:len(whole):len(whole)], "what a later version appends"...))
@@ -24,6 +25,7 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 		}
 		older := whole[:len(whole)-len(appendAmount(appendDuration(nil, want.HeadStart), want.Size))-1]
 		r, want.HeadStart, want.Size, want.Leased = NewReader(older), 0, 0, false
+		want.Overdue = false
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("an older node sent %+v, read %+v", want, got)
 		}

@@ -16,7 +16,7 @@
 //   - A slot is charged only if another tenant of the class waited when it was taken. A tenant that waits for
 //     full backends saves up one usual answer on each slot of the group at most.
 //   - A tenant's old requests go before its others. Apart from that they go by arrival, less their
-//     HeadStart.
+//     HeadStart. Those that are Overdue go last.
 //   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused
 //     reserves are added up, and then rounded up. A tenant below its reserve may take any free slot, so it
 //     gets the next ones if others have overrun the reserve.

@@ -19,6 +19,9 @@ type Entry struct {
 	Since, Deadline time.Time
 	// HeadStart moves it ahead of its tenant's others; see the function of that name.
 	HeadStart time.Duration
+	// Overdue says that its client will probably leave before the answer ends. It goes after its tenant's others, and is
+	// evicted before them. Of several such entries the newest goes first.
+	Overdue bool
 	// Timed says that it holds a slot from its admission until AddHeld gives that back. Without it, the
 	// tenant is charged for a slot of the usual duration.
 	Timed bool
@@ -40,14 +43,20 @@ func (e *Entry) Waits() bool { return e.flow != nil }
 
 // goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {
-	if e.old != other.old {
+	if e.old != other.old && !e.Overdue && !other.Overdue {
 		return e.old
 	}
 	return e.isAheadOf(other)
 }
 
-// isAheadOf compares two waiters by arrival, less their HeadStart.
+// isAheadOf compares two waiters by arrival, less their HeadStart, unless one is Overdue.
 func (e *Entry) isAheadOf(other *Entry) bool {
+	switch {
+	case e.Overdue != other.Overdue:
+		return other.Overdue
+	case e.Overdue && !e.Since.Equal(other.Since):
+		return e.Since.After(other.Since)
+	}
 	if lead := other.Since.Sub(e.Since) + e.HeadStart - other.HeadStart; lead != 0 {
 		return lead > 0
 	}

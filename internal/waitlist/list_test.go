@@ -421,3 +421,23 @@ func BenchmarkTurn(b *testing.B) {
 		})
 	}
 }
+
+func TestOverdueWaitersGoLastAndAreEvictedFirst(t *testing.T) {
+	l := New(4, 100, 10*time.Second)
+	now := start
+	for i := range 5 {
+		e := newEntry("a", "m", 0, 1)
+		e.Owner = i
+		e.Overdue = i < 3
+		now = now.Add(2 * time.Second)
+		l.arrive(e, now)
+	}
+	var order []int
+	for e := l.first("m", now); e != nil; e = l.first("m", now) {
+		l.Admit(e, now)
+		order = append(order, e.Owner.(int))
+	}
+	if want := []int{3, 4, 2, 1}; !slices.Equal(order, want) {
+		t.Errorf("admitted %v, want %v", order, want)
+	}
+}

@@ -73,6 +73,10 @@ type Waiter struct {
 	Deadline time.Time
 	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.
 	Since time.Time
+	// Timeout is after how long the client says that it gives up, or 0. The queue reads only Overdue, which says that the
+	// answer would probably come too late. Such a request goes after its tenant's others.
+	Timeout time.Duration
+	Overdue bool
 	// Requeue reports whether the request should wait elsewhere; nil means never. Wait calls it on its caller's
 	// goroutine: for each value from Changed, or without that four times a second.
 	Requeue func() bool
@@ -105,7 +109,7 @@ type entry struct {
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
 		Pool: e.pool, Group: group, Tenant: e.Tenant, Class: e.Class, Weight: e.Weight,
-		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Timed: e.Lease != nil, Owner: e,
+		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Owner: e,
 	}
 }
 

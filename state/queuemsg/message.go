@@ -74,6 +74,8 @@ type Message struct {
 	Size int64
 	// Leased says that the waiter's slot will show in SlotUsage. Releases up to 0.4.0 never set it.
 	Leased bool
+	// Overdue puts the waiter behind its tenant's others. Releases up to 0.6.0 neither send nor read it.
+	Overdue bool
 
 	// Usage is for SlotUsage only.
 	Usage *Usage

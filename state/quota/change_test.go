@@ -221,3 +221,13 @@ func TestRefundIsNoNegativeUse(t *testing.T) {
 		t.Errorf("the node has used %v tokens a second", used.Tokens)
 	}
 }
+
+func TestOutdatedReportStillChargesItsTokens(t *testing.T) {
+	const now = time.Minute
+	o := NewOwner(0)
+	o.Grant(now, 1, &Ask{Seq: 2, Limit: Limit{Tokens: 100}, Need: Amount{Tokens: 1}, Want: Amount{Tokens: 1}})
+	o.ApplyReport(now, 1, &Report{Seq: 1, Applied: true, Back: Amount{Tokens: -50_000}})
+	if debt := o.Debt(now); debt < 45_000 {
+		t.Errorf("the debt is %d tokens, want 50,000 less the burst", debt)
+	}
+}

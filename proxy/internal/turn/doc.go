@@ -39,7 +39,8 @@
 //   - The end of a request wakes the scheduler of its group, which admits the next waiter that has room.
 //   - A change of the fleet or the settings, or an abort, calls Service.Wake. Each waiter then finds its pool anew, and moves
 //     if that is another.
-//   - A waiter's own timer ends its wait for a cached prompt.
+//   - A waiter's own timer ends its wait for a cached prompt. Another moves it behind its tenant's others when its client
+//     is about to leave (overdue.go), by the timeout that the client has named or that others have shown (timeouts.go).
 //   - A session that enters a cache wakes the held turns whose prompt it brings.
 //
 // Otherwise a waiter does nothing. The queue has one timer for all waiters, by which it keeps their deadlines and

@@ -45,6 +45,7 @@ type Service struct {
 	reserves  atomic.Pointer[reserveTable] // see currentReserves
 	released  atomic.Bool                  // see ReleaseSessions
 	heldTurns *heldTurns
+	timeouts  *timeoutTable
 
 	mu sync.Mutex
 	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
@@ -62,6 +63,7 @@ type line struct {
 // New returns a service without a limit, and connects it with the fleet and the queue.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{}), counts: make(map[line]int)}
+	s.timeouts = newTimeoutTable()
 	s.settings.Store(new(Settings))
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {

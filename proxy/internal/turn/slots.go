@@ -114,9 +114,13 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, r
 	}
 	described.Deadline = w.deadline
 	described.Changed = changed
+	w.overdue = w.watchOverdue(&described, changed)
+	defer w.overdue.stop()
+	isOverdue := w.overdue.check()
+	described.Overdue = isOverdue
 	described.Requeue = func() bool {
 		w.awaited.endRound(func() bool { return w.othersWait(at) })
-		return w.mustMove(pool)
+		return w.mustMove(pool) || w.overdue.check() != isOverdue
 	}
 	described.Backends = w.cfg.Fleet.Fingerprint(pool.Model)
 	if pool.Only == "" && w.AwaitsEngine(pool.Model) {

@@ -104,4 +104,5 @@ type waiter struct {
 	*Wait
 	request Request
 	awaited *cacheWait // nil until the router says so, which it does once
+	overdue overdueWatch
 }

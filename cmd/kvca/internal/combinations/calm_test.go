@@ -24,6 +24,7 @@ var workloads = []workload{
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker"}},
 	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
 	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial"}},
+	{feature{"peak", 2, drawPeak}, []string{"named-timeouts", "patient-batch", "picker"}},
 }
 
 var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator"}
@@ -37,7 +38,7 @@ var calmFeatures = slices.Concat([]feature{
 			e.lacks = "/metrics"
 		}
 	}},
-}, backlogFeatures, conversationFeatures, agentFeatures)
+}, backlogFeatures, conversationFeatures, agentFeatures, peakFeatures)
 
 // clashes has the features that are left out of a seed which has drawn one of some others before.
 var clashes = map[string][]string{
@@ -166,7 +167,11 @@ func (w *world) checkCalm() {
 		if r.tenant != nil && r.tenant.Limits != (limits{}) {
 			p = promiseWithinRates
 		}
-		w.expect(p, r.succeeded && len(r.visits) == 1, "%v", r)
+		w.expect(p, r.succeeded && len(r.visits) == 1 || r.left(), "%v", r)
+	}
+	if w.surge != nil { // the other checks know no clients that leave
+		w.checkPeak()
+		return
 	}
 	w.checkQueue()
 	w.checkConversations()

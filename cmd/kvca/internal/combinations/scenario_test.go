@@ -47,6 +47,7 @@ type scenario struct {
 	teams  []*team
 	chats  *chatPlan
 	agents *agentPlan
+	surge  *peakPlan
 	// streaming is the share of the requests that ask for a stream.
 	streaming float64
 	share     int // of the trial, in percent
