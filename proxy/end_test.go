@@ -46,7 +46,7 @@ var (
 		"waiting chat":       {chatPath, streamAPIs["chat"].body("hi"), eventStream, roleChunk, "data: [DONE]\n\n"},
 		"waiting completion": {"/v1/completions", `{"model":"m","prompt":"hi","stream":true}`, eventStream, "", "data: [DONE]\n\n"},
 		"waiting message":    {"/v1/messages", streamAPIs["messages"].body("hi"), eventStream, streamAPIs["messages"].opening, messageEnd(`"end_turn"`, 0)},
-		"waiting response":   {"/v1/responses", streamAPIs["responses"].body("hi"), eventStream, opening("resp_1"), completed},
+		"waiting response":   {"/v1/responses", streamAPIs["responses"].body("hi"), eventStream, opening("resp_1"), strings.Replace(completed, `"output_tokens":2`, `"output_tokens":0`, 1)},
 		"waiting token ids":  {"/inference/v1/generate", `{"token_ids":[1],"stream":true}`, eventStream, "", `data: {"choices":[{"finish_reason":"abort","token_ids":[]}]}` + "\n\ndata: [DONE]\n\n"},
 		"whole chat":         {chatPath, chat("hi"), plainJSON, `{"choices":[{"message":{"content":"` + long(1, 100_000) + `"},"finish_rea`, `son":"abort"}],"usage":{}}`},
 		"whole message":      {"/v1/messages", chat("hi"), plainJSON, `{"type":"message","content":[{"type":"text","text":"Half"}],`, `"usage":{"output_tokens":1}}`},

@@ -16,7 +16,7 @@ func (x *exchange) awaitOutput(o *attempt.Outcome) {
 	if o.Err != nil || o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
 		return
 	}
-	a := answer.NewReader(o.Response, x.client.endpoint.api(), x.body.data)
+	a := answer.NewReader(o.Response, x.client.endpoint.api().At(o.Source), x.body.data)
 	o.Answer = a
 	x.noteHeaders(&a.Scanner)
 	inTime := a.ReadOpening(x.cfg.FirstOutputTimeout)

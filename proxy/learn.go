@@ -51,6 +51,9 @@ func (x *admission) noteOpening(o *attempt.Outcome) {
 	if o.Answer.Opened() {
 		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
 	}
+	if o.Answer.WritesUnseen() && !o.DecodeLeg { // a decode engine sends the role also if its transfer has failed
+		x.ticket.EndPrefill()
+	}
 }
 
 // noteOutput tells the router and the pool once the backend has begun a successful response. An error event in

@@ -149,7 +149,7 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	if o.Cause == backend.NoSuchRank && x.namedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
-	a := answer.NewReader(o.Response, x.client.endpoint.api(), nil)
+	a := answer.NewReader(o.Response, x.client.endpoint.api().At(o.Source), nil)
 	o.Answer = a
 	x.noteHeaders(&a.Scanner)
 	x.client.status, x.started = o.Status(), true

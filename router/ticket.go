@@ -45,10 +45,11 @@ type Ticket struct {
 	// evictedWaiting says that the backend's mirror dropped the prompt between routing and the first output.
 	evictedWaiting bool
 
-	mu       sync.Mutex
-	begun    bool
-	closed   bool
-	expected bool // the chain is tentatively the backend's
+	mu        sync.Mutex
+	begun     bool
+	prefilled bool // by Begin or EndPrefill
+	closed    bool
+	expected  bool // the chain is tentatively the backend's
 	// announced is whether peers were told of the chain from the block known on.
 	announced bool
 	known     int
@@ -81,8 +82,25 @@ func (t *Ticket) Begin() {
 		t.recordTurn(t.session, t.bytes, now)
 	}
 	t.enterSlot()
-	t.measureBegin(now)
 	t.unexpect()
+	t.endPrefill(now)
+}
+
+// EndPrefill records that the backend has computed the prompt, ahead of Begin: the time from here on is no prefill,
+// and the novel-block load is given back. Nothing is learned unless Begin follows.
+func (t *Ticket) EndPrefill() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.endPrefill(t.router.now())
+}
+
+// endPrefill does nothing on a closed ticket, or the second time. The caller holds the ticket's lock.
+func (t *Ticket) endPrefill(now time.Duration) {
+	if t.prefilled || t.closed {
+		return
+	}
+	t.prefilled = true
+	t.measureBegin(now)
 	t.router.loads.Prefilled(t.id)
 }
 

@@ -146,7 +146,7 @@ func (t *Ticket) streamsAnswer() bool { return t.work == WorkAnswer && !t.timing
 // measureLength learns the length of answers from one that ends. The caller holds the ticket's lock.
 func (t *Ticket) measureLength() {
 	answers := &t.model.Answers
-	if t.begun && t.streamsAnswer() {
+	if t.prefilled && t.streamsAnswer() {
 		answers.EndStream(t.timing.class, t.timing.began)
 	}
 	if t.timing.outputTokens > 0 {

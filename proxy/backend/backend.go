@@ -124,6 +124,9 @@ func (b *Backend) Facts() *router.Backend { return b.facts }
 // Dialect says which engine the backend is. It is dialect.Generic until the engine's answers tell.
 func (b *Backend) Dialect() *dialect.Dialect { return cmp.Or(b.dialect.Load(), dialect.Generic) }
 
+// Signs say how to read the engine's answers.
+func (b *Backend) Signs() dialect.Signs { return b.Dialect().Signs(b.owner()) }
+
 // ID is the backend's stable name.
 func (b *Backend) ID() string { return b.config.ID }
 

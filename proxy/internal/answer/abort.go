@@ -3,10 +3,11 @@ package answer
 import (
 	"bytes"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 )
 
-// An engine ends an aborted answer in good form, whether the abort was asked for or the engine stops:
+// vLLM and SGLang end an aborted answer in good form, whether the abort was asked for or the engine stops:
 //
 //   - chats, completions and token ids: the finish_reason is "abort"
 //   - messages: there is no stop_reason
@@ -19,8 +20,24 @@ const bodyTailBytes = 64
 
 // markAborted takes the first sign of an abort. Further ones have the same cause.
 func (w *Scanner) markAborted() {
-	if !w.Aborted && w.guarded {
+	if !w.Aborted && w.guarded && !w.signs.NeverAborts {
 		w.Aborted = true
+		w.suspend()
+	}
+}
+
+// scanFinishReason takes the text from a chunk's finish_reason on. An engine that fails a request before its first
+// token, and does not say why, has as a rule had no room for it.
+func (w *Scanner) scanFinishReason(reason []byte) {
+	switch failure := w.signs.FailureReason; {
+	case bytes.HasPrefix(reason, []byte(`"abort"`)):
+		w.markAborted()
+	case failure != "" && bytes.HasPrefix(reason, []byte(failure)):
+		w.Failed, w.complete = true, true
+		w.ErrorText = []byte("The finish_reason is " + failure + ".")
+		if !w.opened {
+			w.Cause = backend.QueueFull
+		}
 		w.suspend()
 	}
 }
@@ -39,7 +56,7 @@ func (w *Scanner) scanBody(b []byte, last bool) {
 		if !w.WantsStatus && (hasMember(b, `"status"`, `"cancelled"`) || hasMember(b, `"output_tokens"`, "0")) {
 			w.markAborted()
 		}
-	case w.showsAbort(b):
+	case w.showsAbort(b), w.signs.FailureReason != "" && hasMember(b, `"finish_reason"`, w.signs.FailureReason): // a failure would have a status
 		w.markAborted()
 	}
 	switch {

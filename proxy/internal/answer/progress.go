@@ -5,7 +5,9 @@ import (
 	"strings"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/dialect"
 )
 
 // API is what is known of a path's answers before one comes.
@@ -21,12 +23,23 @@ type API struct {
 	HasText bool
 	// PromptOnly says that answers are one JSON value computed from the prompt, such as embeddings.
 	PromptOnly bool
+	// Signs are those of the engine that answers.
+	Signs dialect.Signs
+}
+
+// At returns the API as a backend speaks it. b is nil if it is unknown.
+func (api API) At(b *backend.Backend) API {
+	if b != nil {
+		api.Signs = b.Signs()
+	}
+	return api
 }
 
 // NewScanner returns the scanner for a response. It does not read its body.
 func NewScanner(resp *http.Response, api API) Scanner {
 	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
 	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
+	w.signs = api.Signs
 	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
 	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
@@ -42,6 +55,11 @@ func (w *Scanner) Began() bool { return w.HadOutput() && !w.Failed }
 // Opened is Began, except that a chunk with only the role counts as output. An engine may write for long behind
 // it, if it hides its reasoning.
 func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.opened) }
+
+// WritesUnseen reports whether the engine has computed the prompt, although its stream has had no output yet.
+func (w *Scanner) WritesUnseen() bool {
+	return w.signs.RoleEndsPrefill && w.opened && !w.begun && !w.Failed && !w.Aborted
+}
 
 // HadOutput is Began, but also true for a stream that has failed behind its first output.
 func (w *Scanner) HadOutput() bool { return w.Success && (!w.Events || w.begun) }

@@ -157,13 +157,13 @@ func (a *Reader) ReadHeld() {
 }
 
 // holdsOn reports whether more is to be read before the client gets anything. White space before an unstreamed
-// answer is there to keep the client's connection open.
+// answer is there to keep the client's connection open, and reports of progress are of no use afterwards.
 func (a *Reader) holdsOn() bool {
 	most := MaxHeldBytes
 	if !a.Events && !a.hasText { // embeddings are often long, and are not worth a larger buffer
 		most = chunkBytes / 2
 	}
-	if len(a.buf) > most || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
+	if len(a.buf) > most || a.hadProgress && !a.suspended || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
 		a.heldBack = false
 	}
 	return a.CanMove() && a.Err == nil && !a.suspended

@@ -27,6 +27,7 @@ type Scanner struct {
 	PrefillUsage Usage // what a vLLM prefill engine reported, if the request was split
 
 	style       apierror.Style
+	signs       dialect.Signs
 	Events      bool // a stream of events, else one JSON value
 	jsonLines   bool // each line is an event, a JSON value
 	Native      bool // usage stands under an engine's own names
@@ -42,6 +43,7 @@ type Scanner struct {
 	withholding
 	apierror.Position
 	opened      bool          // an event went by that is no prelude
+	hadProgress bool          // an event has reported the progress of the prefill, which the client waits for
 	begun       bool          // the first output of a stream went by, before any error
 	Failed      bool          // an error event went by
 	Cause       backend.Cause // what it says
@@ -251,7 +253,7 @@ func (w *Scanner) scanData(b []byte) {
 	if w.style == apierror.Responses {
 		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
 	}
-	if !w.begun && !w.isPrelude(b) {
+	if !w.begun {
 		w.scanOpening(b)
 	}
 	w.scanUsage(b)
@@ -260,7 +262,11 @@ func (w *Scanner) scanData(b []byte) {
 // scanOpening reads an event that may be the first output. vLLM sends a chat's role also if the request has been
 // aborted or its transfer has failed, and other engines before they have computed the prompt.
 func (w *Scanner) scanOpening(b []byte) {
+	if member := w.signs.ProgressMember; member != "" && hasMember(b, member, "{") {
+		w.hadProgress = true
+	}
 	switch {
+	case w.isPrelude(b):
 	case w.style != apierror.OpenAI:
 		w.markOutput()
 	case hasOnlyRole(b):
@@ -294,7 +300,7 @@ func (w *Scanner) scanForEnd(b []byte) {
 	switch {
 	case w.ending, w.Failed:
 		w.complete = true
-		aborted = w.style == apierror.Responses && !w.begun && !w.Failed
+		aborted = w.style == apierror.Responses && !w.begun && !w.Failed && ParseUsage(b).Completion == 0
 	case w.Native:
 		w.scanNative(b)
 	case w.style != apierror.OpenAI && w.named:
@@ -303,7 +309,9 @@ func (w *Scanner) scanForEnd(b []byte) {
 	case w.style != apierror.OpenAI:
 		w.scanUnnamed(b)
 	case w.knownEvents:
-		aborted = w.scanChoice(b)
+		if reason := w.scanChoice(b); reason != nil {
+			w.scanFinishReason(reason)
+		}
 	}
 	if aborted {
 		w.markAborted()

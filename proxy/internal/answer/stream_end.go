@@ -22,28 +22,28 @@ var nativeContinues = [...]struct{ member, value string }{
 	{`"done"`, "false"}, {`"stop"`, "false"}, {`"generated_text"`, "null"}, {`"finish_reason"`, "null"},
 }
 
-// scanChoice reads a chunk of a chat or completion, and reports whether it ends its choice by an abort. Some
+// scanChoice reads a chunk of a chat or completion, and returns the text from its finish_reason on, or nil. Some
 // servers send no [DONE] once every choice has its finish_reason.
-func (s *streamEnd) scanChoice(data []byte) (aborted bool) {
+func (s *streamEnd) scanChoice(data []byte) (reason []byte) {
 	choices := valueOf(data, `hoices"`) // this runs for every token: it starts at a rare byte, and no search below starts before it
 	if bytes.HasPrefix(choices, []byte("[]")) {
-		return false
+		return nil
 	}
 	if choices == nil {
 		choices = data
 	}
 	choice := uint64(1) << choiceIndex(choices)
-	reason := valueOf(choices, `finish_reason"`)
+	reason = valueOf(choices, `finish_reason"`)
 	switch {
 	case len(reason) > 1 && reason[0] == '"' && reason[1] != '"':
 		s.openChoices &^= choice
 		s.complete = s.openChoices == 0
-		return bytes.HasPrefix(reason, []byte(`"abort"`))
+		return reason
 	case !s.complete || !bytes.Contains(data, []byte(`"usage"`)):
 		s.openChoices |= choice
 		s.complete = false
 	}
-	return false
+	return nil
 }
 
 // choiceIndex returns the index of the first choice, or 0 if a tool call's index comes before it.

@@ -93,6 +93,7 @@ type Dialect struct {
 	// where they send none.
 	DefaultModel string
 
+	signs  Signs
 	errors errorWords
 	// unwrapError returns the error that an error response stands for, or 0 if it is what it says.
 	unwrapError func(status int, body []byte) (trueStatus int, text []byte)

@@ -7,6 +7,7 @@ var Generic = &Dialect{
 	metricPrefixes: []string{"process_"},
 	metrics:        map[string]sampleReader{"process_start_time_seconds": (*scraper).readStart},
 
+	signs: Signs{ProgressMember: llamaProgress, FailureReason: sglangInterrupted}, // a proxy may hide these engines
 	errors: errorWords{
 		fullQueue:  []string{"overload", "too many requests", "at capacity"},
 		tooLong:    []string{"context length", "context_length_exceeded"},

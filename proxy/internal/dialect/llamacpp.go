@@ -10,6 +10,9 @@ import (
 // by default.
 const llamaDefaultSlots = 4
 
+// llamaProgress is in the events that a client asks for with return_progress.
+const llamaProgress = `"prompt_progress"`
+
 // llamaCpp is llama-server, with one model or in its router mode.
 var llamaCpp = &Dialect{
 	Name:  "llama.cpp",
@@ -30,6 +33,7 @@ var llamaCpp = &Dialect{
 	contextLength: llamaContextLength,
 	aliases:       llamaAliases,
 
+	signs: Signs{NeverAborts: true, ProgressMember: llamaProgress},
 	errors: errorWords{
 		tooLong: []string{"exceed_context_size_error", "exceeds the available context size"},
 		badRequest: []string{ // it answers 500 to most requests that it can't parse or render

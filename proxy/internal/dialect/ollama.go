@@ -26,6 +26,7 @@ var Ollama = &Dialect{
 
 	nameKey: ollamaNameKey,
 
+	signs: Signs{NeverAborts: true},
 	errors: errorWords{
 		badRequest: []string{"required for image input", "image: unknown format"},
 		noPath:     []string{"404pagenotfound"},

@@ -13,6 +13,8 @@ const (
 	sglangOwner = "sglang"
 	// sglangLoadsPath answers also without --enable-metrics.
 	sglangLoadsPath = "/v1/loads"
+	// sglangInterrupted ends a chat of Kimi K3 at a full queue, a failure or an abort. Its streams have no error events.
+	sglangInterrupted = `"server_interrupted"`
 )
 
 var sglang = &Dialect{
@@ -58,6 +60,7 @@ var sglang = &Dialect{
 	fixCard:      nameSGLangAdapter,
 	DefaultModel: "default",
 
+	signs: Signs{RoleEndsPrefill: true, FailureReason: sglangInterrupted},
 	errors: errorWords{
 		// --max-queued-requests and SGLANG_REQ_WAITING_TIMEOUT
 		fullQueue: []string{"queue", "higher priority", "waiting timeout"},

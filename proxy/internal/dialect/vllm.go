@@ -48,6 +48,7 @@ var vllm = &Dialect{
 		"/v1/chat/completions/batch", "/v1/systemone", "/inference/v1/generate",
 	}},
 
+	signs: Signs{RoleEndsPrefill: true},
 	errors: errorWords{
 		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens
 		paused:     []string{"generation is paused"}, // from 0.35 on; earlier versions hold the request
