@@ -495,6 +495,16 @@ components:
             tenants: { type: array, items: { $ref: "#/components/schemas/UsageRow" }, description: "The longest wait first, then the most tokens. At most 1,000: the last, (others), has the rest." }
             models: { type: array, items: { $ref: "#/components/schemas/UsageRow" } }
             total: { $ref: "#/components/schemas/UsageRow" }
+            unanswered:
+              type: array
+              description: What requests got in place of a whole answer, the commonest first.
+              items:
+                type: object
+                required: [name, requests]
+                properties:
+                  name: { type: string, description: "An error code, client_left, engine_error_event, or engine_ and the engine's status." }
+                  requests: { type: integer }
+                  stray: { type: integer, description: "Those without a valid key, with an unknown path, or that asked for no work." }
             lacks: { type: array, items: { type: string }, description: Peers whose requests are missing. }
         last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
         picker_refusals:
@@ -509,6 +519,7 @@ components:
               from: { type: string, description: The data plane that sent the latest. }
               message: { type: string }
         discovery: { type: array, items: { $ref: "#/components/schemas/DiscoverySource" } }
+        unpaired_models: { type: array, items: { type: string }, description: Models whose healthy backends all lack their prefill or decode engine. }
         not_ready: { type: string, description: What the node lacks that its peers have. }
     Member:
       type: object
@@ -735,6 +746,8 @@ components:
         requests: { type: integer, description: "Those that have ended, whatever their result." }
         failed: { type: integer, description: "With a status of 500 or above, or a broken stream." }
         refused: { type: integer, description: "With 429: a limit, or the queue." }
+        invalid: { type: integer, description: "With another 4xx, or an error event that refuses the request." }
+        abandoned: { type: integer, description: The client left first. }
         prompt_tokens: { type: integer }
         cached_tokens: { type: integer }
         output_tokens: { type: integer }
@@ -854,8 +867,8 @@ components:
       properties:
         second: { type: integer, description: Unix time. }
         requests: { type: integer }
-        errors: { type: integer, description: Status 500 and above. }
-        refused: { type: integer, description: Status 400 to 499. }
+        errors: { type: integer, description: "Status 500 and above, or a broken stream." }
+        refused: { type: integer, description: "Status 400 to 499, such a refusal within a stream, or the client left." }
         degraded: { type: integer }
         prompt_tokens: { type: integer }
         cached_tokens: { type: integer }

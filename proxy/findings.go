@@ -38,7 +38,7 @@ func (x *admission) countForBackend(r *observe.Record) {
 }
 
 // BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
-func (p *Proxy) BackendReport() []byte { return p.backendStats.Report() }
+func (p *Proxy) BackendReport() []byte { return p.backendStats.Report(p.statusNotes().RefusedFiles...) }
 
 // Diagnose keeps the backends' figures those of the whole cluster, and logs the findings, until ctx ends.
 // askPeers returns each peer's BackendReport by its name, nil for one that gave none. It is nil for a node

@@ -101,3 +101,19 @@ func TestBootstrapPortIsTheEnginesOwnUnlessConfigured(t *testing.T) {
 		}
 	})
 }
+
+func TestModelOfSGLangNeedsBothRolesToBeRouted(t *testing.T) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for modes, want := range map[[2]string]bool{{"decode", "decode"}: false, {"prefill", "prefill"}: false, {"decode", "prefill"}: true, {"decode", "null"}: true} {
+			for i, id := range []string{"a", "b"} {
+				f.engines[id].set(func(e *engine) {
+					e.listing, e.info = `{"data":[{"id":"m","owned_by":"sglang"}]}`, `{"disaggregation_mode":"`+modes[i]+`"}`
+				})
+			}
+			time.Sleep(2 * modelsInterval)
+			if f.CanRoute() != want || (len(f.UnpairedModels()) == 0) != want {
+				t.Errorf("%v: can route %t, unpaired %v", modes, f.CanRoute(), f.UnpairedModels())
+			}
+		}
+	})
+}

@@ -272,3 +272,13 @@ func BenchmarkEndedParallel(b *testing.B) {
 		}
 	})
 }
+
+func TestStreamsCountByHowTheyEnded(t *testing.T) {
+	var b bucket
+	b.add(&observe.Record{Status: 200, Broken: true})
+	b.add(&observe.Record{Status: 200, Code: "queue_timeout"})
+	b.add(&observe.Record{Status: 200, Abandoned: true})
+	if b.errors != 1 || b.refused != 2 {
+		t.Errorf("%d errors and %d refused, want 1 and 2", b.errors, b.refused)
+	}
+}

@@ -3,6 +3,7 @@ package dashboard
 import (
 	"slices"
 
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -19,7 +20,7 @@ var reasons = [...]router.Reason{
 // bucket holds one second's finished requests and its peak concurrency.
 type bucket struct {
 	at int64 // since 1970; 0 for none
-	// errors are answers of 500 and above, refused those of 400 and above.
+	// See Traffic for errors and refused.
 	requests, errors, refused, degraded uint32
 	// prompt and cached count only where the engine reports what was cached.
 	prompt, cached, output int64
@@ -30,10 +31,10 @@ type bucket struct {
 
 func (s *bucket) add(r *observe.Record) {
 	s.requests++
-	switch {
-	case r.Status >= 500:
+	switch accounting.ResultOf(r) {
+	case accounting.Failed:
 		s.errors++
-	case r.Status >= 400:
+	case accounting.Refused, accounting.Invalid, accounting.Abandoned:
 		s.refused++
 	}
 	if r.PromptTokens > 0 && r.CachedTokens >= 0 {

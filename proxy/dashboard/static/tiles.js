@@ -33,7 +33,7 @@ const kinds = [
   },
   {
     title: 'Errors a second', lines: [['errorsSmooth', 'bad'], ['refusedSmooth', 'second']], show: rate, floor: 1,
-    now: (s) => [rate(s.series.rate('errors', 10)), `${count(s.total.failed)} failed, ${count(s.total.refused)} refused`],
+    now: (s) => [rate(s.series.rate('errors', 10)), `${count(s.total.failed)} failed, ${count(s.total.refused + s.total.invalid + s.total.abandoned)} refused or left`],
   },
 ];
 

@@ -5,7 +5,8 @@ import { count, millis, names, none, plural, share, short } from './format.js';
 
 /**
  * A row of `usage` in /cluster/status.
- * @typedef {{name: string, requests: number, failed: number, refused: number, prompt_tokens: number, output_tokens: number,
+ * @typedef {{name: string, requests: number, failed: number, refused: number, invalid: number, abandoned: number,
+ *   prompt_tokens: number, output_tokens: number,
  *   estimated_tokens: number, cached_share: ?number, first_token_p50_ms: ?number, first_token_p90_ms: ?number,
  *   running: number, waiting: number, longest_wait_s: number, share: ?number}} Row
  */
@@ -19,7 +20,8 @@ const longWaitS = 10;
 const figures = [
   { title: 'Requests', text: (r) => count(r.requests) },
   { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
-  { title: 'Refused', minor: true, text: (r) => count(r.refused) },
+  { title: 'Refused', minor: true, text: (r) => count(r.refused + r.invalid) },
+  { title: 'Client left', minor: true, text: (r) => count(r.abandoned) },
   { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
   { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
   { title: 'First token, median', minor: true, text: (r) => millis(r.first_token_p50_ms) },

@@ -93,7 +93,7 @@ func (b *Book) Count(r Request) {
 	if r.Attempts > 0 || r.Queued > 0 {
 		b.timesOf(pair).observe(r)
 	}
-	b.minute.count(ended.Sub(b.started), pair, &counts, r.firstToken())
+	b.minute.count(ended.Sub(b.started), pair, &counts, r)
 }
 
 // accountOf returns the account in which a pair is counted. b.mu is held.

@@ -78,7 +78,7 @@ func TestRequestsHaveOneResult(t *testing.T) {
 		"a client that left the queue":  {observe.Record{Status: observe.StatusClientGone}, Abandoned},
 		"a client that left its stream": {observe.Record{Status: 200, Abandoned: true}, Abandoned},
 	} {
-		if got := (Request{Record: &c.record}).result(); got != c.want {
+		if got := ResultOf(&c.record); got != c.want {
 			t.Errorf("%s is %s, want %s", name, resultNames[got], resultNames[c.want])
 		}
 	}

@@ -1,11 +1,6 @@
 package accounting
 
-import (
-	"net/http"
-	"time"
-
-	"kvca/proxy/observe"
-)
+import "time"
 
 // Counter names one of Counts.
 type Counter int
@@ -48,7 +43,7 @@ func (c *Counts) requests() (n int64) {
 }
 
 func (r Request) counts() (c Counts) {
-	c[r.result()] = 1
+	c[ResultOf(r.Record)] = 1
 	switch {
 	case !r.Computes:
 	case r.PromptTokens < 0:
@@ -62,25 +57,6 @@ func (r Request) counts() (c Counts) {
 		}
 	}
 	return c
-}
-
-// result goes by the gateway's error code too, since a stream that has begun keeps the status 200.
-func (r Request) result() Counter {
-	switch {
-	case r.Abandoned, r.Status == observe.StatusClientGone:
-		return Abandoned
-	case r.Status == http.StatusTooManyRequests, r.Code == "queue_timeout", r.Code == "queue_full":
-		return Refused
-	case r.Status >= 500, r.Broken:
-		return Failed
-	case r.Status >= 400:
-		return Invalid
-	case r.Code != "":
-		return Failed
-	case r.End == observe.EndRefused: // the engine's error event, which the request has caused
-		return Invalid
-	}
-	return Answered
 }
 
 // firstToken is the time to a stream's first output, and 0 for any other request.

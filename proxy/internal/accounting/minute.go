@@ -80,9 +80,11 @@ func (t tallies) of(name string, most int) *tally {
 type period struct {
 	Tenants tallies `json:"tenants"`
 	Models  tallies `json:"models"`
+	// Unanswered is nil in the report of a peer up to 0.6.0.
+	Unanswered outcomes `json:"unanswered"`
 }
 
-func newPeriod() period { return period{make(tallies), make(tallies)} }
+func newPeriod() period { return period{make(tallies), make(tallies), make(outcomes)} }
 
 // of returns the two tallies in which a pair is counted.
 func (p period) of(pair Pair) [2]*tally {
@@ -90,6 +92,9 @@ func (p period) of(pair Pair) [2]*tally {
 }
 
 func (p period) add(other period) {
+	for _, o := range other.Unanswered {
+		p.Unanswered.add(o)
+	}
 	for name, t := range other.Tenants {
 		p.Tenants.of(name, MaxTenants).add(t)
 	}
@@ -104,14 +109,16 @@ type minute struct {
 	number [sliceCount]int64
 }
 
-// count counts a request. firstToken is 0 for none.
-func (m *minute) count(at time.Duration, pair Pair, counts *Counts, firstToken time.Duration) {
+// count counts a request.
+func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
 	number := int64(max(at, 0) / sliceLength)
 	i := number % sliceCount
 	if m.number[i] < number || m.slices[i].Tenants == nil {
 		m.number[i] = number
 		m.slices[i] = newPeriod()
 	}
+	m.slices[i].Unanswered.add(r.outcome())
+	firstToken := r.firstToken()
 	for _, t := range m.slices[i].of(pair) {
 		t.Counts.add(counts)
 		if firstToken > 0 {

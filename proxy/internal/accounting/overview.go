@@ -23,6 +23,8 @@ type Overview struct {
 	Tenants []Row `json:"tenants"`
 	Models  []Row `json:"models"`
 	Total   Row   `json:"total"`
+	// Unanswered has what requests got in place of a whole answer, the commonest first. Releases up to 0.6.0 lack it.
+	Unanswered []Outcome `json:"unanswered,omitempty"`
 	// Lacks names the peers whose requests are missing.
 	Lacks []string `json:"lacks,omitempty"`
 }
@@ -35,10 +37,12 @@ func (o *Overview) HasTenants() bool {
 // Row is a tenant, a model, or the sum of all.
 type Row struct {
 	Name string `json:"name"`
-	// Requests have ended, whatever their result. Failed and Refused are among them.
-	Requests int64 `json:"requests"`
-	Failed   int64 `json:"failed"`
-	Refused  int64 `json:"refused"`
+	// Requests have ended, whatever their result. The next four results are among them.
+	Requests  int64 `json:"requests"`
+	Failed    int64 `json:"failed"`
+	Refused   int64 `json:"refused"`
+	Invalid   int64 `json:"invalid"`
+	Abandoned int64 `json:"abandoned"`
 
 	PromptTokens    int64 `json:"prompt_tokens"`
 	CachedTokens    int64 `json:"cached_tokens"`
@@ -85,9 +89,12 @@ func (b *Book) Overview(reports map[string][]byte) *Overview {
 	sum, o := b.lastMinute(), new(Overview)
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
 		var r report
-		if json.Unmarshal(reports[node], &r) != nil || !r.Usage.Tenants.isValid() || !r.Usage.Models.isValid() {
+		if json.Unmarshal(reports[node], &r) != nil || !r.Usage.Tenants.isValid() || !r.Usage.Models.isValid() || !r.Usage.Unanswered.isValid() {
 			o.Lacks = append(o.Lacks, node)
 			continue
+		}
+		if r.Usage.Unanswered == nil {
+			r.Usage.Unanswered = outcomesByResult(r.Usage.Models)
 		}
 		sum.add(r.Usage)
 	}
@@ -96,6 +103,7 @@ func (b *Book) Overview(reports map[string][]byte) *Overview {
 		total.add(t)
 	}
 	o.Total = total.row("", &total)
+	o.Unanswered = sum.Unanswered.commonestFirst()
 	o.Tenants = sum.Tenants.rows(&total)
 	o.Models = sum.Models.rows(&total)
 	return o
@@ -164,7 +172,7 @@ func (t tallies) rows(total *tally) []Row {
 func (t *tally) row(name string, total *tally) Row {
 	c := &t.Counts
 	r := Row{
-		Name: name, Requests: c.requests(), Failed: c[Failed], Refused: c[Refused],
+		Name: name, Requests: c.requests(), Failed: c[Failed], Refused: c[Refused], Invalid: c[Invalid], Abandoned: c[Abandoned],
 		PromptTokens: c[PromptTokens], CachedTokens: c[CachedTokens], OutputTokens: c[OutputTokens], EstimatedTokens: c[EstimatedTokens],
 		FirstTokenP50: t.firstTokenMS(.5), FirstTokenP90: t.firstTokenMS(.9),
 		Running: t.InFlight - t.Waiting, Waiting: t.Waiting, LongestWait: t.LongestWait.Round(shortestWait).Seconds(),

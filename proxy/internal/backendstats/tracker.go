@@ -36,11 +36,12 @@ type Tracker struct {
 	// Trials has the counts since the shares were set. They go to the peers with the last minute.
 	Trials trial.Recorder
 
-	mu      sync.Mutex
-	own     map[string]*history
-	groups  map[Group]*Tally // since the start; those of the backends in own
-	peers   map[string]Tally // their sum; replaced, never changed
-	missing []string
+	mu           sync.Mutex
+	own          map[string]*history
+	groups       map[Group]*Tally // since the start; those of the backends in own
+	peers        map[string]Tally // their sum; replaced, never changed
+	missing      []string
+	refusedFiles map[string][]string // by peer; replaced, never changed
 }
 
 // NewTracker returns a Tracker that has counted nothing.
@@ -155,14 +156,15 @@ func (t *Tracker) ownMinute() map[string]Tally {
 
 // report is what a node tells its peers.
 type report struct {
-	Backends map[string]Tally `json:"backends"`
-	Trials   trial.Report     `json:"trials"`
+	Backends     map[string]Tally `json:"backends"`
+	Trials       trial.Report     `json:"trials"`
+	RefusedFiles []string         `json:"refused_files,omitempty"`
 }
 
 // Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
-// and 2 kB for each group.
-func (t *Tracker) Report() []byte {
-	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report()}) // numbers and strings can't fail
+// and 2 kB for each group. The flags of the files that the node has refused go along, for the peers' findings.
+func (t *Tracker) Report(refusedFiles ...string) []byte {
+	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), refusedFiles}) // numbers and strings can't fail
 	return text
 }
 
@@ -170,6 +172,7 @@ func (t *Tracker) Report() []byte {
 // that is nil, malformed or of an earlier version counts as missing.
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
+	refusedFiles := make(map[string][]string)
 	var missing []string
 	var trials []trial.Report
 	for node, text := range reports {
@@ -180,12 +183,23 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 		}
 		addNode(sum, r.Backends)
 		trials = append(trials, r.Trials)
+		if len(r.RefusedFiles) > 0 {
+			refusedFiles[node] = r.RefusedFiles
+		}
 	}
 	t.Trials.SetPeers(trials)
 	slices.Sort(missing)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.peers, t.missing = sum, missing
+	t.refusedFiles = refusedFiles
+}
+
+// RefusedByPeers returns the flags whose files each peer has refused. The caller must not change them.
+func (t *Tracker) RefusedByPeers() map[string][]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.refusedFiles
 }
 
 // addNode adds the tallies of another node, which are of the same minute.

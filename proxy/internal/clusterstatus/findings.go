@@ -32,7 +32,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	blocks := m.Stats()
 	fleet := finding.Fleet{
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
-		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects,
+		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, RefusedFiles: notes.RefusedFiles, Differences: notes.Differences,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()

@@ -81,6 +81,9 @@ func backendProblems(s *Status) []Problem {
 	if len(s.Backends) == 0 && len(s.Discovery) == 0 {
 		p.add(Warning, "there is no backend yet: add one with --backend or kvca backend add")
 	}
+	if len(s.Unpaired) > 0 {
+		p.add(Fault, "%s without a pair of a prefill and a decode engine: %s", plural(len(s.Unpaired), "model"), someNames(s.Unpaired))
+	}
 	for _, state := range backendStates {
 		var ids []string
 		for i := range s.Backends {

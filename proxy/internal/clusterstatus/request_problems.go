@@ -7,18 +7,14 @@ import (
 	"kvca/proxy/internal/accounting"
 )
 
-const (
-	// longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
-	longWait = 10 * time.Second
-	// faultyShare is the share of failed requests from which they are a fault, and no longer a warning.
-	faultyShare = .01
-)
+// longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
+const longWait = 10 * time.Second
 
-// requestProblems says whether requests fail or wait long.
+// requestProblems says whether requests go unanswered or wait long.
 func requestProblems(s *Status) []Problem {
 	p := problems{about: "usage"}
 	if s.Usage != nil {
-		p.addFailures(&s.Usage.Total)
+		p.addUnanswered(s.Usage)
 		p.addGatewayWaits(s.Usage)
 	}
 	queue := problems{about: "queue"}
@@ -29,16 +25,6 @@ func requestProblems(s *Status) []Problem {
 		queue.add(Warning, "%s", s.Queue.Problem)
 	}
 	return slices.Concat(p.list, engineWaits(s.Backends), queue.list)
-}
-
-func (p *problems) addFailures(total *accounting.Row) {
-	level := Warning
-	if float64(total.Failed) >= faultyShare*float64(total.Requests) {
-		level = Fault
-	}
-	if total.Failed > 0 {
-		p.add(level, "%d of %s failed in the last minute", total.Failed, plural(total.Requests, "request"))
-	}
 }
 
 // addGatewayWaits names the tenants that wait long, or the models where clients have no tenant.

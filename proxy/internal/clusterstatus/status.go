@@ -46,6 +46,8 @@ type Status struct {
 	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
 	// Discovery has the node's discovery sources.
 	Discovery []state.SourceStatus `json:"discovery,omitempty"`
+	// Unpaired has the models that can't be routed although backends are up, since those lack a prefill or a decode engine.
+	Unpaired []string `json:"unpaired_models,omitempty"`
 	// NotReady says which of its peers' backends the node lacks, if that keeps it from being ready.
 	NotReady string `json:"not_ready,omitempty"`
 }

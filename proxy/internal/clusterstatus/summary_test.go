@@ -63,6 +63,7 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 		"a few failures":               {func(s *Status) { s.Usage.Total.Failed = 9 }, "Warning: 9 of 1000 requests failed in the last minute"},
 		"many failures":                {func(s *Status) { s.Usage.Total.Failed = 10 }, "Fault: 10 of 1000 requests failed in the last minute"},
 		"an unhealthy backend":         {func(s *Status) { s.Backends[0].Health = "unhealthy" }, "Fault: 1 backend unhealthy: gpu-1"},
+		"half a pair":                  {func(s *Status) { s.Unpaired = []string{"m"} }, "Fault: 1 model without a pair of a prefill and a decode engine: m"},
 		"a finding":                    {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.SlowEngine}} }, "Warning: 1 finding: slow_engine"},
 		"a good trial":                 {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.BetterGroup}} }, well},
 		"sessions that take turns":     {func(s *Status) { s.Sessions.Models = []ModelSessions{{Model: "m", Waiting: 2}} }, well},

@@ -85,6 +85,8 @@ type Fleet struct {
 	Trials []Trial
 	// RefusedFiles are the flags whose files have changes that are not in force.
 	RefusedFiles []string
+	// RefusedByPeers has the same for each peer that has any.
+	RefusedByPeers map[string][]string
 	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
 	Differences map[string][]string
 	Node        string
@@ -162,19 +164,6 @@ func differingGroupModels(f *Fleet) (found []Finding) {
 		})
 	}
 	return found
-}
-
-// refusedFiles leaves the faults to the log. They quote the file, and status has more readers than that.
-func refusedFiles(f *Fleet) []Finding {
-	if len(f.RefusedFiles) == 0 {
-		return nil
-	}
-	return []Finding{{
-		Kind:    RefusedFile,
-		Problem: fmt.Sprintf("This node has refused what it last read from %s, wholly or in part.", listSome(f.RefusedFiles)),
-		Cost:    "What it refused is not in force, and a restart may fail.",
-		Advice:  "Correct the file. The node's log names each fault, or the setting that needs a restart.",
-	}}
 }
 
 // avoidAdvice has the advice for each reason of a backend.Avoidance that is a fault. A short context is none: a

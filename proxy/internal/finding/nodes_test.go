@@ -3,6 +3,8 @@ package finding
 import (
 	"strings"
 	"testing"
+
+	"kvca/proxy/internal/backendstats"
 )
 
 func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
@@ -12,5 +14,14 @@ func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
 	}
 	if strings.Contains(found[0].Cost, "revoked") || !strings.Contains(found[1].Cost, "revoked") {
 		t.Errorf("got %+v, want a word on revoked keys only where keys differ", found)
+	}
+}
+
+func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
+	stats := backendstats.NewTracker()
+	stats.SetPeers(map[string][]byte{"b": stats.Report("--keys-file"), "c": stats.Report(), "d": stats.Report("--keys-file")})
+	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused what they last read from --keys-file") {
+		t.Errorf("got %+v", found)
 	}
 }

@@ -22,7 +22,7 @@ func (a *API) health(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// readiness needs a backend that takes requests. It asks no engine.
+// readiness needs a model that can be routed. It asks no engine.
 func (a *API) readiness(w http.ResponseWriter, _ *http.Request) {
 	all, healthy := a.Pool.All(), 0
 	for _, b := range all {
@@ -37,6 +37,8 @@ func (a *API) readiness(w http.ResponseWriter, _ *http.Request) {
 		answer["reason"] = "the node is starting or draining"
 	case healthy == 0:
 		answer["reason"] = "no worker is healthy"
+	case !a.Pool.CanRoute():
+		answer["reason"] = "the healthy workers list no model, or lack their prefill or decode worker"
 	default:
 		answer["status"] = "ready"
 		status = http.StatusOK

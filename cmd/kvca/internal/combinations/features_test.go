@@ -248,6 +248,7 @@ var trafficFeatures = []feature{
 	{"stored-responses", 1, starts((*world).continueResponses)},
 	{"refusals", 2, starts((*world).sendMistakes)},
 	{"leavers", 2, func(s *scenario, d dice) { s.leaving = oneOf(d, 0.1, 0.4) }},
+	{"hopeless-clients", 1, starts((*world).sendHopeless)},
 	{"operator", 1, starts((*world).readAdminAPI)},
 }
 

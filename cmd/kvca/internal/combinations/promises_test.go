@@ -28,6 +28,7 @@ var (
 	promiseRights      = newPromise("engines get only what a tenant may send")
 	promisePayment     = newPromise("a tenant pays only for work")
 	promiseAccounts    = newPromise("the tokens by tenant add up to what the engines reported")
+	promiseSummary     = newPromise("the summary is not well while most requests get no whole answer")
 	promiseConcurrency = newPromise("a limit on concurrent requests holds")
 	promiseRequestRate = newPromise("a rate of requests holds")
 	promiseTokenRate   = newPromise("a rate of tokens holds")

@@ -99,6 +99,7 @@ func (w *world) play() {
 		running.Go(func() { a.run(w, newDice(a.seed, "")) })
 	}
 	running.Wait()
+	w.checkSummary()
 	w.checkRest()
 	w.checkFreshRequests()
 	w.checkRest()

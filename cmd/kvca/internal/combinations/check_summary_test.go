@@ -1,0 +1,55 @@
+package combinations
+
+import (
+	"encoding/json"
+	"net/http"
+	"time"
+)
+
+// sendHopeless sends more requests than all other clients, and none can be answered although the fleet is well.
+func (w *world) sendHopeless(d dice) {
+	spoil := oneOf(d,
+		func(r *request) { r.body, r.refusals = []byte(`{"model":"unheard-of"}`), []int{http.StatusNotFound} },
+		func(r *request) { r.body, r.refusals = r.body[:len(r.body)/2], []int{http.StatusBadRequest} },
+		func(r *request) { r.leaveAfter = 50 * time.Millisecond },
+	)
+	w.repeat(d, 200*time.Millisecond, func(d dice) {
+		r := w.newRequest(d)
+		r.setPrompt(d, chatAPI, []string{d.words(20)}, map[string]any{"max_tokens": 64})
+		spoil(r)
+		w.send(d, r)
+	})
+}
+
+// checkSummary wants no node to say that all is well if most requests of the last minute got no whole answer.
+func (w *world) checkSummary() {
+	const fewest = 10 // a few requests with a wrong key are no alarm
+	unanswered, all := w.countLastMinute()
+	if unanswered < fewest || 2*unanswered <= all {
+		return
+	}
+	for _, g := range w.running() {
+		var s struct{ Summary struct{ Level, Text string } }
+		_, answer := w.askAdmin(g, http.MethodGet, "/cluster/status", "")
+		w.must(json.Unmarshal(answer, &s))
+		w.expect(promiseSummary, s.Summary.Level != "well", "%d of %d requests got no whole answer, and %s says: %s", unanswered, all, g.name, s.Summary.Text)
+	}
+}
+
+// countLastMinute counts the requests that have ended at the running nodes. A node's minute has 50 to 60 s, so unanswered
+// has only those that it surely covers.
+func (w *world) countLastMinute() (unanswered, all int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, r := range w.requests {
+		age := w.now() - r.to
+		if r.gateway == nil || r.gateway.stopping || age > 61*time.Second {
+			continue
+		}
+		all++
+		if !r.succeeded && age > time.Second && age < 49*time.Second {
+			unanswered++
+		}
+	}
+	return unanswered, all
+}
