@@ -48,5 +48,7 @@ admin: 127.0.0.1:8081
 #access_log: /var/log/kvca/access.log
 
 max_index_bytes: 96MiB
-drain_delay: 5s
-drain_timeout: 60s
+
+# At a stop: the time for a load balancer to notice, and for the longest answer to end.
+drain_delay: 10s
+drain_timeout: 10m
