@@ -226,7 +226,7 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 		began := time.Now()
 		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Since(began) }), nil)
 	})
-	for _, c := range []struct{ tokens, first, later int }{{4000, 1, 1}, {20, 1, 24}} {
+	for _, c := range []struct{ tokens, first, later int }{{4000, 24, 1}, {20, 24, 24}} {
 		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *virtualFleet) {
 			usage := fmt.Sprintf(`{"usage":{"prompt_tokens":10,"completion_tokens":%d}}`, c.tokens)
 			f.add("e", delayed(2*time.Second, answers(200, "application/json", usage)))
@@ -237,7 +237,7 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 				if 24-refused != want {
 					f.Errorf("%d of 24 are admitted, want %d", 24-refused, want)
 				}
-				time.Sleep(10 * time.Second)
+				time.Sleep(100 * time.Second) // the debt of the first round is paid
 			}
 		}, withLimiter, withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
 	}

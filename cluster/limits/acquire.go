@@ -152,34 +152,6 @@ func (k *quotaKey) admitAsker(now time.Duration, g *quota.Grant) {
 	}
 }
 
-// decideDegraded decides without the owner, using an equal part of the limit.
-func (q *Quotas) decideDegraded(k *quotaKey, now time.Duration, tokens int64, why string) quota.Verdict {
-	k.degradedAt = now
-	q.metrics.degraded.WithLabelValues(why).Inc()
-	if v, overdrawn := k.share.Overdrawn(now); overdrawn {
-		return v
-	}
-	v := k.fallback.TakeShare(now, q.fallbackLimit(k), k.share.InUse(), tokens)
-	if v.OK {
-		k.usesFallback = true
-		k.share.Begin(now, tokens)
-	}
-	return v
-}
-
-// fallbackLimit is this node's equal part of the key's limit.
-func (q *Quotas) fallbackLimit(k *quotaKey) quota.Limit {
-	return k.share.Limit().Share(q.host.View().Size())
-}
-
-// endFallback makes what the key still owes for degraded decisions a debt to its owner.
-func (q *Quotas) endFallback(k *quotaKey, now time.Duration) {
-	if k.usesFallback {
-		k.usesFallback = false
-		k.share.AddDebt(k.fallback.TakeDebt(now, q.fallbackLimit(k)))
-	}
-}
-
 // handleGrant applies an owner's answer.
 func (q *Quotas) handleGrant(p *peer, r *wire.Reader) {
 	name, a := r.QuotaKey(), r.QuotaGrant()

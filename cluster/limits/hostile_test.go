@@ -190,8 +190,8 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 		}
 		n.now += time.Millisecond
 	}
-	if want := 5 * 50.0; !near(float64(admitted), want) {
-		t.Errorf("%d admitted in 5s, want about %v: half of the limit", admitted, want)
+	if want := 110 + 5*50.0; !near(float64(admitted), want) {
+		t.Errorf("%d admitted in 5s, want about %v: the burst, and half of the limit", admitted, want)
 	}
 	order := &ledger.Order{ID: ledger.ID{1}, ActiveBytes: 512, LoadScale: 1}
 	for i := range state.Slot(32) {

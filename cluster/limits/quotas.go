@@ -60,7 +60,9 @@ type quotaKey struct {
 	ownerState *quota.Owner       // set if this node owns the key
 	fallback   quota.LocalLimiter // used while the owner is unavailable
 	// usesFallback is set from a degraded decision until the owner answers again, or changes.
-	usesFallback bool
+	usesFallback  bool
+	fallbackSince time.Duration
+	atLimitUntil  time.Duration // see isAtLimit
 
 	waiting     []*waiter
 	askedAt     time.Duration // when the pending ask was sent
@@ -155,7 +157,7 @@ func (q *Quotas) updateOwner(k *quotaKey, v *cluster.View, now time.Duration) {
 		k.wake()
 	}
 	if own {
-		k.ownerState = quota.NewOwner(v.Since)
+		k.ownerState = k.newOwnerState(v.Since, now)
 		r := k.share.Report(quota.Amount{})
 		k.ownerState.ApplyReport(now, quota.Self, &r)
 	}
@@ -187,6 +189,9 @@ func (q *Quotas) Acquire(ctx context.Context, key string, l quota.Limit, tokens 
 	if !done {
 		v = q.askOwner(ctx, s, k, tokens)
 	}
+	if !v.OK {
+		k.atLimitUntil = now + v.RetryAfter + atLimitFor
+	}
 	s.trackBalance(k)
 	return v
 }
@@ -217,7 +222,7 @@ func (q *Quotas) Settle(key string, tokens int64) {
 	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, -maxQuotaTokens), maxQuotaTokens)
 		if k.usesFallback {
-			k.fallback.Settle(now, q.fallbackLimit(k), 0, tokens)
+			k.fallback.Settle(now, q.fallbackLimit(k, now), 0, tokens)
 			return false
 		}
 		k.share.Settle(now, tokens)
@@ -236,7 +241,7 @@ func (q *Quotas) Cancel(key string, tokens int64) {
 	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, 1), maxQuotaTokens)
 		if k.usesFallback {
-			k.fallback.Settle(now, q.fallbackLimit(k), 1, -tokens)
+			k.fallback.Settle(now, q.fallbackLimit(k, now), 1, -tokens)
 			return k.share.Release(now)
 		}
 		k.share.Cancel(now, tokens)

@@ -116,7 +116,7 @@ func (q *Quotas) sweep(s *quotaShard, v *cluster.View, now time.Duration) {
 		if k.ownerState != nil {
 			k.ownerState.ExpireClaims(now)
 		}
-		if now-k.usedAt >= quotaIdle && k.idle(now) && !k.fallback.Owes(now, q.fallbackLimit(k)) {
+		if now-k.usedAt >= quotaIdle && k.idle(now) && !k.fallback.Owes(now, q.fallbackLimit(k, now)) {
 			delete(s.keys, name)
 			q.count.Add(-1)
 		}

@@ -2,17 +2,14 @@ package tenant
 
 import (
 	"math/bits"
+	"slices"
 	"sync"
 )
 
 const (
-	// Until an answer has ended, one is expected to reach the client's limit, up to maxGuess tokens. Many
-	// clients name a limit that they never come near. Without a limit it is defaultGuess, a chat's reply.
-	defaultGuess = 300
-	maxGuess     = 4096
-	// newAnswerWeight is the weight of the latest answer in the mean.
-	newAnswerWeight = 0.25
-	// maxAnswerKinds bounds the means; at the bound they are all forgotten.
+	// recentAnswers is how many lengths are kept of each kind of answer.
+	recentAnswers = 4
+	// maxAnswerKinds bounds the kinds; at the bound they are all forgotten.
 	maxAnswerKinds = 1 << 16
 )
 
@@ -30,10 +27,10 @@ type answerKind struct {
 	limitBits     int
 }
 
-// answerLengths has the recent mean length of each kind of answer, in tokens of one choice.
+// answerLengths has the latest lengths of each kind of answer, in tokens of one choice.
 type answerLengths struct {
-	mu    sync.Mutex
-	means map[answerKind]float64
+	mu     sync.Mutex
+	recent map[answerKind][recentAnswers]int64
 }
 
 func (a Answer) kind(t *Tenant) answerKind {
@@ -43,23 +40,19 @@ func (a Answer) kind(t *Tenant) answerKind {
 // mayLimitTokens reports whether a limit on tokens may apply to the tenant.
 func (t *Tenant) mayLimitTokens() bool { return t.Limits.Tokens > 0 || len(t.PerModel) > 0 }
 
-// ExpectedTokens returns the output tokens to book for an answer, over all its choices. It is 0 for a tenant
-// without a limit on tokens.
+// ExpectedTokens returns the output tokens to book for an answer, over all its choices. A guess that is too high
+// refuses a tenant within its limit, while one that is too low only becomes a debt. So it is the shortest of the last
+// four answers of its kind, and 0 before there are four. It is 0 for a tenant without a limit on tokens.
 func (l *Limiter) ExpectedTokens(t *Tenant, a Answer) int64 {
 	if !t.mayLimitTokens() {
 		return 0
 	}
 	l.answers.mu.Lock()
-	mean, learned := l.answers.means[a.kind(t)]
+	recent := l.answers.recent[a.kind(t)]
 	l.answers.mu.Unlock()
-	tokens := int64(mean)
-	switch {
-	case a.MaxTokens > 0 && learned:
+	tokens := slices.Min(recent[:])
+	if a.MaxTokens > 0 {
 		tokens = min(tokens, a.MaxTokens)
-	case a.MaxTokens > 0:
-		tokens = min(maxGuess, a.MaxTokens)
-	case !learned:
-		tokens = defaultGuess
 	}
 	return tokens * max(a.Choices, 1)
 }
@@ -69,13 +62,13 @@ func (l *Limiter) LearnAnswer(t *Tenant, a Answer, tokens int64) {
 	if !t.mayLimitTokens() || tokens <= 0 {
 		return
 	}
-	kind, length := a.kind(t), float64(tokens)
 	l.answers.mu.Lock()
 	defer l.answers.mu.Unlock()
-	if mean, learned := l.answers.means[kind]; learned {
-		length = mean + newAnswerWeight*(length-mean)
-	} else if l.answers.means == nil || len(l.answers.means) >= maxAnswerKinds {
-		l.answers.means = make(map[answerKind]float64)
+	recent, known := l.answers.recent[a.kind(t)]
+	if !known && (l.answers.recent == nil || len(l.answers.recent) >= maxAnswerKinds) {
+		l.answers.recent = make(map[answerKind][recentAnswers]int64)
 	}
-	l.answers.means[kind] = length
+	copy(recent[1:], recent[:])
+	recent[0] = tokens
+	l.answers.recent[a.kind(t)] = recent
 }

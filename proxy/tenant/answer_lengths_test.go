@@ -7,16 +7,18 @@ import (
 
 func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
 	l, job := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "job", Limits: Limits{Tokens: 1000}}
-	l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 32_000}, 200)
-	l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 32_000}, 600)
-	l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 15}, 15)
+	for _, tokens := range []int64{20, 600, 300, 30_000, 900} {
+		l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 32_000}, tokens)
+		l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 15}, 15)
+	}
+	l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 4000}, 4000)
 	for answer, want := range map[Answer]int64{
 		{Model: "m", MaxTokens: 32_000}:             300,
 		{Model: "m", MaxTokens: 32_000, Choices: 8}: 2400,
 		{Model: "m", MaxTokens: 10}:                 10,
-		{Model: "m", MaxTokens: 4000}:               4000,
-		{Model: "other", MaxTokens: 32_000}:         maxGuess,
-		{Model: "m"}:                                defaultGuess,
+		{Model: "m", MaxTokens: 4000}:               0,
+		{Model: "other", MaxTokens: 32_000}:         0,
+		{Model: "m"}:                                0,
 	} {
 		if got := l.ExpectedTokens(job, answer); got != want {
 			t.Errorf("%+v is expected to have %d tokens, want %d", answer, got, want)

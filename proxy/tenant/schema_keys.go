@@ -69,7 +69,7 @@ func (r *parsedFile) key(n document.Value, p position) *key {
 			"hash":    take(""),
 			"sha256":  take(hashPrefix),
 			"expires": r.scalar(wantExpiry, k.setExpiry),
-			"note":    r.scalar(wantNote, k.setNote),
+			"note":    optional(r.scalar(wantNote, k.setNote)),
 		})
 		r.secret = false
 		if hashes == 0 {

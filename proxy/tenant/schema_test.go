@@ -317,3 +317,9 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestKeyWithAnEmptyNoteIsValid(t *testing.T) {
+	if s := mustRead(t, "tenants:\n- name: a\n  keys:\n  - hash: "+someHash(1)+"\n    note:\n"); len(s.keys) != 1 {
+		t.Errorf("%d keys, want 1", len(s.keys))
+	}
+}

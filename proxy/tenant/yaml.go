@@ -150,6 +150,15 @@ func (f *decoder) scalar(want string, take func(text string) error) decodeFunc {
 	}
 }
 
+// optional returns take for a key that may stand without a value.
+func optional(take decodeFunc) decodeFunc {
+	return func(n document.Value, p position) {
+		if n.Kind != document.Nothing {
+			take(n, p)
+		}
+	}
+}
+
 // noting returns take, but also stores where the value stands.
 func noting(at *position, take decodeFunc) decodeFunc {
 	return func(n document.Value, p position) {

@@ -35,6 +35,9 @@
 // slots (at least one). Asks are numbered: if a report predates the last grant, that grant is added
 // to it, and a grant that arrives after a newer ask carries no slots.
 //
+// That caution is for a key that is at its limit. For any other, the caller lifts it with Owner.Fill and
+// Owner.FinishLearning.
+//
 // # Limits that differ
 //
 // While a keys file is rolled out, nodes may have different limits. The owner uses its own node's

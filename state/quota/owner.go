@@ -30,6 +30,7 @@ type Owner struct {
 
 	requests, tokens bucket
 	claims           []claim
+	startsFull       bool // see Fill
 	// owed is a debt that was reported at owedAt, before any ask had told the limit.
 	owed   int64
 	owedAt time.Duration
@@ -60,6 +61,9 @@ type claim struct {
 func NewOwner(since time.Duration) *Owner {
 	return &Owner{requests: bucket{at: since}, tokens: bucket{at: since}, learning: true, leeway: -1}
 }
+
+// Fill makes the buckets full, as those of an idle key, when the next ask tells their size.
+func (o *Owner) Fill() { o.startsFull = true }
 
 // claim returns the holder's claim, creating it if needed. The pointer is valid until the next
 // call.
@@ -93,6 +97,11 @@ func (o *Owner) adoptLimit(now time.Duration, holder uint8, l Limit) {
 		if o.learning {
 			o.leeway = max(l.Concurrent/16, 1)
 		}
+	}
+	if o.startsFull {
+		o.startsFull = false
+		o.requests.level = l.capacity(l.Requests)
+		o.tokens.level = l.capacity(l.Tokens)
 	}
 	if o.owed > 0 {
 		o.fill(o.owedAt)

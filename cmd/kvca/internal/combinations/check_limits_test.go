@@ -135,6 +135,7 @@ func (w *world) peak(counts func(*request, *visit) bool) (most int, at time.Dura
 
 func (w *world) checkLimits() {
 	for _, t := range w.tenants {
+		w.checkModest(t)
 		w.checkConcurrency(t, "", t.Limits.Concurrent)
 		for model, l := range t.PerModel {
 			w.checkConcurrency(t, model, l.Concurrent)
@@ -173,8 +174,8 @@ func (w *world) abortedBeforeOutput(r *request) bool {
 	return r.api != nil && r.api.generates && !answerText.Match(r.answer) && w.hadIncident("", r.widened(onItsWay, 0), aborting)
 }
 
-// checkRate compares each stretch of a tenant's served requests with a rate. It holds within 5 %, beside a second's
-// burst, a request by which each node may overdraw its part, and one more as a margin.
+// checkRate compares each stretch of a tenant's served requests with a rate. It holds within 5 %, beside the
+// burst, another if a node changed, a request by which each node may overdraw its part, and one more as a margin.
 func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*request) float64) {
 	served := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool {
 		return r.tenant != t || !r.succeeded || w.nodeChanged(r.span) || w.abortedBeforeOutput(r)
@@ -192,7 +193,11 @@ func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*requ
 		used := 0.0
 		for _, last := range served[i:] {
 			used += use(last)
-			limit := 1.05*rate*((last.from-first.from).Seconds()+1) + float64(w.nodes+1)*largest
+			burst := 1.05*rate*t.Limits.burst() + float64(w.nodes+1)*largest
+			if w.nodeChanged(span{first.from, last.from}) {
+				burst *= 2
+			}
+			limit := 1.05*rate*(last.from-first.from).Seconds() + burst
 			if used/limit > worstUse/worstLimit {
 				worstUse, worstLimit, worst = used, limit, span{first.from, last.from}
 			}

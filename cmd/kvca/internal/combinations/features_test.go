@@ -218,6 +218,7 @@ var tenantFeatures = []feature{
 			t.Limits.Tokens = oneOf(d, 20.0, 2000, 100000) // at 20, one prompt is a debt of minutes
 		}
 	}},
+	{"modest-tenant", 2, drawModestTenant},
 	{"request-limits", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.Requests = oneOf(d, 1.0, 4) }},
 	{"concurrency-limits", 1, func(s *scenario, d dice) {
 		tenants := s.withTenants()

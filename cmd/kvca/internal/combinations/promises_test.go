@@ -30,6 +30,7 @@ var (
 	promiseAccounts    = newPromise("the tokens by tenant add up to what the engines reported")
 	promiseSummary     = newPromise("the summary is not well while most requests get no whole answer")
 	promiseConcurrency = newPromise("a limit on concurrent requests holds")
+	promiseModest      = newPromise("a tenant under half of its rates and its burst is not refused while nodes change")
 	promiseRequestRate = newPromise("a rate of requests holds")
 	promiseTokenRate   = newPromise("a rate of tokens holds")
 	promisePeak        = newPromise("a burst takes no more than the slots for each node")

@@ -93,7 +93,7 @@ func (w *world) play() {
 	}
 	w.awaitReady()
 	checkBodyBudget := w.watchBodyBudget()
-	time.Sleep(spreadTime) // the tenants' budgets start empty in a new cluster
+	time.Sleep(spreadTime) // all nodes hear of each other's backends
 	var running sync.WaitGroup
 	for _, a := range w.activities {
 		running.Go(func() { a.run(w, newDice(a.seed, "")) })
