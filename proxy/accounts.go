@@ -15,11 +15,11 @@ type UsageOverview = accounting.Overview
 type UsageRow = accounting.Row
 
 // UsageReport encodes what this node's tenants have used in the last minute, for its peers' AdminConfig.AskUsage.
-func (p *Proxy) UsageReport() []byte { return p.accounts.Report() }
+func (p *Proxy) UsageReport() []byte { return p.env.accounts.Report() }
 
 func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
 	var errs []error
-	for _, c := range p.accounts.Collectors(accounting.Expected{Tenants: func() []string { return p.roster().Names() }, Pairs: p.expectedPairs}) {
+	for _, c := range p.env.accounts.Collectors(accounting.Expected{Tenants: func() []string { return p.env.roster().Names() }, Pairs: p.expectedPairs}) {
 		errs = append(errs, reg.Register(c))
 	}
 	return errors.Join(errs...)
@@ -27,7 +27,7 @@ func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
 
 // expectedPairs returns each tenant with each model that it may use, or nothing if they may be more than most.
 func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
-	roster, models := p.roster(), p.pool.Models()
+	roster, models := p.env.roster(), p.env.Pool.Models()
 	tenants := roster.Names()
 	if roster == nil {
 		tenants = []string{accounting.NoTenant}
@@ -35,10 +35,9 @@ func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
 	if len(tenants)*len(models) > most {
 		return nil
 	}
-	resolver := modelResolver{pool: p.pool, cfg: p.config()}
 	for _, name := range tenants {
 		for _, model := range models {
-			if t := roster.Named(name); t == nil || resolver.allows(t, model) {
+			if t := roster.Named(name); t == nil || p.env.allows(t, model) {
 				pairs = append(pairs, accounting.Pair{Tenant: name, Model: model})
 			}
 		}
@@ -48,6 +47,6 @@ func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
 
 // forgetAccounts frees the series of tenants and models that are gone.
 func (p *Proxy) forgetAccounts() {
-	roster := p.roster()
-	p.accounts.Forget(func(name string) bool { return roster == nil || roster.Named(name) != nil }, p.Knows)
+	roster := p.env.roster()
+	p.env.accounts.Forget(func(name string) bool { return roster == nil || roster.Named(name) != nil }, p.Knows)
 }

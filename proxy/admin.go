@@ -52,15 +52,15 @@ func NewAdmin(c AdminConfig) http.Handler {
 	p := c.Proxy
 	if c.Cluster == nil {
 		self := state.Member{Name: p.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}
-		c.Cluster = &singleNode{self: self, pool: p.pool}
+		c.Cluster = &singleNode{self: self, pool: p.env.Pool}
 	}
 	handler := (&admin.API{
-		Pool: p.pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
-		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, InForce: c.InForce, Logger: p.services.Logger,
+		Pool: p.env.Pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
+		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, InForce: c.InForce, Logger: p.env.Logger,
 		Ready: c.Ready, Status: c.serveStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	handler = p.guardHandler(handler)
-	p.admin.Store(&handler)
+	p.local.setAdmin(handler)
 	return handler
 }
 

@@ -31,11 +31,15 @@ type singleNode struct {
 	pool *backend.Pool
 }
 
-func (a *singleNode) Ready() bool                { return true }
-func (a *singleNode) Drained(string, bool)       {}
+func (a *singleNode) Ready() bool { return true }
+
+func (a *singleNode) Drained(string, bool) {}
+
 func (a *singleNode) Added(backend.Config) error { return nil }
-func (a *singleNode) Limits(int) []quota.Status  { return nil }
-func (a *singleNode) Removed(string)             {}
+
+func (a *singleNode) Limits(int) []quota.Status { return nil }
+
+func (a *singleNode) Removed(string) {}
 
 func (a *singleNode) Status() state.ClusterStatus {
 	self := a.self

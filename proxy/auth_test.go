@@ -198,7 +198,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 		})
 	}
 	for path, e := range g.proxy.config().endpoints {
-		if e.local != nil || e.socket || e.anyBackend {
+		if e.local != notLocal || e.socket || e.anyBackend {
 			continue
 		}
 		for _, body := range []string{

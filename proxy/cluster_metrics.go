@@ -15,8 +15,8 @@ func (p *Proxy) RegisterCluster(reg prometheus.Registerer, c Cluster) error {
 	}
 	t := collect.Rows(func() (rows []row) {
 		status := c.Status()
-		for _, facts := range p.pool.All() {
-			if b := p.pool.Of(facts); b != nil { // else removed meanwhile
+		for _, facts := range p.env.Pool.All() {
+			if b := p.env.Pool.Of(facts); b != nil { // else removed meanwhile
 				rows = append(rows, row{facts.ID, b.Health(), &status})
 			}
 		}

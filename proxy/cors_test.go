@@ -91,7 +91,7 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 		io.WriteString(w, lastOnes)
 	}))
 	s := httptest.NewUnstartedServer(nil)
-	s.Config = NewHTTPServer(g.proxy, g.proxy.services.Logger)
+	s.Config = NewHTTPServer(g.proxy, g.proxy.env.Logger)
 	s.Listener = listen.NewListener(s.Listener, listen.Config{TLS: certified(t)})
 	s.Start()
 	t.Cleanup(s.Close)

@@ -4,14 +4,15 @@ import (
 	"context"
 	"time"
 
-	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
-	"kvca/proxy/observe"
+	"kvca/proxy/internal/trial"
 	"kvca/proxy/timing"
-	"kvca/router"
 	"kvca/state/blockmap"
 )
+
+// TrialResult is how a group has done since the shares were set, over the whole cluster.
+type TrialResult = trial.Result
 
 // Finding is one thing that is wrong with the fleet: what, where, what it costs and what to do.
 type Finding = finding.Finding
@@ -26,16 +27,6 @@ const (
 	reportBytesPerSecond = 100 << 10
 	maxDiagnosePause     = 20 * time.Second
 )
-
-// countForBackend adds a finished request to the figures of its backend.
-func (x *admission) countForBackend(r *observe.Record) {
-	answered := x.end == attempt.Whole
-	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
-	if reached && r.Decision != nil && !x.unknownSource && x.routing.request.Work != router.WorkNone {
-		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: answered, Empty: x.answeredEmpty, LostTokens: x.routing.lostTokens})
-		x.p.countForTrial(&x.routing, r, x.ticket.Backend, x.writingSince)
-	}
-}
 
 // BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
 func (p *Proxy) BackendReport() []byte { return p.backendStats.Report(p.statusNotes().RefusedFiles...) }
@@ -54,10 +45,10 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 			}
 			pause = min(diagnoseEvery+time.Duration(bytes/reportBytesPerSecond)*time.Second, maxDiagnosePause)
 		}
-		p.backendStats.Forget(func(id string) bool { return p.pool.Get(id) == nil })
+		p.backendStats.Forget(func(id string) bool { return p.env.Pool.Get(id) == nil })
 		p.backendStats.Trials.SetGroups(p.statusSources().GroupsOfModels())
 		p.forgetAccounts()
-		log.Write(p.services.Logger, p.currentFindings(m), time.Now())
+		log.Write(p.env.Logger, p.currentFindings(m), time.Now())
 	}
 }
 

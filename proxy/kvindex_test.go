@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"go/build"
@@ -418,4 +419,25 @@ func TestTheProxyReachesTokensAndEventsOnlyThroughKVLookup(t *testing.T) {
 			t.Errorf("package proxy imports %s", imported)
 		}
 	}
+}
+
+// askedModels is a KV index that only notes the models which it is asked about.
+type askedModels []string
+
+func (a *askedModels) Lookup(_ context.Context, p kvlookup.Prompt, _ *router.Request) *kvlookup.Query {
+	*a = append(*a, p.Parsed.Model)
+	return nil
+}
+
+func TestIndexIsAskedOnceForEachModelOfARequest(t *testing.T) {
+	asked := new(askedModels)
+	inVirtualFleet(t, "a fallback after 429", func(f *virtualFleet) {
+		f.add("a", status(429))
+		f.add("b", status(429))
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
+		if got := strings.Join(*asked, " "); got != "m small" {
+			f.Errorf("the index was asked about %q, want m and small", got)
+		}
+	}, withFallback, with(func(c *rigConfig) { c.KVIndex = asked }))
 }

@@ -144,7 +144,7 @@ func (k *keyed) Find(h http.Header) (*tenant.Tenant, error) {
 
 func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
 	g, _ := newFallbackRig(t)
-	g.proxy.services.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
+	g.proxy.env.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
 	g.engines[0].answer(status(503))
 	if text := g.expect(503, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer k"); !strings.Contains(text, "engine says 503") {
 		t.Errorf("answer %s", text)

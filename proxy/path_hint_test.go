@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"strings"
 	"testing"
 )
@@ -32,24 +31,6 @@ func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
 	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{VideoJobsPath} }))
 	if text := g.expect(404, VideoJobsPath+"/video_1/content", ""); !strings.Contains(text, "Video jobs can't") {
 		t.Error(text)
-	}
-}
-
-func TestPathThatCanNeverMatchIsReported(t *testing.T) {
-	for path, word := range map[string]string{
-		"v1/x": "not a path", "/x?y=1": "not a path", "/x#y": "not a path", "/x y": "not a path", "": "not a path",
-		"/v1/videos/*": "pattern", "/v1/videos/{id}": "pattern", "/v1/videos/:id": "pattern", "/v1/videos/<id>": "pattern",
-		"/a%2Fb": "encoded", "/healthz": "own health check", "/readyz": "own health check",
-		"/v1/models": "gateway itself", "/finish_session": "", "/health": "", "/v1/models/m:predict": "", "/v1/videos/sync": "",
-	} {
-		cfg := DefaultConfig()
-		cfg.Paths = []string{path}
-		if refused := cfg.Validate() != nil; refused != (word == "not a path") {
-			t.Errorf("%q: refused %t", path, refused)
-		}
-		if err := cmp.Or(CheckPath(path), CheckPathEffect(path)); (err == nil) != (word == "") || err != nil && !strings.Contains(err.Error(), word) {
-			t.Errorf("%q: %v, want %q", path, err, word)
-		}
 	}
 }
 

@@ -236,7 +236,7 @@ func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 					f.Error("the refusing engine got bytes that the client did not send")
 				}
 				time.Sleep(10 * time.Second)
-				if open, held := e.open.Load(), f.proxy.budget.used.Load(); open > 1 || held > 0 {
+				if open, held := e.open.Load(), f.proxy.intake.bodyBytes(); open > 1 || held > 0 {
 					f.Errorf("during the stream: %d connections, want that of the probes; %d bytes of bodies", open, held)
 				}
 				f.want(<-done, 200, api.ending)

@@ -3,7 +3,6 @@ package proxy
 import (
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -21,23 +20,44 @@ func (f *virtualFleet) wantPanics(want int) {
 	f.Helper()
 	synctest.Wait()
 	logged := strings.Count(f.log.String(), `level=ERROR msg="request panicked"`)
-	if counted := testutil.ToFloat64(f.proxy.metrics.panics); logged != want || int(counted) != want {
+	if counted := testutil.ToFloat64(f.proxy.env.metrics.panics); logged != want || int(counted) != want {
 		f.Errorf("%d panics were logged and %v counted, want %d", logged, counted, want)
 	}
 	f.log.b.Reset()
 }
 
+type panickingPurse struct{ *purse }
+
+func (panickingPurse) Settle(string, int64) { panic("boom") }
+
 func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
-	whole := modelReleases
-	defer func() { modelReleases = whole }()
-	modelReleases = slices.Insert(slices.Clone(whole), 0, func(*admission) { panic("boom") })
-	atBothDoors(t, "before all others", func(f *virtualFleet) {
+	p := panickingPurse{newPurse()}
+	atBothDoors(t, "the call's first", func(f *virtualFleet) {
 		f.add("a", chatAnswer)
 		for range 2 {
-			f.want(f.ask(chatPath, chat("hi")), 200, "fine")
+			f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 200, "fine")
 		}
 		f.wantPanics(2)
-	}, withQueue(1))
+		if _, under := p.spent("a"); under != 0 {
+			f.Errorf("%d requests still count toward the tenant's limit", under)
+		}
+	}, withQueue(1), with(func(c *rigConfig) {
+		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
+		c.Limiter = tenant.NewLimiter(p, nil)
+	}))
+	inVirtualFleet(t, "the model's first", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		x := f.admit("POST "+chatPath, "", chat("hi"))
+		g := f.book(x)
+		g.ticket.Close()
+		g.ticket = nil
+		x.close()
+		f.wantPanics(1)
+		time.Sleep(2 * time.Minute)
+		if demand := f.pool.Demands()["m"]; demand != 0 || x.model.prompt.hasher != nil {
+			f.Errorf("the model's demand is %d; the hasher is held: %t", demand, x.model.prompt.hasher != nil)
+		}
+	})
 }
 
 type panickingObserver struct{}

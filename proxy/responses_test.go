@@ -38,7 +38,7 @@ func (g *rig) keepers() {
 
 // secondNode is another gateway in front of the same backends, which has seen nothing.
 func (g *rig) secondNode() *httptest.Server {
-	services := g.proxy.services
+	services := g.proxy.env.Services
 	services.Registerer = nil
 	p, err := New(g.proxy.config().Config, services)
 	if err != nil {

@@ -231,10 +231,10 @@ func (g *rig) atRest() {
 	if n := g.blocks.Stats().Tentative; n != 0 {
 		g.Errorf("%d tentative locations leaked", n)
 	}
-	if q := g.proxy.services.Queue; q != nil && len(q.Usage()) > 0 {
+	if q := g.proxy.env.Queue; q != nil && len(q.Usage()) > 0 {
 		g.Errorf("leases leaked: %v", q.Usage())
 	}
-	if used := g.proxy.budget.used.Load(); used != 0 {
+	if used := g.proxy.intake.bodyBytes(); used != 0 {
 		g.Errorf("%d bytes of the body budget leaked", used)
 	}
 	if text := g.log.String(); strings.Contains(text, "level=ERROR") {

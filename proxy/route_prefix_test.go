@@ -13,7 +13,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 		plane.RoutePrefix = routePrefix
 		f.add("a", repeatsRequest)
 		for path, e := range f.proxy.config().endpoints {
-			if e.local == nil && e.methods[0] == http.MethodPost {
+			if e.local == notLocal && e.methods[0] == http.MethodPost {
 				r := f.ask(routePrefix+path+"?q=1", `{"model":"m","messages":[],"prompt":"hi","input":"hi","inputs":"hi","token_ids":[1]}`)
 				if !r.has(200) || r.text[:len(path)+5] != path+"?q=1 " {
 					f.Errorf("%s: %v", path, r)

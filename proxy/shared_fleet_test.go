@@ -135,7 +135,7 @@ func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
 	inVirtualFleet(t, "stored responses", func(f *virtualFleet) {
 		f.add("a", delayed(answerTime, chatAnswer))
 		c := f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
-		f.proxy.responses.Put("resp_1", "c", "job")
+		f.proxy.env.responses.Put("resp_1", "c", "job")
 		var pending []<-chan reply
 		for range 3 {
 			pending = append(pending, f.begin("/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_1"}`, "Authorization", "job"))

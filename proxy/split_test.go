@@ -346,7 +346,7 @@ func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
 	if d := g.explain(aboutCaches); d.Backend != "e0" || d.Prefill != "e2" {
 		t.Errorf("explained as %+v", d)
 	}
-	got := g.proxy.services.KVIndex.(*kvlookup.Client).Predictions(g.pool.All())
+	got := g.proxy.env.KVIndex.(*kvlookup.Client).Predictions(g.pool.All())
 	if len(got) != 1 || got["e2"] != (kvlookup.Predictions{Predicted: 64, Reported: 64, Answers: 1}) {
 		t.Errorf("predictions: %+v", got)
 	}
@@ -388,7 +388,7 @@ func TestRetryOfASplitRequestWaitsForASlot(t *testing.T) {
 			clients.Go(func() { send(1) })
 			<-first
 			clients.Go(func() { send(2) })
-			g.await("the retry waits", func() bool { return g.proxy.services.Queue.WaitingAll() == 1 })
+			g.await("the retry waits", func() bool { return g.proxy.env.Queue.WaitingAll() == 1 })
 		})
 	}
 }

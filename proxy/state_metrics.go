@@ -49,7 +49,7 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 	reserved.Counter("kvca_reservations_granted_total", "Reservations booked by this node as the backend's owner, for its own requests and its peers'.",
 		func(c ledger.Counters) float64 { return float64(c.Granted + c.ForPeers) })
 
-	loads := collect.Rows(p.pool.All, func(b *router.Backend) []string { return []string{b.ID} }, "backend")
+	loads := collect.Rows(p.env.Pool.All, func(b *router.Backend) []string { return []string{b.ID} }, "backend")
 	loads.Gauge("kvca_backend_active_requests", "Unfinished requests that all nodes have reserved on the backend, as far as this node knows.",
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Active) })
 	loads.Gauge("kvca_backend_own_requests", "Unfinished requests that this node has reserved on the backend; sum it over nodes.",
@@ -61,4 +61,16 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		reg.Register(clusterstatus.SessionsCollector(p.statusSources)), reg.Register(p.backendStats.Collector()), reg.Register(findings),
 		reg.Register(p.backendStats.GroupCollector()), reg.Register(clusterstatus.GroupsCollector(p.statusSources)), reg.Register(p.engineStateCollector()),
 		p.registerAccounts(reg))
+}
+
+func (p *Proxy) demandCollector() prometheus.Collector {
+	table := collect.One(p.env.Pool.Demands)
+	table.GaugeVec("kvca_model_demand_requests",
+		"This node's requests for the model that wait or are being answered; at least 1 for a minute after any request, even a refused one. Scale engines by its sum over the nodes.", "model",
+		func(demands map[string]int64, emit collect.Emit) {
+			for model, requests := range demands {
+				emit(model, float64(requests))
+			}
+		})
+	return table
 }

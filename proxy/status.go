@@ -37,19 +37,19 @@ func (p *Proxy) Sessions() SessionsStatus { return p.statusSources().Sessions() 
 func (p *Proxy) statusSources() *clusterstatus.Sources {
 	cfg := p.config()
 	return &clusterstatus.Sources{
-		Pool: p.pool, Router: p.router, Turns: p.turns, Stats: p.backendStats, Queue: p.services.Queue, Roster: p.roster(),
+		Pool: p.env.Pool, Router: p.env.Router, Turns: p.env.turns, Stats: p.backendStats, Queue: p.env.Queue, Roster: p.env.roster(),
 		MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.shares(),
 		DefaultClass: defaultClass, OverloadAdvice: p.overloadAdvice,
 	}
 }
 
 func (p *Proxy) statusNotes() clusterstatus.Notes {
-	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.engineState.Losses(), PrefixChanges: p.prefixChanges.list(), Suspects: p.crashes.Confirmed()}
-	if p.services.RefusedFiles != nil {
-		notes.RefusedFiles = p.services.RefusedFiles()
+	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.local.engineState.Losses(), PrefixChanges: p.prompts.prefixChanges.list(), Suspects: p.retries.crashes.Confirmed()}
+	if p.env.RefusedFiles != nil {
+		notes.RefusedFiles = p.env.RefusedFiles()
 	}
-	if p.services.Differences != nil {
-		notes.Differences = p.services.Differences()
+	if p.env.Differences != nil {
+		notes.Differences = p.env.Differences()
 	}
 	return notes
 }
@@ -60,7 +60,7 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
 		reports = c.AskUsage(r.Context())
 	}
 	p, s := c.Proxy, c.nodeStatus()
-	s.Usage = p.accounts.Overview(reports)
+	s.Usage = p.env.accounts.Overview(reports)
 	s.Index = c.KVIndex.Status()
 	s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
 	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes()})

@@ -54,7 +54,7 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 
 // places are those that are taken among the WebSockets.
 func (g *rig) places() int {
-	return g.proxy.sockets.Slots()
+	return g.proxy.intake.sockets.Slots()
 }
 
 // accepted is one WebSocket as an engine sees it.

@@ -25,17 +25,32 @@ func inBothDoors(t *testing.T, name string, test func(f *virtualFleet), options 
 	behindDataPlane(t, "picker/"+name, func(f *virtualFleet, _ *dataPlane) { test(f) }, options...)
 }
 
-// admit admits a request such as "POST /tokenize". The caller closes it.
-func (f *virtualFleet) admit(line, contentType, body string) *admission {
-	f.Helper()
+// open opens a request such as "POST /tokenize". The caller closes it.
+func (f *virtualFleet) open(line, contentType, body string) *request {
 	method, path, _ := strings.Cut(line, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", cmp.Or(contentType, "application/json"))
-	x := new(admission)
-	x.open(f.proxy, client{r: r, header: make(http.Header), upload: http.NewResponseController(httptest.NewRecorder())})
+	x := new(request)
+	x.open(&f.proxy.stages, f.proxy.config(), arrival{request: r, responseHeader: make(http.Header), upload: http.NewResponseController(httptest.NewRecorder())})
+	return x
+}
+
+// admit is open, and also reads the prompt.
+func (f *virtualFleet) admit(line, contentType, body string) *request {
+	f.Helper()
+	x := f.open(line, contentType, body)
 	_, err := x.admit()
 	f.must(err)
 	return x
+}
+
+// book books a backend for an admitted request.
+func (f *virtualFleet) book(x *request) *grant {
+	f.Helper()
+	x.model.booker.open(&x.model.prompt, &x.past)
+	g, err := x.model.booker.book(f.Context(), &x.wait)
+	f.must(err)
+	return g
 }
 
 var withCustomPath = with(func(c *rigConfig) { c.Paths = []string{"/custom"} })
@@ -48,7 +63,7 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 	}
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		f.add("a", chatAnswer)
-		f.proxy.responses.Put("resp_1", "a", "")
+		f.proxy.env.responses.Put("resp_1", "a", "")
 		for _, c := range []struct {
 			line, members string
 			want          work
@@ -69,7 +84,7 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 			{"GET /custom", ``, work{kind: router.WorkNone}},
 		} {
 			x := f.admit(c.line, "", `{"model":"m"`+c.members+`}`)
-			q := x.routing.request
+			q := x.model.prompt.request
 			x.close()
 			if got := (work{q.Work, !q.Unstreamed, q.PartialPrompt, q.MaxOutputTokens}); got != c.want {
 				f.Errorf("%s %s: got %+v, want %+v", c.line, c.members, got, c.want)
@@ -101,7 +116,7 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 			{"/custom", "audio/wav", data, 2048},
 		} {
 			x := f.admit("POST "+c.path, c.contentType, c.body)
-			q, tokens := x.routing.request, x.routing.estimateTokens()
+			q, tokens := x.model.prompt.request, x.model.prompt.estimateTokens()
 			x.close()
 			if !q.Media || tokens < c.tokens || tokens > c.tokens+30 || q.Unstreamed == (c.contentType == formType) {
 				f.Errorf("%s: media %v, unstreamed %v, %d tokens; want about %d", c.path, q.Media, q.Unstreamed, tokens, c.tokens)
@@ -120,17 +135,18 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 			want         int64
 		}{{chatPath, "stop", io.EOF, 40}, {chatPath, "abort", io.EOF, 0}, {chatPath, "stop", io.ErrUnexpectedEOF, 0}, {"/v1/score", "stop", io.EOF, 0}} {
 			x := f.admit("POST "+c.path, "", `{"model":"m","n":2}`)
-			f.must(x.route(f.Context(), nil))
+			x.try.open(f.proxy.feedback.newReporter(&x.model.prompt, f.book(x), &x.past))
 			body := io.MultiReader(strings.NewReader(fmt.Sprintf(counted, c.reason)), iotest.ErrReader(c.end))
-			o := attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
-			o.Answer = answer.NewReader(o.Response, x.client.endpoint.api(), nil)
-			x.noteHeaders(&o.Answer.Scanner)
+			o := &x.try.outcome
+			*o = attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
+			o.Answer = answer.NewReader(o.Response, x.call.client.endpoint.api(), nil)
+			x.try.feedback.noteHeaders(&o.Answer.Scanner)
 			for o.Answer.Err == nil {
 				o.Answer.Next()
 			}
-			x.finishAnswer(&o, nil)
+			x.try.finishAnswer(nil)
 			o.Close()
-			got := reflect.ValueOf(x.ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
+			got := reflect.ValueOf(x.try.grant.ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
 			x.close()
 			if got != c.want {
 				f.Errorf("%s, ended by %s and %v: %d tokens, want %d", c.path, c.reason, c.end, got, c.want)

@@ -30,7 +30,7 @@ func (b *Book) Open(e *Entry, tenant, model string) {
 // BeginWait counts the request as waiting in the gateway, until EndWait.
 func (e *Entry) BeginWait() {
 	if e.book != nil {
-		e.waitsSince.Store(max(int64(time.Since(e.book.started)), 1))
+		e.waitsSince.CompareAndSwap(0, max(int64(time.Since(e.book.started)), 1))
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 // leg is one of the two requests that a split request is sent as. It refers to nothing that the
-// host changes, so any one goroutine may send it.
+// request's goroutine changes, so any one goroutine may send it.
 type leg struct {
 	attempt.Request
 	ticket  *router.Ticket
@@ -37,7 +37,7 @@ func (s *Splitter) newLeg(ticket *router.Ticket, out attempt.Request, id string)
 	l.Header["X-Request-Id"] = []string{id}
 	switch {
 	case s.request.Span == nil:
-	case ticket == s.host.Ticket():
+	case ticket == s.ticket:
 		s.request.Span.Attempt(ticket.Backend.ID, l.Header)
 	default:
 		l.endSpan = s.request.Span.Prefill(ticket.Backend.ID, l.Header)
@@ -68,7 +68,6 @@ func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 	o := l.post(ctx)
 	o.DecodeLeg = true
-	o.Unfit = o.Response != nil && s.host.NoteRefusal(&o)
 	o.EndSpan(s.request.Span)
 	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.Status() != http.StatusInternalServerError {
 		l.reportFailure(ctx, &o)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/proxy/internal/attempt"
 	"kvca/proxy/timing"
 
 	"kvca/proxy/internal/panics"
@@ -37,16 +36,6 @@ func (s *Splitter) watchPusher(parent context.Context, t *transfer) (ctx context
 		}
 	})
 	return ctx, func() { endWatch(); watcher.Wait() }
-}
-
-// noteFallback keeps the answer to the plain request that follows a lost transfer, for confirmLoss.
-func (s *Splitter) noteFallback(plain *attempt.Outcome) {
-	if s.suspect != nil && plain.Status()/100 == 2 {
-		s.host.AwaitOutput(plain)
-		if plain.Err == nil {
-			s.fallback = plain.Answer
-		}
-	}
 }
 
 // confirmLoss blames the suspect if the plain request has succeeded. Otherwise the fault may be the

@@ -49,14 +49,14 @@ func NewService(pool *backend.Pool, log *slog.Logger, reg prometheus.Registerer)
 
 // count records the result of an attempt. Clients notice few failures, so their cause is logged.
 func (s *Splitter) count(protocol string, result splitResult, cause error) {
-	if cause != nil && s.host.Cancelled() {
+	if cause != nil && s.client.Err() != nil {
 		result, cause = splitCancelled, nil
 	}
 	s.request.Record.Split = string(result)
 	s.service.results.WithLabelValues(protocol, string(result)).Inc()
 	if cause != nil && s.service.warnings.Allow("failure", time.Now()) {
 		s.service.log.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
-			"prefill", s.host.Ticket().Decision.Prefill, "decode", s.host.Ticket().Backend.ID, "request_id", s.request.ID)
+			"prefill", s.ticket.Decision.Prefill, "decode", s.ticket.Backend.ID, "request_id", s.request.ID)
 	}
 }
 
@@ -65,7 +65,7 @@ func (s *Splitter) checkSideChannel(host string, prefill *backend.Backend) {
 	if address, _ := netip.ParseAddr(host); host != "localhost" && !address.IsLoopback() {
 		return
 	}
-	if decode := s.service.pool.Of(s.host.Ticket().Backend); decode != nil && decode.Host() != prefill.Host() && s.service.warnings.Allow("loopback", time.Now()) {
+	if decode := s.service.pool.Of(s.ticket.Backend); decode != nil && decode.Host() != prefill.Host() && s.service.warnings.Allow("loopback", time.Now()) {
 		s.service.log.Warn("a prefill engine offers its KV cache on loopback only: set its VLLM_NIXL_SIDE_CHANNEL_HOST", "backend", prefill.ID())
 	}
 }

@@ -36,54 +36,82 @@ func (t *transfer) fits(b *router.Backend) bool {
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
 
-// sendInTurn sends vLLM's prefill leg, and then its decode leg.
+// nixlPair is vLLM's Pair: the decode leg follows the prefill leg.
+type nixlPair struct {
+	splitter *Splitter
+	out      attempt.Request
+	transfer *transfer // an earlier attempt's, or made by Prefill
+
+	prefill *leg // nil unless this attempt has sent one
+	result  prefillResult
+	badBody error // why the body gives no prefill leg
+
+	decoding  context.Context // of the decode leg
+	isLate    bool            // the lease was over before the decode engine had its leg
+	stopWatch func()          // nil before the decode leg
+}
+
+// Prefill does nothing if an earlier attempt has left a transfer.
 //
 // The lease begins when the prefill engine finishes, and nothing says how long its answer took to get
-// here. So the deadline counts from now. The lease's last third is for the decode engine to take over.
-func (s *Splitter) sendInTurn(ctx context.Context, out attempt.Request) (o attempt.Outcome, again bool) {
-	path, unique := s.request.Path, rand.Text()
-	s.request.Routing.MaySplit = false
-	t := &transfer{id: s.request.ID + "-" + unique, deadline: time.Now().Add(s.request.Lease * 2 / 3)}
-	_, t.group = s.host.Ticket().Backend.Role()
-	body, err := kvtransfer.WithResponseID(path, out.Body, unique)
-	if err == nil {
-		out.Body, err = kvtransfer.PrefillBody(path, body)
+// here. So the deadline counts from this call. The lease's last third is for the decode engine to take over.
+func (p *nixlPair) Prefill(ctx context.Context) {
+	if p.transfer != nil {
+		return
 	}
-	if err != nil {
-		return attempt.Outcome{Err: err}, true
+	s, unique := p.splitter, rand.Text()
+	p.transfer = &transfer{id: s.request.ID + "-" + unique, deadline: time.Now().Add(s.request.Lease * 2 / 3)}
+	_, p.transfer.group = s.ticket.Backend.Role()
+	out := attempt.Request{Header: p.out.Header}
+	p.out.Body, p.badBody = kvtransfer.WithResponseID(s.request.Path, p.out.Body, unique)
+	if p.badBody == nil {
+		out.Body, p.badBody = kvtransfer.PrefillBody(s.request.Path, p.out.Body)
 	}
-
-	l := s.newRankedLeg(s.host.Ticket().Prefill, out, t.id)
-	out.Body = nil // the decode leg's body takes its share of the body budget
-	limited, cancel := context.WithDeadline(ctx, t.deadline)
+	if p.badBody != nil {
+		return
+	}
+	p.prefill = s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
+	limited, cancel := context.WithDeadline(ctx, p.transfer.deadline)
 	defer cancel()
 	s.prefills++
-	r := l.prefill(limited)
-	s.notePrefill(l, &r)
+	p.result = p.prefill.prefill(limited)
+	s.notePrefill(p.prefill, &p.result)
+}
+
+// completeTransfer makes the decode leg from the prefill engine's answer. If ok is false, o has the failure.
+func (p *nixlPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, ok bool) {
+	s, t := p.splitter, p.transfer
 	switch {
+	case p.badBody != nil:
+		o.Err = p.badBody
+		return attempt.SendWhole(), false
+	case p.prefill == nil:
+		return attempt.Recovery{}, true
 	case !time.Now().Before(t.deadline), ctx.Err() != nil:
 		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
-		return attempt.Outcome{Err: errLeaseOver}, true
-	case s.host.Aborted():
-		return attempt.Outcome{Err: context.Canceled}, true
-	case !r.ok:
-		return r.Outcome, s.recoverPrefill(&r.Outcome)
+		o.Err = errLeaseOver
+		return attempt.SendWhole(), false
+	case !p.result.ok:
+		*o = p.result.Outcome
+		return s.recoverPrefill(o), false
 	}
-
-	params, err := kvtransfer.ReadParams(r.text)
+	params, err := kvtransfer.ReadParams(p.result.text)
 	if err == nil {
-		t.Body, err = params.DecodeBody(body)
+		t.Body, err = params.DecodeBody(p.out.Body)
 	}
 	if err != nil {
 		s.count(backend.TransferNIXL, splitNoParams, err)
-		s.suspect = l.backend
-		return attempt.Outcome{Err: err}, true
+		s.suspect = p.prefill.backend
+		o.Err = err
+		return attempt.SendWhole(), false
 	}
-	s.checkSideChannel(params.Host, l.backend)
-	t.prefill, t.Header, t.usage = l.backend, out.Header, r.usage
+	t.prefill = p.prefill.backend
+	t.Header = p.out.Header
+	t.usage = p.result.usage
 	t.push = params.Push
-	t.restarts, _ = l.backend.Liveness()
-	return s.sendDecode(ctx, t)
+	t.restarts, _ = t.prefill.Liveness()
+	s.checkSideChannel(params.Host, t.prefill)
+	return attempt.Recovery{}, true
 }
 
 // newRankedLeg is newLeg for the data-parallel rank that holds the prompt.
@@ -100,66 +128,95 @@ func (s *Splitter) rankAttempt(ticket *router.Ticket, b *backend.Backend) rank.A
 	return rank.Attempt{Ticket: ticket, Backend: b, Routing: s.request.Routing, Path: s.request.Path}
 }
 
-// recoverPrefill prepares the decision after a failed prefill leg: another prefill engine, or the
-// decode engine alone. It returns false if the client is to get the failure.
-func (s *Splitter) recoverPrefill(o *attempt.Outcome) (again bool) {
+// recoverPrefill says what follows a failed prefill leg: another prefill engine, the decode engine alone, or the client's error.
+func (s *Splitter) recoverPrefill(o *attempt.Outcome) attempt.Recovery {
 	if o.BlamesRequest() {
 		s.count(backend.TransferNIXL, splitRejected, nil)
-		// The other APIs may refuse the leg's limit of one token: a thinking budget must be below it.
-		return cbr.EndpointOf(s.request.Path) != cbr.Chat && cbr.EndpointOf(s.request.Path) != cbr.Completions
+		if api := cbr.EndpointOf(s.request.Path); api == cbr.Chat || api == cbr.Completions {
+			return attempt.Recovery{EndsSplitting: true}
+		}
+		return attempt.SendWhole() // the other APIs may refuse the leg's limit of one token: a thinking budget must be below it
 	}
 	s.count(backend.TransferNIXL, splitPrefillFailed, o.Why())
-	// After a broken connection the request may break one more, and that is kept for the answer.
-	tryAnother := (o.Retryable() || o.Failure == backend.BadStatus) && !o.BrokeUnderRequest()
-	s.request.Routing.MaySplit = s.host.Exclude(s.host.Ticket().Prefill.Backend) && tryAnother && s.mayRetry(o, 1)
-	return true
+	// Two engines may break under a request. After a broken connection, the second try is kept for the decode engine.
+	if (o.Retryable() || o.Failure == backend.BadStatus) && !o.BrokeUnderRequest() && s.hasPrefillLeft() {
+		return attempt.Recovery{Step: attempt.OtherPrefill, Failed: []*router.Backend{s.ticket.Prefill.Backend}}
+	}
+	return attempt.SendWhole(s.ticket.Prefill.Backend)
 }
 
-// sendDecode sends the decode leg. The transfer is spent afterwards, unless no connection was made.
-func (s *Splitter) sendDecode(ctx context.Context, t *transfer) (o attempt.Outcome, again bool) {
-	s.host.Ticket().Decision.Prefill = t.prefill.ID()
-	ctx, stopWatch := s.watchPusher(ctx, t)
-	defer stopWatch()
-	ctx, stop := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
-	o = s.postDecode(ctx, s.newRankedLeg(s.host.Ticket(), t.Request, t.id))
-	if stop(); context.Cause(ctx) == errLeaseOver {
-		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
-		s.host.Exclude(s.host.Ticket().Backend)
-		return o, true
+// Decode spends the transfer, unless no connection is made.
+func (p *nixlPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
+	if failure, ok := p.completeTransfer(ctx, o); !ok {
+		return failure, false
 	}
-	o.CutMeansLostTransfer = cbr.EndpointOf(s.request.Path) == cbr.Responses && s.request.Stream
+	s, t := p.splitter, p.transfer
+	p.out, p.result = attempt.Request{}, prefillResult{} // the decode leg's body takes their share of the body budget
+	s.ticket.Decision.Prefill = t.prefill.ID()
+	ctx, p.stopWatch = s.watchPusher(ctx, t)
+	ctx, stopDeadline := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
+	*o = s.postDecode(ctx, s.newRankedLeg(s.ticket, t.Request, t.id))
+	stopDeadline()
+	p.decoding = ctx
+	p.isLate = context.Cause(ctx) == errLeaseOver
+	return attempt.Recovery{}, true
+}
+
+// PrepareAnswer removes the transfer parameters from the response.
+func (p *nixlPair) PrepareAnswer(o *attempt.Outcome) bool {
+	if p.isLate {
+		return false
+	}
+	o.CutMeansLostTransfer = cbr.EndpointOf(p.splitter.request.Path) == cbr.Responses && p.splitter.request.Stream
 	if o.Response != nil && !backend.IsIncompleteError(o.Response) {
 		kvtransfer.Redact(o.Response)
 	}
-	if o.Status()/100 == 2 && o.Response.Header.Get("Content-Encoding") == "" {
-		s.host.AwaitOutput(&o)
-	}
-	switch stopWatch(); {
-	case context.Cause(ctx) == errPusherGone:
+	return o.Status()/100 == 2 && o.Response.Header.Get("Content-Encoding") == ""
+}
+
+func (p *nixlPair) Finish(o *attempt.Outcome) attempt.Recovery {
+	s, t := p.splitter, p.transfer
+	p.stopWatch()
+	switch {
+	case p.isLate:
+		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
+		return attempt.SendWhole(s.ticket.Backend)
+	case context.Cause(p.decoding) == errPusherGone:
 		o.Close()
+		o.Err = errPusherGone
 		s.count(backend.TransferNIXL, splitPrefillFailed, errPusherGone)
-		return attempt.Outcome{Err: errPusherGone}, true
+		return attempt.SendWhole()
 	case o.Began():
 		o.Answer.PrefillUsage = t.usage
 		t.prefill.ReportTransfer(true)
 		s.count(backend.TransferNIXL, splitOK, nil)
-		return o, false
+		return attempt.Recovery{}
 	case o.BlamesRequest(): // the error may quote the parameters, so the plain request asks for another
 		s.count(backend.TransferNIXL, splitRejected, nil)
-		return o, true
+		return attempt.SendWhole()
 	}
+	return s.recoverDecode(o, t)
+}
+
+// recoverDecode says what follows a failed decode leg.
+func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recovery {
 	s.count(backend.TransferNIXL, splitDecodeFailed, o.Why())
 	switch {
 	case o.Failure == backend.ConnectFailure:
 		s.unsent = t
 	case errors.Is(o.Err, backend.ErrStaleConnection):
-		s.host.Exclude(s.host.Ticket().Backend)
-		return o, true
+		return attempt.SendWhole(s.ticket.Backend)
 	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // the transfer may be all that failed
 		s.suspect = t.prefill
-		return o, true
+		return attempt.SendWhole()
 	}
-	return o, false
+	return attempt.Recovery{EndsSplitting: true}
+}
+
+func (p *nixlPair) Close() {
+	if p.stopWatch != nil {
+		p.stopWatch()
+	}
 }
 
 // withDeliveryDeadline returns a context that ends with errLeaseOver unless the engine has the request

@@ -52,75 +52,91 @@ func (s *Splitter) endPrefill(grace time.Duration) {
 	s.notePrefill(run.leg, &run.result)
 }
 
-// sendBoth sends SGLang's two legs at once. Both engines take the prefill engine's rank from the room,
+// sglangPair is SGLang's Pair: both legs go out at once.
+type sglangPair struct {
+	splitter *Splitter
+	out      attempt.Request
+}
+
+// Prefill does nothing, since Decode sends both legs.
+func (*sglangPair) Prefill(context.Context) {}
+
+// Decode sends both legs. Both engines take the prefill engine's rank from the room,
 // unless that one has another load-balance method: it then obeys the header.
-func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt.Outcome, again bool) {
+func (p *sglangPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
+	s, out := p.splitter, p.out
 	s.prefills++
-	b := s.service.pool.Of(s.host.Ticket().Prefill.Backend)
+	b := s.service.pool.Of(s.ticket.Prefill.Backend)
 	if b == nil {
-		o = attempt.RemovedBackend()
-		return o, s.recoverPair(&o, splitPrefillFailed)
+		*o = attempt.RemovedBackend()
+		return s.recoverPair(o, splitPrefillFailed), false
 	}
-	chosen, hasRank := s.rankAttempt(s.host.Ticket().Prefill, b).Choose(out)
+	chosen, hasRank := s.rankAttempt(s.ticket.Prefill, b).Choose(out)
 	room := kvtransfer.Room{Host: b.Host(), Port: b.BootstrapPort(), Rank: chosen.Local, Ranks: chosen.Count}
 	var err error
 	if out.Body, err = room.Body(out.Body); err != nil {
-		return attempt.Outcome{Err: apierror.FromFilter(err)}, false
+		o.Err = apierror.FromFilter(err)
+		return attempt.Recovery{}, false
 	}
 	s.request.Query.SetBackend(b)
 	id := s.request.ID + "-" + rand.Text()
-	prefill := s.newLeg(s.host.Ticket().Prefill, out, id)
+	prefill := s.newLeg(s.ticket.Prefill, out, id)
 	if hasRank {
 		prefill.Header = rank.WithHeader(prefill.Header, b.RankNumber(chosen))
 	}
-	run, ctx := startPrefill(ctx, prefill)
-	s.running = run
-	if o = s.postDecode(ctx, s.newLeg(s.host.Ticket(), out, id)); o.Status()/100 == 2 {
-		s.host.AwaitOutput(&o)
-	}
+	s.running, ctx = startPrefill(ctx, prefill)
+	*o = s.postDecode(ctx, s.newLeg(s.ticket, out, id))
+	return attempt.Recovery{}, true
+}
+
+func (*sglangPair) PrepareAnswer(o *attempt.Outcome) bool { return o.Status()/100 == 2 }
+
+func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
+	s, run := p.splitter, p.splitter.running
 	result := splitDecodeFailed
 	if run.decided.Swap(true) {
 		o.Close()
-		o, result = run.result.Outcome, splitPrefillFailed
+		*o, result = run.result.Outcome, splitPrefillFailed
 	} else if o.Began() {
-		s.host.Ticket().Prefill.Begin() // the decode engine has the prompt from there
+		s.ticket.Prefill.Begin() // the decode engine has the prompt from there
 		s.count(backend.TransferSGLang, splitOK, nil)
-		return o, false
+		return attempt.Recovery{}
 	}
 	s.endPrefill(0)
 	if result != splitPrefillFailed || o.Status()/100 != 2 || o.Cause != backend.UnknownCause {
-		return o, s.recoverPair(&o, result)
+		return s.recoverPair(o, result)
 	}
 	// The prefill engine's stream is no answer for the client, but its words are. The log gets none of them.
-	o = attempt.Outcome{Err: o.Why()}
-	again = s.recoverPair(&o, result)
+	*o = attempt.Outcome{Err: o.Why()}
+	recovery := s.recoverPair(o, result)
 	if text := run.result.errorText; text != nil {
 		message := apierror.ParseEngine(http.StatusBadGateway, text, backend.UnknownCause).Message
 		o.Err = &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: message}
 	}
-	return o, again
+	return recovery
 }
 
-// recoverPair prepares the decision after a leg has failed: both are sent again, with a new room. It
-// returns false if the client is to get the failure.
-func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) (again bool) {
-	ticket := s.host.Ticket()
+func (*sglangPair) Close() {}
+
+// recoverPair says what follows a failed leg: both legs are sent again with a new room, or the client gets the failure.
+func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.Recovery {
 	if o.BlamesRequest() {
 		s.count(backend.TransferSGLang, splitRejected, nil)
-		return false
+		return attempt.Recovery{}
 	}
 	s.count(backend.TransferSGLang, result, o.Why())
-	if s.host.Cancelled() || o.Failure == backend.HeaderTimeout || !s.mayRetry(o, 2) {
+	if s.client.Err() != nil || o.Failure == backend.HeaderTimeout || !s.hasPrefillLeft() {
 		s.decodes = maxLegs
-		return false
+		return attempt.Recovery{}
 	}
+	recovery := attempt.Recovery{Step: attempt.OtherPair}
 	// A decode engine reports a lost prefill engine as an error of its own.
 	lostTransfer := o.Status() == http.StatusInternalServerError || o.Status()/100 == 2 && !o.Retryable()
 	if result == splitPrefillFailed || lostTransfer {
-		s.host.Exclude(ticket.Prefill.Backend)
+		recovery.Failed = append(recovery.Failed, s.ticket.Prefill.Backend)
 	}
 	if result == splitDecodeFailed {
-		s.host.Exclude(ticket.Backend)
+		recovery.Failed = append(recovery.Failed, s.ticket.Backend)
 	}
-	return true
+	return recovery
 }

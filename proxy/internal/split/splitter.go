@@ -7,18 +7,20 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
+	"kvca/router"
 )
 
 // maxLegs is how often engines may get each leg of a split request. A plain request in place of
 // the decode leg counts as one.
 const maxLegs = 2
 
-// Splitter sends a request whose ticket names two engines, and recovers from the failures that only
-// a pair has. All others are its host's. It is for one model, and belongs to the request's goroutine.
+// Splitter sends a request whose ticket names two engines, and says how to recover from the failures that only a pair has. It
+// is for one model, and belongs to the request's goroutine.
 type Splitter struct {
 	service *Service
-	host    Host
+	client  context.Context
 	request Request
+	ticket  *router.Ticket // of the current attempt
 
 	prefills, decodes int // legs so far
 
@@ -28,32 +30,33 @@ type Splitter struct {
 	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
 }
 
-// Send makes the attempt that the ticket asks for, at a request that is or was split. again says that the splitter has
-// dealt with the failure, and that the request is to be routed anew. A transfer that expires meanwhile is not used.
-func (s *Splitter) Send(ctx context.Context) (o attempt.Outcome, again bool) {
+// Begin begins the attempt with a ticket, and reports whether that attempt is a pair of legs: NewPair follows then. Otherwise the
+// caller sends the request whole, and NoteWhole follows. A transfer that has expired meanwhile is not used.
+func (s *Splitter) Begin(ticket *router.Ticket) (isPair bool) {
+	s.ticket = ticket
+	if !s.unsent.fits(ticket.Backend) {
+		s.unsent = nil
+	}
+	return ticket.Prefill != nil || s.unsent != nil
+}
+
+// NewPair returns the attempt's pair of legs, by the protocol of the decode engine's kind of transfer. out is the request
+// without its client's transfer fields.
+func (s *Splitter) NewPair(kind router.Transfer, out attempt.Request) Pair {
 	unsent := s.unsent
 	s.unsent = nil
-	if s.host.Ticket().Prefill == nil && !unsent.fits(s.host.Ticket().Backend) {
-		o = s.host.SendWhole(ctx)
-		s.countDecode(&o)
-		s.noteFallback(&o)
-		return o, false
+	if kind.Required && s.ticket.Prefill != nil {
+		return &sglangPair{splitter: s, out: out}
 	}
-	_, transfer := s.host.Ticket().Backend.Role()
-	out, release, err := s.host.GuardedRequest()
-	defer release()
-	if err != nil || transfer.Group == "" { // the latter if its role has just changed
-		s.request.Routing.MaySplit = false
-		return attempt.Outcome{Err: err}, !transfer.Required
+	return &nixlPair{splitter: s, out: out, transfer: unsent}
+}
+
+// NoteWhole takes the outcome of a request that was sent whole, after its first output or its failure.
+func (s *Splitter) NoteWhole(o *attempt.Outcome) {
+	s.countDecode(o)
+	if s.suspect != nil && o.Status()/100 == 2 && o.Err == nil {
+		s.fallback = o.Answer // for confirmLoss
 	}
-	s.host.CountAttempt()
-	switch {
-	case transfer.Required && s.host.Ticket().Prefill != nil:
-		return s.sendBoth(ctx, out)
-	case unsent != nil:
-		return s.sendDecode(ctx, unsent)
-	}
-	return s.sendInTurn(ctx, out)
 }
 
 // countDecode counts a request for the answer, unless it reached no engine.
@@ -63,17 +66,11 @@ func (s *Splitter) countDecode(o *attempt.Outcome) {
 	}
 }
 
-// Exhausted reports whether the request has had its retry. It may be called on nil.
-func (s *Splitter) Exhausted() bool { return s != nil && s.decodes >= maxLegs }
+// Exhausted reports whether the request has had its retry.
+func (s *Splitter) Exhausted() bool { return s.decodes >= maxLegs }
 
-// mayRetry takes a retry of so many legs from the budget, if the request has one left.
-func (s *Splitter) mayRetry(failed *attempt.Outcome, legs int) bool {
-	allowed := s.prefills < min(maxLegs, s.request.Attempts)
-	for ; allowed && legs > 0; legs-- {
-		allowed = s.host.SpendRetry(failed, s.prefills)
-	}
-	return allowed
-}
+// hasPrefillLeft reports whether another prefill engine may get the request.
+func (s *Splitter) hasPrefillLeft() bool { return s.prefills < min(maxLegs, s.request.Attempts) }
 
 // prefillGrace is how long a prefill leg may go on after the client's answer. SGLang's ends with the
 // transfer, so only a very short answer overtakes it.

@@ -1,0 +1,112 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/kvlookup"
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/state/cbr"
+)
+
+// readOnlyKey marks the contexts of admin requests whose caller may only read.
+type readOnlyKey struct{}
+
+// WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
+// then hides what is cached of a salted tenant's prompts, or the caller could probe for them.
+func WithReadOnlyAccess(r *http.Request) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
+}
+
+// explanation is a decision, with the KV index's accuracy for each backend that it covers.
+type explanation struct {
+	router.Decision
+	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
+	// Room is how many more requests the model's backends take before requests wait; nil without a queue.
+	Room *int `json:"room,omitempty"`
+	// Note says why a real request may get another decision.
+	Note string `json:"note,omitempty"`
+}
+
+// explain is the door of a dry run: it answers what would be decided for a request's body.
+func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
+	dry := new(request)
+	dry.open(&c.Proxy.stages, c.Proxy.config(), arrival{request: r, responseHeader: w.Header(), upload: http.NewResponseController(w), dryRun: true})
+	answer := func() error {
+		e, err := dry.explain(r.URL.Query())
+		if err != nil {
+			return err
+		}
+		c.Proxy.addHealthReasons(e.Candidates)
+		if c.KVIndex != nil {
+			e.CachedTokens = c.KVIndex.Predictions(dry.model.prompt.currentBackends())
+		}
+		apierror.WriteJSON(w, http.StatusOK, e)
+		return nil
+	}
+	dry.serve(answer, func(err error) { apierror.From(err).Write(w, apierror.OpenAI, dry.call.client.id) })
+}
+
+// explain runs the stages up to the decision, for the endpoint and the tenant that the query names.
+func (r *request) explain(query url.Values) (e explanation, err error) {
+	c, p := &r.call, &r.model.prompt
+	path := cmp.Or(query.Get("endpoint"), cbr.Chat.String())
+	c.client.endpoint = c.cfg.endpoints[path]
+	if c.client.endpoint == nil {
+		return e, apierror.BadRequest("unknown_endpoint", "There is no endpoint "+apierror.Quote(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
+	}
+	if name := query.Get("tenant"); name != "" {
+		c.caller.tenant, e.Note = explainedTenant(c, name)
+		c.caller.hasKey, c.caller.trusted = true, c.caller.tenant.Trusted
+	}
+	if err := r.readPrompt(); err != nil {
+		return e, err
+	}
+	r.model.booker.open(p, &r.past)
+	e.Decision, e.Room, err = r.model.booker.explain()
+	if err != nil {
+		return e, clientError(p, err)
+	}
+	e.PrefixChange = p.prefixChange
+	return e, nil
+}
+
+// addHealthReasons says why candidates are out of service.
+func (p *Proxy) addHealthReasons(candidates []router.Candidate) {
+	for i := range candidates {
+		c := &candidates[i]
+		if b := p.env.Pool.Get(c.Backend); b != nil && !isAvailable(b.Facts()) {
+			c.Reason = b.Status().Reason
+		}
+	}
+}
+
+// tenantLister is implemented by Tenants that can be searched by name.
+type tenantLister interface {
+	Tenants() []*tenant.Tenant
+}
+
+// explainedTenant returns the tenant of that name, or a stand-in and a note that says why.
+func explainedTenant(c *call, name string) (t *tenant.Tenant, note string) {
+	var all []*tenant.Tenant
+	if lister, ok := c.env.Tenants.(tenantLister); ok {
+		all = lister.Tenants()
+	}
+	i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name })
+	switch {
+	case i < 0:
+		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
+	case all[i].CacheSalt == "" || c.client.r.Context().Value(readOnlyKey{}) == nil:
+		return all[i], ""
+	}
+	stranger := *all[i]
+	stranger.Name = rand.Text() // which has no sessions or earlier turns
+	stranger.CacheSalt = rand.Text()
+	return &stranger, "Matches and sessions are left out: the tenant has a cache salt, and this caller may only read. Use the token of --admin-token-file, or without one the node's own host."
+}

@@ -1,0 +1,97 @@
+package proxy
+
+import (
+	"context"
+	"slices"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"kvca/proxy/backend"
+)
+
+// awaitResponse waits for the response's headers, moves the ticket to the backend that sent them, and
+// learns from them.
+func (d *pickerDoor) awaitResponse(ctx context.Context, t *try, offered []*backend.Backend) {
+	o := &t.outcome
+	b, wait := offered[0], ctx
+	watch := b.Delegate(ctx)
+	defer watch.Close()
+	if len(offered) == 1 { // else the data plane may have left a lost backend for the next
+		limited, cancel := b.LimitHeaderWait(watch.Context())
+		defer cancel()
+		wait = limited
+	}
+	var served string
+	if o.Response, served, o.Err = d.plane.AwaitResponse(wait); o.Err == nil {
+		if served != "" && served != b.PlainAddress() {
+			b.ReportSkipped(t.call.client.credentialScope())
+			b = d.followDataPlane(ctx, t, b, served)
+		}
+		watch := b.Delegate(ctx) // ends with the body
+		watch.SetBody(o.Response, d.plane.ResponseBody(watch.Context()))
+	}
+	o.Classify(b)
+	d.noteResponse(t)
+}
+
+// followDataPlane moves the grant to the backend at the address that has served the request, and returns that backend. If there
+// is none, it only releases the grant, and returns the picked backend.
+func (d *pickerDoor) followDataPlane(ctx context.Context, t *try, picked *backend.Backend, address string) *backend.Backend {
+	d.moved = true
+	var served *backend.Backend
+	all := t.call.env.Pool.Backends()
+	if i := slices.IndexFunc(all, func(b *backend.Backend) bool { return b.PlainAddress() == address }); i >= 0 {
+		served = all[i]
+		served.ReportReached(t.call.client.credentialScope())
+		t.countAttempt()
+	}
+	if d.request.model.booker.moveGrant(ctx, served) {
+		return served
+	}
+	return picked
+}
+
+// noteResponse learns from an outcome what the HTTP door would, as far as it is the backend's own.
+func (d *pickerDoor) noteResponse(t *try) {
+	o := &t.outcome
+	var failure backend.Failure
+	if failure, d.foreign = d.foreignResponse(t); d.foreign {
+		o.Failure, o.Cause = failure, backend.UnknownCause
+		o.EndSpan(t.call.span)
+	} else {
+		t.feedback.noteOutcome(o)
+		t.feedback.noteCause(o)
+	}
+	if t.feedback.hasUnknownSource() {
+		o.Source = nil
+	}
+	if d.routePath != "" && o.Status()/100 == 2 && !t.call.client.endpoint.hasResponseID {
+		d.servedPaths.Add(d.routePath, struct{}{})
+	}
+}
+
+// foreignResponse reports whether a response is not the backend's answer to the request's endpoint, and
+// which failure of the backend it shows nevertheless.
+func (d *pickerDoor) foreignResponse(t *try) (failure backend.Failure, foreign bool) {
+	o := &t.outcome
+	switch {
+	case o.Response == nil:
+		return backend.NoFailure, false
+	case t.feedback.hasUnknownSource(), d.routePath != "" && backend.LacksPath(o.Response) && !d.servedPaths.Contains(d.routePath):
+		return backend.NoFailure, true
+	}
+	return dataPlanesAnswer(o.Response)
+}
+
+// maxServedPaths bounds servedPaths. The least recently served is forgotten first.
+const maxServedPaths = 1024
+
+// servedPaths holds the whole paths, route prefix included, that an engine has answered with success.
+// Only for those does a 404 show that an engine lacks the endpoint: any other prefix may be a client's
+// mistake that no route removes.
+type servedPaths = lru.Cache[string, struct{}]
+
+func newServedPaths() *servedPaths {
+	paths, _ := lru.New[string, struct{}](maxServedPaths) // fails only for a size below one
+	return paths
+}
