@@ -12,6 +12,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/retry"
 	"kvca/router"
 )
 
@@ -84,7 +85,7 @@ func TestADyingBackendIsNoticedByNobody(t *testing.T) {
 	g.await("all of them at an engine", func() bool {
 		return g.engines[0].served.Load()+g.engines[1].served.Load() == requests
 	})
-	if n := g.engines[0].served.Load(); n <= retryFloor*retrySeconds {
+	if n := g.engines[0].served.Load(); n <= retry.RetryFloor*retry.RetrySeconds {
 		t.Errorf("only %d requests wait at the dying backend: the test shows nothing", n)
 	}
 	goOn()

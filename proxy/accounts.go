@@ -15,11 +15,11 @@ type UsageOverview = accounting.Overview
 type UsageRow = accounting.Row
 
 // UsageReport encodes what this node's tenants have used in the last minute, for its peers' AdminConfig.AskUsage.
-func (p *Proxy) UsageReport() []byte { return p.env.accounts.Report() }
+func (p *Proxy) UsageReport() []byte { return p.env.Accounts.Report() }
 
 func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
 	var errs []error
-	for _, c := range p.env.accounts.Collectors(accounting.Expected{Tenants: func() []string { return p.env.roster().Names() }, Pairs: p.expectedPairs}) {
+	for _, c := range p.env.Accounts.Collectors(accounting.Expected{Tenants: func() []string { return p.env.Roster().Names() }, Pairs: p.expectedPairs}) {
 		errs = append(errs, reg.Register(c))
 	}
 	return errors.Join(errs...)
@@ -27,7 +27,7 @@ func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
 
 // expectedPairs returns each tenant with each model that it may use, or nothing if they may be more than most.
 func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
-	roster, models := p.env.roster(), p.env.Pool.Models()
+	roster, models := p.env.Roster(), p.env.Pool.Models()
 	tenants := roster.Names()
 	if roster == nil {
 		tenants = []string{accounting.NoTenant}
@@ -37,7 +37,7 @@ func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
 	}
 	for _, name := range tenants {
 		for _, model := range models {
-			if t := roster.Named(name); t == nil || p.env.allows(t, model) {
+			if t := roster.Named(name); t == nil || p.env.Allows(t, model) {
 				pairs = append(pairs, accounting.Pair{Tenant: name, Model: model})
 			}
 		}
@@ -47,6 +47,6 @@ func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
 
 // forgetAccounts frees the series of tenants and models that are gone.
 func (p *Proxy) forgetAccounts() {
-	roster := p.env.roster()
-	p.env.accounts.Forget(func(name string) bool { return roster == nil || roster.Named(name) != nil }, p.Knows)
+	roster := p.env.Roster()
+	p.env.Accounts.Forget(func(name string) bool { return roster == nil || roster.Named(name) != nil }, p.Knows)
 }

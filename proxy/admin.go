@@ -60,7 +60,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 		Ready: c.Ready, Status: c.serveStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	handler = p.guardHandler(handler)
-	p.local.setAdmin(handler)
+	p.local.SetAdmin(handler)
 	return handler
 }
 

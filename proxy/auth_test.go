@@ -16,7 +16,8 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/websocket"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/setup"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -105,7 +106,7 @@ func TestKeysDoNotReachBackendsAndPriorityIsTheTenants(t *testing.T) {
 			}
 		}
 		for name := range seen {
-			if slices.Contains(keyHeaders, name) || c.key != "us" && strings.Contains(name, "_") {
+			if slices.Contains(intake.KeyHeaders, name) || c.key != "us" && strings.Contains(name, "_") {
 				t.Errorf("key %s: the backend is sent %s", c.key, name)
 			}
 		}
@@ -197,19 +198,19 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 			chatAnswer(w, r)
 		})
 	}
-	for path, e := range g.proxy.config().endpoints {
-		if e.local != notLocal || e.socket || e.anyBackend {
+	for path, e := range g.proxy.config().Endpoints {
+		if e.Local != setup.NotLocal || e.Socket || e.AnyBackend {
 			continue
 		}
 		for _, body := range []string{
 			`{"model":"m","prompt":"x","messages":[]}`, `{"model":"small","Model":"m"}`, `{"model":"m","model":"small"}`, `{"mod\u0065l":"m","model":"small"}`,
 			"\ufeff" + `{"model":"m"}`, `{"name":"m","model":"small"}`, `{"name":"m"}`, "model=m",
 		} {
-			if strings.Contains(body, "name") && e.style != apierror.Ollama {
+			if strings.Contains(body, "name") && e.Style != apierror.Ollama {
 				continue // a name like any other
 			}
 			kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}
-			if !e.form && !e.custom {
+			if !e.Form && !e.Custom {
 				kinds = append(kinds, "multipart/form-data; boundary=b")
 			}
 			for _, kind := range kinds {
@@ -347,35 +348,6 @@ func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
 	next.Attempts = 0
 	if err := g.proxy.Reconfigure(next); err == nil || g.proxy.config().Attempts == 0 {
 		t.Errorf("a configuration at fault is in force: %v", err)
-	}
-}
-
-func TestKeysOfAWebSocketAreAllLookedAt(t *testing.T) {
-	for _, c := range []struct {
-		authorization, offers, left string
-		keys                        []string // that Find sees
-	}{
-		{"", websocket.KeyProtocol + "A, realtime", "realtime", []string{"A"}},
-		{"Bearer B", websocket.KeyProtocol + "A", "", []string{"B", "A"}},
-		{"", websocket.KeyProtocol + "A, " + websocket.KeyProtocol + "B", "", []string{"A", "B"}},
-		{"Bearer B", "realtime", "realtime", []string{"B"}},
-	} {
-		h := http.Header{"Sec-Websocket-Protocol": {c.offers}}
-		if c.authorization != "" {
-			h.Set("Authorization", c.authorization)
-		}
-		websocket.MoveKeyToHeader(h)
-		var keys []string
-		for _, name := range []string{"Authorization", "Api-Key"} {
-			for _, value := range h[name] {
-				if key := strings.TrimPrefix(value, "Bearer "); !slices.Contains(keys, key) {
-					keys = append(keys, key)
-				}
-			}
-		}
-		if !slices.Equal(keys, c.keys) || h.Get("Sec-Websocket-Protocol") != c.left {
-			t.Errorf("%q offering %q: keys %q, want %q; left %q", c.authorization, c.offers, keys, c.keys, h.Get("Sec-Websocket-Protocol"))
-		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/feedback"
 )
 
 func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
@@ -43,7 +44,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 			if c := f.explain("?tenant=main", turn(9)).Candidates[0]; c.Eligible || c.Why != "avoided" || c.Reason != reason {
 				f.Errorf("explained as %+v", c)
 			}
-			time.Sleep(shortContextTime)
+			time.Sleep(feedback.ShortContextTime)
 			if s := f.pool.Get("a").Status(); len(s.Avoided) > 0 {
 				f.Errorf("still avoided for %+v", s.Avoided)
 			}

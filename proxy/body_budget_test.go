@@ -25,14 +25,14 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 			f.add("a", delayed(time.Minute, chatAnswer))
 			held := f.begin(c.path, c.body, "Content-Type", c.kind)
 			time.Sleep(time.Second)
-			if used := f.proxy.intake.bodyBytes(); used > size+1024 {
+			if used := f.proxy.intake.BodyBytes(); used > size+1024 {
 				f.Errorf("a request that waits for its engine holds %d bytes, want at most its body's", used)
 			}
 			f.want(<-held, 200)
 			f.atRest()
 			other := f.open("GET /", "", "")
 			defer other.close()
-			f.must(other.call.body.bookCopies(int(f.proxy.config().BodyBudget) - size - 1024)) // the body fits beside them, and no copy of it
+			f.must(other.call.Body.BookCopies(int(f.proxy.config().BodyBudget) - size - 1024)) // the body fits beside them, and no copy of it
 			f.want(f.ask(c.path, c.body, "Content-Type", c.kind), 503, "gateway_busy")
 		}, with(func(r *rigConfig) {
 			r.Aliases, r.Paths = map[string]string{"alias": "m"}, []string{"/run"}
@@ -51,7 +51,7 @@ func TestBodyWithoutTransferFieldsCountsBesideTheClients(t *testing.T) {
 		f.must(f.pool.WaitReady(context.Background()))
 		held := f.begin(chatPath, `{"kv_transfer_params":{},`+chat(strings.Repeat("x", size))[1:])
 		time.Sleep(time.Second)
-		if used := f.proxy.intake.bodyBytes(); used < 2*size {
+		if used := f.proxy.intake.BodyBytes(); used < 2*size {
 			f.Errorf("%d bytes are booked for two bodies of %d", used, size)
 		}
 		f.want(<-held, 200)

@@ -3,40 +3,30 @@
 //
 // # One path
 //
-// An admission (admission.go) runs the stages in this order. Each may end the request with an error.
+// request.run (request.go) is the whole path: the order of the stages, the retry and the fallback. Each stage is a
+// package under internal, which imports only earlier ones:
 //
-//	admit      checkAccess    path, method, key, origin              client.go, auth.go, origin.go
-//	           readBody       the whole body, within its bounds      body.go
-//	           filterBody     steering fields, the cache salt        body_filter.go
-//	           identify       model, chain and session               identify.go, model_resolver.go
-//	           checkLimits    the tenant's rate limits               limits.go
-//	takeTurn   turn.Take      until there is a place and a slot      queue.go, internal/turn
-//	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
-//	           route          among the backends of this moment      candidates.go, exclusion.go, groups.go
-//	judge                     whole, refused, aborted or broken      end.go, unexplained.go, abort.go
-//	note...                   what the answer teaches                learn.go, refusal.go, background.go
-//	close                     releases all, publishes the record     release.go, record.go
+//	setup     settings, the table of paths, the node's shared parts
+//	intake    HTTP request -> Call
+//	prompt    Call -> Prompt, for one model
+//	local     Call -> the gateway's own Reply
+//	retry     History -> Candidates, and the next Step
+//	booking   Prompt -> Grant, after a wait in the queue
+//	feedback  tells the pool and the router what an attempt shows
+//	relay     Grant -> Try, and its answer to the client
 //
-// Routing, the queue, retries and fallback models all ask router.Eligibility whether a backend can take
-// the request. A retry passes takeTurn again, and a waiter may leave it for a fallback model.
+// docs/architecture.md has a picture, and says where each kind of state lives.
 //
-// Its state is split by subject: client, caller (the tenant), requestBody and routing.
-//
-// Every door runs its work in admission.serve, which gives back all that the request holds on every
-// way out. A panic ends its request with 500, and is logged and counted. Goroutines that a request starts
-// hand their panics to it (internal/panics).
+// Every door runs its work in request.serve, which closes the stages' values on every way out. A panic ends its
+// request with 500, and is logged and counted. Goroutines that a request starts hand their panics to it (internal/panics).
 //
 // # Three doors
 //
-// The HTTP handler (exchange.go) also carries the bytes: it tries backends (retry.go, forward.go) and
-// copies the answer (respond.go). The client gets nothing before the first output, so the request can
-// be retried until then; a waiting stream gets comments (keepalive.go). Splits and WebSockets pass by
-// this door only.
+//   - door_http.go serves the gateway's own listeners. Retries, splits and WebSockets pass by this door only.
+//   - door_picker.go serves a request that another gateway carries. Package picker speaks Envoy's protocol for it.
+//   - door_explain.go stops at the decision, and books nothing.
 //
-// /explain (explain.go) stops at the decision, and books nothing.
-//
-// A Pick (pick.go) is a request that another gateway carries. Package picker speaks Envoy's protocol
-// for it.
+// The other files connect the admin API, status and metrics to the node.
 //
 // # Configuration
 //

@@ -9,6 +9,9 @@ import (
 	"slices"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/relay"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -37,7 +40,7 @@ type explanation struct {
 // explain is the door of a dry run: it answers what would be decided for a request's body.
 func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
 	dry := new(request)
-	dry.open(&c.Proxy.stages, c.Proxy.config(), arrival{request: r, responseHeader: w.Header(), upload: http.NewResponseController(w), dryRun: true})
+	dry.open(&c.Proxy.stages, c.Proxy.config(), intake.Arrival{Request: r, ResponseHeader: w.Header(), Upload: http.NewResponseController(w), DryRun: true})
 	answer := func() error {
 		e, err := dry.explain(r.URL.Query())
 		if err != nil {
@@ -45,35 +48,35 @@ func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
 		}
 		c.Proxy.addHealthReasons(e.Candidates)
 		if c.KVIndex != nil {
-			e.CachedTokens = c.KVIndex.Predictions(dry.model.prompt.currentBackends())
+			e.CachedTokens = c.KVIndex.Predictions(dry.model.prompt.CurrentBackends())
 		}
 		apierror.WriteJSON(w, http.StatusOK, e)
 		return nil
 	}
-	dry.serve(answer, func(err error) { apierror.From(err).Write(w, apierror.OpenAI, dry.call.client.id) })
+	dry.serve(answer, func(err error) { apierror.From(err).Write(w, apierror.OpenAI, dry.call.Client.ID) })
 }
 
 // explain runs the stages up to the decision, for the endpoint and the tenant that the query names.
 func (r *request) explain(query url.Values) (e explanation, err error) {
 	c, p := &r.call, &r.model.prompt
 	path := cmp.Or(query.Get("endpoint"), cbr.Chat.String())
-	c.client.endpoint = c.cfg.endpoints[path]
-	if c.client.endpoint == nil {
+	c.Client.Endpoint = c.Config.Endpoints[path]
+	if c.Client.Endpoint == nil {
 		return e, apierror.BadRequest("unknown_endpoint", "There is no endpoint "+apierror.Quote(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
 	}
 	if name := query.Get("tenant"); name != "" {
-		c.caller.tenant, e.Note = explainedTenant(c, name)
-		c.caller.hasKey, c.caller.trusted = true, c.caller.tenant.Trusted
+		c.Caller.Tenant, e.Note = explainedTenant(c, name)
+		c.Caller.HasKey, c.Caller.Trusted = true, c.Caller.Tenant.Trusted
 	}
 	if err := r.readPrompt(); err != nil {
 		return e, err
 	}
-	r.model.booker.open(p, &r.past)
-	e.Decision, e.Room, err = r.model.booker.explain()
+	r.model.booker.Open(p, &r.past)
+	e.Decision, e.Room, err = r.model.booker.Explain()
 	if err != nil {
-		return e, clientError(p, err)
+		return e, relay.ClientError(p, err)
 	}
-	e.PrefixChange = p.prefixChange
+	e.PrefixChange = p.PrefixChange
 	return e, nil
 }
 
@@ -81,7 +84,7 @@ func (r *request) explain(query url.Values) (e explanation, err error) {
 func (p *Proxy) addHealthReasons(candidates []router.Candidate) {
 	for i := range candidates {
 		c := &candidates[i]
-		if b := p.env.Pool.Get(c.Backend); b != nil && !isAvailable(b.Facts()) {
+		if b := p.env.Pool.Get(c.Backend); b != nil && !prompt.IsAvailable(b.Facts()) {
 			c.Reason = b.Status().Reason
 		}
 	}
@@ -93,16 +96,16 @@ type tenantLister interface {
 }
 
 // explainedTenant returns the tenant of that name, or a stand-in and a note that says why.
-func explainedTenant(c *call, name string) (t *tenant.Tenant, note string) {
+func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string) {
 	var all []*tenant.Tenant
-	if lister, ok := c.env.Tenants.(tenantLister); ok {
+	if lister, ok := c.Env.Tenants.(tenantLister); ok {
 		all = lister.Tenants()
 	}
 	i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name })
 	switch {
 	case i < 0:
 		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
-	case all[i].CacheSalt == "" || c.client.r.Context().Value(readOnlyKey{}) == nil:
+	case all[i].CacheSalt == "" || c.Client.Request.Context().Value(readOnlyKey{}) == nil:
 		return all[i], ""
 	}
 	stranger := *all[i]

@@ -8,6 +8,9 @@ import (
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/dataplane"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/relay"
 	"kvca/router"
 )
 
@@ -27,54 +30,54 @@ type pickerDoor struct {
 // Pick serves one request that a data plane carries, and returns when its response has ended. It is
 // for package picker.
 func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
-	d := &pickerDoor{plane: plane, servedPaths: p.servedPaths, routePath: p.config().cutRoutePrefix(r.URL)}
+	d := &pickerDoor{plane: plane, servedPaths: p.servedPaths, routePath: p.config().CutRoutePrefix(r.URL)}
 	if p.AnswersHealth(r.URL.Path) {
-		if own, err := p.local.askAdmin(r, make(http.Header)); err == nil {
+		if own, err := p.local.AskAdmin(r, make(http.Header)); err == nil {
 			_ = d.reply(own) // a checker that is gone needs no answer
 			return
 		}
 	}
-	d.request.open(&p.stages, p.config(), arrival{request: r, responseHeader: make(http.Header), upload: plane})
+	d.request.open(&p.stages, p.config(), intake.Arrival{Request: r, ResponseHeader: make(http.Header), Upload: plane})
 	d.request.serve(d.run, d.fail)
 }
 
 func (d *pickerDoor) run() error {
-	c := &d.request.call.client
-	if e := c.endpoint; e != nil && e.socket {
-		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker serves no WebSockets: route " + e.path + " to the address of --listen."}
+	c := &d.request.call.Client
+	if e := c.Endpoint; e != nil && e.Socket {
+		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker serves no WebSockets: route " + e.Path + " to the address of --listen."}
 	}
-	return d.request.run(c.r.Context(), d)
+	return d.request.run(c.Request.Context(), d)
 }
 
-func (d *pickerDoor) reply(own *localReply) error {
+func (d *pickerDoor) reply(own *intake.Reply) error {
 	return d.plane.Reply(own.Status, own.Header, own.Body)
 }
 
 // prepare leaves the backends that the data plane can reach and accepts.
-func (d *pickerDoor) prepare(p *modelPrompt) error {
-	p.call.outOfReach = func(facts *router.Backend) bool {
-		b := p.call.env.Pool.Of(facts)
+func (d *pickerDoor) prepare(p *prompt.Prompt) error {
+	p.Call.OutOfReach = func(facts *router.Backend) bool {
+		b := p.Call.Env.Pool.Of(facts)
 		return b == nil || b.PlainAddress() == "" || !d.plane.Allows(b.PlainAddress())
 	}
-	if len(p.backends) == 0 || slices.ContainsFunc(p.backends, func(b *router.Backend) bool { return !p.call.outOfReach(b) }) {
+	if len(p.Backends) == 0 || slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return !p.Call.OutOfReach(b) }) {
 		return nil
 	}
 	return apierror.Unavailable("no_endpoint", "No backend of this model can be picked: each is outside the data plane's subset, has an https URL, or has not been reached yet.")
 }
 
 // send names the backend to the data plane, and waits for the response's headers.
-func (d *pickerDoor) send(ctx context.Context, t *try) error {
-	b := t.call.env.Pool.Of(t.grant.ticket.Backend)
+func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
+	b := t.Call.Env.Pool.Of(t.Grant.Ticket.Backend)
 	if b == nil {
-		return clientError(t.prompt, attempt.RemovedBackend().Err)
+		return relay.ClientError(t.Prompt, attempt.RemovedBackend().Err)
 	}
-	out, err := t.beginAttempt(b)
+	out, err := t.BeginAttempt(b)
 	if err != nil {
 		return err
 	}
-	offered := d.request.model.booker.withFallbacks(b)
+	offered := d.request.model.booker.WithFallbacks(b)
 	to := dataplane.Destination{Body: out.Body}
-	to.Target, to.Header = b.Outgoing(t.prompt.target(), out.Header)
+	to.Target, to.Header = b.Outgoing(t.Prompt.Target(), out.Header)
 	if d.routePath != "" { // Envoy up to 1.38 cuts the prefix's length off any path, and may abort
 		to.Target = ""
 	}
@@ -82,33 +85,33 @@ func (d *pickerDoor) send(ctx context.Context, t *try) error {
 		to.Addresses = append(to.Addresses, b.PlainAddress())
 	}
 	if d.plane.Forward(to) != nil {
-		return errClientGone
+		return intake.ErrClientGone
 	}
-	t.call.body.release()
-	d.awaitResponse(t.withWork(ctx), t, offered)
-	t.noteEnd()
+	t.Call.Body.Release()
+	d.awaitResponse(t.WithWork(ctx), t, offered)
+	t.NoteEnd()
 	return nil
 }
 
-func (d *pickerDoor) deliver(t *try) error {
+func (d *pickerDoor) deliver(t *relay.Try) error {
 	switch {
-	case t.outcome.Err == nil:
+	case t.Outcome.Err == nil:
 		return d.passAnswer(t)
-	case t.end == attempt.Aborted:
-		return t.abortedError()
+	case t.End == attempt.Aborted:
+		return t.AbortedError()
 	}
-	return clientError(t.prompt, t.outcome.Err)
+	return relay.ClientError(t.Prompt, t.Outcome.Err)
 }
 
 // fail answers an error that the gateway itself makes, unless the response has begun.
 func (d *pickerDoor) fail(err error) {
 	c := &d.request.call
-	fault := c.client.faultFor(err)
+	fault := c.Client.FaultFor(err)
 	if fault == nil || d.started {
 		return
 	}
-	c.record.Status, c.record.Code = fault.Status, fault.Code
-	w := replyRecorder{reply: localReply{Header: c.client.header}}
-	fault.Write(&w, c.client.style(), c.client.id)
-	_ = d.reply(&w.reply) // a client that is gone loses nothing
+	c.Record.Status, c.Record.Code = fault.Status, fault.Code
+	w := intake.ReplyRecorder{Reply: intake.Reply{Header: c.Client.Header}}
+	fault.Write(&w, c.Client.Style(), c.Client.ID)
+	_ = d.reply(&w.Reply) // a client that is gone loses nothing
 }

@@ -10,24 +10,26 @@ import (
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/relay"
 )
 
 // passAnswer hands the response back chunk by chunk, and learns from it.
-func (d *pickerDoor) passAnswer(t *try) error {
-	o := &t.outcome
+func (d *pickerDoor) passAnswer(t *relay.Try) error {
+	o := &t.Outcome
 	if backend.IsIncompleteError(o.Response) {
-		return incompleteRefusal(o.Response)
+		return relay.IncompleteRefusal(o.Response)
 	}
-	if o.Cause == backend.NoSuchRank && t.grant.namedRank() { // the client is not to blame, and its next try is served
+	if o.Cause == backend.NoSuchRank && t.Grant.NamedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
-	a := answer.NewReader(o.Response, t.call.client.endpoint.api().At(o.Source), nil)
+	a := answer.NewReader(o.Response, t.Call.Client.Endpoint.API().At(o.Source), nil)
 	o.Answer = a
-	t.feedback.noteHeaders(&a.Scanner)
-	t.call.record.Status, d.started = o.Status(), true
-	t.call.env.metrics.countFallback(t.prompt.fallbackFor())
-	t.setAnswerHeader(o.Response.Header, a.Events)
-	err := d.plane.WriteHeader(o.Status(), t.call.client.header)
+	t.Feedback.NoteHeaders(&a.Scanner)
+	t.Call.Record.Status, d.started = o.Status(), true
+	t.Call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
+	t.SetAnswerHeader(o.Response.Header, a.Events)
+	err := d.plane.WriteHeader(o.Status(), t.Call.Client.Header)
 	if err == nil {
 		err = d.passUntilOutput(t)
 	}
@@ -35,15 +37,15 @@ func (d *pickerDoor) passAnswer(t *try) error {
 		err = d.passChunk(t)
 	}
 	rest, last := a.Take(), a.Err == io.EOF
-	fault := t.finishAnswer(err)
+	fault := t.FinishAnswer(err)
 	if !d.foreign && !d.moved {
-		d.request.past.noteFinalRefusal(t.result())
+		d.request.past.NoteFinalRefusal(t.Result())
 	}
-	if t.call.record.Abandoned {
-		return errClientGone
+	if t.Call.Record.Abandoned {
+		return intake.ErrClientGone
 	}
 	if fault != nil {
-		rest, last = slices.Concat(rest, a.ErrorEvent(fault, t.call.client.id)), a.Events
+		rest, last = slices.Concat(rest, a.ErrorEvent(fault, t.Call.Client.ID)), a.Events
 	}
 	_ = d.plane.WriteBody(rest, last) // a client that is gone loses nothing
 	return nil
@@ -51,13 +53,13 @@ func (d *pickerDoor) passAnswer(t *try) error {
 
 // passUntilOutput passes a stream on up to its first output, and ends it if that takes longer than
 // Config.FirstOutputTimeout. The error is that of a write.
-func (d *pickerDoor) passUntilOutput(t *try) (err error) {
-	o := &t.outcome
-	if t.prompt.parsed.Background { // it goes on without its stream
+func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
+	o := &t.Outcome
+	if t.Prompt.Parsed.Background { // it goes on without its stream
 		return nil
 	}
 	a := o.Answer
-	inTime := a.LimitOpening(t.call.cfg.FirstOutputTimeout)
+	inTime := a.LimitOpening(t.Call.Config.FirstOutputTimeout)
 	for err == nil && a.Err == nil && !a.Opened() && !a.Failed && !a.Aborted {
 		err = d.passChunk(t)
 	}
@@ -68,18 +70,18 @@ func (d *pickerDoor) passUntilOutput(t *try) (err error) {
 }
 
 // passChunk reads the next chunk, and hands it back unless it is the last. The error is that of a write.
-func (d *pickerDoor) passChunk(t *try) (err error) {
-	o := &t.outcome
+func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
+	o := &t.Outcome
 	a := o.Answer
 	a.Next()
-	if !t.call.record.hadOutput {
-		t.call.record.FirstByte = time.Since(t.call.record.Began)
-		t.feedback.noteOutput(o)
-		t.releaseRequest()
+	if !t.Call.Record.HadOutput {
+		t.Call.Record.FirstByte = time.Since(t.Call.Record.Began)
+		t.Feedback.NoteOutput(o)
+		t.ReleaseRequest()
 	}
 	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
 		err = d.passPiece(a.Take())
-		t.judge()
+		t.Judge()
 	}
 	if err == nil && a.Err == nil {
 		err = d.passPiece(a.Take())

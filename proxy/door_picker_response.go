@@ -7,12 +7,13 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/relay"
 )
 
 // awaitResponse waits for the response's headers, moves the ticket to the backend that sent them, and
 // learns from them.
-func (d *pickerDoor) awaitResponse(ctx context.Context, t *try, offered []*backend.Backend) {
-	o := &t.outcome
+func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []*backend.Backend) {
+	o := &t.Outcome
 	b, wait := offered[0], ctx
 	watch := b.Delegate(ctx)
 	defer watch.Close()
@@ -24,7 +25,7 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *try, offered []*backe
 	var served string
 	if o.Response, served, o.Err = d.plane.AwaitResponse(wait); o.Err == nil {
 		if served != "" && served != b.PlainAddress() {
-			b.ReportSkipped(t.call.client.credentialScope())
+			b.ReportSkipped(t.Call.Client.CredentialScope())
 			b = d.followDataPlane(ctx, t, b, served)
 		}
 		watch := b.Delegate(ctx) // ends with the body
@@ -36,48 +37,48 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *try, offered []*backe
 
 // followDataPlane moves the grant to the backend at the address that has served the request, and returns that backend. If there
 // is none, it only releases the grant, and returns the picked backend.
-func (d *pickerDoor) followDataPlane(ctx context.Context, t *try, picked *backend.Backend, address string) *backend.Backend {
+func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *backend.Backend, address string) *backend.Backend {
 	d.moved = true
 	var served *backend.Backend
-	all := t.call.env.Pool.Backends()
+	all := t.Call.Env.Pool.Backends()
 	if i := slices.IndexFunc(all, func(b *backend.Backend) bool { return b.PlainAddress() == address }); i >= 0 {
 		served = all[i]
-		served.ReportReached(t.call.client.credentialScope())
-		t.countAttempt()
+		served.ReportReached(t.Call.Client.CredentialScope())
+		t.CountAttempt()
 	}
-	if d.request.model.booker.moveGrant(ctx, served) {
+	if d.request.model.booker.MoveGrant(ctx, served) {
 		return served
 	}
 	return picked
 }
 
 // noteResponse learns from an outcome what the HTTP door would, as far as it is the backend's own.
-func (d *pickerDoor) noteResponse(t *try) {
-	o := &t.outcome
+func (d *pickerDoor) noteResponse(t *relay.Try) {
+	o := &t.Outcome
 	var failure backend.Failure
 	if failure, d.foreign = d.foreignResponse(t); d.foreign {
 		o.Failure, o.Cause = failure, backend.UnknownCause
-		o.EndSpan(t.call.span)
+		o.EndSpan(t.Call.Span)
 	} else {
-		t.feedback.noteOutcome(o)
-		t.feedback.noteCause(o)
+		t.Feedback.NoteOutcome(o)
+		t.Feedback.NoteCause(o)
 	}
-	if t.feedback.hasUnknownSource() {
+	if t.Feedback.HasUnknownSource() {
 		o.Source = nil
 	}
-	if d.routePath != "" && o.Status()/100 == 2 && !t.call.client.endpoint.hasResponseID {
+	if d.routePath != "" && o.Status()/100 == 2 && !t.Call.Client.Endpoint.HasResponseID {
 		d.servedPaths.Add(d.routePath, struct{}{})
 	}
 }
 
 // foreignResponse reports whether a response is not the backend's answer to the request's endpoint, and
 // which failure of the backend it shows nevertheless.
-func (d *pickerDoor) foreignResponse(t *try) (failure backend.Failure, foreign bool) {
-	o := &t.outcome
+func (d *pickerDoor) foreignResponse(t *relay.Try) (failure backend.Failure, foreign bool) {
+	o := &t.Outcome
 	switch {
 	case o.Response == nil:
 		return backend.NoFailure, false
-	case t.feedback.hasUnknownSource(), d.routePath != "" && backend.LacksPath(o.Response) && !d.servedPaths.Contains(d.routePath):
+	case t.Feedback.HasUnknownSource(), d.routePath != "" && backend.LacksPath(o.Response) && !d.servedPaths.Contains(d.routePath):
 		return backend.NoFailure, true
 	}
 	return dataPlanesAnswer(o.Response)

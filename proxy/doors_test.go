@@ -86,7 +86,7 @@ var doorScenarios = []struct {
 		f.add("a", repeatsRequest)
 		f.want(f.ask(chatPath, chat(long(1, 2000))), 413, "body_too_large")
 		f.want(f.ask(chatPath, `{"model":"m","refused":1}`), 403, "field_not_allowed")
-		if r := f.ask(chatPath, `{"model":"m","stripped":1}`, vllmPriority, "stripped"); r.status != 200 || r.has(200, "stripped") {
+		if r := f.ask(chatPath, `{"model":"m","stripped":1}`, "X-Vllm-Priority", "stripped"); r.status != 200 || r.has(200, "stripped") {
 			f.Errorf("the engine got what steers it: %v", r)
 		}
 	}},

@@ -415,7 +415,7 @@ func TestFallbackOnTheSameServer(t *testing.T) {
 			if r.status != c.status || r.header.Get("X-Kvca-Model") != c.header || e.served.Load() != c.requests {
 				f.Errorf("%v of model %q in %d requests, want %+v", r, r.header.Get("X-Kvca-Model"), e.served.Load(), c)
 			}
-			if n := testutil.CollectAndCount(f.proxy.env.metrics.modelFallbacks); (n > 0) != (c.header != "") {
+			if n := testutil.CollectAndCount(f.proxy.env.Metrics.ModelFallbacks); (n > 0) != (c.header != "") {
 				f.Errorf("%d models are counted as having used a fallback", n)
 			}
 		}, withFallback)

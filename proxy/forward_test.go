@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/internal/retry"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -387,7 +388,7 @@ func TestRetriesStayInTheirBudget(t *testing.T) {
 		g.expect(429, "/v1/chat/completions", chat("hi"))
 	}
 	retried := g.engines[0].served.Load() + g.engines[1].served.Load() - requests
-	if limit := int64(retryFloor*retrySeconds + 20); retried > limit {
+	if limit := int64(retry.RetryFloor*retry.RetrySeconds + 20); retried > limit {
 		t.Errorf("%d of %d requests were retried, want at most %d", retried, requests, limit)
 	}
 }

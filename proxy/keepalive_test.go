@@ -10,6 +10,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/internal/relay"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -217,7 +218,7 @@ func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if events := strings.ReplaceAll(string(rest), string(waitingComment), ""); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
+	if events := strings.ReplaceAll(string(rest), string(relay.WaitingComment), ""); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
 		t.Errorf("behind the comments came %q", rest)
 	}
 }
@@ -331,7 +332,7 @@ func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if text := strings.ReplaceAll(read(t, resp), string(waitingComment), ""); text != chunk+lastOnes {
+	if text := strings.ReplaceAll(read(t, resp), string(relay.WaitingComment), ""); text != chunk+lastOnes {
 		t.Errorf("the stream was %q", text)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"go/build"
 	"io"
 	"log/slog"
 	"net/http"
@@ -407,18 +406,6 @@ func (g *rig) metric(series string) (value float64) {
 	}
 	g.Fatalf("no series %s", series)
 	return 0
-}
-
-func TestTheProxyReachesTokensAndEventsOnlyThroughKVLookup(t *testing.T) {
-	pkg, err := build.ImportDir(".", 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, imported := range pkg.Imports {
-		if strings.HasPrefix(imported, "kvca/proxy/engine/") {
-			t.Errorf("package proxy imports %s", imported)
-		}
-	}
 }
 
 // askedModels is a KV index that only notes the models which it is asked about.

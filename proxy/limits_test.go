@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/internal/setup"
 	"kvca/proxy/tenant"
 	"kvca/state/quota"
 )
@@ -137,7 +138,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			b, _ := io.ReadAll(r.Body)
 			switch {
-			case r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, responsesPrefix):
+			case r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, setup.ResponsesPrefix):
 				http.NotFound(w, r)
 			case strings.Contains(string(b), "slow"):
 				began <- e.id

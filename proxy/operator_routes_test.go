@@ -41,7 +41,7 @@ func TestClientsCanNeitherChangeNorReadTheFleet(t *testing.T) {
 		}
 		for _, path := range slices.Concat(workers.Paths, slices.Collect(maps.Keys(control.Commands)), []string{"/workers/hidden-host"}) {
 			target := path + "?url=http://hidden-host"
-			for _, method := range f.proxy.config().endpointOf(path).methods {
+			for _, method := range f.proxy.config().EndpointOf(path).Methods {
 				for _, key := range []string{"", "plain", "steers"} {
 					check(f.request(method, "http://gateway"+target, `{"url":"http://new"}`, "Authorization", key), 403, "--trusted-listen")
 				}

@@ -3,6 +3,8 @@ package proxy
 import (
 	"strings"
 	"testing"
+
+	"kvca/proxy/internal/setup"
 )
 
 func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
@@ -20,7 +22,7 @@ func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
 			t.Errorf("%s: %s", path, text)
 		}
 	}
-	for _, path := range []string{"/v1/nothing", "/v1", "/v1/responses/a%20b", "/v1/responses/..%2f", "/" + strings.Repeat("x/", maxGuessed) + "run"} {
+	for _, path := range []string{"/v1/nothing", "/v1", "/v1/responses/a%20b", "/v1/responses/..%2f", "/" + strings.Repeat("x/", setup.MaxGuessed) + "run"} {
 		if text := g.expect(404, path, "{}"); strings.Contains(text, "Did you mean") || !strings.Contains(text, "--path") {
 			t.Errorf("%s: %s", path, text)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/local"
 )
 
 // updateTime is how long a weight update occupies an engine: four times the default of --lost-after.
@@ -277,7 +278,7 @@ func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.takeCommands()
 		peerKnows = time.Now().Add(time.Second)
-		if r := f.command("/resume"); r.status != 200 || r.took < time.Second || r.took >= maxResumeWait {
+		if r := f.command("/resume"); r.status != 200 || r.took < time.Second || r.took >= local.MaxResumeWait {
 			f.Errorf("%v, want it when the peer knows", r)
 		}
 		f.pool.Get("a").SetPeersEffect(backend.Pauses) // this node as the peer

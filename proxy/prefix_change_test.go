@@ -26,7 +26,7 @@ func TestChangingSystemTextIsReported(t *testing.T) {
 			t.Errorf("explained for %s: %s", tenant, text)
 		}
 	}
-	list := g.proxy.prompts.prefixChanges.list()
+	list := g.proxy.prompts.PrefixChanges.List()
 	if len(list) != 1 || list[0].Requests != 2 || list[0].Tenant != "acme" || list[0].LostTokens == 0 {
 		t.Fatalf("changes %+v", list)
 	}
@@ -53,7 +53,7 @@ func TestDroppedSystemLineRestoresTheMatch(t *testing.T) {
 		g.expect(200, "/v1/chat/completions", timedTurn(n))
 		records.last(g, n+1)
 	}
-	if d := records.last(g, 2).Decision; d.MatchedBlocks < 7 || len(g.proxy.prompts.prefixChanges.list()) > 0 {
-		t.Errorf("decision %v, changes %+v", d, g.proxy.prompts.prefixChanges.list())
+	if d := records.last(g, 2).Decision; d.MatchedBlocks < 7 || len(g.proxy.prompts.PrefixChanges.List()) > 0 {
+		t.Errorf("decision %v, changes %+v", d, g.proxy.prompts.PrefixChanges.List())
 	}
 }

@@ -6,6 +6,12 @@ import (
 	"time"
 
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/feedback"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/local"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/retry"
+	"kvca/proxy/internal/setup"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/turn"
 )
@@ -14,7 +20,7 @@ import (
 // from any goroutine.
 type Proxy struct {
 	stages
-	current        atomic.Pointer[activeConfig]
+	current        atomic.Pointer[setup.ActiveConfig]
 	backendStats   *backendstats.Tracker
 	pickerRefusals *pickerRefusals
 	servedPaths    *servedPaths
@@ -25,15 +31,15 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure proxy: %w", err)
 	}
-	e := newEnv(s)
+	e := setup.NewEnv(s)
 	p := &Proxy{backendStats: backendstats.NewTracker(), pickerRefusals: newPickerRefusals(e.Logger, e.Registerer), servedPaths: newServedPaths()}
 	p.stages = stages{
 		env:      e,
-		intake:   newIntakeService(e, cfg.BodyBudget),
-		prompts:  newPromptService(e),
-		local:    newLocalService(e),
-		retries:  newRetryService(e),
-		feedback: newFeedbackService(e, p.backendStats),
+		intake:   intake.NewService(e, cfg.BodyBudget),
+		prompts:  prompt.NewService(e),
+		local:    local.NewService(e),
+		retries:  retry.NewService(e),
+		feedback: feedback.NewService(e, p.backendStats),
 		splits:   split.NewService(e.Pool, e.Logger, e.Registerer),
 	}
 	p.apply(cfg)
@@ -41,7 +47,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 }
 
 // config is the configuration that is in force.
-func (p *Proxy) config() *activeConfig { return p.current.Load() }
+func (p *Proxy) config() *setup.ActiveConfig { return p.current.Load() }
 
 // Reconfigure applies cfg, except cfg.Fixed, to new requests, and its GroupShares to waiting ones too. On an error it
 // changes nothing.
@@ -55,19 +61,19 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 }
 
 func (p *Proxy) apply(cfg Config) {
-	p.current.Store(newActiveConfig(cfg))
+	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
-	p.env.turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
+	p.env.Turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 
 // InFlight is the number of requests that are being served.
-func (p *Proxy) InFlight() int64 { return p.intake.inFlight() }
+func (p *Proxy) InFlight() int64 { return p.intake.InFlight() }
 
 // Ready reports whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.env.Pool.Ready() }
 
 // Knows reports whether a name is that of a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
-	_, known := p.env.Pool.Model(p.env.Pool.ListedName(p.config().resolveAlias(name)))
+	_, known := p.env.Pool.Model(p.env.Pool.ListedName(p.config().ResolveAlias(name)))
 	return known
 }

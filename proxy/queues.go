@@ -38,19 +38,19 @@ func (q Queues) PeerDown(node string) {
 }
 
 // ReleaseSessions serves all held turns, and holds no further one. Call it as a drain begins.
-func (p *Proxy) ReleaseSessions() { p.env.turns.ReleaseSessions() }
+func (p *Proxy) ReleaseSessions() { p.env.Turns.ReleaseSessions() }
 
 // SessionRoom is the function of tenant.Queue.ShareSized for Services.SessionQueue. It lets one session of
 // so many bytes of CBR enter at a time.
 func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (free int, known bool) {
-	return p.env.turns.PlaceRoomForPeer(queuePool, backends, bytes)
+	return p.env.Turns.PlaceRoomForPeer(queuePool, backends, bytes)
 }
 
 // Room returns the free slots of a pool. known is false if there is no queue or no such pool here, or if its
 // backends differ from the caller's. backends is their fingerprint; 0 skips that check.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
-	return p.env.turns.RoomForPeer(pool, backends)
+	return p.env.Turns.RoomForPeer(pool, backends)
 }
 
 // QueueProblem says why the tenants' reserves have no effect, or returns "".
-func (p *Proxy) QueueProblem() string { return p.env.roster().ReserveProblem(p.config().MaxActive) }
+func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.config().MaxActive) }

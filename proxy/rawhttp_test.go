@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/intake"
 )
 
 // wire records what an engine is sent, byte by byte.
@@ -132,7 +133,7 @@ func readWire(t *testing.T, stream *bytes.Buffer) wireRequest {
 			t.Errorf("the engine was sent the line %q", line)
 		}
 	}
-	for _, name := range append(hopByHop, "HTTP2-Settings") {
+	for _, name := range append(intake.HopByHop, "HTTP2-Settings") {
 		if r.has(name) {
 			t.Errorf("the engine was sent the header %s", name)
 		}

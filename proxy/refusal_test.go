@@ -10,6 +10,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/feedback"
 )
 
 func aborts(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
@@ -141,7 +142,7 @@ func TestRefusedKeyShowsInStatusAndFailsNoRequest(t *testing.T) {
 					f.Errorf("%d failed, %d refused, status %+v", failed, e.served.Load(), s)
 				}
 				e.answer(chatAnswer)
-				time.Sleep(refusedKeyTime)
+				time.Sleep(feedback.RefusedKeyTime)
 				f.flood(4, 0, "fine", func(i int) <-chan reply { return request(100 + i) })
 				if s := f.statusOf("locked"); s.Reason != "" || s.LastError != "" {
 					f.Errorf("after a success: %+v", s)
@@ -236,7 +237,7 @@ func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 					f.Error("the refusing engine got bytes that the client did not send")
 				}
 				time.Sleep(10 * time.Second)
-				if open, held := e.open.Load(), f.proxy.intake.bodyBytes(); open > 1 || held > 0 {
+				if open, held := e.open.Load(), f.proxy.intake.BodyBytes(); open > 1 || held > 0 {
 					f.Errorf("during the stream: %d connections, want that of the probes; %d bytes of bodies", open, held)
 				}
 				f.want(<-done, 200, api.ending)

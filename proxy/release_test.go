@@ -20,7 +20,7 @@ func (f *virtualFleet) wantPanics(want int) {
 	f.Helper()
 	synctest.Wait()
 	logged := strings.Count(f.log.String(), `level=ERROR msg="request panicked"`)
-	if counted := testutil.ToFloat64(f.proxy.env.metrics.panics); logged != want || int(counted) != want {
+	if counted := testutil.ToFloat64(f.proxy.env.Metrics.Panics); logged != want || int(counted) != want {
 		f.Errorf("%d panics were logged and %v counted, want %d", logged, counted, want)
 	}
 	f.log.b.Reset()
@@ -49,13 +49,13 @@ func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
 		f.add("a", chatAnswer)
 		x := f.admit("POST "+chatPath, "", chat("hi"))
 		g := f.book(x)
-		g.ticket.Close()
-		g.ticket = nil
+		g.Ticket.Close()
+		g.Ticket = nil
 		x.close()
 		f.wantPanics(1)
 		time.Sleep(2 * time.Minute)
-		if demand := f.pool.Demands()["m"]; demand != 0 || x.model.prompt.hasher != nil {
-			f.Errorf("the model's demand is %d; the hasher is held: %t", demand, x.model.prompt.hasher != nil)
+		if demand := f.pool.Demands()["m"]; demand != 0 || x.model.prompt.Hasher != nil {
+			f.Errorf("the model's demand is %d; the hasher is held: %t", demand, x.model.prompt.Hasher != nil)
 		}
 	})
 }

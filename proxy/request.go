@@ -3,7 +3,15 @@ package proxy
 import (
 	"context"
 
+	"kvca/proxy/internal/booking"
+	"kvca/proxy/internal/feedback"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/local"
 	"kvca/proxy/internal/panics"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/relay"
+	"kvca/proxy/internal/retry"
+	"kvca/proxy/internal/setup"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/turn"
 	"kvca/router"
@@ -11,25 +19,25 @@ import (
 
 // stages are the services of the request path, in the order in which a request meets them.
 type stages struct {
-	env      *env
-	intake   *intakeService
-	prompts  *promptService
-	local    *localService
-	retries  *retryService
-	feedback *feedbackService
+	env      *setup.Env
+	intake   *intake.Service
+	prompts  *prompt.Service
+	local    *local.Service
+	retries  *retry.Service
+	feedback *feedback.Service
 	splits   *split.Service
 }
 
 // door is a way into the request path. It carries the request to a backend, and the answer to the client.
 type door interface {
 	// reply gives the client an answer of the gateway's own.
-	reply(*localReply) error
+	reply(*intake.Reply) error
 	// prepare runs once, before the request waits for a backend.
-	prepare(*modelPrompt) error
+	prepare(*prompt.Prompt) error
 	// send makes an attempt, as far as it can still be retried. An engine's failure is the try's outcome, and no error.
-	send(context.Context, *try) error
+	send(context.Context, *relay.Try) error
 	// deliver gives the client the try's outcome.
-	deliver(*try) error
+	deliver(*relay.Try) error
 }
 
 // request holds the stages' values for one request, so that they take one allocation together. It belongs to the goroutine
@@ -38,28 +46,28 @@ type request struct {
 	stages *stages
 
 	// These last as long as the request:
-	call call
-	past history
-	wait queueWait
+	call intake.Call
+	past retry.History
+	wait booking.Wait
 
 	model      *modelState // points to firstModel until a fallback
 	firstModel modelState
 
-	try try // the latest attempt
+	try relay.Try // the latest attempt
 }
 
 // modelState is what lasts while one model serves a request.
 type modelState struct {
-	prompt modelPrompt
-	booker booker
-	sender sender
+	prompt prompt.Prompt
+	booker booking.Booker
+	sender relay.Sender
 }
 
 // open begins a request in a zero value. serve must follow.
-func (r *request) open(s *stages, cfg *activeConfig, a arrival) {
+func (r *request) open(s *stages, cfg *setup.ActiveConfig, a intake.Arrival) {
 	r.stages = s
-	r.call.open(s.intake, cfg, a)
-	r.past = s.retries.newHistory()
+	r.call.Open(s.intake, cfg, a)
+	r.past = s.retries.NewHistory()
 	r.model = &r.firstModel
 }
 
@@ -72,16 +80,16 @@ func (r *request) run(ctx context.Context, d door) error {
 	if own != nil {
 		return d.reply(own)
 	}
-	r.model.booker.open(&r.model.prompt, &r.past)
+	r.model.booker.Open(&r.model.prompt, &r.past)
 	if err := d.prepare(&r.model.prompt); err != nil {
 		return err
 	}
-	defer r.try.close()
+	defer r.try.Close()
 	for {
 		p := &r.model.prompt
-		granted, err := r.model.booker.book(ctx, &r.wait) // waits in the queue
+		granted, err := r.model.booker.Book(ctx, &r.wait) // waits in the queue
 		if err == turn.ErrLeave {
-			r.past.leaveModel(p)
+			r.past.LeaveModel(p)
 			err = r.switchModel()
 			if err == nil {
 				continue
@@ -91,53 +99,53 @@ func (r *request) run(ctx context.Context, d door) error {
 			return r.giveUp(d, err)
 		}
 
-		r.try.open(r.stages.feedback.newReporter(p, granted, &r.past))
+		r.try.Open(r.stages.feedback.NewReporter(p, granted, &r.past))
 		if err := d.send(ctx, &r.try); err != nil {
 			return err
 		}
 
-		switch r.past.next(r.try.result()) {
-		case deliver:
+		switch r.past.Next(r.try.Result()) {
+		case retry.Deliver:
 			return d.deliver(&r.try)
-		case giveUp:
+		case retry.GiveUp:
 			return r.giveUp(d, nil)
-		case otherModel:
-			if err := r.switchModel(); err != nil || r.model.prompt.parsed.Model == p.parsed.Model {
+		case retry.OtherModel:
+			if err := r.switchModel(); err != nil || r.model.prompt.Parsed.Model == p.Parsed.Model {
 				return r.giveUp(d, nil) // the client gets the failure of the model that it had
 			}
-		case sameModel:
+		case retry.SameModel:
 		}
-		r.try.close()
+		r.try.Close()
 	}
 }
 
 // admit checks the call and reads its prompt. It returns a reply if the gateway answers the call itself. Without a reply and an
 // error, the request is to be routed.
-func (r *request) admit() (*localReply, error) {
-	if preflight := r.call.client.handleCORS(); preflight != nil {
+func (r *request) admit() (*intake.Reply, error) {
+	if preflight := r.call.Client.HandleCORS(); preflight != nil {
 		return preflight, nil
 	}
-	if err := r.call.checkAccess(); err != nil {
+	if err := r.call.CheckAccess(); err != nil {
 		return nil, err
 	}
-	if r.call.client.endpoint.local != notLocal {
-		return r.stages.local.serve(&r.call)
+	if r.call.Client.Endpoint.Local != setup.NotLocal {
+		return r.stages.local.Serve(&r.call)
 	}
 	if err := r.readPrompt(); err != nil {
 		return nil, err
 	}
-	if unloadsModel(&r.call) {
-		return r.stages.local.unloadModel(&r.model.prompt)
+	if local.UnloadsModel(&r.call) {
+		return r.stages.local.UnloadModel(&r.model.prompt)
 	}
-	r.call.accept()
+	r.call.Accept()
 	return nil, nil
 }
 
 func (r *request) readPrompt() error {
-	if err := r.call.readFilteredBody(); err != nil {
+	if err := r.call.ReadFilteredBody(); err != nil {
 		return err
 	}
-	return r.model.prompt.read(r.stages.prompts, &r.call)
+	return r.model.prompt.Read(r.stages.prompts, &r.call)
 }
 
 // switchModel closes the values of the current model, and opens new ones for the model that can serve the call at this moment.
@@ -145,22 +153,22 @@ func (r *request) switchModel() error {
 	left := r.model
 	r.model = new(modelState)
 	r.guard(left.close)
-	if err := r.model.prompt.readFallback(r.stages.prompts, &left.prompt, r.past.barred()); err != nil {
+	if err := r.model.prompt.ReadFallback(r.stages.prompts, &left.prompt, r.past.Barred()); err != nil {
 		return err
 	}
-	r.model.booker.open(&r.model.prompt, &r.past)
+	r.model.booker.Open(&r.model.prompt, &r.past)
 	return nil
 }
 
 // giveUp ends a request that gets no further attempt. noGrant says why it got no backend, and is nil after a final failure.
 func (r *request) giveUp(d door, noGrant error) error {
 	switch {
-	case r.past.isEmpty() && noGrant == router.ErrNoBackend:
-		return clientError(&r.model.prompt, noGrant)
-	case r.past.isEmpty(), noGrant == errClientGone:
+	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
+		return relay.ClientError(&r.model.prompt, noGrant)
+	case r.past.IsEmpty(), noGrant == intake.ErrClientGone:
 		return noGrant
 	}
-	r.try.chooseFailure(noGrant)
+	r.try.ChooseFailure(noGrant)
 	return d.deliver(&r.try)
 }
 
@@ -169,7 +177,7 @@ func (r *request) giveUp(d door, noGrant error) error {
 func (r *request) serve(work func() error, fail func(error)) {
 	var err error
 	if caught := panics.Catch(func() { err = work() }); caught != nil {
-		err = r.stages.env.reportPanic(caught, r.call.client.id)
+		err = r.stages.env.ReportPanic(caught, r.call.Client.ID)
 	}
 	if err != nil {
 		r.guard(func() { fail(err) })
@@ -179,22 +187,22 @@ func (r *request) serve(work func() error, fail func(error)) {
 
 // close gives back all that the request holds, and publishes its record.
 func (r *request) close() {
-	if p := &r.model.prompt; r.call.record.Attempts == 0 && p.request.Model != "" {
-		r.guard(p.recordHashes) // a recording counts a request that no backend has got as demand
+	if p := &r.model.prompt; r.call.Record.Attempts == 0 && p.Request.Model != "" {
+		r.guard(p.RecordHashes) // a recording counts a request that no backend has got as demand
 	}
 	r.guard(r.model.close)
-	r.guard(r.call.close)
-	if !r.call.dryRun {
-		r.guard(func() { r.stages.feedback.publish(&r.call.record, r.call.span) })
+	r.guard(r.call.Close)
+	if !r.call.DryRun {
+		r.guard(func() { r.stages.feedback.Publish(&r.call.Record, r.call.Span) })
 	}
 }
 
 // guard calls a step of the clean-up, and reports its panic.
-func (r *request) guard(cleanUp func()) { r.stages.env.guard(r.call.client.id, cleanUp) }
+func (r *request) guard(cleanUp func()) { r.stages.env.Guard(r.call.Client.ID, cleanUp) }
 
 // close ends the legs, then the grant, then the prompt, since each refers to the next.
 func (m *modelState) close() {
-	defer m.prompt.close()
-	defer m.booker.close()
-	m.sender.close()
+	defer m.prompt.Close()
+	defer m.booker.Close()
+	m.sender.Close()
 }

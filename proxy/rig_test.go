@@ -24,6 +24,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/intake"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/listen"
 	"kvca/router"
@@ -32,8 +33,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	onBufferRelease = func(b []byte) { clear(b) } // no JSON has a zero byte
-	answer.OnRelease = onBufferRelease
+	intake.OnBufferRelease = func(b []byte) { clear(b) } // no JSON has a zero byte
+	answer.OnRelease = intake.OnBufferRelease
 	goleak.VerifyTestMain(m)
 }
 
@@ -234,7 +235,7 @@ func (g *rig) atRest() {
 	if q := g.proxy.env.Queue; q != nil && len(q.Usage()) > 0 {
 		g.Errorf("leases leaked: %v", q.Usage())
 	}
-	if used := g.proxy.intake.bodyBytes(); used != 0 {
+	if used := g.proxy.intake.BodyBytes(); used != 0 {
 		g.Errorf("%d bytes of the body budget leaked", used)
 	}
 	if text := g.log.String(); strings.Contains(text, "level=ERROR") {

@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"kvca/proxy/internal/setup"
 )
 
 const routePrefix = "/team-a/llama"
@@ -12,8 +14,8 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 	behindDataPlane(t, "every endpoint", func(f *virtualFleet, plane *dataPlane) {
 		plane.RoutePrefix = routePrefix
 		f.add("a", repeatsRequest)
-		for path, e := range f.proxy.config().endpoints {
-			if e.local == notLocal && e.methods[0] == http.MethodPost {
+		for path, e := range f.proxy.config().Endpoints {
+			if e.Local == setup.NotLocal && e.Methods[0] == http.MethodPost {
 				r := f.ask(routePrefix+path+"?q=1", `{"model":"m","messages":[],"prompt":"hi","input":"hi","inputs":"hi","token_ids":[1]}`)
 				if !r.has(200) || r.text[:len(path)+5] != path+"?q=1 " {
 					f.Errorf("%s: %v", path, r)

@@ -11,6 +11,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/relay"
 )
 
 const (
@@ -207,7 +208,7 @@ func TestHeldStreamGetsComments(t *testing.T) {
 		time.AfterFunc(time.Minute+time.Second, c.proxy.ReleaseSessions)
 		resp, err := c.http.Do(req)
 		c.must(err)
-		if got, want := read(c, resp), strings.Repeat(string(waitingComment), 4)+answerWithoutUsage; got != want {
+		if got, want := read(c, resp), strings.Repeat(string(relay.WaitingComment), 4)+answerWithoutUsage; got != want {
 			c.Errorf("got %q", got)
 		}
 	})

@@ -13,6 +13,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/retry"
 	"kvca/proxy/tenant"
 )
 
@@ -135,7 +136,7 @@ func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
 	inVirtualFleet(t, "stored responses", func(f *virtualFleet) {
 		f.add("a", delayed(answerTime, chatAnswer))
 		c := f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
-		f.proxy.env.responses.Put("resp_1", "c", "job")
+		f.proxy.env.Responses.Put("resp_1", "c", "job")
 		var pending []<-chan reply
 		for range 3 {
 			pending = append(pending, f.begin("/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_1"}`, "Authorization", "job"))
@@ -207,7 +208,7 @@ func TestFloodLeavesRetriesToMoreImportantTenants(t *testing.T) {
 			f.ask(chatPath, chat("hello"), "Authorization", name)
 			return engines[0].served.Load() + engines[1].served.Load() - before
 		}
-		for range retryFloor * retrySeconds {
+		for range retry.RetryFloor * retry.RetrySeconds {
 			attempts("job")
 		}
 		if job, team := attempts("job"), attempts("team"); job != 1 || team != 2 {

@@ -95,7 +95,7 @@ func inBubble(t *testing.T, test func(b *bubble)) {
 		if n := b.proxy.InFlight(); n != 0 {
 			t.Errorf("%d requests are in flight after their clients are gone", n)
 		}
-		if n := b.proxy.intake.bodyBytes(); n != 0 {
+		if n := b.proxy.intake.BodyBytes(); n != 0 {
 			t.Errorf("%d bytes of the body budget leaked", n)
 		}
 		pool.Close()

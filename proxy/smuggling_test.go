@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/internal/intake"
 )
 
 const (
@@ -260,7 +261,7 @@ func TestNoHeaderOfAClientPassesForOneOfTheGateways(t *testing.T) {
 			}
 			r := requests[0]
 			for name, want := range map[string]func(string) bool{
-				"X-Request-Id":      validRequestID,
+				"X-Request-Id":      intake.ValidRequestID,
 				"X-Forwarded-For":   func(v string) bool { return v == "127.0.0.1" },
 				"X-Forwarded-Host":  func(v string) bool { return v == "x" },
 				"X-Forwarded-Proto": func(v string) bool { return v == "http" },

@@ -16,6 +16,7 @@ import (
 	"kvca/bench/engine"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/prompt"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 )
@@ -210,7 +211,7 @@ func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 func (g *splitRig) lacksSpareEngine() bool {
 	available := make(map[byte]int)
 	for _, b := range g.pool.All() {
-		if isAvailable(b) {
+		if prompt.IsAvailable(b) {
 			available[b.ID[0]]++
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/booking"
 	"kvca/proxy/internal/clusterstatus"
 )
 
@@ -37,14 +38,14 @@ func (p *Proxy) Sessions() SessionsStatus { return p.statusSources().Sessions() 
 func (p *Proxy) statusSources() *clusterstatus.Sources {
 	cfg := p.config()
 	return &clusterstatus.Sources{
-		Pool: p.env.Pool, Router: p.env.Router, Turns: p.env.turns, Stats: p.backendStats, Queue: p.env.Queue, Roster: p.env.roster(),
-		MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.shares(),
-		DefaultClass: defaultClass, OverloadAdvice: p.overloadAdvice,
+		Pool: p.env.Pool, Router: p.env.Router, Turns: p.env.Turns, Stats: p.backendStats, Queue: p.env.Queue, Roster: p.env.Roster(),
+		MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.Shares(),
+		DefaultClass: booking.DefaultClass, OverloadAdvice: p.overloadAdvice,
 	}
 }
 
 func (p *Proxy) statusNotes() clusterstatus.Notes {
-	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.local.engineState.Losses(), PrefixChanges: p.prompts.prefixChanges.list(), Suspects: p.retries.crashes.Confirmed()}
+	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.local.EngineState.Losses(), PrefixChanges: p.prompts.PrefixChanges.List(), Suspects: p.retries.Crashes.Confirmed()}
 	if p.env.RefusedFiles != nil {
 		notes.RefusedFiles = p.env.RefusedFiles()
 	}
@@ -60,7 +61,7 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
 		reports = c.AskUsage(r.Context())
 	}
 	p, s := c.Proxy, c.nodeStatus()
-	s.Usage = p.env.accounts.Overview(reports)
+	s.Usage = p.env.Accounts.Overview(reports)
 	s.Index = c.KVIndex.Status()
 	s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
 	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes()})

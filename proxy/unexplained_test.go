@@ -13,6 +13,7 @@ import (
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/retry"
 )
 
 // refusesIf answers 400 in words that the gateway does not know, and serves the other requests within a second.
@@ -160,7 +161,7 @@ func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
 }
 
 func TestIDIsASuspectOfRefusals(t *testing.T) {
-	for text, most := range map[string]int{"X-Request-Id must be a UUID": 0, "not like this": longStreak - 1} {
+	for text, most := range map[string]int{"X-Request-Id must be a UUID": 0, "not like this": retry.LongStreak - 1} {
 		inVirtualFleet(t, text, func(f *virtualFleet) {
 			f.add("a", func(w http.ResponseWriter, r *http.Request) {
 				if r.Header["X-Request-Id"] != nil {
@@ -207,7 +208,7 @@ func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
 		f.add("other", chatAnswer)
 		home.answer(status(400))
 		failed := f.flood(30, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(0, 8000), "fine", long(i, 20))) })
-		if failed >= longStreak {
+		if failed >= retry.LongStreak {
 			f.Errorf("%d of 30 turns failed", failed)
 		}
 	})

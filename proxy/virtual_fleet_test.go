@@ -19,6 +19,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/relay"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -232,7 +233,7 @@ func (f *virtualFleet) request(method, url, body string, header ...string) reply
 	text, err := io.ReadAll(resp.Body)
 	return reply{
 		status: resp.StatusCode, backend: resp.Header.Get("X-Kvca-Backend"), header: resp.Header, err: err, took: time.Since(began),
-		text: strings.ReplaceAll(string(text), string(waitingComment), ""),
+		text: strings.ReplaceAll(string(text), string(relay.WaitingComment), ""),
 	}
 }
 

@@ -17,7 +17,6 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/websocket"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -54,7 +53,7 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 
 // places are those that are taken among the WebSockets.
 func (g *rig) places() int {
-	return g.proxy.intake.sockets.Slots()
+	return g.proxy.intake.Sockets.Slots()
 }
 
 // accepted is one WebSocket as an engine sees it.
@@ -494,18 +493,6 @@ func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
 	// Only what asks for a WebSocket may get one.
 	if code := codeOf(t, g.expect(502, "/v1/chat/completions", chat("hi"), "Connection", "Upgrade", "Upgrade", "websocket")); code != "backend_failed" {
 		t.Errorf("code %s", code)
-	}
-}
-
-func TestAKeyAmongSubprotocolsIsLifted(t *testing.T) {
-	h := http.Header{"Sec-Websocket-Protocol": {"realtime, openai-insecure-api-key.kvca-1", "openai-beta.realtime-v1"}}
-	websocket.MoveKeyToHeader(h)
-	if h.Get("Authorization") != "Bearer kvca-1" || h.Get("Sec-Websocket-Protocol") != "realtime, openai-beta.realtime-v1" {
-		t.Errorf("%v", h)
-	}
-	h = http.Header{"Sec-Websocket-Protocol": {"realtime"}}
-	if websocket.MoveKeyToHeader(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
-		t.Errorf("%v", h)
 	}
 }
 

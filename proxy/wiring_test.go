@@ -19,7 +19,7 @@ import (
 
 func (f *virtualFleet) retries() float64 {
 	var m dto.Metric
-	f.must(f.proxy.env.metrics.retries.Write(&m))
+	f.must(f.proxy.env.Metrics.Retries.Write(&m))
 	return m.GetCounter().GetValue()
 }
 

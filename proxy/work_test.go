@@ -16,6 +16,8 @@ import (
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/booking"
+	"kvca/proxy/internal/intake"
 	"kvca/router"
 )
 
@@ -31,7 +33,7 @@ func (f *virtualFleet) open(line, contentType, body string) *request {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", cmp.Or(contentType, "application/json"))
 	x := new(request)
-	x.open(&f.proxy.stages, f.proxy.config(), arrival{request: r, responseHeader: make(http.Header), upload: http.NewResponseController(httptest.NewRecorder())})
+	x.open(&f.proxy.stages, f.proxy.config(), intake.Arrival{Request: r, ResponseHeader: make(http.Header), Upload: http.NewResponseController(httptest.NewRecorder())})
 	return x
 }
 
@@ -45,10 +47,10 @@ func (f *virtualFleet) admit(line, contentType, body string) *request {
 }
 
 // book books a backend for an admitted request.
-func (f *virtualFleet) book(x *request) *grant {
+func (f *virtualFleet) book(x *request) *booking.Grant {
 	f.Helper()
-	x.model.booker.open(&x.model.prompt, &x.past)
-	g, err := x.model.booker.book(f.Context(), &x.wait)
+	x.model.booker.Open(&x.model.prompt, &x.past)
+	g, err := x.model.booker.Book(f.Context(), &x.wait)
 	f.must(err)
 	return g
 }
@@ -63,7 +65,7 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 	}
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		f.add("a", chatAnswer)
-		f.proxy.env.responses.Put("resp_1", "a", "")
+		f.proxy.env.Responses.Put("resp_1", "a", "")
 		for _, c := range []struct {
 			line, members string
 			want          work
@@ -84,7 +86,7 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 			{"GET /custom", ``, work{kind: router.WorkNone}},
 		} {
 			x := f.admit(c.line, "", `{"model":"m"`+c.members+`}`)
-			q := x.model.prompt.request
+			q := x.model.prompt.Request
 			x.close()
 			if got := (work{q.Work, !q.Unstreamed, q.PartialPrompt, q.MaxOutputTokens}); got != c.want {
 				f.Errorf("%s %s: got %+v, want %+v", c.line, c.members, got, c.want)
@@ -116,7 +118,7 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 			{"/custom", "audio/wav", data, 2048},
 		} {
 			x := f.admit("POST "+c.path, c.contentType, c.body)
-			q, tokens := x.model.prompt.request, x.model.prompt.estimateTokens()
+			q, tokens := x.model.prompt.Request, x.model.prompt.EstimateTokens()
 			x.close()
 			if !q.Media || tokens < c.tokens || tokens > c.tokens+30 || q.Unstreamed == (c.contentType == formType) {
 				f.Errorf("%s: media %v, unstreamed %v, %d tokens; want about %d", c.path, q.Media, q.Unstreamed, tokens, c.tokens)
@@ -135,18 +137,18 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 			want         int64
 		}{{chatPath, "stop", io.EOF, 40}, {chatPath, "abort", io.EOF, 0}, {chatPath, "stop", io.ErrUnexpectedEOF, 0}, {"/v1/score", "stop", io.EOF, 0}} {
 			x := f.admit("POST "+c.path, "", `{"model":"m","n":2}`)
-			x.try.open(f.proxy.feedback.newReporter(&x.model.prompt, f.book(x), &x.past))
+			x.try.Open(f.proxy.feedback.NewReporter(&x.model.prompt, f.book(x), &x.past))
 			body := io.MultiReader(strings.NewReader(fmt.Sprintf(counted, c.reason)), iotest.ErrReader(c.end))
-			o := &x.try.outcome
+			o := &x.try.Outcome
 			*o = attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
-			o.Answer = answer.NewReader(o.Response, x.call.client.endpoint.api(), nil)
-			x.try.feedback.noteHeaders(&o.Answer.Scanner)
+			o.Answer = answer.NewReader(o.Response, x.call.Client.Endpoint.API(), nil)
+			x.try.Feedback.NoteHeaders(&o.Answer.Scanner)
 			for o.Answer.Err == nil {
 				o.Answer.Next()
 			}
-			x.try.finishAnswer(nil)
+			x.try.FinishAnswer(nil)
 			o.Close()
-			got := reflect.ValueOf(x.try.grant.ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
+			got := reflect.ValueOf(x.try.Grant.Ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
 			x.close()
 			if got != c.want {
 				f.Errorf("%s, ended by %s and %v: %d tokens, want %d", c.path, c.reason, c.end, got, c.want)

@@ -57,6 +57,12 @@ var mayImportInRoom = map[string][]string{
 	"proxy/tenant":             {"proxy/document", "proxy/filewatch"},
 }
 
+// The stages of the request path, in their order. A stage imports only earlier ones, and only package proxy knows them all.
+var stages = []string{"setup", "intake", "prompt", "local", "retry", "booking", "feedback", "relay"}
+
+// stageOf returns a package's position among the stages, or -1.
+func stageOf(pkg string) int { return slices.Index(stages, strings.TrimPrefix(pkg, "proxy/internal/")) }
+
 // The core may use of the standard library what neither waits, nor reads a
 // clock, nor does I/O; the exceptions are types that it passes on.
 var coreMayNot = []string{"net", "os", "log", "context", "syscall"}
@@ -88,6 +94,11 @@ func TestImportsPointOneWay(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	for _, stage := range stages {
+		if !seen["proxy/internal/"+stage] {
+			t.Errorf("the stage %s has no package", stage)
+		}
+	}
 	for pkg := range mayImportInRoom {
 		if !seen[pkg] {
 			t.Errorf("there is a rule for %s, but no such package", pkg)
@@ -115,10 +126,17 @@ func checkImport(t *testing.T, room, pkg, imported string) {
 		if strings.HasPrefix(pkg, "proxy/internal/") && rest == "proxy" {
 			t.Errorf("%s imports the request path", pkg)
 		}
-		if pkg == "proxy" && strings.HasPrefix(rest, "proxy/internal/") {
+		if pkg != "proxy" && stageOf(rest) > stageOf(pkg) {
+			t.Errorf("%s imports %s: only package proxy and later stages may, in the order %v", pkg, imported, stages)
+		}
+		ruledAs := pkg
+		if stageOf(pkg) >= 0 {
+			ruledAs = "proxy"
+		}
+		if ruledAs == "proxy" && strings.HasPrefix(rest, "proxy/internal/") {
 			return
 		}
-		if allowed, ok := mayImportInRoom[pkg]; ok && !slices.Contains(allowed, rest) {
+		if allowed, ok := mayImportInRoom[ruledAs]; ok && !slices.Contains(allowed, rest) {
 			t.Errorf("%s imports %s: within %s it may import only %v", pkg, imported, room, allowed)
 		}
 		return

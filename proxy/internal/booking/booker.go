@@ -1,0 +1,175 @@
+package booking
+
+import (
+	"context"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/retry"
+	"kvca/proxy/internal/turn"
+	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvtransfer"
+	"kvca/proxy/observe"
+	"kvca/router"
+)
+
+// Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current grant,
+// the session's place in a cache, the KV index's answer, and its count in the model's demand.
+type Booker struct {
+	call   *intake.Call
+	prompt *prompt.Prompt
+	past   *retry.History
+
+	candidates     retry.Candidates
+	grant          Grant
+	demands        [2]*backend.Demand // of the prompt's model, and of the model that the client asked for
+	askedIndex     bool
+	owesRetryCount bool // the attempt that is being booked is a retry, and not yet in the metric
+}
+
+// Wait is a call's state in the queue, which spans its models. The zero value has not waited.
+type Wait struct {
+	current turn.Wait // begins anew for each attempt
+	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
+	hasAsked bool
+}
+
+// Open begins a booker in a zero value, which must not be copied afterwards. Until the booker is closed, the request
+// counts for autoscalers. A request at a fallback model also counts for its own model, which would otherwise stay at zero.
+func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
+	b.call = p.Call
+	b.prompt = p
+	b.past = past
+	b.candidates.Open(p, past)
+	b.grant.Routing = &b.candidates.Request
+	if b.call.DryRun {
+		return
+	}
+	b.demands[0] = b.call.Env.Pool.BeginDemand(p.Parsed.Model)
+	if asked := p.FallbackFor(); asked != "" {
+		b.demands[1] = b.call.Env.Pool.BeginDemand(asked)
+	}
+}
+
+// Book releases the grant of the attempt before, waits for a place in a cache and for a slot, and reserves a backend. The
+// grant is valid until the next call that succeeds.
+//
+// The error is turn.ErrLeave if another model should serve the request. The other errors are router.ErrNoBackend,
+// intake.ErrClientGone and an *apierror.Error.
+func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
+	b.grant.release()
+	if b.grant.Ticket == nil {
+		b.candidates.CheckSplitting()
+	} else {
+		b.candidates.ReadFleet()
+	}
+	b.owesRetryCount = !b.past.IsEmpty()
+	needs := turn.Needs{Slot: b.needsSlot(), Place: b.candidates.Request.Place == nil, MayBeHeld: !w.hasAsked}
+	w.hasAsked = true
+
+	before := w.current.Waited()
+	b.call.Account.BeginWait()
+	t, err := b.call.Env.Turns.Take(ctx, queueEntry{b}, needs, &w.current)
+	b.call.Record.Queued += w.current.Waited() - before
+	if err == turn.ErrLeave && !b.prompt.IsAborted() {
+		return nil, err // the wait goes on at the next model
+	}
+	b.call.Account.EndWait()
+	if err != nil {
+		return nil, b.queueError(ctx, err)
+	}
+	w.current = turn.Wait{}
+	b.grant.turn = t
+	return &b.grant, nil
+}
+
+func (b *Booker) needsSlot() bool {
+	return b.call.Client.Endpoint.Computes || b.call.Client.Endpoint.Socket
+}
+
+// reserve routes among the candidates, and puts the ticket into the grant. The errors are router.ErrNoBackend, a
+// *router.FullError and prompt.ErrAborted. With an error the grant has no new ticket.
+func (b *Booker) reserve(ctx context.Context) error {
+	ticket, err := b.call.Env.Router.Route(ctx, &b.candidates.Request, b.candidates.Backends)
+	if b.prompt.IsAborted() { // checked afterwards, since routing may wait
+		if err == nil {
+			ticket.Close()
+		}
+		return prompt.ErrAborted
+	}
+	if err != nil {
+		return err
+	}
+	b.grant.Ticket = ticket
+	b.grant.held = true
+	b.call.Record.Decision = &ticket.Decision
+	b.call.Record.Backend = ticket.Backend
+	return nil
+}
+
+// lookupKVIndex asks the KV index about the prompt, once, if the node has an index. It never fails the request.
+func (b *Booker) lookupKVIndex() {
+	c, p := b.call, b.prompt
+	if b.askedIndex || c.Env.KVIndex == nil || p.Hasher == nil || p.Request.SkipsCache {
+		return
+	}
+	b.askedIndex = true
+	if c.Env.Pool.MayHaveGuarded() && !c.Caller.Trusted && kvtransfer.HasFields(c.Body.Data) {
+		return // a lookup may send the body to an engine's tokenizer
+	}
+	b.grant.Query = c.Env.KVIndex.Lookup(c.Client.Request.Context(), kvlookup.Prompt{
+		Path: c.Client.Endpoint.Path, Endpoint: c.Client.Endpoint.CBR, Body: c.Body.Data, Parsed: &p.Parsed, Hasher: p.Hasher,
+		Backends: b.candidates.Backends, DryRun: c.DryRun,
+	}, &b.candidates.Request)
+}
+
+// Explain returns the decision that the first attempt would get, and books nothing. room is the free slots of the request's
+// pool, nil without a queue. The error is that of router.Router.Explain.
+func (b *Booker) Explain() (d router.Decision, room *int, err error) {
+	q, turns := &b.candidates.Request, b.call.Env.Turns
+	b.lookupKVIndex()
+	b.candidates.ReadPreferred()
+	b.candidates.CheckSplitting()
+	q.NeedsSlot = b.needsSlot() && turns.LimitsSlots()
+	q.MayWait = true
+	d, err = b.call.Env.Router.Explain(q, b.candidates.Backends)
+	if err == nil && q.NeedsSlot {
+		room = new(turns.RoomFor(queueEntry{b}))
+	}
+	return d, room, err
+}
+
+// Close gives back all that the booker holds. The grant goes first, so that a waiter which is woken finds the load gone. The
+// other steps are deferred, so that a panic in one step skips no other. It does nothing the second time, or on a zero value.
+func (b *Booker) Close() {
+	defer b.closeQuery()
+	defer b.endDemand()
+	defer b.releasePlace()
+	b.grant.release()
+}
+
+func (b *Booker) closeQuery() {
+	query := b.grant.Query
+	b.grant.Query, b.candidates.Request.Index = nil, nil
+	query.Close()
+}
+
+func (b *Booker) endDemand() {
+	for _, d := range b.demands {
+		d.End()
+	}
+	clear(b.demands[:])
+}
+
+// releasePlace ends the session's turn. A trainer resumes the answers that it aborts, so such a session keeps its room
+// in the cache as after a whole answer.
+func (b *Booker) releasePlace() {
+	place := b.candidates.Request.Place
+	if place == nil {
+		return
+	}
+	b.candidates.Request.Place = nil
+	r := &b.call.Record
+	place.Close(r.End == observe.EndWhole || r.End == observe.EndAborted && r.HadOutput && !r.Abandoned)
+}

@@ -1,0 +1,87 @@
+package booking
+
+import (
+	"sync/atomic"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/turn"
+	"kvca/proxy/kvlookup"
+	"kvca/router"
+)
+
+// Grant is the reservation of one attempt: load on a backend, and a slot if the queue is on.
+type Grant struct {
+	// Ticket names the backend. Its decision stays readable after the grant is released.
+	Ticket *router.Ticket
+	// Routing is the request as the router got it.
+	Routing *router.Request
+	// Query is nil unless the KV index was asked. Its methods may be called on nil.
+	Query *kvlookup.Query
+
+	turn turn.Turn
+	held bool           // release is due
+	job  *backgroundJob // nil unless the reservation may outlast the request
+}
+
+// NamedRank reports whether the gateway has named a data-parallel rank in the attempt.
+func (g *Grant) NamedRank() bool {
+	_, named := g.Ticket.Rank()
+	if !named && g.Ticket.Prefill != nil {
+		_, named = g.Ticket.Prefill.Rank()
+	}
+	return named
+}
+
+// release gives back the load and the slot, unless a background job goes on with them. A second call does nothing.
+func (g *Grant) release() {
+	if !g.held {
+		return
+	}
+	g.held = false
+	job := g.job
+	if job == nil {
+		g.turn.Release(g.Ticket.Close)
+		return
+	}
+	g.job = nil
+	g.Ticket.IgnoreTimes() // the job's end will be noticed late
+	g.Ticket.Begin()       // the ticket then needs the chain no longer
+	job.release(0)
+}
+
+// HoldJob lets the reservation outlast the request, for the background response with that id at b. Call it before the client
+// learns the id, so that no cancellation can overtake it. b may be nil.
+func (g *Grant) HoldJob(b *backend.Backend, id string) {
+	job := &backgroundJob{ticket: g.Ticket, turn: g.turn}
+	if b != nil && b.HoldJob(id, job.release) {
+		g.job = job
+	}
+}
+
+// HasJob reports whether a background response shares the reservation.
+func (g *Grant) HasJob() bool { return g.job != nil }
+
+// EndJob undoes HoldJob, for a background response that has ended within its request.
+func (g *Grant) EndJob(b *backend.Backend, id string) {
+	b.EndJob(id, 0)
+	g.job = nil
+}
+
+// backgroundJob is the reservation of a background response. It has two holders, the request that made
+// it and the backend's list of jobs, and ends when both have let go.
+type backgroundJob struct {
+	ticket   *router.Ticket
+	turn     turn.Turn
+	released atomic.Int32 // by how many holders
+}
+
+// release lets go for one holder. outputTokens is the length of the whole answer, 0 if it is unknown.
+func (j *backgroundJob) release(outputTokens int64) {
+	if outputTokens > 0 {
+		j.ticket.ObserveOutput(outputTokens)
+	}
+	if j.released.Add(1) < 2 {
+		return
+	}
+	j.turn.Release(j.ticket.Close)
+}

@@ -1,0 +1,132 @@
+package intake
+
+import (
+	"context"
+	"hash/maphash"
+	"net/http"
+	"slices"
+	"strings"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/setup"
+	"kvca/proxy/internal/websocket"
+	"kvca/proxy/tenant"
+)
+
+// KeyHeaders carry a client's key.
+var KeyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
+
+// Caller is the sender of a request, with its rights and its share of the limits.
+type Caller struct {
+	Tenant  *tenant.Tenant // nil where there are no tenants
+	HasKey  bool           // a key was checked; false for the anonymous tenant
+	Trusted bool           // it may steer engines and set its own priority
+
+	// Permit is the request's part in the tenant's limits, over all of its models.
+	Permit tenant.Permit
+
+	// Of a WebSocket:
+	Keys         http.Header // the key headers, to check them again while it is open
+	Subprotocols []string    // the subprotocols, keys included
+}
+
+// Name is the tenant's name, "" without one.
+func (cl *Caller) Name() string {
+	if cl.Tenant == nil {
+		return ""
+	}
+	return cl.Tenant.Name
+}
+
+// authenticate finds the request's tenant. It removes the key, so that backends do not see it.
+func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
+	if c.Endpoint.Socket {
+		cl.Subprotocols = c.Request.Header[websocket.ProtocolHeader]
+	}
+	if cl.Trusted = IsTrusted(c.Request); cl.Trusted || tenants == nil {
+		return nil
+	}
+	if c.Endpoint.Socket {
+		websocket.MoveKeyToHeader(c.Request.Header)
+	}
+	if keyInQuery(c.Request) {
+		return &apierror.Error{
+			Status: http.StatusUnauthorized, Code: "invalid_api_key",
+			Message: "API keys are not accepted in the URL, since URLs are logged. Send the key as Authorization: Bearer KEY.",
+		}
+	}
+	t, err := tenants.Find(c.Request.Header)
+	if err != nil {
+		c.Header["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
+		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
+	}
+	cl.Tenant, cl.Trusted = t, t.Trusted
+	for _, name := range KeyHeaders {
+		values := c.Request.Header[name]
+		if cl.HasKey = cl.HasKey || values != nil; c.Endpoint.Socket && values != nil {
+			if cl.Keys == nil {
+				cl.Keys = make(http.Header, 1)
+			}
+			cl.Keys[name] = values
+		}
+		delete(c.Request.Header, name)
+	}
+	return nil
+}
+
+// keyInQuery reports whether a client has its key in the address only. It would be served as one
+// without a key, or the engine would write the key into its log.
+func keyInQuery(r *http.Request) bool {
+	if r.URL.RawQuery == "" || slices.ContainsFunc(KeyHeaders, func(name string) bool { return r.Header.Get(name) != "" }) {
+		return false
+	}
+	for name := range r.URL.Query() {
+		switch strings.ToLower(name) {
+		case "key", "api-key", "api_key", "apikey":
+			return true
+		}
+	}
+	return false
+}
+
+// HasModelList reports whether there are models that its tenant may not use.
+func (cl *Caller) HasModelList() bool { return cl.Tenant != nil && len(cl.Tenant.Models) > 0 }
+
+// trustedKey marks the contexts of requests to a listener for trusted clients.
+type trustedKey struct{}
+
+// IsTrusted reports whether the request came to a listener for trusted clients.
+func IsTrusted(r *http.Request) bool { return r.Context().Value(trustedKey{}) != nil }
+
+// Headroom is the part of the node's shared limits that the request must leave to more important tenants.
+func (call *Call) Headroom() float64 { return call.Env.Roster().Headroom(call.Caller.Tenant) }
+
+// WithTrust marks a request as one that has come to a listener for trusted clients.
+func WithTrust(r *http.Request) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), trustedKey{}, true))
+}
+
+var credentialSeed = maphash.MakeSeed()
+
+// CredentialScope names the requests that bring engines the same key, or none, for the same path.
+func (c *Client) CredentialScope() backend.Scope {
+	var h maphash.Hash
+	h.SetSeed(credentialSeed)
+	for _, name := range KeyHeaders {
+		h.WriteString(c.Request.Header.Get(name))
+		h.WriteByte(0)
+	}
+	return backend.Scope{Path: c.Endpoint.Path, Credentials: h.Sum64()}
+}
+
+// SearchHeader is the header of a search for a stored response. Engines may want the client's key.
+func (c *Client) SearchHeader() http.Header {
+	h := http.Header{"User-Agent": {"kvca"}, "X-Request-Id": {c.ID}}
+	for _, name := range KeyHeaders {
+		if values := c.Request.Header[name]; values != nil {
+			h[name] = values
+		}
+	}
+	return h
+}

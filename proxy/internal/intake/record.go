@@ -1,0 +1,50 @@
+package intake
+
+import (
+	"time"
+
+	"kvca/proxy/internal/trial"
+	"kvca/proxy/observe"
+	"kvca/router"
+)
+
+// Record is the one account of a request: its outcome, its times and its tokens. Limits, metrics, the access log, traces,
+// findings and trials all read the record, and no other state of the request.
+type Record struct {
+	observe.Record
+	// Work is what the request has asked of an engine. Background says that the engine answers before it has done that work.
+	Work       router.Work
+	Background bool
+	// Conversation is the hash by which trials tell conversations apart.
+	Conversation uint64
+	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
+	LostTokens int64
+
+	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
+	Backend *router.Backend
+	// WritingSince is that backend's load at a stream's first token, or else when the request was sent.
+	WritingSince trial.LoadReading
+	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
+	HadOutput, Empty bool
+	// Charged is the tokens that count toward the tenant's limits: 0 unless an engine has worked on the request.
+	Charged int64
+}
+
+// completeRecord adds the duration, and what the call knows of its client.
+func (call *Call) completeRecord() {
+	r, c := &call.Record, &call.Client
+	r.ID = c.ID
+	r.Method = c.Request.Method
+	r.Tenant = call.Caller.Name()
+	r.Duration = time.Since(r.Began)
+	r.Endpoint = "other"
+	if c.Endpoint != nil {
+		r.Endpoint = c.Endpoint.Path
+	}
+	if len(call.Env.Observers) > 0 {
+		r.Client = c.address()
+	}
+	if call.Span != nil {
+		r.Trace = call.Span.TraceID()
+	}
+}

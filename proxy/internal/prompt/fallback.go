@@ -1,0 +1,137 @@
+package prompt
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/router"
+)
+
+// Barred is what a request can't use, whichever model serves it. The zero value bars nothing.
+type Barred struct {
+	// Models have failed the request at all of their backends.
+	Models []string
+	// Backends gave the request no answer, and may still work on it.
+	Backends []*router.Backend
+	// IsRetry bars the backends that lack the request's path, even if all backends do.
+	IsRetry bool
+}
+
+// isBarred reports whether the request can't use b with any model.
+func (m *ModelResolver) isBarred(b *router.Backend) bool {
+	return m.call.OutOfReach != nil && m.call.OutOfReach(b) || slices.Contains(m.barred.Backends, b)
+}
+
+// WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil if none of members has the
+// path, so that the client gets an engine's own refusal.
+func (m *ModelResolver) WithoutPath(members []*router.Backend) []*router.Backend {
+	lacking := m.pool.BackendsWithoutPath(m.call.Client.Endpoint.Path)
+	hasPath := func(b *router.Backend) bool { return !m.isBarred(b) && !slices.Contains(lacking, b) }
+	if len(lacking) == 0 || !m.barred.IsRetry && !slices.ContainsFunc(members, hasPath) {
+		return nil
+	}
+	return lacking
+}
+
+// chooseFallback returns the model that answers in place of one that can't serve the request, or "" if
+// the model itself is to be tried.
+func (m *ModelResolver) chooseFallback(model string) string {
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.servesWell(model) {
+		return ""
+	}
+	if other := m.firstFallback(model, model, m.servesWell); other != "" || m.canServe(model) {
+		return other
+	}
+	return m.firstFallback(model, model, m.canServe)
+}
+
+// firstFallback returns the first fallback of a model, other than except, that the request may use and
+// that fits, or "".
+func (m *ModelResolver) firstFallback(model, except string, fits func(model string) bool) string {
+	for _, other := range m.cfg.Fallbacks[model] {
+		if other != except && m.mayUse(other) && fits(other) {
+			return other
+		}
+	}
+	return ""
+}
+
+// canServe reports whether the model has eligible backends with a share that can answer, and has not failed
+// this request.
+func (m *ModelResolver) canServe(model string) bool {
+	return m.CanServeWithout(model, func(*router.Backend) bool { return false })
+}
+
+// servesWell is canServe without the backends that keep failing this client's requests.
+func (m *ModelResolver) servesWell(model string) bool {
+	client := m.call.ClientName()
+	return m.CanServeWithout(model, func(b *router.Backend) bool { return m.pool.FailsClient(b, client) })
+}
+
+// CanServeWithout is canServe without some backends. An engine that takes only legs needs a partner.
+func (m *ModelResolver) CanServeWithout(model string, without func(*router.Backend) bool) bool {
+	if slices.Contains(m.barred.Models, model) {
+		return false
+	}
+	members, _ := m.pool.Model(model)
+	lacking := m.WithoutPath(members)
+	members = m.cfg.Shares().Serving(members)
+	usable := func(b *router.Backend) bool {
+		return IsAvailable(b) && !m.isBarred(b) && !slices.Contains(lacking, b) && !without(b)
+	}
+	return slices.ContainsFunc(members, func(b *router.Backend) bool {
+		role, transfer := b.Role()
+		isPartner := func(other *router.Backend) bool {
+			otherRole, otherTransfer := other.Role()
+			return otherRole != role && otherTransfer == transfer && usable(other)
+		}
+		return usable(b) && (!transfer.Required || slices.ContainsFunc(members, isPartner))
+	})
+}
+
+// askedModel is the model that the client has named, whichever one serves it.
+func (p *Prompt) askedModel() string { return cmp.Or(p.models.fallbackFor, p.Parsed.Model) }
+
+// maySwitchModel is false for a request that only its current model can serve.
+func (p *Prompt) maySwitchModel() bool {
+	return !p.models.noFallback && p.Request.Pin == nil && p.Parsed.PreviousResponseID == ""
+}
+
+// UsableFallbacks lists the fallback models that the request may use, whatever their backends' state.
+func (p *Prompt) UsableFallbacks() []string {
+	all := p.models.cfg.Fallbacks[p.askedModel()]
+	if len(all) == 0 || !p.maySwitchModel() {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(model string) bool { return !p.models.mayUse(model) })
+}
+
+// FallbackFor is the model that the client has asked for if this prompt is for another one, and else "".
+func (p *Prompt) FallbackFor() string { return p.models.fallbackFor }
+
+// ResolverWithout returns a copy of the prompt's resolver that knows what the request's attempts have barred so far.
+func (p *Prompt) ResolverWithout(bar Barred) *ModelResolver {
+	m := p.models
+	m.barred = bar
+	return &m
+}
+
+// HasOtherModel reports whether a model other than the prompt's can serve the request: a fallback, or the model that was asked for.
+func (p *Prompt) HasOtherModel(bar Barred) bool {
+	return p.otherModelFits(p.ResolverWithout(bar).canServe)
+}
+
+// HasBetterModel reports whether another model can serve the request, and the prompt's model can't or keeps failing.
+func (p *Prompt) HasBetterModel(bar Barred) bool {
+	m, current := p.ResolverWithout(bar), p.Parsed.Model
+	return p.otherModelFits(m.canServe) && !m.canServe(current) || p.otherModelFits(m.servesWell) && !m.servesWell(current)
+}
+
+// otherModelFits reports whether the request may switch to a model that fits.
+func (p *Prompt) otherModelFits(fits func(model string) bool) bool {
+	m, asked := &p.models, p.askedModel()
+	if !p.maySwitchModel() {
+		return false
+	}
+	return m.fallbackFor != "" && fits(asked) || m.firstFallback(asked, p.Parsed.Model, fits) != ""
+}

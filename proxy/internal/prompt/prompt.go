@@ -1,0 +1,122 @@
+package prompt
+
+import (
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/turn"
+	"kvca/proxy/observe"
+	"kvca/router"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+)
+
+// Prompt is a call as one model gets it: the model's name, the chain of the prompt, and the session. A request that falls
+// back to another model gets a new value. Later stages only read it, and its names stay valid after it is closed.
+type Prompt struct {
+	Call   *intake.Call
+	Parsed cbr.Request
+	// ParsedAt is when the call's first prompt was read. The request's age in the queue counts from then.
+	ParsedAt time.Time
+	// Request describes the prompt to the router. It has nothing of attempts, the queue or the KV index.
+	Request router.Request
+	// Backends served the model when the prompt was read; CurrentBackends reads them anew.
+	Backends []*router.Backend
+	// Hasher owns the chain. It is nil unless a JSON body was parsed, and once the prompt is closed.
+	Hasher *chain.Hasher
+	// SideKey decides the conversation's side in a trial.
+	SideKey turn.SideKey
+	// PrefixChange says where a dry run's prompt parts from its conversation's last turn, "" if it does not.
+	PrefixChange string
+
+	models          ModelResolver
+	HasPermit       bool // the tenant's limits for this model have admitted the request
+	hasTools        bool
+	fingerprint     uint64 // see hashPrompt
+	rewrittenTarget string // the path and query for backends, "" for the client's
+}
+
+// Close returns the hasher to its pool. The chain is invalid afterwards, so no ticket may need it. A second call does nothing.
+func (p *Prompt) Close() {
+	if p.Hasher != nil {
+		p.Request.Chain, p.Request.Marks = nil, nil
+		hashers.Put(p.Hasher)
+		p.Hasher = nil
+	}
+}
+
+// CurrentBackends lists the backends that may serve the prompt at this moment: only the one with its stored response, or else
+// those of its model, or all for a request without a model.
+func (p *Prompt) CurrentBackends() []*router.Backend {
+	pool, pin := p.models.pool, p.Request.Pin
+	switch {
+	case pin != nil && pool.Of(pin) == nil:
+		return nil // the backend was removed, and another may have its number
+	case pin != nil:
+		return []*router.Backend{pin}
+	case p.Request.Model == "":
+		return pool.All()
+	}
+	list, _ := pool.Model(p.Request.Model)
+	return list
+}
+
+// Target is the path and query for backends. It has the endpoint's own spelling, so that no server
+// behind the gateway reads another path than the one that was checked.
+func (p *Prompt) Target() string {
+	switch e, u := p.Call.Client.Endpoint, p.Call.Client.Request.URL; {
+	case p.rewrittenTarget != "":
+		return p.rewrittenTarget
+	case e.HasResponseID:
+		return u.RequestURI() // of plain names only
+	case u.RawQuery == "":
+		return e.Path
+	default:
+		return e.Path + "?" + u.RawQuery
+	}
+}
+
+// Origin is what a breaker needs to know of the request.
+func (p *Prompt) Origin() backend.Origin {
+	return backend.Origin{Prompt: p.fingerprint, Client: p.Call.ClientName(), Model: p.Parsed.Model, Conversation: p.SideKey.Hash}
+}
+
+// Kind names the requests that engines treat like this one.
+func (p *Prompt) Kind() backend.RequestKind {
+	q := &p.Request
+	return backend.RequestKind{Model: q.Model, Path: p.Call.Client.Endpoint.Path, Stream: !q.Unstreamed, Tools: p.hasTools, Media: q.Media}
+}
+
+// ContextLength is that of the request's model at a backend, in tokens; 0 if unknown.
+func (p *Prompt) ContextLength(facts *router.Backend) int64 {
+	if b := p.models.pool.Of(facts); b != nil {
+		return b.ContextLength(p.Request.Model)
+	}
+	return 0
+}
+
+// NameInRecord makes the call's record name this prompt's model and work.
+func (p *Prompt) NameInRecord() {
+	r := &p.Call.Record
+	r.Model = p.Parsed.Model
+	r.Alias = ""
+	if p.Parsed.ClientModel != p.Parsed.Model {
+		r.Alias = p.Parsed.ClientModel
+	}
+	r.Work = p.Request.Work
+	r.Background = p.Parsed.Background
+	r.Conversation = p.SideKey.Hash
+}
+
+// RecordHashes copies the prompt's hashes into the record, if observers want them.
+func (p *Prompt) RecordHashes() {
+	q, e, wanted := &p.Request, p.Call.Client.Endpoint, p.Call.Env.WantsPrompt
+	if wanted != nil && wanted() && e.Computes && e.CBR != cbr.Other {
+		p.Call.Record.Prompt = &observe.Prompt{
+			Chain: slices.Clone(q.Chain), BlockSize: p.Call.Env.Router.BlockSize(), Bytes: q.Bytes, Marks: slices.Clone(q.Marks),
+			FollowUp: q.Phase == cbr.FollowUp, Session: q.Session,
+		}
+	}
+}

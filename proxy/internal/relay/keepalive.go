@@ -1,0 +1,130 @@
+package relay
+
+import (
+	"net/http"
+	"sync"
+	"time"
+
+	"kvca/proxy/internal/setup"
+)
+
+// WaitingComment is a line that readers of event streams skip, and the empty line that
+// simple readers want behind it.
+var WaitingComment = []byte(": waiting\n\n")
+
+// keepalive sends comments to the client of a streamed request that has had no output for a
+// while, so that a load balancer in between does not take the connection for dead. Comments
+// commit to no backend: a request whose answer has not begun can still move on.
+//
+// It writes from a goroutine of its own. While it runs, write the response only through write, or
+// after pause or stop.
+type keepalive struct {
+	out      clientWriter
+	interval time.Duration // without output, until a comment comes
+
+	// busy is set while one goroutine writes or changes what is below. It is no plain mutex
+	// since writes wait for the client, which tests in virtual time have to see.
+	busy     bool
+	busyMu   sync.Mutex
+	released sync.Cond
+
+	timer   *time.Timer
+	wrote   time.Time // when the client was last sent something
+	sent    bool      // the status and headers of an event stream have gone ahead of the answer
+	paused  bool      // no comment may come now: the answer's own headers or the rest of an event do
+	stopped bool
+}
+
+// startKeepalive begins the comments.
+func startKeepalive(out *clientWriter, interval time.Duration, node *setup.Env) *keepalive {
+	k := &keepalive{out: *out, interval: interval}
+	k.released.L = &k.busyMu
+	k.lock()
+	defer k.unlock()
+	k.timer = time.AfterFunc(interval, func() { node.Guard("", k.tick) })
+	return k
+}
+
+func (k *keepalive) lock() {
+	k.busyMu.Lock()
+	defer k.busyMu.Unlock()
+	for k.busy {
+		k.released.Wait()
+	}
+	k.busy = true
+}
+
+func (k *keepalive) unlock() {
+	k.busyMu.Lock()
+	defer k.busyMu.Unlock()
+	k.busy = false
+	k.released.Signal()
+}
+
+// tick sends a comment if one is due, and comes back when the next may be. A client that does
+// not take it has left; the request's context ends with it.
+func (k *keepalive) tick() {
+	k.lock()
+	defer k.unlock()
+	if k.stopped {
+		return
+	}
+	quiet := time.Since(k.wrote)
+	switch {
+	case k.paused:
+		k.timer.Reset(k.interval)
+	case quiet < k.interval:
+		k.timer.Reset(k.interval - quiet)
+	case k.comment() == nil:
+		k.timer.Reset(k.interval)
+	}
+}
+
+// comment sends one comment, behind the headers of a stream where none have gone. The lock is
+// held.
+func (k *keepalive) comment() error {
+	if !k.sent && k.wrote.IsZero() {
+		k.sent = true
+		h := k.out.w.Header()
+		h["Content-Type"] = []string{"text/event-stream; charset=utf-8"}
+		h["Cache-Control"] = []string{"no-cache"}
+		h[nginxBufferingHeader] = []string{"no"}
+		k.out.w.WriteHeader(http.StatusOK)
+	}
+	k.wrote = time.Now()
+	return k.out.write(WaitingComment)
+}
+
+// write sends a part of the answer. whole is whether it ends with the end of an event, behind
+// which a comment may come.
+func (k *keepalive) write(b []byte, whole bool) error {
+	k.lock()
+	defer k.unlock()
+	k.paused, k.wrote = !whole, time.Now()
+	return k.out.write(b)
+}
+
+// pause keeps comments back until the next write, and reports whether the client has had any
+// ahead of the answer: that is then an event stream with the status 200, whatever comes. It
+// waits for a comment that is being written. It may be called on nil.
+func (k *keepalive) pause() (sent bool) {
+	if k == nil {
+		return false
+	}
+	k.lock()
+	defer k.unlock()
+	k.paused = true
+	return k.sent
+}
+
+// stop ends the comments, and reports what pause does. It may be called again, and on nil.
+func (k *keepalive) stop() (sent bool) {
+	if k == nil {
+		return false
+	}
+	k.lock()
+	defer k.unlock()
+	k.stopped = true
+	k.timer.Stop()
+	return k.sent
+}

@@ -1,0 +1,124 @@
+package relay
+
+import (
+	"io"
+	"net/http"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/prompt"
+)
+
+// Responder writes the response of an HTTP request, and knows how far it has come.
+type Responder struct {
+	call *intake.Call
+	w    http.ResponseWriter
+	rc   http.ResponseController
+
+	keepalive *keepalive // nil unless a stream was asked for
+	started   bool       // the status has been sent
+	aborted   bool       // the connection must be cut, not ended
+}
+
+// Open begins the response to a call. It returns what bounds the reads of the request's body.
+func (c *Responder) Open(to *intake.Call, w http.ResponseWriter) intake.ReadDeadline {
+	*c = Responder{call: to, w: w, rc: *http.NewResponseController(w)}
+	return &c.rc
+}
+
+// KeepStreamAlive sends comments to the client of a streamed request while the request has no output.
+func (c *Responder) KeepStreamAlive(p *prompt.Prompt) {
+	if interval := c.call.Config.StreamKeepalive; interval > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
+		c.keepalive = startKeepalive(c.newWriter(true), interval, c.call.Env)
+	}
+}
+
+// Close ends the response. It cuts the connection of a response that must not look whole, by a panic with
+// http.ErrAbortHandler, so the handler calls it last.
+func (c *Responder) Close() {
+	c.keepalive.stop()
+	c.limitLastWrite(c.call.Record.Began)
+	if c.aborted {
+		panic(http.ErrAbortHandler) // net/http logs nothing for it
+	}
+}
+
+// Send writes a reply, whose header is the response's own.
+func (c *Responder) Send(reply *intake.Reply) error {
+	c.started = true
+	c.w.WriteHeader(reply.Status)
+	return c.newWriter(false).write(reply.Body)
+}
+
+// Fail answers an error that the gateway itself makes.
+func (c *Responder) Fail(err error) {
+	inStream := c.keepalive.stop()
+	fault := c.call.Client.FaultFor(err)
+	if fault == nil || c.started {
+		c.aborted = true
+		return
+	}
+	c.call.Record.Status, c.call.Record.Code, c.started = fault.Status, fault.Code, true
+	if inStream {
+		c.writeErrorEvent(fault)
+		return
+	}
+	if !c.call.Client.BodyRead && c.call.Client.Request.ContentLength != 0 {
+		c.abandonUpload()
+	}
+	fault.Write(c.w, c.call.Client.Style(), c.call.Client.ID)
+}
+
+// drainTime is how long net/http may read on in a body that was refused, so that
+// a client which is still sending gets to see the answer.
+const drainTime = 500 * time.Millisecond
+
+// abandonUpload answers without waiting for the rest of the body.
+func (c *Responder) abandonUpload() {
+	if c.call.Client.Request.ProtoMajor == 1 {
+		c.call.Client.Header.Set("Connection", "close")
+	}
+	c.rc.SetReadDeadline(time.Now().Add(drainTime))
+}
+
+// limitLastWrite gives net/http its own time for the end of the response, which it writes after the handler. The
+// deadline of an earlier write may have passed while the gateway waited for an engine.
+func (c *Responder) limitLastWrite(began time.Time) {
+	now := time.Now()
+	if c.call.Client.Request.ProtoMajor > 1 || now.Sub(began) > c.call.Config.WriteIdle/10 { // else any deadline is recent
+		c.rc.SetWriteDeadline(now.Add(c.call.Config.WriteIdle))
+	}
+}
+
+func (c *Responder) newWriter(flush bool) *clientWriter {
+	return &clientWriter{w: c.w, r: c.call.Client.Request, rc: &c.rc, idle: c.call.Config.WriteIdle, flush: flush, disarm: c.call.Client.Request.ProtoMajor > 1}
+}
+
+// maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
+const maxRefusal = 64 << 10
+
+// refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
+// as the API's error event, with the engine's own text.
+func (c *Responder) refuseInStream(a *answer.Reader, cause backend.Cause) {
+	resp, first := a.Response, a.Take()
+	if a.Err == nil {
+		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
+		first = append(first[:len(first):len(first)], rest...)
+	}
+	fault := apierror.ParseEngine(resp.StatusCode, first, cause)
+	if resp.StatusCode < 400 {
+		fault = &apierror.Error{Status: http.StatusBadGateway, Code: "not_streamed", Message: "The backend answered a streamed request with " + apierror.Quote(resp.Header.Get("Content-Type")) + "."}
+		c.call.Record.Code = fault.Code
+	}
+	c.call.Record.Status, c.started = fault.Status, true
+	c.writeErrorEvent(fault)
+}
+
+// writeErrorEvent sends an error as the only event of a stream. A client that is gone loses
+// nothing.
+func (c *Responder) writeErrorEvent(fault *apierror.Error) {
+	c.newWriter(true).write(fault.Event(c.call.Client.Style(), c.call.Client.ID, apierror.Position{}))
+}

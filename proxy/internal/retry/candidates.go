@@ -1,0 +1,225 @@
+package retry
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/turn"
+	"kvca/router"
+)
+
+// The reasons for which a request passes over a backend that it has not tried. /explain shows them.
+var (
+	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
+	excludedLost       = router.Exclusion{Why: "may still work on the request"}
+	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
+	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
+	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
+	excludedReserved   = router.Exclusion{Why: "its free slots are reserved for other tenants"}
+	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
+)
+
+// maxBytesPerToken is more bytes of CBR than a token of ordinary text has.
+const maxBytesPerToken = 6
+
+// Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
+// among them, so a new reason to exclude a backend is one more filter in ReadFleet or ReadPreferred.
+type Candidates struct {
+	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
+	// place, the KV index's answer and the queue's terms.
+	Request router.Request
+	// Backends are those of the prompt's model, the excluded ones among them.
+	Backends []*router.Backend
+
+	prompt *prompt.Prompt
+	past   *History
+}
+
+// Open begins with the backends that the prompt was read with, and no exclusions.
+func (c *Candidates) Open(p *prompt.Prompt, past *History) {
+	c.Request = p.Request
+	c.Backends = p.Backends
+	c.prompt = p
+	c.past = past
+}
+
+// ReadFleet lists the model's backends anew, since a wait or an attempt may outlast a rolling update. It excludes the
+// backends that must not get the request, even if no other is left. notAsFallback are further such backends, for a
+// data plane's list of fallbacks.
+func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
+	c.Backends = c.prompt.CurrentBackends()
+	c.Request.Adapter = c.prompt.AdapterKey()
+	c.Request.Excluded = nil
+	c.exclude(notAsFallback, excludedNoFallback)
+	c.applyHistory()
+	c.excludeOutOfReach()
+	c.excludeWithoutPath()
+	c.prompt.Call.Env.Turns.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
+}
+
+// ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get the request only if no
+// other backend can.
+func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
+	c.ReadFleet(notAsFallback...)
+	c.excludeAvoided()
+	c.keepAtRefuser()
+	c.excludeRefusing()
+	c.prompt.Call.Env.Turns.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
+}
+
+func (c *Candidates) exclude(backends []*router.Backend, why router.Exclusion) {
+	for _, b := range backends {
+		c.Request.Exclude(b, why)
+	}
+}
+
+// applyHistory tells the router what the failed attempts have shown. Only a lost backend stays excluded for another model.
+func (c *Candidates) applyHistory() {
+	q := &c.Request
+	q.Tried = nil
+	for i := range c.past.failures {
+		f := &c.past.failures[i]
+		if f.verdict == backendLost {
+			c.exclude(f.tried, excludedLost)
+		}
+		if f.prompt != c.prompt {
+			continue
+		}
+		c.exclude(f.tooShort, excludedTooShort)
+		q.Tried = append(q.Tried, f.tried...)
+		q.MaySplit = q.MaySplit && !f.endsSplitting
+		switch f.verdict {
+		case backendRefused: // an engine's refusal is better for the client than any last resort
+			q.Rejects = router.LastResortFailing
+		case backendLost: // an error at once is better than an engine that holds requests
+			q.Rejects = cmp.Or(q.Rejects, router.LastResortHolding)
+		case rankMissing, additionsRefused:
+			q.AnyRank = true
+		}
+	}
+}
+
+func (c *Candidates) excludeOutOfReach() {
+	outOfReach := c.prompt.Call.OutOfReach
+	if outOfReach == nil {
+		return
+	}
+	for _, b := range c.Backends {
+		if outOfReach(b) {
+			c.Request.Exclude(b, excludedOutside)
+		}
+	}
+}
+
+func (c *Candidates) excludeWithoutPath() {
+	for _, b := range c.prompt.ResolverWithout(c.past.Barred()).WithoutPath(c.Backends) {
+		c.Request.Exclude(b, c.avoidance(b, backend.Scope{Path: c.prompt.Call.Client.Endpoint.Path}))
+	}
+}
+
+// excludeAvoided excludes the backends that have just refused similar requests.
+func (c *Candidates) excludeAvoided() {
+	pool := c.prompt.Call.Env.Pool
+	if !pool.MayHaveAvoided() {
+		return
+	}
+	credentials := c.prompt.Call.Client.CredentialScope()
+	client := backend.Scope{Client: c.prompt.Call.ClientName()}
+	longPrompts := backend.Scope{LongPrompts: c.Request.Model}
+	kind, clientsKind := backend.Scope{Kind: c.prompt.Kind()}, backend.Scope{Kind: c.prompt.Kind(), Client: client.Client}
+	avoided := pool.Avoided(credentials, client, kind, clientsKind)
+	for _, b := range pool.Avoided(longPrompts) {
+		if c.exceedsContext(b) {
+			avoided = append(avoided, b)
+		}
+	}
+	for _, b := range c.replaceable(avoided...) {
+		c.Request.Exclude(b, c.avoidance(b, credentials, client, kind, clientsKind, longPrompts))
+	}
+}
+
+// exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
+func (c *Candidates) exceedsContext(b *router.Backend) bool {
+	length := c.prompt.ContextLength(b)
+	return len(c.Request.Chain) > 0 && length > 0 && c.Request.Bytes/maxBytesPerToken > length
+}
+
+// avoidance is the exclusion of a backend that one of the scopes avoids.
+func (c *Candidates) avoidance(b *router.Backend, scopes ...backend.Scope) router.Exclusion {
+	return router.Exclusion{Why: "avoided", Reason: c.prompt.Call.Env.Pool.AvoidReason(b, scopes...)}
+}
+
+// keepAtRefuser sends a bare request to the backend that has refused it with the gateway's additions. Only that backend can
+// show whether the additions were at fault.
+func (c *Candidates) keepAtRefuser() {
+	refuser, _ := c.past.AdditionsRefusedBy()
+	if refuser == nil || c.past.failures[len(c.past.failures)-1].wasSplit || !slices.Contains(c.Backends, refuser.Facts()) || !c.isEligible(refuser.Facts()) {
+		return
+	}
+	for _, b := range c.Backends {
+		if b != refuser.Facts() {
+			c.Request.Exclude(b, excludedNotRefuser)
+		}
+	}
+}
+
+// excludeRefusing lets a request that has moved on pass over the backends that have refused the last request of its kind.
+func (c *Candidates) excludeRefusing() {
+	if !c.past.HasMovedOn() {
+		return
+	}
+	refusing := slices.DeleteFunc(slices.Clone(c.Backends), func(facts *router.Backend) bool {
+		b := c.prompt.Call.Env.Pool.Of(facts)
+		return b == nil || !b.Refuses(c.prompt.Kind())
+	})
+	c.exclude(c.replaceable(refusing...), excludedRefusing)
+}
+
+// ExcludeReserved excludes the backends whose free slots are reserved, if the request has another backend. A backend that
+// looks full still counts, since this node's view may be stale and the backend's owner decides.
+func (c *Candidates) ExcludeReserved(reserved []*router.Backend) {
+	isOther := func(b *router.Backend) bool { return !slices.Contains(reserved, b) }
+	if len(reserved) > 0 && slices.ContainsFunc(c.prompt.Call.Env.Router.Choices(&c.Request, c.Backends), isOther) {
+		c.exclude(reserved, excludedReserved)
+	}
+}
+
+// replaceable returns the unwanted backends for which a wanted, eligible backend can stand in.
+func (c *Candidates) replaceable(unwanted ...*router.Backend) (list []*router.Backend) {
+	if len(unwanted) == 0 {
+		return nil
+	}
+	others := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool {
+		return !c.isEligible(b) || slices.Contains(unwanted, b)
+	})
+	for _, b := range unwanted {
+		if slices.ContainsFunc(others, func(other *router.Backend) bool { return turn.CanReplace(other, b) }) {
+			list = append(list, b)
+		}
+	}
+	return list
+}
+
+func (c *Candidates) isEligible(b *router.Backend) bool {
+	return c.Request.Eligibility(b) == router.Eligible
+}
+
+func (c *Candidates) hasOtherModel() bool { return c.prompt.HasOtherModel(c.past.Barred()) }
+
+// PrefersOtherModel reports whether another model can serve the request, while the prompt's model is down, keeps failing, or has no
+// untried backend left.
+func (c *Candidates) PrefersOtherModel() bool {
+	return c.prompt.HasBetterModel(c.past.Barred()) || c.hasTriedAll() && c.hasOtherModel()
+}
+
+// hasTriedAll reports whether a retry has no eligible backend left in its model, or no pair where it needs one.
+func (c *Candidates) hasTriedAll() bool {
+	q := &c.Request
+	if len(q.Tried) == 0 {
+		return false
+	}
+	wasTried := func(b *router.Backend) bool { return slices.Contains(q.Tried, b) }
+	return q.BestEligibility(c.Backends) != router.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
+}

@@ -1,0 +1,157 @@
+package retry
+
+import (
+	"net/http"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/crash"
+	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/setup"
+	"kvca/router"
+)
+
+// Service holds the limits that the retries of all calls share. It is safe for concurrent use.
+type Service struct {
+	// Crashes counts the engines that fail under a request.
+	Crashes *crash.Detector
+	budget  retryBudget
+}
+
+// NewService returns a service with an unused retry budget.
+func NewService(e *setup.Env) *Service {
+	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger)}
+}
+
+// CountRequest adds a request that the gateway sends itself to the traffic of which retries may be a fifth.
+func (s *Service) CountRequest(now time.Time) { s.budget.countRequest(now) }
+
+// NewHistory returns the history of a call that has had no attempt.
+func (s *Service) NewHistory() History { return History{service: s} }
+
+// History lists the failed attempts of one call, over all of its models. Everything that the call avoids is derived from
+// this list. It refers to no connection and not to the body. Config.Attempts and the fleet's models and context lengths bound it.
+type History struct {
+	service  *Service
+	failures []failedAttempt
+	victims  crash.Victims
+}
+
+// verdict says what a failed attempt has shown.
+type verdict uint8
+
+const (
+	noVerdict        verdict = iota // nothing beyond the other fields of failedAttempt
+	backendRefused                  // the engine has answered with an error
+	backendLost                     // the engine gave no answer, and may still work on the request
+	rankMissing                     // the engine lacks the data-parallel rank that the gateway has named
+	additionsRefused                // the gateway's rank or request id may have caused the engine's refusal
+)
+
+// failedAttempt is one entry of a history.
+type failedAttempt struct {
+	prompt   *prompt.Prompt
+	source   *backend.Backend // nil if no engine was asked
+	hadRank  bool
+	wasSplit bool
+
+	verdict verdict
+	// tried have failed the attempt, and tooShort have no longer context than the engine that found the prompt too long.
+	tried, tooShort []*router.Backend
+	endsSplitting   bool // later attempts with this prompt are sent whole
+	endsModel       bool // no backend of the prompt's model is left for the call
+
+	// Of a refusal without a known cause:
+	blamed          bool // the pool counts the refusal against source
+	causedAvoidance bool // the refusal made the pool steer similar requests away from source
+	movedOn         bool // the request went to another engine, to show whose fault the refusal was
+
+	refusal *EarlierRefusal // nil if the attempt left no error response
+}
+
+// EarlierRefusal is an engine's error response, kept in memory for the client in case nothing better comes.
+type EarlierRefusal struct {
+	Response *http.Response
+	Cause    backend.Cause
+	// Prompt is that of the model which has refused.
+	Prompt *prompt.Prompt
+}
+
+// latest returns the latest failed attempt that matches, or nil.
+func (h *History) latest(matches func(*failedAttempt) bool) *failedAttempt {
+	for i := len(h.failures) - 1; i >= 0; i-- {
+		if matches(&h.failures[i]) {
+			return &h.failures[i]
+		}
+	}
+	return nil
+}
+
+// IsEmpty reports whether no attempt has failed.
+func (h *History) IsEmpty() bool { return len(h.failures) == 0 }
+
+// countedAttempts is the number of attempts that count toward Config.Attempts.
+func (h *History) countedAttempts() (n int) {
+	for i := range h.failures {
+		if v := h.failures[i].verdict; v == backendRefused || v == backendLost {
+			n++
+		}
+	}
+	return n
+}
+
+// Barred returns the models and backends that the call can't use any longer.
+func (h *History) Barred() (bar prompt.Barred) {
+	for i := range h.failures {
+		f := &h.failures[i]
+		if f.endsModel {
+			bar.Models = append(bar.Models, f.prompt.Parsed.Model)
+		}
+		if f.verdict == backendLost {
+			bar.Backends = append(bar.Backends, f.tried...)
+		}
+	}
+	bar.IsRetry = h.countedAttempts() > 0
+	return bar
+}
+
+// SendsBare reports whether attempts go without a request id of the gateway's, because an engine has refused an addition.
+func (h *History) SendsBare() bool {
+	return h.latest(func(f *failedAttempt) bool { return f.verdict == rankMissing || f.verdict == additionsRefused }) != nil
+}
+
+// AdditionsRefusedBy returns the backend that has refused the request with the gateway's additions and not said why, or nil.
+// HadRank says whether a rank was among those additions.
+func (h *History) AdditionsRefusedBy() (b *backend.Backend, hadRank bool) {
+	if f := h.latest(func(f *failedAttempt) bool { return f.verdict == additionsRefused }); f != nil {
+		return f.source, f.hadRank
+	}
+	return nil, false
+}
+
+// HasMovedOn reports whether the request has left an engine after a refusal without a known cause. A request does that once.
+func (h *History) HasMovedOn() bool {
+	return h.latest(func(f *failedAttempt) bool { return f.movedOn }) != nil
+}
+
+// LastRefusal returns the latest error response after which the request was tried again, or nil.
+func (h *History) LastRefusal() *EarlierRefusal {
+	if f := h.latest(func(f *failedAttempt) bool { return f.refusal != nil }); f != nil {
+		return f.refusal
+	}
+	return nil
+}
+
+// MayCrashEngines reports whether so many engines have failed under the request that its client must not retry.
+func (h *History) MayCrashEngines() bool { return h.victims.AtLimit() }
+
+// LeaveModel notes that a waiter leaves the queue of the prompt's model. If the call has tried all backends of that model,
+// the call does not come back to it.
+func (h *History) LeaveModel(p *prompt.Prompt) {
+	var c Candidates
+	c.Open(p, h)
+	c.ReadFleet()
+	if c.hasTriedAll() {
+		h.failures[len(h.failures)-1].endsModel = true
+	}
+}

@@ -1,0 +1,216 @@
+package retry
+
+import (
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/crash"
+	"kvca/proxy/internal/intake"
+	"kvca/proxy/internal/prompt"
+	"kvca/router"
+)
+
+// Step is what follows an attempt.
+type Step uint8
+
+// The steps.
+const (
+	// Deliver gives the client the attempt's outcome: an answer, or the end of a request that was aborted.
+	Deliver Step = iota
+	// GiveUp gives the client a failure, since no further attempt follows.
+	GiveUp
+	// SameModel routes the prompt again.
+	SameModel
+	// OtherModel reads the call again for a fallback model.
+	OtherModel
+)
+
+// Result is an attempt as far as its first output, or its failure.
+type Result struct {
+	Prompt  *prompt.Prompt
+	Ticket  *router.Ticket
+	Outcome *attempt.Outcome
+	// End is attempt.Open for an answer under way, and for a failed pair of legs with a recovery.
+	End      attempt.End
+	Recovery attempt.Recovery
+	SentAt   time.Time
+	// HadRank and HadID say whether the gateway has added a data-parallel rank and a request id.
+	HadRank, HadID bool
+}
+
+// Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for some seconds, to see
+// whether an engine is stopping or a new one passes its first health check.
+func (h *History) Next(r Result) Step {
+	isUnderWay := r.End == attempt.Open && r.Recovery.Step == attempt.NoRecovery
+	if isUnderWay || r.End == attempt.Aborted || r.Prompt.Call.Client.Request.Context().Err() != nil {
+		return Deliver
+	}
+	d := h.addFailure(r)
+	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
+		d.countVictim()
+		return GiveUp
+	}
+	if d.recoverPair() {
+		return SameModel
+	}
+	next := d.decide()
+	if next != GiveUp {
+		d.keepRefusal()
+	}
+	return next
+}
+
+// decision is the work on one failed attempt.
+type decision struct {
+	Result
+	call    *intake.Call
+	past    *History
+	failure *failedAttempt // the attempt's entry in past
+	fleet   Candidates
+}
+
+func (h *History) addFailure(r Result) *decision {
+	h.failures = append(h.failures, failedAttempt{
+		prompt: r.Prompt, source: r.Outcome.Source, hadRank: r.HadRank, wasSplit: r.Ticket.Prefill != nil, endsSplitting: r.Recovery.EndsSplitting,
+	})
+	d := &decision{Result: r, call: r.Prompt.Call, past: h, failure: &h.failures[len(h.failures)-1]}
+	d.fleet.Open(r.Prompt, h)
+	return d
+}
+
+// decide has the rules for a failure at one engine. Package attempt lists them by the engine's behaviour.
+func (d *decision) decide() Step {
+	o := d.Outcome
+	suspected := d.findSuspect()
+	d.countVictim()
+	switch {
+	case o.Spent:
+		return GiveUp
+	case suspected == suspectAdditions:
+		return d.sendBare()
+	case d.past.MayCrashEngines(), !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine:
+		return GiveUp
+	}
+	d.call.Env.Pool.AwaitReplacement(d.call.Client.Request.Context(), d.Prompt.Request.Model)
+	if o.Cause == backend.TooLong {
+		return d.moveToLongerContext()
+	}
+	return d.moveOn(suspected)
+}
+
+// countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
+func (d *decision) countVictim() {
+	o := d.Outcome
+	if o.Source != nil && (o.Failure == backend.BrokenConnection && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
+		d.addVictim()
+	}
+}
+
+func (d *decision) addVictim() {
+	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Origin: d.Prompt.Origin(), Header: d.call.Client.Request.Header}
+	d.past.victims = d.past.service.Crashes.AddVictim(d.past.victims, &request, d.Outcome.Source)
+}
+
+// sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a
+// request is sent bare once.
+func (d *decision) sendBare() Step {
+	d.failure.verdict = additionsRefused
+	if d.Outcome.Cause == backend.NoSuchRank {
+		d.failure.verdict = rankMissing
+	}
+	return SameModel
+}
+
+// moveToLongerContext leaves only the backends whose context is longer than that of the refusing one, if there are any. That
+// needs no budget: the refusal cost no prefill, and each move is to a longer context.
+func (d *decision) moveToLongerContext() Step {
+	refusing := d.Outcome.Source.Facts()
+	length := d.Prompt.ContextLength(refusing)
+	if length == 0 {
+		return GiveUp
+	}
+	d.fleet.ReadFleet()
+	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool { return d.Prompt.ContextLength(b) > length })
+	short = d.fleet.replaceable(short...)
+	if !slices.Contains(short, refusing) {
+		return GiveUp
+	}
+	d.failure.tried = []*router.Backend{refusing}
+	d.failure.tooShort = short
+	return SameModel
+}
+
+// moveOn is a retry that counts toward the request's attempts and the retry budget.
+func (d *decision) moveOn(suspected suspect) Step {
+	d.markTried(suspected)
+	d.fleet.ReadFleet()
+	attempts, best := d.past.countedAttempts(), d.fleet.Request.BestEligibility(d.fleet.Backends)
+	next := d.chooseMove(best, attempts < d.call.Config.Attempts && !d.Recovery.Exhausted)
+	if suspected == suspectEngine && (next != SameModel || best != router.Eligible) {
+		return GiveUp // only an engine that serves the same model can show whose fault the refusal was
+	}
+	if next == GiveUp || !d.spendRetry(attempts == 1 || next == OtherModel) {
+		return GiveUp
+	}
+	d.failure.movedOn = suspected == suspectEngine
+	d.failure.endsModel = next == OtherModel
+	return next
+}
+
+// markTried keeps the failed backend out of the request's retries.
+func (d *decision) markTried(suspected suspect) {
+	o, failed := d.Outcome, d.Ticket.Backend
+	if suspected == suspectEngine {
+		failed = o.Source.Facts() // which may be the prefill engine
+	}
+	d.failure.tried = []*router.Backend{failed}
+	d.failure.verdict = backendLost
+	if o.Err == nil && !o.EngineLost() {
+		d.failure.verdict = backendRefused
+	}
+}
+
+// chooseMove prefers an eligible backend, then another model, then a last resort. best is the best eligibility that is left.
+func (d *decision) chooseMove(best router.Eligibility, attemptsLeft bool) Step {
+	switch {
+	case attemptsLeft && best == router.Eligible:
+		return SameModel
+	case d.fleet.hasOtherModel():
+		return OtherModel
+	case attemptsLeft && best != router.Ineligible:
+		return SameModel
+	}
+	return GiveUp
+}
+
+// spendRetry takes a retry from the budget, and reports whether there was one. first marks the request's first move, and a move
+// to a fallback model. Such a move away from a lost or stopping engine is never denied: an engine may die with any number of requests
+// in flight, and none of their clients should notice. A refusal that may be the client's fault gets only a part of the budget.
+func (d *decision) spendRetry(first bool) bool {
+	o, budget, headroom := d.Outcome, &d.past.service.budget, d.call.Headroom()
+	failed := o.EngineFailure() != backend.NoFailure
+	if !failed && !o.Retryable() {
+		headroom = max(headroom, clientErrorHeadroom)
+	}
+	allowed := budget.allow(time.Now(), headroom, first && o.EngineLost())
+	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(d.call.Client.Request.Context(), d.SentAt) {
+		allowed = budget.allow(time.Now(), headroom, true)
+	}
+	if !allowed {
+		d.call.Env.Metrics.RetriesDenied.Inc()
+	}
+	return allowed
+}
+
+// keepRefusal copies the attempt's error response. The refusal of a rank is left out, since the client has named none.
+func (d *decision) keepRefusal() {
+	o := d.Outcome
+	if o.Response == nil || o.Cause == backend.NoSuchRank {
+		return
+	}
+	if copied := backend.CopyError(o.Response); copied != nil {
+		d.failure.refusal = &EarlierRefusal{Response: copied, Cause: o.Cause, Prompt: d.Prompt}
+	}
+}

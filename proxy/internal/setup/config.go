@@ -1,0 +1,123 @@
+package setup
+
+import (
+	"net/netip"
+	"time"
+
+	"kvca/state/cbr"
+	"kvca/state/chain"
+)
+
+// Fixed are the settings that only a restart changes.
+type Fixed struct {
+	// Node, Cluster and Version name this node, its cluster and the program, for status and headers.
+	Node, Cluster, Version string
+	// Key is the chain's hash key. It is secret: with it a client could probe which prompts others
+	// have sent.
+	Key chain.Key
+	// BodyBudget bounds the bytes of all bodies in flight and of their copies. A body is held until its
+	// answer has begun or failed for good. Beyond it requests get 503. Default 1 GiB.
+	BodyBudget int64
+}
+
+// Config holds a Proxy's settings, which Reconfigure replaces. Start from DefaultConfig.
+type Config struct {
+	Fixed
+	// MaxBodyBytes bounds one request's body. Too small refuses long prompts
+	// with images, too large lets one client take much of BodyBudget. Default
+	// 32 MiB.
+	MaxBodyBytes int64
+	// UploadIdle is how long a body may pause, UploadLimit how long it may take
+	// in all. Too short cuts clients on poor links, too long lets slow ones
+	// hold connections. Defaults 10 s and 5 min.
+	UploadIdle, UploadLimit time.Duration
+	// WriteIdle is how long a client may take none of the answer's bytes before
+	// its connection is cut, and the backend of a WebSocket none of the client's.
+	// Default 60 s.
+	WriteIdle time.Duration
+	// StreamKeepalive is how long a streamed request may have no output, at its beginning or
+	// between events, before its client is sent a comment, and how long after that the next.
+	// More than the shortest idle timeout of the load balancers in between lets them cut
+	// clients that wait for a long prefill. 0 sends none. Default 15 s.
+	StreamKeepalive time.Duration
+	// StreamIdle is the longest pause of an answer after its first output. Too short cuts engines that
+	// hold back a long tool call, or preempt a request. 0 is no limit. Default 10 min.
+	StreamIdle time.Duration
+	// FirstOutputTimeout is how long a stream may take from its headers to its first output before the
+	// request moves on. Any limit cuts off the longest prompts first. Default 0: none.
+	FirstOutputTimeout time.Duration
+	// PickerFallbacks is how many further addresses Pick names for the data plane's retries. Default 0.
+	PickerFallbacks int
+	// Attempts is how many backends a request may be tried on. Default 3.
+	Attempts int
+	// KVLease is how long vLLM's prefill engines keep a prompt's blocks, their kv_lease_duration. A
+	// split request must reach its decode engine within two thirds of it. Too short computes long
+	// prompts twice; longer than the engines' risks wrong answers. Default 30 s.
+	KVLease time.Duration
+	// ShareResponses says whether tenants may use responses that others have had stored, where
+	// they know their ids.
+	ShareResponses bool
+	// Aliases gives models other names: the name a client uses to the model's
+	// own, which is what the backend is sent.
+	Aliases map[string]string
+	// Rules are the lists of what stays out of the CBR, per model, where they
+	// differ from the built-in one; those under "" are for all models without
+	// their own.
+	Rules map[string]*cbr.Rules
+	// Fallbacks are, for a model's own name, other models that answer in its place
+	// while none of its backends can, in order. Their answers say so in X-KVCA-Model.
+	Fallbacks map[string][]string
+	// GroupShares gives the backends of a group, by its name, a percentage of each model's conversations, whatever
+	// the load. The other backends get the rest. They add up to 100 at most. Nodes with other shares send some
+	// conversations back and forth.
+	GroupShares map[string]float64
+	// SessionHeaders are further headers that name a request's session, such as a chat page's. The first one that is set
+	// counts, before those of the known agents. One that names a person makes a single session of all their chats.
+	SessionHeaders []string
+	// AllowedOrigins are the origins whose pages may use the API from a browser, such
+	// as https://chat.example.com, or * for all. On loopback those of this host may in
+	// any case, and without keys no others.
+	AllowedOrigins []string
+	// MaxSockets is how many WebSockets may be open or on their way to be. Each holds
+	// two connections and 64 KiB. Default 1024.
+	MaxSockets int
+	// SocketIdle is how long a WebSocket may be quiet. Too short cuts users who pause, too long
+	// keeps clients whose network is gone. Default 10 min.
+	SocketIdle time.Duration
+	// Paths are further engine paths that are passed through: see CheckPath.
+	Paths []string
+	// PathPrefixes may stand before any path of the client API, and are not sent to backends:
+	// /llm serves /llm/v1/models. A last segment * stands for any one name.
+	PathPrefixes []string
+	// TrustedProxies may set X-Forwarded-For, -Proto and -Host; from anyone else
+	// these are replaced.
+	TrustedProxies []netip.Prefix
+	// Steering is what is done with fields that steer engines.
+	Steering Steering
+	// DropSystemLines are the beginnings of lines that are removed from system texts.
+	DropSystemLines []string
+	// MaxActive is how many requests a backend of weight 1 may have at the same
+	// time. Requests for which no backend has such a slot free wait in Queue. 0: none
+	// waits. Less than an engine runs at once wastes it, much more lets a flood
+	// queue up in the engine, which knows no tenants.
+	MaxActive int
+	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
+	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.
+	// Default 0: none is held. At most MaxSessionWait.
+	SessionWait time.Duration
+	// EnginePriority tells engines each request's priority, 0 or 100, as the
+	// tenant's is, in the header X-Gateway-Priority.
+	EnginePriority bool
+	// DebugHeaders adds X-KVCA-* headers to answers.
+	DebugHeaders bool
+}
+
+// DefaultConfig is what `kvca serve` starts from.
+func DefaultConfig() Config {
+	return Config{
+		Fixed:        Fixed{Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev", Key: chain.DeriveKey(chain.DefaultClusterName), BodyBudget: 1 << 30},
+		MaxBodyBytes: 32 << 20,
+		UploadIdle:   10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
+		StreamIdle: 10 * time.Minute, Attempts: 3, KVLease: 30 * time.Second, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
+	}
+}

@@ -1,0 +1,81 @@
+package setup
+
+import (
+	"cmp"
+	"log/slog"
+	"net/http"
+	"slices"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/accounting"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/panics"
+	"kvca/proxy/internal/stored"
+	"kvca/proxy/internal/turn"
+	"kvca/proxy/tenant"
+)
+
+// Env holds the parts of a node that more than one stage uses. It lives as long as the node, and is safe for concurrent use.
+// State that only one stage needs is in that stage's own service.
+type Env struct {
+	Services
+	Metrics *Metrics
+	// Turns lets requests wait for a place in a cache and for a slot.
+	Turns *turn.Service
+	// Accounts counts requests and tokens by tenant and model.
+	Accounts *accounting.Book
+	// Responses knows which backend has each stored response.
+	Responses *stored.Locator
+	// Aborts lists the recent abort commands, and Enforcer ends the aborted requests that engines leave running.
+	Aborts   *control.AbortLog
+	Enforcer control.Enforcer
+}
+
+// NewEnv makes the shared parts, and registers their metrics.
+func NewEnv(s Services) *Env {
+	s.Logger = cmp.Or(s.Logger, slog.Default())
+	e := &Env{Services: s, Metrics: newMetrics(s.Registerer), Accounts: accounting.NewBook(), Aborts: control.NewAbortLog()}
+	e.Responses = stored.NewLocator(s.Pool, e.Metrics.searches)
+	e.Turns = turn.New(turn.Config{
+		Router: s.Router, Fleet: s.Pool, Queue: s.Queue, SessionQueue: s.SessionQueue, Registerer: s.Registerer,
+		HasTenants: s.Tenants != nil, Roster: e.Roster, Allows: e.Allows,
+	})
+	return e
+}
+
+// Roster returns the tenants, or nil if Services.Tenants does not list them.
+func (e *Env) Roster() *tenant.Roster {
+	if all, ok := e.Tenants.(interface{ Roster() *tenant.Roster }); ok {
+		return all.Roster()
+	}
+	return nil
+}
+
+// Allows reports whether a tenant's list has the model, in any spelling that its engines take. A nil tenant may use all.
+func (e *Env) Allows(t *tenant.Tenant, model string) bool {
+	return t == nil || t.Allows(model) || slices.ContainsFunc(t.Models, func(name string) bool { return e.Pool.ListedName(name) == model })
+}
+
+// HasAborted reports whether an abort command since the request's arrival has named the request.
+func (e *Env) HasAborted(t *backend.AbortTarget) bool {
+	return e.Aborts.Ended(t, func(model string) bool {
+		return model == t.Model || e.Pool.SlotSharing(model).Pool == e.Pool.SlotSharing(t.Model).Pool
+	})
+}
+
+// ReportPanic logs and counts a fault in the gateway's own code, and returns the client's error for it.
+func (e *Env) ReportPanic(caught *panics.Panic, requestID string) *apierror.Error {
+	e.Metrics.Panics.Inc()
+	e.Logger.Error("request panicked", "fault", caught.Value, "request_id", requestID, "stack", string(caught.Stack))
+	return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The gateway failed on this request; it has been logged. Request id: " + requestID + "."}
+}
+
+// Guard calls f, and reports whether f has returned. A panic is logged and counted. intake.RequestID may be "".
+func (e *Env) Guard(requestID string, f func()) (returned bool) {
+	caught := panics.Catch(f)
+	if caught != nil {
+		_ = e.ReportPanic(caught, requestID) // the caller has its own way to fail
+	}
+	return caught == nil
+}

@@ -1,0 +1,109 @@
+package setup
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/observe"
+	"kvca/state/collect"
+)
+
+// Metrics are what the proxy counts about requests. Labels come from closed
+// sets: endpoints of the table, models that a backend serves, codes of HTTP.
+type Metrics struct {
+	requests       *prometheus.CounterVec
+	firstByte      *prometheus.HistogramVec
+	duration       *prometheus.HistogramVec
+	gatewayTime    prometheus.Histogram
+	prompt         *prometheus.CounterVec
+	cached         *prometheus.CounterVec
+	completion     *prometheus.CounterVec
+	NoUsage        *prometheus.CounterVec
+	Attempts       [attempt.Ends]prometheus.Counter // by end; none for Open
+	Retries        prometheus.Counter
+	RetriesDenied  prometheus.Counter
+	BrokenStreams  prometheus.Counter
+	EngineErrors   prometheus.Counter
+	Panics         prometheus.Counter
+	searches       *prometheus.CounterVec
+	ModelFallbacks *prometheus.CounterVec
+	Sockets        prometheus.Gauge
+
+	requestSeries seriesCache[requestLabels, requestSeries]
+	usageSeries   seriesCache[usageLabels, usageSeries]
+}
+
+func newMetrics(reg prometheus.Registerer) *Metrics {
+	f := collect.With(reg)
+	m := &Metrics{
+		requests: f.CounterVec("kvca_requests_total",
+			"Requests of clients by endpoint, model and status code; 499 means that the client left first.", "endpoint", "model", "code"),
+		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", observe.SecondsBuckets(), "endpoint"),
+		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its answer.", observe.SecondsBuckets(), "endpoint"),
+		gatewayTime: f.Histogram("kvca_gateway_seconds", "Time that a request spends in the gateway itself, from hashing its body to having a backend connection.",
+			prometheus.ExponentialBuckets(5e-6, 2, 18)),
+		prompt:        f.CounterVec("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them.", "model"),
+		cached:        f.CounterVec("kvca_usage_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", "model"),
+		completion:    f.CounterVec("kvca_usage_completion_tokens_total", "Generated tokens, as engines reported them.", "model"),
+		NoUsage:       f.CounterVec("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams without include_usage.", "model"),
+		Retries:       f.Counter("kvca_retries_total", "Requests retried at another backend."),
+		RetriesDenied: f.Counter("kvca_retries_denied_total", "Retries at another backend that were skipped because the retry budget was spent."),
+		BrokenStreams: f.Counter("kvca_broken_responses_total", "Answers that broke off, failed or were aborted unasked after they had begun."),
+		EngineErrors:  f.Counter("kvca_engine_error_events_total", "Streams in which the engine itself reported an error."),
+		Panics:        f.Counter("kvca_panics_total", "Panics recovered while serving a request."),
+		searches: f.CounterVec("kvca_response_searches_total",
+			"Times that backends were asked which of them keeps a response, by result: found, absent, unclear.", "result"),
+		ModelFallbacks: f.CounterVec("kvca_fallback_models_total", "Requests that another model answered, by the model that they were for.", "model"),
+		Sockets:        f.Gauge("kvca_websockets", "WebSockets that are open."),
+	}
+	attempts := f.CounterVec("kvca_attempts_total", "Attempts at a backend by how they ended: whole, refused before any output, aborted on request, or broken.", "end")
+	for end := attempt.Whole; end < attempt.Ends; end++ {
+		m.Attempts[end] = attempts.WithLabelValues(end.String())
+	}
+	return m
+}
+
+// CountRequest counts a finished request, and its times.
+func (m *Metrics) CountRequest(r *observe.Record) {
+	s := m.requestSeries.get(requestLabels{r.Endpoint, r.Model, r.Status, r.FirstByte > 0}, m.findRequestSeries)
+	s.requests.Inc()
+	observeWithExemplar(s.duration, r.Duration.Seconds(), r.Trace)
+	if s.firstByte != nil {
+		observeWithExemplar(s.firstByte, r.FirstByte.Seconds(), r.Trace)
+	}
+}
+
+// ObserveGatewayTime takes the time that a request has spent in the gateway itself.
+func (m *Metrics) ObserveGatewayTime(d time.Duration) { m.gatewayTime.Observe(d.Seconds()) }
+
+// CountUsage counts the tokens that an engine has reported for an answer.
+func (m *Metrics) CountUsage(model string, u answer.Usage) {
+	s := m.usageSeries.get(usageLabels{model, u.Cached > 0}, m.findUsageSeries)
+	s.prompt.Add(float64(u.Prompt))
+	s.completion.Add(float64(u.Completion))
+	if s.cached != nil {
+		s.cached.Add(float64(u.Cached))
+	}
+}
+
+// CountFallback counts an answer that another model gave for this one; "" counts nothing.
+func (m *Metrics) CountFallback(model string) {
+	if model != "" {
+		m.ModelFallbacks.WithLabelValues(model).Inc()
+	}
+}
+
+// observeWithExemplar adds an observation and, where its request is traced, the trace as the
+// exemplar of its bucket: the way from a slow bucket to one request that was slow.
+func observeWithExemplar(h prometheus.Observer, v float64, trace string) {
+	if trace != "" {
+		if e, ok := h.(prometheus.ExemplarObserver); ok {
+			e.ObserveWithExemplar(v, prometheus.Labels{"trace_id": trace})
+			return
+		}
+	}
+	h.Observe(v)
+}
