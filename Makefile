@@ -234,6 +234,11 @@ versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM wit
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-bench
+versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes 12 minutes.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release

@@ -1,9 +1,7 @@
 // Package demo plays conversations against a gateway, counts what its clients
-// see, and shows it as a table.
+// see, and shows it as a table. Its client is load.SessionClient, as that of `kvca bench` is.
 //
 //	script   what is said: the same for the same seed, whoever is asked
-//	talk     one conversation: what was said so far, and the body of the next turn
-//	client   one turn: a streamed chat, timed and counted where a client sees it
 //	player   many conversations side by side against one gateway, over all its nodes
 //	tally    the sums, since the start and over the last ten seconds
 //	table    the sums of several gateways, in text

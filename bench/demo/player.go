@@ -2,13 +2,12 @@ package demo
 
 import (
 	"context"
-	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"sync"
 	"time"
 
 	"kvca/bench/load"
+	"kvca/proxy/timing"
 )
 
 // Bounds of a player's waits.
@@ -29,7 +28,7 @@ type Player struct {
 	// Tally is where results go.
 	Tally *Tally
 
-	client *http.Client
+	client *load.SessionClient
 }
 
 // Run plays until ctx ends, lets turns that are under way end within a few
@@ -37,7 +36,9 @@ type Player struct {
 func (p *Player) Run(ctx context.Context) {
 	transport := &http.Transport{MaxIdleConns: p.Sessions, MaxIdleConnsPerHost: p.Sessions, IdleConnTimeout: turnLimit}
 	defer transport.CloseIdleConnections()
-	p.client = &http.Client{Transport: transport}
+	p.client = &load.SessionClient{
+		HTTP: &http.Client{Transport: transport, Timeout: turnLimit}, URLs: p.URLs, Model: p.Script.Model, Salt: p.Script.Seed,
+	}
 
 	turns, cut := context.WithCancel(context.WithoutCancel(ctx))
 	var sessions, watch sync.WaitGroup
@@ -58,7 +59,7 @@ func cutLate(ctx, turns context.Context, cut context.CancelFunc) {
 	case <-turns.Done():
 		return
 	}
-	wait(turns, endGrace)
+	timing.Sleep(turns, endGrace)
 	cut()
 }
 
@@ -66,57 +67,27 @@ func cutLate(ctx, turns context.Context, cut context.CancelFunc) {
 // first pause, so that sessions don't go in step.
 func (p *Player) session(ctx, turns context.Context, id int) {
 	longest := time.Duration(p.Script.ThinkMillis.Max) * time.Millisecond
-	if !wait(ctx, longest*time.Duration(id)/time.Duration(p.Sessions)) {
+	if !timing.Sleep(ctx, longest*time.Duration(id)/time.Duration(p.Sessions)) {
 		return
 	}
 	for n := 0; ctx.Err() == nil; n++ {
-		p.converse(ctx, turns, newTalk(&p.Script, id, n))
+		conversation, rest := p.Script.conversation(id, n)
+		p.client.Play(ctx, turns, conversation, func(o load.Outcome) {
+			if turns.Err() == nil {
+				p.Tally.Add(resultOf(o))
+			}
+		})
+		timing.Sleep(ctx, rest)
 	}
 }
 
-// converse holds one conversation. One that has an error is not continued.
-func (p *Player) converse(ctx, turns context.Context, t *talk) {
-	for !t.over() {
-		err := p.turn(turns, t)
-		if !wait(ctx, t.pause()) || err != nil {
-			return
-		}
+func resultOf(o load.Outcome) Result {
+	if o.Err != nil {
+		return Result{Err: o.Err}
 	}
-}
-
-// turn asks one question, counts what came of it, and takes in the answer.
-func (p *Player) turn(turns context.Context, t *talk) error {
-	ctx, cancel := context.WithTimeoutCause(turns, turnLimit, fmt.Errorf("no whole answer within %v", turnLimit))
-	defer cancel()
-	body := t.ask()
-	began := time.Now()
-	a, err := load.StreamChat(ctx, p.client, p.URLs[rand.IntN(len(p.URLs))], body)
-	if turns.Err() != nil {
-		return turns.Err()
-	}
-	if err != nil {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		p.Tally.Add(Result{Err: err})
-		return err
-	}
-	p.Tally.Add(Result{
-		Backend: a.Backend, FollowUp: t.backend != "", Kept: a.Backend == t.backend,
-		Prompt: a.Prompt, Cached: a.Cached, TTFT: a.TTFT, AnswerTime: time.Since(began),
-	})
-	t.hear(a)
-	return nil
-}
-
-// wait is whether ctx lasted for d.
-func wait(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
+	a, followUp := o.Answer, o.Previous != nil
+	return Result{
+		Backend: a.Backend, FollowUp: followUp, Kept: followUp && a.Backend == o.Previous.Backend,
+		Prompt: a.Prompt, Cached: a.Cached, TTFT: a.TTFT, AnswerTime: o.Elapsed,
 	}
 }

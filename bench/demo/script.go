@@ -52,17 +52,29 @@ func DefaultScript(model string, seed uint64) Script {
 	}
 }
 
-// Seeds of one script's random numbers must not meet: conversations have their
-// session in the high half, tenants have a half of their own.
-const tenantSeeds = 1 << 63
-
-func (s *Script) random(session, n int) *rand.Rand {
-	return rand.New(rand.NewPCG(s.Seed, uint64(session)<<32|uint64(n)))
+// conversation draws the n-th conversation of a session, and the pause that follows it.
+func (s *Script) conversation(session, n int) (turns load.Session, rest time.Duration) {
+	r := rand.New(rand.NewPCG(s.Seed, uint64(session)<<32|uint64(n)))
+	for i := range s.Turns.draw(r) {
+		t := load.Turn{User: []load.Piece{{Seed: r.Uint64(), Bytes: s.QuestionBytes.draw(r)}}}
+		if i > 0 {
+			t.Pause = s.think(r)
+		} else {
+			tenant := r.IntN(max(s.Tenants, 1))
+			t.System = []load.Piece{{Seed: uint64(tenant), Bytes: s.SystemBytes}}
+			t.User[0].Bytes += s.documentBytes(r)
+		}
+		turns.AddTurn(t)
+	}
+	return turns, s.think(r)
 }
 
-// system is the system prompt of a tenant.
-func (s *Script) system(tenant int) string {
-	return load.Text(rand.New(rand.NewPCG(s.Seed, tenantSeeds|uint64(tenant))), s.SystemBytes)
+// documentBytes draws the length of a conversation's document, 0 if it has none.
+func (s *Script) documentBytes(r *rand.Rand) int {
+	if s.DocumentEvery > 0 && r.IntN(s.DocumentEvery) == 0 {
+		return s.DocumentBytes.draw(r)
+	}
+	return 0
 }
 
 func (s *Script) think(r *rand.Rand) time.Duration {

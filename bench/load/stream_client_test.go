@@ -73,3 +73,13 @@ func TestUnfinishedStreamIsAnError(t *testing.T) {
 		t.Errorf("an error in the stream: %v", err)
 	}
 }
+
+func TestReasoningIsAFirstTokenButNoText(t *testing.T) {
+	for _, member := range []string{"reasoning", "reasoning_content"} {
+		r := streamReader{began: time.Now().Add(-time.Second)}
+		err := r.read(strings.NewReader(strings.Replace(textEvent, "content", member, 1) + usageEvent + doneEvent))
+		if err != nil || r.answer.TTFT == 0 || r.answer.Text != "" {
+			t.Errorf("%s: %+v, %v", member, r.answer, err)
+		}
+	}
+}

@@ -72,10 +72,12 @@ def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> N
         replica.wait_until(partial(serves_all, port, bed.model, len(urls)))
 
 
-def start_balancer(bed: Testbed, upstreams: list[int]) -> int:
-    """Start nginx with round-robin over the ports, and return its own."""
+def start_balancer(bed: Testbed, upstreams: list[int], method: str = "") -> int:
+    """Start nginx before the ports, and return its own. Without a method it does round-robin."""
     port = next(PORTS)
     servers = " ".join(f"server {HOST}:{upstream};" for upstream in upstreams)
+    if method:
+        servers = f"{method}; {servers}"
     config = bed.scratch / f"nginx-{port}.conf"
     config.write_text(f"""
         daemon off; master_process off; user root root; pid nginx.pid;

@@ -2,6 +2,7 @@
 
 A request's seed is the number of tokens in its answer. No router reads that, as none knows the
 length of a real answer. The text follows from the length, so clients know it in advance.
+Without a seed, a request with ignore_eos gets text up to its max_tokens, as from a real model.
 """
 
 import time
@@ -46,7 +47,9 @@ class TimedExecutor(ScriptedExecutor):
         return True
 
     def begin_answer(self, request: Any) -> Answer:
-        text = answer_text(request.sampling_params.seed or 2)
+        asked = request.sampling_params
+        length = asked.max_tokens + 1 if asked.ignore_eos else 2
+        text = answer_text(asked.seed or length)
         tokens = self.tokenizer.encode(spell(text, self.words)).ids[: text.tokens]
         end = repeat(self.model_config.hf_config.eos_token_id)
         return Answer(len(request.prompt_token_ids), chain(tokens, end))

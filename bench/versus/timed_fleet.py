@@ -21,17 +21,23 @@ ARGUMENTS = f"""--served-model-name {MODEL} --host {HOST} --enforce-eager
     --distributed-executor-backend timed_executor.TimedExecutor
     --block-size {BLOCK_TOKENS} --num-gpu-blocks-override {CACHE_TOKENS // BLOCK_TOKENS}
     --max-model-len {CACHE_TOKENS // 2} --max-num-batched-tokens {STEP_TOKENS} --max-num-seqs 1024
-    --enable-prefix-caching --enable-prompt-tokens-details --enable-scale-out
     --disable-uvicorn-access-log --stream-interval 16""".split()
+# What routers can use, beyond vLLM's defaults.
+ROUTER_ARGUMENTS = [
+    "--enable-prefix-caching",
+    "--enable-prompt-tokens-details",
+    "--enable-scale-out",
+]
 
 
 @dataclass(frozen=True)
 class TimedEngine:
-    """The ports of one engine. It publishes KV events behind every router."""
+    """The ports of one engine. It publishes KV events, unless it has default flags."""
 
     port: int = field(default_factory=PORTS.__next__)
     events: int = field(default_factory=PORTS.__next__)
     replay: int = field(default_factory=PORTS.__next__)
+    default_flags: bool = False
 
     def arguments(self, model: Path) -> str:
         """Return vLLM's arguments as a JSON list."""
@@ -42,14 +48,17 @@ class TimedEngine:
             "replay_endpoint": f"tcp://{HOST}:{self.replay}",
             "buffer_steps": 100,  # else a router would begin with the events of earlier runs
         }
-        own = [f"--port={self.port}", f"--kv-events-config={json.dumps(events)}"]
+        own = [f"--port={self.port}"]
+        if not self.default_flags:
+            own += [*ROUTER_ARGUMENTS, f"--kv-events-config={json.dumps(events)}"]
         return json.dumps([f"--model={model}", *ARGUMENTS, *own])
 
     def warm_up(self) -> bool:
         """Make the first requests, which load code and would slow the first run. Raise OSError."""
         messages = [{"role": "user", "content": "Hello " * 2000}]
         body = {"model": MODEL, "messages": messages, "seed": 40, **TOOL_MEMBERS}
-        fetch(self.port, "/v1/chat/completions/render", body)
+        if not self.default_flags:
+            fetch(self.port, "/v1/chat/completions/render", body)
         return bool(fetch(self.port, "/v1/chat/completions", body | {"stream": True}))
 
     def time_empty_request(self) -> float:
@@ -94,9 +103,9 @@ class TimedFleet:
         return start_kvca(bed, name, flags, [port])[0]
 
 
-def start_timed_fleet(bed: Testbed) -> TimedFleet:
+def start_timed_fleet(bed: Testbed, default_flags: bool = False) -> TimedFleet:
     """Start the engines. Raise RuntimeError if one fails."""
-    engines = [TimedEngine() for _ in range(ENGINES)]
+    engines = [TimedEngine(default_flags=default_flags) for _ in range(ENGINES)]
     launcher = bed.start(
         bed.tools / "vllm/bin/python",
         HERE / "timed_launcher.py",

@@ -19,6 +19,7 @@ import (
 var subcommands = []func() *cli.Command{
 	serveCommand,
 	demoCommand,
+	benchCommand,
 	agentCommand,
 	chainCommand,
 	explainCommand,

@@ -16,12 +16,15 @@ const (
 	progressPrintInterval = 10 * time.Second
 )
 
+// eraseLine empties a terminal's current line.
+const eraseLine = "\r\x1b[K"
+
 // showProgress writes what describe returns, from another goroutine, until stop is called. Work that ends
 // within the first interval shows nothing. On a terminal each line replaces the last, and stop removes it.
 func showProgress(out io.Writer, describe func() string) (stop func()) {
 	interval, format, erase := progressPrintInterval, "%v: %s\n", ""
 	if isTerminal(out) {
-		erase = "\r\x1b[K"
+		erase = eraseLine
 		interval, format = progressDrawInterval, erase+"%v: %s"
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -274,6 +274,9 @@ func hostPort(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), port)
 }
 
+// TLS returns the settings of connections to the backend. It fails if CAFile can't be read.
+func (c Config) TLS() (*tls.Config, error) { return tlsConfig(c) }
+
 func tlsConfig(c Config) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS12,

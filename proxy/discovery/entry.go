@@ -35,7 +35,7 @@ func (e *entry) fields() []entryField {
 		{"slots", scalar(&c.Slots, document.Int)},
 		{"api_key_file", scalar(&c.APIKey, e.readKeyFile)},
 		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
-		{AdminKeyFileKey, scalar(&c.AdminKey, readKey)},
+		{AdminKeyFileKey, scalar(&c.AdminKey, ReadKey)},
 		{"ca_file", scalar(&c.CAFile, asText)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
@@ -180,7 +180,7 @@ func readCacheTokens(text string) (int, error) {
 // readKeyFile reads the API key from its file. Configurations never hold the key itself.
 func (e *entry) readKeyFile(name string) (string, error) {
 	e.keyFile = name
-	return readKey(name)
+	return ReadKey(name)
 }
 
 func (e *entry) setModels(v document.Value) error {

@@ -155,7 +155,7 @@ func (a *kubeClient) request(ctx context.Context, rights, path, accept string) (
 	req.Header.Set("Accept", accept)
 	req.Header.Set("User-Agent", "kvca")
 	if strings.HasPrefix(base, "https:") {
-		token, err := readKey(a.TokenFile)
+		token, err := ReadKey(a.TokenFile)
 		if err != nil {
 			return nil, fmt.Errorf("read the service account's token: %w", err)
 		}

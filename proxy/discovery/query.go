@@ -138,7 +138,7 @@ func (q *query) readKeyFile(name string) string {
 	}
 	warnIfWorldReadable(q.log, file)
 	q.secret = q.secret || state.MaybeSecret(os.Stat, file)
-	key, err := readKey(file)
+	key, err := ReadKey(file)
 	if err != nil {
 		q.faults = append(q.faults, fmt.Errorf("%s: %w", name, err))
 	}
@@ -157,8 +157,8 @@ const (
 	maxFileBytes = 1 << 20
 )
 
-// readKey reads a file that holds one key.
-func readKey(name string) (string, error) {
+// ReadKey reads a file that holds one key.
+func ReadKey(name string) (string, error) {
 	if state.MaybeSecret(os.Stat, name) {
 		return "", state.ErrMaybeSecret
 	}

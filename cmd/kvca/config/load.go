@@ -21,6 +21,9 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	r := resolver{settings: newSettings()}
 	table := r.settings.options()
 	inFile, facts, wrong := src.readFile(table)
+	for _, o := range src.Ignored {
+		delete(inFile, o.key())
+	}
 	r.faults, r.settings.file, r.settings.Proxy.Version = wrong, facts, cmp.Or(src.Version, "dev")
 	if state.NearBound(0, facts.bytes, maxFileBytes) {
 		r.settings.warn("%s has %d bytes of at most %d: move the backends to a separate file, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)

@@ -24,6 +24,8 @@ type Sources struct {
 	Env func(name string) (string, bool)
 	// File is the name of the configuration file, empty for none.
 	File string
+	// Ignored lists options whose values in the file are not read.
+	Ignored []*Option
 }
 
 // fileInfo describes a configuration file for the checks of a reload.

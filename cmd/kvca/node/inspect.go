@@ -52,6 +52,9 @@ func (n *Node) ClusterStatus() state.ClusterStatus {
 	return n.peers.Status()
 }
 
+// Pool holds the node's backends.
+func (n *Node) Pool() *backend.Pool { return n.pool }
+
 // SimulatedBackends lists the backends that run inside this node.
 func (n *Node) SimulatedBackends() (list []backend.Config) {
 	for _, e := range n.engines {

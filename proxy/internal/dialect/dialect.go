@@ -37,6 +37,10 @@ type Dialect struct {
 	Name string
 	// CachingAdvice is a sentence that tells an operator how to switch its prefix cache on.
 	CachingAdvice string
+	// metricsFlag switches its metrics on, and cachedTokensFlag the count of cached tokens in its answers.
+	metricsFlag, cachedTokensFlag string
+	// IgnoresCacheSalt says that requests with different values of cache_salt share its cache.
+	IgnoresCacheSalt bool
 	// owner is the owned_by of its model cards.
 	owner string
 	// ownsCard recognizes a card whose owned_by is not fixed.
@@ -61,6 +65,8 @@ type Dialect struct {
 	// metrics has a reader for each metric that matters. readOtherMetric gets the names of the rest.
 	metrics         map[string]sampleReader
 	readOtherMetric func(s *scraper, name []byte)
+	// counters names the metrics that count tokens.
+	counters counterNames
 	// LoadsPath is where it reports its load if it has no metrics, in the form that ParseLoads reads.
 	LoadsPath  string
 	ParseLoads func(body []byte) (Load, error)

@@ -18,6 +18,9 @@ var llamaCpp = &Dialect{
 	Name:  "llama.cpp",
 	owner: "llamacpp",
 
+	metricsFlag:      "--metrics",
+	IgnoresCacheSalt: true,
+
 	metricPrefixes: []string{"llamacpp:"},
 	metrics: map[string]sampleReader{
 		"llamacpp:requests_processing":    (*scraper).addRunning,
@@ -27,6 +30,7 @@ var llamaCpp = &Dialect{
 		"llamacpp:tokens_predicted_total": (*scraper).addWork,
 		"llamacpp:n_decode_total":         (*scraper).addWork,
 	},
+	counters:       counterNames{generated: "llamacpp:tokens_predicted_total"}, // its count of prompts leaves cached tokens out
 	readProperties: readLlamaProperties,
 
 	fixCard:       hideLlamaCommandLine,

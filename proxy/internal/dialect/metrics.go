@@ -40,6 +40,8 @@ type Load struct {
 	PrefixCachingOff bool
 	// Scheduler tells why requests wait. Only vLLM fills it in.
 	Scheduler Scheduler
+	// Counters are its totals of tokens.
+	Counters Counters
 }
 
 // mean of the samples of several schedulers.
@@ -113,8 +115,9 @@ type scraper struct {
 	hostTokens               RankValues
 	blocks                   RankValues // the size of the cache, where it is not told in tokens
 
-	pool  vllmPool
-	pools sglangPools
+	counts tokenCounts
+	pool   vllmPool
+	pools  sglangPools
 }
 
 // sampleReader takes one line of a metric. rest follows the name: labels, if any, and the value.
@@ -157,6 +160,7 @@ func (s *scraper) finish() Load {
 		s.load.HostTokens += int(tokens)
 	}
 	s.load.Layout = cmp.Or(s.pool.layout(s.load.BlockTokens), s.pools.layout())
+	s.load.Counters = s.counts.total()
 	return s.load
 }
 
@@ -170,6 +174,7 @@ func (s *scraper) line(line []byte) {
 		return
 	}
 	name, rest := line[:end], line[end:]
+	s.counts.read(&d.counters, name, rest)
 	if read := d.metrics[string(name)]; read != nil {
 		read(s, rest)
 		if d != Generic {

@@ -22,6 +22,8 @@ var Ollama = &Dialect{
 	owner:    ollamaNamespace,
 	ownsCard: isOllamaCard,
 
+	IgnoresCacheSalt: true,
+
 	readProperties: readOllamaProperties,
 
 	nameKey: ollamaNameKey,

@@ -22,6 +22,9 @@ var sglang = &Dialect{
 	CachingAdvice: "Start it without --disable-radix-cache.",
 	owner:         sglangOwner,
 
+	metricsFlag:      "--enable-metrics",
+	cachedTokensFlag: "--enable-cache-report",
+
 	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
 	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
 	Canary: &Canary{Path: "/health_generate"},
@@ -44,6 +47,10 @@ var sglang = &Dialect{
 		"sglang:mamba_used_tokens":         func(s *scraper, rest []byte) { s.pools.usedStates.add(rest) },
 		"sglang:max_total_num_tokens_swa":  func(s *scraper, rest []byte) { s.pools.windowTokens.add(rest) },
 		"sglang:spec_num_steps":            func(s *scraper, rest []byte) { s.pools.draftSteps.add(rest) },
+	},
+	counters: counterNames{
+		prompt: "sglang:prompt_tokens_total", generated: "sglang:generation_tokens_total", cached: "sglang:cached_tokens_total",
+		omitsZero: true,
 	},
 	LoadsPath:  sglangLoadsPath,
 	ParseLoads: parseSGLangLoads,

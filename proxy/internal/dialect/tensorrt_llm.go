@@ -7,6 +7,7 @@ var tensorRT = &Dialect{
 	Name:  "tensorrt-llm",
 	owner: "tensorrt_llm",
 
+	metricsFlag:    "the options return_perf_metrics and enable_iter_perf_stats",
 	metricsPath:    "/prometheus/metrics",
 	metricPrefixes: []string{"trtllm_"},
 	metrics: map[string]sampleReader{
@@ -18,6 +19,7 @@ var tensorRT = &Dialect{
 		"trtllm_prompt_tokens_total":       (*scraper).addWork,
 		"trtllm_generation_tokens_total":   (*scraper).addWork,
 	},
+	counters: counterNames{prompt: "trtllm_prompt_tokens_total", generated: "trtllm_generation_tokens_total"},
 
 	errors: errorWords{
 		tooLong: []string{"should not exceed max_num_tokens"}, // without chunked prefill

@@ -15,6 +15,8 @@ var vllm = &Dialect{
 	owner:         vllmOwner,
 	ownsCard:      func(c ModelCard) bool { return c.OwnedBy == rustFrontendOwner },
 
+	cachedTokensFlag: "--enable-prompt-tokens-details",
+
 	Canary:     &Canary{Path: "/v1/completions", Body: oneTokenCompletion},
 	PausedPath: "/is_paused",
 	IsPaused:   vllmIsPaused,
@@ -40,6 +42,10 @@ var vllm = &Dialect{
 		"vllm:spec_decode_num_accepted_tokens_per_pos_total": readVLLMDraftPosition,
 	},
 	readOtherMetric: readVLLMConnector,
+	counters: counterNames{
+		prompt: "vllm:prompt_tokens_total", generated: "vllm:generation_tokens_total", cached: "vllm:prompt_tokens_cached_total",
+		queries: "vllm:prefix_cache_queries_total", hits: "vllm:prefix_cache_hits_total",
+	},
 
 	rankSince: map[string]version{"/v1/responses": {0, 35}},
 

@@ -2,7 +2,11 @@ package demo
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"io"
+	"net/http"
+	"strings"
 	"testing"
 
 	"kvca/bench/load"
@@ -17,14 +21,21 @@ func small() Script {
 
 // hold is a whole conversation in which every question gets the same answer.
 func hold(s Script, session, n int) [][]byte {
-	t := newTalk(&s, session, n)
-	var asked [][]byte
-	for !t.over() {
-		asked = append(asked, t.ask())
-		t.pause()
-		t.hear(&load.StreamAnswer{Text: "so \"be\" it\n", Backend: "b"})
-	}
+	s.ThinkMillis = Span{}
+	var asked bodyRecorder
+	client := load.SessionClient{HTTP: &http.Client{Transport: &asked}, URLs: []string{"http://gateway"}, Model: s.Model, Salt: s.Seed}
+	conversation, _ := s.conversation(session, n)
+	client.Play(context.Background(), context.Background(), conversation, func(load.Outcome) {})
 	return asked
+}
+
+type bodyRecorder [][]byte
+
+func (b *bodyRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
+	body, err := io.ReadAll(r.Body)
+	*b = append(*b, body)
+	stream := strings.Replace(textEvent, "ab", `so \"be\" it\n`, 1) + usageEvent + doneEvent
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(stream))}, err
 }
 
 func TestSameSeedSaysTheSame(t *testing.T) {

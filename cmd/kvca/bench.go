@@ -1,0 +1,137 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/bench/trace"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/benchmark"
+	"kvca/cmd/kvca/internal/recording"
+)
+
+// Bounds of --duration.
+const minBenchDuration, maxBenchDuration = 5 * time.Second, 24 * time.Hour
+
+func benchCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "bench",
+		Usage: "benchmark KVCA against your balancer, on your own engines",
+		Description: examples(
+			"kvca bench --backend http://gpu-1:8000 --backend http://gpu-2:8000 --against http://my-balancer",
+			"kvca bench --simulate 4 --duration 2m") + "\n\n" +
+			"Checks the engines, and then sends them load through two sides in turn: a KVCA node in this process, and your\n" +
+			"balancer. It says whether answers come sooner with KVCA, and by how much. The load fills the engines' caches, so\n" +
+			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.",
+		Flags: []cli.Flag{
+			&cli.StringSliceFlag{Name: "backend", Usage: "an engine, as `[ID=]URL`; repeat it for each"},
+			&cli.StringFlag{Name: "against", Usage: "`URL` of your balancer in front of the same engines", DefaultText: "a least-request balancer in this process"},
+			&cli.StringFlag{Name: "config", Usage: "`FILE` with the node's backends and routing settings, as for kvca serve"},
+			&cli.StringFlag{Name: "model", Usage: "`NAME` of the model", DefaultText: "the only one"},
+			&cli.StringFlag{Name: "workload", Usage: "`KIND` of load: " + strings.Join(benchmark.Workloads(), ", "), Value: "agents"},
+			&cli.StringFlag{Name: "trace", Usage: "play `FILE` in place of a workload: any file that kvca plan reads"},
+			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at once", DefaultText: "as many as fit the engines"},
+			&cli.DurationFlag{Name: "duration", Usage: "the whole run takes at most `DURATION`", Value: 10 * time.Minute},
+			&cli.StringFlag{Name: "api-key-file", Usage: "`FILE` with the API key of the listed engines"},
+			&cli.StringFlag{Name: "against-key-file", Usage: "`FILE` with the API key for the balancer"},
+			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authorities of the engines' and the balancer's certificates", DefaultText: "the system's"},
+			&cli.IntFlag{Name: "simulate", Usage: "use `N` simulated engines, to try the command without GPUs"},
+			&cli.BoolFlag{Name: "json", Usage: "print the report as one JSON object", DisableDefaultText: true},
+		},
+		Action: func(c *cli.Context) error {
+			if err := checkBenchFlags(c); err != nil {
+				return err
+			}
+			report, err := runBench(c)
+			if err != nil {
+				return err
+			}
+			return printBenchReport(c, report)
+		},
+	}
+}
+
+func checkBenchFlags(c *cli.Context) error {
+	var wrong config.Faults
+	want := wrong.Want
+	workload, against, sessions, duration := c.String("workload"), c.String("against"), c.Int("sessions"), c.Duration("duration")
+	want(slices.Contains(benchmark.Workloads(), workload), "workload", "%q: want one of %s", workload, strings.Join(benchmark.Workloads(), ", "))
+	want(!c.IsSet("workload") || !c.IsSet("trace"), "trace", "takes the place of --workload: keep one")
+	want(!c.IsSet("sessions") || sessions >= 1 && sessions <= benchmark.MaxSessions, "sessions", "%d: want 1 to %d", sessions, benchmark.MaxSessions)
+	want(duration >= minBenchDuration && duration <= maxBenchDuration, "duration", "%v: want %v to 24h", duration, minBenchDuration)
+	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
+	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
+	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")
+	return wrong.Err()
+}
+
+func runBench(c *cli.Context) (report *benchmark.Report, err error) {
+	log := &benchLog{out: c.App.ErrWriter}
+	b := &benchmark.Benchmark{Workload: c.String("workload"), Sessions: c.Int("sessions"), Duration: c.Duration("duration"), Log: log}
+	if c.IsSet("trace") {
+		if b.Trace, err = recording.Open(c.String("trace"), recording.Options{Options: trace.Options{Seed: 1}}); err != nil {
+			return nil, err
+		}
+	}
+	ctx, stop := untilSignal(c.Context, slog.New(slog.DiscardHandler), hangup()...)
+	defer stop()
+	var sides benchSides
+	defer sides.close()
+	if err := sides.open(ctx, c, b); err != nil {
+		return nil, err
+	}
+	defer showProgress(log.progressWriter(), b.Progress)()
+	report, err = b.Run(ctx)
+	switch {
+	case errors.Is(err, context.Canceled):
+		return nil, errors.New("interrupted during the check of the engines")
+	case err != nil:
+		return nil, errors.New(printable(err.Error()))
+	}
+	return report, nil
+}
+
+func printBenchReport(c *cli.Context, report *benchmark.Report) error {
+	report.Version = buildInfo().Version
+	if c.Bool("json") {
+		out := json.NewEncoder(c.App.Writer)
+		out.SetIndent("", "  ")
+		return out.Encode(report)
+	}
+	_, err := io.WriteString(c.App.Writer, "\n"+escape(report.Text(), "\n"))
+	return err
+}
+
+// benchLog writes a run's lines between those of its progress. Any goroutine may use it.
+type benchLog struct {
+	mu  sync.Mutex
+	out io.Writer
+}
+
+func (l *benchLog) Write(text []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lines := escape(string(text), "\n")
+	if isTerminal(l.out) {
+		lines = eraseLine + lines
+	}
+	_, err := io.WriteString(l.out, lines)
+	return len(text), err
+}
+
+// progressWriter returns a terminal as it is, so that progress is redrawn there.
+func (l *benchLog) progressWriter() io.Writer {
+	if isTerminal(l.out) {
+		return l.out
+	}
+	return l
+}

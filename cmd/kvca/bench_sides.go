@@ -1,0 +1,202 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/benchmark"
+	"kvca/cmd/kvca/node"
+	"kvca/proxy/backend"
+	"kvca/proxy/discovery"
+	"kvca/router"
+)
+
+// benchedGroups are the groups of options that a benchmark takes from --config. With the others, its node would
+// join a production cluster, take its ports, write to its logs or ask for its tenants' keys.
+var benchedGroups = []string{"Backends", "Overload and queue", "Routing", "Matching prompts", "KV index", "Simulated backends"}
+
+// benchSides owns the nodes and the connections of a benchmark.
+type benchSides struct{ closers []func() }
+
+func (s *benchSides) close() {
+	for _, closeOne := range slices.Backward(s.closers) {
+		closeOne()
+	}
+}
+
+// open starts the nodes, and gives b its model, engines, sides and secrets.
+func (s *benchSides) open(ctx context.Context, c *cli.Context, b *benchmark.Benchmark) error {
+	settings, err := benchSettings(c)
+	if err != nil {
+		return err
+	}
+	ours, err := s.startNode(ctx, settings)
+	if err != nil {
+		return err
+	}
+	backends, err := chooseEngines(ours.Pool(), c.String("model"), b)
+	if err != nil {
+		return errors.New(printable(err.Error()))
+	}
+	if b.Sides[0], err = s.connect("kvca", backend.Config{URL: ours.ClientURL()}); err != nil {
+		return err
+	}
+	if !c.IsSet("against") {
+		b.Sides[1], err = s.startLeastRequest(ctx, backends)
+		return err
+	}
+	balancer := backend.Config{URL: c.String("against")}
+	if err := addCredentials(&balancer, c, "against-key-file"); err != nil {
+		return err
+	}
+	b.Secrets = append(b.Secrets, balancer.APIKey)
+	if b.Sides[1], err = s.connect(balancer.URL, balancer); err != nil {
+		return fmt.Errorf("--against: %w", err)
+	}
+	return nil
+}
+
+// benchSources returns the sources of a lone node on free loopback ports. It reads no variables.
+func benchSources() config.Sources {
+	src := config.Sources{Version: buildInfo().Version, Flags: map[string][]string{
+		"listen": {demoAny}, "admin": {demoAny}, "gossip": {config.Off}, "node-name": {"bench"}, "drain-timeout": {"1s"},
+	}}
+	for _, group := range config.Groups() {
+		if !slices.Contains(benchedGroups, group.Title) {
+			src.Ignored = append(src.Ignored, group.Options...)
+		}
+	}
+	return src
+}
+
+// benchSettings returns the settings of KVCA's side.
+func benchSettings(c *cli.Context) (*config.Settings, error) {
+	src := benchSources()
+	src.File = c.String("config")
+	if c.IsSet("simulate") {
+		src.Flags["simulate"] = []string{strconv.Itoa(c.Int("simulate"))}
+	}
+	if c.IsSet("backend") {
+		src.Flags["backend"] = c.StringSlice("backend")
+	}
+	if c.IsSet("backend") || c.IsSet("simulate") { // no other engine may get load
+		src.Ignored = append(src.Ignored, &config.Option{Name: "backend"}, &config.Option{Name: "discover"})
+	}
+	settings, err := config.Load(src)
+	for i := 0; err == nil && i < len(settings.Backends); i++ {
+		err = addCredentials(&settings.Backends[i], c, "api-key-file")
+	}
+	return settings, err
+}
+
+// addCredentials gives a server the key of a flag and the authorities of --ca-file, unless it has its own.
+func addCredentials(server *backend.Config, c *cli.Context, keyFlag string) (err error) {
+	if strings.HasPrefix(server.URL, "https:") && !server.InsecureSkipVerify {
+		server.CAFile = cmp.Or(server.CAFile, c.String("ca-file"))
+	}
+	if server.APIKey == "" && c.IsSet(keyFlag) {
+		if server.APIKey, err = discovery.ReadKey(c.String(keyFlag)); err != nil {
+			return fmt.Errorf("--%s: %w", keyFlag, err)
+		}
+	}
+	return nil
+}
+
+// startNode runs a node, and returns when it has had a first look at its backends.
+func (s *benchSides) startNode(ctx context.Context, settings *config.Settings) (*node.Node, error) {
+	n, err := node.New(settings, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return nil, err
+	}
+	starting, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	end := startNode(context.WithoutCancel(ctx), n, fail)
+	s.closers = append(s.closers, func() { _ = end() }) // a node that fails later shows in its side's requests
+	return n, n.WaitReady(starting, 1)
+}
+
+func (s *benchSides) startLeastRequest(ctx context.Context, backends []backend.Config) (benchmark.Endpoint, error) {
+	const policy = "least-request"
+	src := benchSources()
+	src.Flags["policy"] = []string{policy}
+	settings, err := config.Load(src)
+	if err != nil {
+		return benchmark.Endpoint{}, err
+	}
+	for _, c := range backends {
+		c.Events = ""
+		settings.Backends = append(settings.Backends, c)
+	}
+	n, err := s.startNode(ctx, settings)
+	if err != nil {
+		return benchmark.Endpoint{}, err
+	}
+	return s.connect(policy, backend.Config{URL: n.ClientURL()})
+}
+
+func (s *benchSides) connect(name string, server backend.Config) (benchmark.Endpoint, error) {
+	side, err := benchmark.NewSide(name, server)
+	if err == nil {
+		s.closers = append(s.closers, side.HTTP.CloseIdleConnections)
+	}
+	return side, err
+}
+
+// chooseEngines gives b its model, the engines that serve it and their keys, and returns their configurations.
+func chooseEngines(pool *backend.Pool, model string, b *benchmark.Benchmark) (chosen []backend.Config, err error) {
+	if err := checkBenchBackends(pool.Status()); err != nil {
+		return nil, err
+	}
+	served := strings.Join(pool.Models(), ", ")
+	if model == "" {
+		bases := pool.BaseModels()
+		if len(bases) != 1 {
+			return nil, fmt.Errorf("the engines serve %d models: want --model with one of: %s", len(bases), served)
+		}
+		model = bases[0]
+	}
+	b.Model = cmp.Or(pool.ListedName(model), model)
+	for _, one := range pool.Backends() {
+		if status := one.Status(); slices.Contains(status.Models, b.Model) {
+			if status.Role != router.RoleBoth.String() {
+				return nil, fmt.Errorf("engine %s has the role %s: want engines that do both prefill and decode", status.ID, status.Role)
+			}
+			b.Engines = append(b.Engines, benchmark.EngineOf(one, b.Model))
+			b.Secrets = append(b.Secrets, one.Config().APIKey)
+			chosen = append(chosen, one.Config())
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, fmt.Errorf("--model: no engine serves %q: want one of: %s", model, served)
+	}
+	return chosen, nil
+}
+
+// checkBenchBackends fails unless there are backends, and all are in service.
+func checkBenchBackends(all []backend.Status) error {
+	if len(all) == 0 {
+		return errors.New("there are no engines: want --backend URL for each, a --config that has some, or --simulate N")
+	}
+	for _, b := range all {
+		if b.Health == "healthy" && b.LastError == "" && len(b.Models) > 0 {
+			continue
+		}
+		status := 0
+		if b.Reason == backend.ReasonKeyRefused || strings.Contains(b.LastError, "api_key_file") {
+			status = http.StatusUnauthorized
+		}
+		why := cmp.Or(b.LastError, fmt.Sprintf("it is %s, with %d models", b.Health, len(b.Models)))
+		return fmt.Errorf("engine %s: %s: %s", b.URL, why, benchmark.Advice(status, why, "--api-key-file"))
+	}
+	return nil
+}

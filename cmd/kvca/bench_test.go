@@ -1,0 +1,98 @@
+package main
+
+import (
+	"encoding/json"
+	"encoding/pem"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+
+	"kvca/bench/engine"
+	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/benchmark"
+)
+
+const engineKey = "sk-of-the-engine"
+
+// guardedEngine starts a simulated engine with TLS and a key. It returns its URL and the files for both.
+func guardedEngine(t *testing.T) (url, keyFile, caFile string) {
+	e := engine.NewServer(engine.ServerConfig{Speedup: 5})
+	e.Start(t.Context())
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if key := r.Header.Get("Authorization"); strings.HasPrefix(r.URL.Path, "/v1/") && key != "Bearer "+engineKey {
+			http.Error(w, "wrong key: "+key, http.StatusUnauthorized)
+			return
+		}
+		e.ServeHTTP(w, r)
+	}))
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	t.Cleanup(server.Close)
+	t.Cleanup(e.Close)
+	authority := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	return server.URL, simtest.WriteFile(t, "key", engineKey+"\n"), simtest.WriteFile(t, "ca.pem", string(authority))
+}
+
+func TestBenchRunsWithAProductionConfigKeysAndTLS(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	url, key, ca := guardedEngine(t)
+	taken := strings.TrimPrefix(url, "https://")
+	production := simtest.WriteFile(t, "kvca.yaml", "backend: ["+url+"]\nlisten: "+taken+"\njoin: ["+taken+"]\nkeys_file: /absent\naccess_log: /absent/log\n")
+	// A trace fits any duration, also where a busy machine makes the engine seem slow.
+	file := simtest.WriteFile(t, "trace.csv", "timestamp,prompt_tokens,completion_tokens\n2026-01-01T10:00:00Z,300,5\n2026-01-01T11:00:00Z,300,5\n")
+	for name, other := range map[string][]string{"least-request": nil, url + "/v1": {"--against", url + "/v1", "--against-key-file", key}} {
+		out, errs, _ := kvca(t, "", append([]string{"bench", "--json", "--config", production, "--api-key-file", key, "--ca-file", ca, "--trace", file}, other...)...)
+		var r benchmark.Report
+		if err := json.Unmarshal([]byte(out), &r); err != nil {
+			t.Fatalf("%v: %s", err, errs)
+		}
+		if r.Sides[1].Name != name || len(r.RoundRatios) != 5 || r.Sides[0].Failed+r.Sides[1].Failed > 0 || r.HitsFrom != "counters" ||
+			!r.Engines[0].RepeatHits || r.Engines[0].Notes != nil || strings.Contains(out+errs, engineKey) {
+			t.Error(errs, out)
+		}
+	}
+}
+
+func TestBenchSaysWhatIsWrong(t *testing.T) {
+	longtest.SkipIfShort(t)
+	url, key, ca := guardedEngine(t)
+	closed := httptest.NewServer(nil)
+	closed.Close()
+	wrongKey := simtest.WriteFile(t, "wrong", "sk-of-another")
+	sound := "--backend " + url + " --ca-file " + ca + " --api-key-file " + key
+	for flags, want := range map[string]string{
+		"":                                      "want --backend",
+		"--workload poems":                      "agents, chats, documents",
+		"--sessions 0":                          "want 1 to",
+		"--duration 1s":                         "want 5s",
+		"--against balancer":                    "http://",
+		"--trace /absent":                       "open trace",
+		"--backend " + closed.URL:               "check its address",
+		"--backend " + url:                      "--ca-file",
+		"--backend " + url + " --ca-file " + ca: "--api-key-file",
+		sound + " --model other":                "want one of: sim",
+		sound + " --against " + closed.URL:      "check its address",
+		sound + " --against " + strings.Replace(url, "//", "//me:sk-of-mine@", 1): "--against",
+		sound + " --against " + url + " --against-key-file " + wrongKey:           "Bearer [key]: want its API key in the file of --against-key-file",
+	} {
+		out, errs, code := kvca(t, "", strings.Fields("bench "+flags)...)
+		if code != 1 || out != "" || !strings.Contains(errs, want) || strings.Contains(errs, "sk-of") {
+			t.Errorf("%s: exit code %d, want %q in: %s", flags, code, want, errs)
+		}
+	}
+}
+
+func TestBenchedGroupsOfOptionsExist(t *testing.T) {
+	for _, title := range benchedGroups {
+		if !slices.ContainsFunc(config.Groups(), func(g config.Group) bool { return g.Title == title }) {
+			t.Errorf("there is no group %q", title)
+		}
+	}
+}

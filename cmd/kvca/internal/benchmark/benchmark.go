@@ -1,0 +1,111 @@
+// Package benchmark is `kvca bench`: it compares KVCA with another balancer on real engines.
+//
+// A run has four steps, which Benchmark.Run shows in order. It checks each engine with a few requests, which also
+// give its speeds. It sizes the load from those speeds, the caches and the duration. It plays rounds, in each of
+// which both sides get sessions of the same lengths, with words of their own. Then it judges the rounds.
+//
+// Requests of one round wait for each other, so they are no independent samples. The verdict's interval comes
+// from the differences between rounds.
+package benchmark
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"kvca/bench/load"
+	"kvca/cmd/kvca/internal/recording"
+)
+
+// Endpoint takes chats: an engine, a node or a balancer.
+type Endpoint struct {
+	Name string
+	// URL is the base address without /v1.
+	URL  string
+	HTTP *http.Client
+}
+
+// Benchmark is one run. Its exported fields must not change once Run is called.
+type Benchmark struct {
+	Model string
+	// Engines has at least one.
+	Engines []*Engine
+	// Sides are KVCA and the other balancer, in that order.
+	Sides [2]Endpoint
+	// Workload is one of Workloads. Trace, unless it is nil, takes its place.
+	Workload string
+	Trace    *recording.Recording
+	// Sessions is how many run at once, 0 to fit the fleet.
+	Sessions int
+	// Duration bounds the whole run, the check included.
+	Duration time.Duration
+	// Log gets the checks, the plan and a line for each side of a round.
+	Log io.Writer
+	// Secrets are keys, which are removed from all errors of servers.
+	Secrets []string
+
+	refusesIgnoreEOS atomic.Bool
+	playing          atomic.Pointer[tally] // nil during the check
+}
+
+// Run runs the benchmark. If ctx ends during the rounds, it cancels its requests and reports what it has. It
+// fails if an engine or a side does not answer its first requests, or if no load fits the duration.
+func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
+	deadline := time.Now().Add(b.Duration)
+	fmt.Fprintf(b.Log, "Checking %d engines with a few requests each. Load follows for at most %v in all; Ctrl-C stops it.\n\n", len(b.Engines), b.Duration)
+	checks, err := b.check(ctx)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintln(b.Log, enginesText(checks))
+
+	fleet, times := fleetOf(checks), newSchedule(deadline)
+	work, err := b.sizeWorkload(fleet, times.sending)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(b.Log, "%s\nEach side gets it for %v in each of %d rounds.\n\n", wrap("Load: ", work.description+"."), times.sending, roundCount)
+
+	rounds := comparableRounds(b.playRounds(ctx, work, times))
+
+	report := &Report{Model: b.Model, Load: work.description, Engines: checks, PlanFlags: fleet.planFlags(), Interrupted: ctx.Err() != nil}
+	report.judge(rounds)
+	report.Warnings = b.warnings(report, work, rounds)
+	return report, nil
+}
+
+// Progress says in a line what the run is doing. Any goroutine may call it.
+func (b *Benchmark) Progress() string {
+	if t := b.playing.Load(); t != nil {
+		return t.progress()
+	}
+	return "checking the engines"
+}
+
+// newClient returns a client whose words no cache has seen.
+func (b *Benchmark) newClient(e Endpoint) *load.SessionClient {
+	c := &load.SessionClient{HTTP: e.HTTP, URLs: []string{e.URL}, Model: b.Model, Salt: rand.Uint64()}
+	if !b.refusesIgnoreEOS.Load() {
+		c.Members = `"ignore_eos":true,`
+	}
+	return c
+}
+
+// secretPartBytes is the shortest start of a key that is removed from errors, whose bodies are cut off anywhere.
+const secretPartBytes = 8
+
+// errorText returns an error in one line, without the keys that a server may have quoted.
+func (b *Benchmark) errorText(err error) string {
+	text := err.Error()
+	for _, secret := range b.Secrets {
+		for n := len(secret); n > 0 && n >= min(len(secret), secretPartBytes); n-- {
+			text = strings.ReplaceAll(text, secret[:n], "[key]")
+		}
+	}
+	return strings.Join(strings.Fields(text), " ")
+}

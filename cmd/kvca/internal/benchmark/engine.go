@@ -1,0 +1,98 @@
+package benchmark
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/timing"
+)
+
+// Engine is an inference server behind both sides.
+type Engine struct {
+	Endpoint
+	Facts
+	// ReadMetrics may be called from any goroutine.
+	ReadMetrics func(context.Context) (backend.Reading, error)
+	// These sentences are shown if it lacks metrics, cached tokens in its answers, or a prefix cache.
+	MetricsNote, CachedTokensNote, CachingAdvice string
+}
+
+// Facts are what an engine says of itself. A number that it does not tell is 0.
+type Facts struct {
+	Kind          string `json:"engine"`
+	CacheTokens   int    `json:"cache_tokens,omitempty"`
+	ContextTokens int    `json:"context_tokens,omitempty"`
+	Slots         int    `json:"slots,omitempty"`
+	Ranks         int    `json:"ranks,omitempty"`
+}
+
+// EngineOf returns the engine of a node's backend, which it reaches with that backend's key and TLS.
+func EngineOf(b *backend.Backend, model string) *Engine {
+	status, dialect := b.Status(), b.Dialect()
+	capacity := status.Capacity
+	return &Engine{
+		Endpoint: Endpoint{Name: status.ID, HTTP: &http.Client{Transport: backendTransport{b}, CheckRedirect: refuseRedirect}},
+		Facts: Facts{
+			Kind: status.Engine, CacheTokens: cmp.Or(status.CacheTokens, capacity.Tokens.Value),
+			ContextTokens: int(b.ContextLength(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
+		},
+		ReadMetrics: b.ReadMetrics,
+		MetricsNote: dialect.MetricsNote(), CachedTokensNote: dialect.CachedTokensNote(), CachingAdvice: dialect.CachingAdvice,
+	}
+}
+
+// backendTransport sends requests that have a body to one backend.
+type backendTransport struct{ backend *backend.Backend }
+
+func (t backendTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	defer r.Body.Close()
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return nil, err
+	}
+	return t.backend.Do(r.Context(), r.Method, r.URL.Path, r.Header, body)
+}
+
+const (
+	metricsTimeout = 3 * time.Second
+	settleInterval = 50 * time.Millisecond
+)
+
+// readSettled reads the metrics until the engine is idle and its counters stand still, for at most limit.
+// Engines count a request a moment after its answer. Metrics that can't be read count as none.
+func (e *Engine) readSettled(ctx context.Context, limit time.Duration) backend.Reading {
+	deadline := time.Now().Add(limit)
+	ctx, cancel := context.WithTimeout(ctx, limit+metricsTimeout)
+	defer cancel()
+	var previous backend.Reading
+	for {
+		reading, err := e.ReadMetrics(ctx)
+		if err != nil || reading == previous && reading.Requests == 0 || !time.Now().Before(deadline) {
+			return reading
+		}
+		previous = reading
+		timing.Sleep(ctx, settleInterval)
+	}
+}
+
+// readEngines calls readSettled for all engines at once.
+func (b *Benchmark) readEngines(ctx context.Context, limit time.Duration) []backend.Reading {
+	readings := make([]backend.Reading, len(b.Engines))
+	var reading sync.WaitGroup
+	for i, e := range b.Engines {
+		reading.Go(func() { readings[i] = e.readSettled(ctx, limit) })
+	}
+	reading.Wait()
+	return readings
+}
+
+// countedBetween returns what an engine counted between two readings. ok is false without both, or after a restart.
+func countedBetween(before, after backend.Reading) (counted backend.Counters, ok bool) {
+	counted, ok = after.Since(before.Counters)
+	return counted, ok && before.HasMetrics && after.HasMetrics
+}

@@ -1,0 +1,91 @@
+package benchmark
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// How much of an engine the sessions take. With these shares their contexts fit the caches if each is kept once, and
+// the engines keep up with a balancer that never hits.
+const (
+	cacheShare   = 0.6  // of its cache
+	prefillShare = 0.25 // of a side's time in a round, to compute them all once
+	contextShare = 0.85 // of its context, since lengths in tokens are estimates
+	// turnsPerRound is how many turns a session should at least get through.
+	turnsPerRound = 8
+	// These bound the sessions of one engine or rank, unless it has fewer slots.
+	minEngineSessions, maxEngineSessions = 4, 64
+)
+
+// fleet describes the engines by their medians, and by the shortest context.
+type fleet struct {
+	engines, ranks int
+	// cacheTokens and slots are of one engine, and 0 if they are unknown.
+	cacheTokens, slots int
+	contextTokens      int
+	// prefillSpeed and decodeSpeed are tokens a second.
+	prefillSpeed, decodeSpeed float64
+	bytesPerToken             float64
+}
+
+func fleetOf(checks []EngineCheck) fleet {
+	f := fleet{
+		engines:       len(checks),
+		ranks:         median(checks, func(c EngineCheck) int { return max(c.Ranks, 1) }),
+		cacheTokens:   median(checks, func(c EngineCheck) int { return c.CacheTokens }),
+		slots:         median(checks, func(c EngineCheck) int { return c.Slots }),
+		prefillSpeed:  median(checks, func(c EngineCheck) float64 { return c.PrefillSpeed }),
+		decodeSpeed:   median(checks, func(c EngineCheck) float64 { return c.DecodeSpeed }),
+		bytesPerToken: median(checks, func(c EngineCheck) float64 { return c.bytesPerToken }),
+		contextTokens: checks[0].usableContext(),
+	}
+	for _, c := range checks {
+		f.contextTokens = min(f.contextTokens, c.usableContext())
+	}
+	return f
+}
+
+// median returns the lower of two middle values.
+func median[T cmp.Ordered](checks []EngineCheck, of func(EngineCheck) T) T {
+	values := make([]T, len(checks))
+	for i, c := range checks {
+		values[i] = of(c)
+	}
+	slices.Sort(values)
+	return values[(len(values)-1)/2]
+}
+
+// budgetTokens returns how many tokens the contexts of one rank's sessions should have together.
+func (f fleet) budgetTokens(sending time.Duration) int {
+	tokens := prefillShare * sending.Seconds() * f.prefillSpeed
+	if f.cacheTokens > 0 {
+		tokens = min(tokens, cacheShare*float64(f.cacheTokens/f.ranks))
+	}
+	return int(tokens)
+}
+
+// sessions returns how many sessions of that mean context fit the fleet.
+func (f fleet) sessions(contextTokens int, sending time.Duration) int {
+	ranks := f.engines * f.ranks
+	n := min(ranks*f.budgetTokens(sending)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
+	return min(max(n, ranks), MaxSessions)
+}
+
+// longestRequest is in tokens, with the answer.
+func (f fleet) longestRequest() int { return int(contextShare * float64(f.contextTokens)) }
+
+// tokensWritten is how long an answer gets in that time on an idle engine.
+func (f fleet) tokensWritten(d time.Duration) int { return int(d.Seconds() * f.decodeSpeed) }
+
+func (f fleet) bytes(tokens int) int { return max(int(float64(tokens)*f.bytesPerToken), 1) }
+
+// planFlags describe the fleet to `kvca plan`, for which each rank is an engine.
+func (f fleet) planFlags() string {
+	flags := fmt.Sprintf("--backends %d --prefill-speed %.0f --decode-speed %.1f", f.engines*f.ranks, f.prefillSpeed, f.decodeSpeed)
+	if f.cacheTokens > 0 {
+		flags += fmt.Sprintf(" --cache-tokens %d", f.cacheTokens/f.ranks)
+	}
+	return flags
+}

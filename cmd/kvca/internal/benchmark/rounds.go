@@ -1,0 +1,105 @@
+package benchmark
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"kvca/bench/load"
+	"kvca/proxy/timing"
+)
+
+const (
+	// roundCount is a compromise: more rounds narrow the interval, and longer ones let conversations grow.
+	roundCount = 5
+	// sendingShare is the part of the time in which requests begin. In the rest they end, and counters are read.
+	sendingShare = 0.75
+	// lagInterval is the period of the timer whose delay shows a lack of CPU.
+	lagInterval = 50 * time.Millisecond
+)
+
+// schedule divides the time up to a deadline.
+type schedule struct {
+	deadline time.Time
+	// A side begins requests for sending in each round. At its end, engines get settling to become idle.
+	sending, settling time.Duration
+}
+
+func newSchedule(deadline time.Time) schedule {
+	each := time.Until(deadline) / (2 * roundCount)
+	return schedule{deadline, time.Duration(sendingShare * float64(each)).Truncate(100 * time.Millisecond), min(each/25, 5*time.Second)}
+}
+
+// grace returns how long each side's last requests may take in a round that begins now. Most rounds need little of
+// it, so a round may have more than its even part of the spare time.
+func (s schedule) grace(round int) time.Duration {
+	left := time.Duration(roundCount - round)
+	spare := time.Until(s.deadline) - 2*left*(s.sending+s.settling)
+	return max(spare/(left+1), 0)
+}
+
+// round has the tallies of KVCA and of the other side.
+type round [2]*tally
+
+func (r round) isComplete() bool { return r[0].complete && r[1].complete }
+
+// playRounds returns at least one round. The last one is incomplete if ctx has ended.
+func (b *Benchmark) playRounds(ctx context.Context, w *workload, times schedule) (rounds []round) {
+	before := b.readEngines(ctx, times.settling)
+	for n := range roundCount {
+		r := round{{side: b.Sides[0].Name, round: n}, {side: b.Sides[1].Name, round: n}}
+		rounds = append(rounds, r)
+		grace := times.grace(n)
+		for _, side := range []int{n % 2, 1 - n%2} { // KVCA begins, so that it is the one to meet cold engines
+			t := r[side]
+			b.playing.Store(t)
+			play(ctx, b.newClient(b.Sides[side]), w, t, times.sending, grace)
+			t.complete = ctx.Err() == nil
+			t.before = before
+			t.after = b.readEngines(context.WithoutCancel(ctx), times.settling)
+			before = t.after
+			if !t.complete {
+				return rounds
+			}
+			fmt.Fprintln(b.Log, "finished", t.progress())
+		}
+	}
+	return rounds
+}
+
+// play plays one side of a round into t.
+func play(ctx context.Context, client *load.SessionClient, w *workload, t *tally, sendFor, grace time.Duration) {
+	began := time.Now()
+	requests, cut := context.WithTimeout(ctx, sendFor+grace)
+	sending, stop := context.WithTimeout(requests, sendFor)
+	defer stop()
+	playSession := func(s load.Session) {
+		client.Play(sending, requests, s, func(o load.Outcome) { t.add(o, requests.Err()) })
+	}
+	var sessions, watch sync.WaitGroup
+	watch.Go(func() { measureLag(requests, &t.lag) })
+	for _, s := range w.timed[t.round] {
+		sessions.Go(func() { playSession(s) })
+	}
+	for lane := range w.lanes {
+		sessions.Go(func() {
+			pause := sendFor / turnsPerRound * time.Duration(lane) / time.Duration(w.lanes) // keeps lanes out of step
+			for n := 0; timing.Sleep(sending, pause); n++ {
+				playSession(w.next(t.round, lane, n))
+				pause = w.pause
+			}
+		})
+	}
+	sessions.Wait()
+	cut()
+	watch.Wait()
+	t.elapsed = time.Since(began)
+}
+
+// measureLag counts how late a timer fires, until ctx ends.
+func measureLag(ctx context.Context, lag *load.Histogram) {
+	for last := time.Now(); timing.Sleep(ctx, lagInterval); last = time.Now() {
+		lag.Add(time.Since(last) - lagInterval)
+	}
+}

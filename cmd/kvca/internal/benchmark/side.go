@@ -1,0 +1,56 @@
+package benchmark
+
+import (
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+const (
+	// MaxSessions bounds Benchmark.Sessions.
+	MaxSessions    = 4096
+	connectTimeout = 5 * time.Second
+	// idleTimeout is below the 5 s of vLLM, which a balancer of TCP connections passes on.
+	idleTimeout = 4 * time.Second
+)
+
+// NewSide returns the endpoint of a node or a balancer, with the URL, the key and the TLS settings of c. It fails
+// if the URL is invalid or the certificates can't be read. The caller closes its idle connections.
+func NewSide(name string, c backend.Config) (Endpoint, error) {
+	c, err := c.Complete()
+	if err != nil {
+		return Endpoint{}, err
+	}
+	tlsConfig, err := c.TLS()
+	if err != nil {
+		return Endpoint{}, err
+	}
+	transport := &http.Transport{
+		DialContext: (&net.Dialer{Timeout: connectTimeout}).DialContext, TLSClientConfig: tlsConfig, TLSHandshakeTimeout: connectTimeout,
+		MaxIdleConnsPerHost: MaxSessions, IdleConnTimeout: idleTimeout, DisableCompression: true,
+	}
+	return Endpoint{
+		Name: name, URL: strings.TrimSuffix(strings.TrimRight(c.URL, "/"), "/v1"),
+		HTTP: &http.Client{Transport: keyedTransport{transport, c.APIKey}, CheckRedirect: refuseRedirect},
+	}, nil
+}
+
+// refuseRedirect keeps the load and the key from an address that the user has not named.
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
+// keyedTransport adds a bearer token, unless key is empty.
+type keyedTransport struct {
+	*http.Transport
+	key string
+}
+
+func (t keyedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if t.key != "" {
+		r = r.Clone(r.Context())
+		r.Header.Set("Authorization", "Bearer "+t.key)
+	}
+	return t.Transport.RoundTrip(r)
+}

@@ -1,0 +1,139 @@
+package benchmark
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"kvca/bench/load"
+	"kvca/proxy/backend"
+)
+
+// tally is one side's part of a round.
+type tally struct {
+	side  string
+	round int // from 0
+
+	mu sync.Mutex // guards what add changes, while the round is played
+	sums
+	complete bool // it was not interrupted
+	// before and after are the engines' metrics.
+	before, after []backend.Reading
+}
+
+// sums are what a side's clients saw.
+type sums struct {
+	// failed includes unfinished, the requests that were cut at the end of their round.
+	answered, failed, unfinished int
+	firstError                   error
+
+	// These are tokens of the answered requests. askedOutput is the sum of their max_tokens.
+	prompt, cached, output, askedOutput int
+	// These bound what engines may have counted for the other requests.
+	lostBodyBytes, lostOutput int
+
+	answerTime, decodeTime time.Duration
+	slowest                time.Duration // also of the requests that failed
+	elapsed                time.Duration
+	answerTimes, ttft, lag load.Histogram
+}
+
+// add counts a request. cut is the error of its context: one that the user has cancelled counts against no side.
+func (t *tally) add(o load.Outcome, cut error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.slowest = max(t.slowest, o.Elapsed)
+	if o.Err == nil {
+		t.addAnswer(o)
+		return
+	}
+	t.lostBodyBytes += o.BodyBytes
+	t.lostOutput += o.AnswerTokens
+	switch {
+	case cut == nil:
+		t.failed++
+		t.firstError = cmp.Or(t.firstError, o.Err)
+	case errors.Is(cut, context.DeadlineExceeded):
+		t.failed++
+		t.unfinished++
+	}
+}
+
+func (s *sums) addAnswer(o load.Outcome) {
+	s.answered++
+	s.prompt += o.Answer.Prompt
+	s.cached += o.Answer.Cached
+	s.output += o.Answer.Output
+	s.askedOutput += o.AnswerTokens
+	s.answerTime += o.Elapsed
+	s.decodeTime += o.Elapsed - o.Answer.TTFT
+	s.answerTimes.Add(o.Elapsed)
+	s.ttft.Add(o.Answer.TTFT)
+}
+
+func (t *tally) progress() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return fmt.Sprintf("round %d of %d, %s: %d answers, mean %s, %d failed",
+		t.round+1, roundCount, t.side, t.answered, showSeconds(ratio(t.answerTime.Seconds(), float64(t.answered))), t.failed)
+}
+
+// sumOf adds up one side of all rounds.
+func sumOf(rounds []round, side int) *sums {
+	s := new(sums)
+	for _, r := range rounds {
+		t := r[side]
+		s.answered += t.answered
+		s.failed += t.failed
+		s.unfinished += t.unfinished
+		s.firstError = cmp.Or(s.firstError, t.firstError)
+		s.prompt += t.prompt
+		s.cached += t.cached
+		s.output += t.output
+		s.askedOutput += t.askedOutput
+		s.lostBodyBytes += t.lostBodyBytes
+		s.lostOutput += t.lostOutput
+		s.answerTime += t.answerTime
+		s.decodeTime += t.decodeTime
+		s.elapsed += t.elapsed
+		s.answerTimes.Merge(&t.answerTimes)
+		s.ttft.Merge(&t.ttft)
+		s.lag.Merge(&t.lag)
+	}
+	return s
+}
+
+// engineCounts are what the engines counted while one side played.
+type engineCounts struct {
+	total    backend.Counters
+	byEngine map[int]backend.Counters
+	// These say that a counter is missing for some engine or round.
+	lacksHits, lacksPrompt, lacksGenerated bool
+}
+
+func countsOf(rounds []round, side int) engineCounts {
+	c := engineCounts{byEngine: make(map[int]backend.Counters)}
+	for _, r := range rounds {
+		for i, after := range r[side].after {
+			counted, ok := countedBetween(r[side].before[i], after)
+			c.total = c.total.Plus(counted)
+			c.byEngine[i] = c.byEngine[i].Plus(counted)
+			// The check has moved every counter that an engine has.
+			c.lacksHits = c.lacksHits || !ok || after.Queries == 0
+			c.lacksPrompt = c.lacksPrompt || !ok || after.Prompt == 0
+			c.lacksGenerated = c.lacksGenerated || !ok || after.Generated == 0
+		}
+	}
+	return c
+}
+
+// ratio returns nil if there is nothing to divide by.
+func ratio(part, whole float64) *float64 {
+	if whole <= 0 {
+		return nil
+	}
+	return new(part / whole)
+}

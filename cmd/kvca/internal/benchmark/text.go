@@ -1,0 +1,151 @@
+package benchmark
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+)
+
+const (
+	lineWidth = 100
+	unknown   = "-"
+)
+
+// Text returns the report for people.
+func (r *Report) Text() string {
+	parts := []string{
+		fmt.Sprintf("kvca bench %s, model %s\n", r.Version, r.Model),
+		enginesText(r.Engines),
+		wrap("Load: ", r.Load+".") + "\n",
+		r.sidesText(),
+		wrap("Verdict: ", r.Verdict+". "+r.verdictText()) + "\n",
+	}
+	for _, w := range r.Warnings {
+		parts = append(parts, wrap("Warning: ", w)+"\n")
+	}
+	return strings.Join(parts, "\n") + "\nTo plan a fleet of these engines:\n  kvca plan " + r.PlanFlags + " FILE\n"
+}
+
+func (r *Report) verdictText() string {
+	c := r.Change
+	if c == nil {
+		return "A verdict needs two whole rounds."
+	}
+	direction := "less"
+	if c.Mean > 0 {
+		direction = "more"
+	}
+	text := fmt.Sprintf("Answers took %.0f%% %s time with KVCA than with %s. With 99%% confidence, the change is from %+.0f%% to %+.0f%% (%d rounds).",
+		100*math.Abs(c.Mean), direction, r.Sides[1].Name, 100*c.Low, 100*c.High, len(r.RoundRatios))
+	if r.Sides[0].Failed+r.Sides[1].Failed > 0 {
+		text += " A failed request counts here as twice the slowest of its round."
+	}
+	switch {
+	case r.Verdict != undecided:
+	case c.High < -leastChange || c.Low > leastChange:
+		text += " But the faster side failed more requests."
+	default:
+		text += fmt.Sprintf(" A verdict needs a change of over %.0f%% in that whole range. A longer --duration narrows the range.", 100*leastChange)
+	}
+	return text
+}
+
+func (r *Report) sidesText() string {
+	var rows [][]string
+	row := func(label string, show func(Side) string) {
+		rows = append(rows, []string{label, show(r.Sides[0]), show(r.Sides[1])})
+	}
+	hits := "hit rate"
+	if r.HitsFrom != "" {
+		hits += ", by " + r.HitsFrom
+	}
+	row("", func(s Side) string { return s.Name })
+	row("answer time, mean", func(s Side) string { return showSeconds(s.Answer) })
+	row("answer time, p90", func(s Side) string { return showSeconds(s.AnswerP90) })
+	row("first token, p50", func(s Side) string { return showSeconds(s.TTFT.P50) })
+	row("first token, p90", func(s Side) string { return showSeconds(s.TTFT.P90) })
+	row("time per token", func(s Side) string { return showSeconds(s.TPOT) })
+	row("answers a second", func(s Side) string { return show("%.2f", 1, s.AnswerRate) })
+	row("output tokens a second", func(s Side) string { return show("%.0f", 1, s.OutputRate) })
+	row(hits, func(s Side) string { return show("%.1f%%", 100, s.HitRate) })
+	row("requests", func(s Side) string { return strconv.Itoa(s.Requests) })
+	row("failed or unfinished", func(s Side) string { return strconv.Itoa(s.Failed) })
+	return table(rows)
+}
+
+// enginesText has a row for each engine, and each note once.
+func enginesText(checks []EngineCheck) string {
+	rows := [][]string{{"ENGINE", "KIND", "CACHE", "CONTEXT", "PREFILL/S", "DECODE/S", "REPEATED PROMPT"}}
+	var notes []string
+	engines := make(map[string][]string)
+	for _, c := range checks {
+		repeat := "misses"
+		if c.RepeatHits {
+			repeat = "hits"
+		}
+		rows = append(rows, []string{
+			c.ID, c.Kind, showCount(c.CacheTokens), showCount(c.ContextTokens),
+			fmt.Sprintf("%.0f", c.PrefillSpeed), fmt.Sprintf("%.1f", c.DecodeSpeed), repeat + ", by " + c.HitsFrom,
+		})
+		for _, note := range c.Notes {
+			if engines[note] == nil {
+				notes = append(notes, note)
+			}
+			engines[note] = append(engines[note], c.ID)
+		}
+	}
+	text := table(rows)
+	for _, note := range notes {
+		which := strings.Join(engines[note], ", ")
+		if len(engines[note]) == len(checks) {
+			which = "each engine"
+		}
+		text += wrap("Note on ", which+": "+note) + "\n"
+	}
+	return text
+}
+
+func table(rows [][]string) string {
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
+	for _, row := range rows {
+		fmt.Fprintln(w, strings.Join(row, "\t"))
+	}
+	w.Flush()
+	return text.String()
+}
+
+// wrap breaks a label and its text into lines, of which all but the first are indented.
+func wrap(label, text string) string {
+	lines := []string{strings.TrimSpace(label)}
+	for word := range strings.FieldsSeq(text) {
+		if len(lines[len(lines)-1])+len(word) >= lineWidth {
+			lines = append(lines, " ")
+		}
+		lines[len(lines)-1] += " " + word
+	}
+	return strings.Join(lines, "\n")
+}
+
+func show(format string, factor float64, value *float64) string {
+	if value == nil {
+		return unknown
+	}
+	return fmt.Sprintf(format, *value*factor)
+}
+
+func showSeconds(seconds *float64) string {
+	if seconds != nil && *seconds < 0.999 {
+		return show("%.3g ms", 1000, seconds)
+	}
+	return show("%.2f s", 1, seconds)
+}
+
+func showCount(n int) string {
+	if n == 0 {
+		return unknown
+	}
+	return strconv.Itoa(n)
+}

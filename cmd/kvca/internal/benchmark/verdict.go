@@ -1,0 +1,73 @@
+package benchmark
+
+import (
+	"math"
+	"time"
+)
+
+// The verdicts on KVCA.
+const (
+	better    = "better"
+	worse     = "worse"
+	undecided = "undecided"
+)
+
+const (
+	// leastChange is by how much the whole interval must differ from no change.
+	leastChange = 0.02
+	// failurePenalty is the time of a failed request, in times of its round's slowest request on either side.
+	failurePenalty = 2
+	// toleratedFailures is how much larger a share of its requests the winner may fail.
+	toleratedFailures = 0.01
+)
+
+// studentT has the 99.5th percentile of Student's t distribution, by the number of rounds.
+var studentT = [roundCount + 1]float64{2: 63.657, 3: 9.925, 4: 5.841, 5: 4.604}
+
+// Change is KVCA's mean answer time against the other side's: -0.3 is 30 % less. Low and High bound its
+// 99 % confidence interval.
+type Change struct {
+	Mean float64 `json:"mean"`
+	Low  float64 `json:"low"`
+	High float64 `json:"high"`
+}
+
+// timeRatio returns KVCA's mean time over the other side's, with failures. ok is false if the round says nothing.
+func (r round) timeRatio() (ratio float64, ok bool) {
+	penalty := failurePenalty * max(r[0].slowest, r[1].slowest)
+	var means [2]float64
+	for side, t := range r {
+		means[side] = (t.answerTime + time.Duration(t.failed)*penalty).Seconds() / float64(max(t.answered+t.failed, 1))
+	}
+	return means[0] / means[1], r.isComplete() && min(means[0], means[1]) > 0
+}
+
+// changeOf is a paired t-test on the logarithms of the rounds' ratios. It returns nil for fewer than two.
+func changeOf(ratios []float64) *Change {
+	if len(ratios) < 2 {
+		return nil
+	}
+	n := float64(len(ratios))
+	var mean, variance float64
+	for _, r := range ratios {
+		mean += math.Log(r) / n
+	}
+	for _, r := range ratios {
+		deviation := math.Log(r) - mean
+		variance += deviation * deviation / (n - 1)
+	}
+	margin := studentT[len(ratios)] * math.Sqrt(variance/n)
+	return &Change{Mean: math.Expm1(mean), Low: math.Expm1(mean - margin), High: math.Expm1(mean + margin)}
+}
+
+// verdictOf lets no side win by refusing load, which makes its other answers faster.
+func verdictOf(c *Change, ours, theirs Side) string {
+	moreFailures := ours.failedShare() - theirs.failedShare()
+	switch {
+	case c != nil && c.High < -leastChange && moreFailures <= toleratedFailures:
+		return better
+	case c != nil && c.Low > leastChange && -moreFailures <= toleratedFailures:
+		return worse
+	}
+	return undecided
+}

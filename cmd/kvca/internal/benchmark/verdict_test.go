@@ -1,0 +1,78 @@
+// Hours of simulated traffic would only be slow under the race detector.
+
+//go:build !race
+
+package benchmark
+
+import (
+	"context"
+	"flag"
+	"math"
+	"math/rand/v2"
+	"net/http"
+	"sync/atomic"
+	"testing"
+
+	"kvca/bench/simtest/longtest"
+)
+
+var verdictRuns = flag.Int("runs", 20, "whole runs for each case of TestVerdictIsRightIn19Of20Runs")
+
+// Both sides choose engines at random, so that hits and queues differ by chance. The seeds are fixed.
+func TestVerdictIsRightIn19Of20Runs(t *testing.T) {
+	longtest.SkipIfShort(t)
+	for want, slowdowns := range map[string][2]float64{undecided: {0, 0}, better: {0, 0.2}, worse: {0.2, 0}} {
+		right := 0
+		for seed := range uint64(*verdictRuns) {
+			inWorld(t, func(t *testing.T, w *world) {
+				for side, slowdown := range slowdowns {
+					var requests atomic.Uint64
+					w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+						c.slowdown = slowdown
+						return w.fakes[rand.NewPCG(2*seed+uint64(side), requests.Add(1)).Uint64()%2].serve(ctx, c)
+					})
+				}
+				if w.run(t).Verdict == want {
+					right++
+				}
+			})
+		}
+		t.Logf("%s in %d of %d runs", want, right, *verdictRuns)
+		if 20*right < 19**verdictRuns {
+			t.Fail()
+		}
+	}
+}
+
+func TestIntervalCoversTheTruthIn99Of100Runs(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	for rounds := 2; rounds <= roundCount; rounds++ {
+		covered := 0
+		for range 10_000 {
+			ratios := make([]float64, rounds)
+			for i := range ratios {
+				ratios[i] = 0.7 * math.Exp(0.3*r.NormFloat64())
+			}
+			if c := changeOf(ratios); c.Low < -0.3 && -0.3 < c.High {
+				covered++
+			}
+		}
+		if covered < 9860 || covered > 9940 {
+			t.Errorf("%d rounds: covered in %d of 10,000", rounds, covered)
+		}
+	}
+}
+
+func TestVerdictNeedsAClearChangeWithoutMoreFailures(t *testing.T) {
+	sound, failing := Side{Requests: 100}, Side{Requests: 100, Failed: 2}
+	for name, got := range map[string]string{
+		"one round":            verdictOf(changeOf([]float64{0.5}), sound, sound),
+		"a sure gain of 1 %":   verdictOf(changeOf([]float64{0.99, 0.99}), sound, sound),
+		"KVCA sheds load":      verdictOf(changeOf([]float64{0.5, 0.5}), failing, sound),
+		"the other sheds load": verdictOf(changeOf([]float64{2, 2}), sound, failing),
+	} {
+		if got != undecided {
+			t.Errorf("%s: %s", name, got)
+		}
+	}
+}
