@@ -203,10 +203,10 @@ func TestManualPagesAreLinkedFromReadme(t *testing.T) {
 
 func TestManualListsPackagesAndDependencies(t *testing.T) {
 	longtest.SkipIfShort(t)
-	page := readPage(t, repository+"docs/development.md")
+	layout, page := readPage(t, repository+"docs/architecture.md"), readPage(t, repository+"docs/development.md")
 	for folder := range parsePackages(t, "cluster", "cmd", "proxy", "router", "state") {
-		if name := strings.TrimPrefix(folder, repository); strings.Count(name, "/") <= 1 && !strings.Contains(page, "`"+name+"`") {
-			t.Errorf("docs/development.md does not list the package %s", name)
+		if name := strings.TrimPrefix(folder, repository); strings.Count(name, "/") <= 1 && !strings.Contains(layout, "`"+name+"`") {
+			t.Errorf("docs/architecture.md does not list the package %s", name)
 		}
 	}
 	// Indirect requirements end in a comment. Submodules go by their first two elements.
