@@ -33,7 +33,7 @@ test: ## Run all Go tests of the product; needs only Go.
 	$(GOTEST) -timeout 20m ./...
 
 .PHONY: check
-check: format vet staticcheck lint deploy-check race ## Run the linters, the deployment checks and the race detector; needs a C compiler, Python and npm.
+check: format vet staticcheck lint deploy-check sdk-check race ## Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
 
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
@@ -43,6 +43,10 @@ UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
 race:
 	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 	CGO_ENABLED=1 $(GOTEST) -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
+
+.PHONY: sdk-check
+sdk-check: tools ## Test a node with the Go SDKs of OpenAI and Anthropic.
+	cd cmd/kvca/internal/clients && $(GO) vet . && $(TOOLS)/staticcheck . && $(GOTEST) .
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64

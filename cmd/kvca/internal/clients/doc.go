@@ -1,3 +1,3 @@
-// Package clients tests a whole node with the vendors' Go clients. It has only tests, and stands apart because
-// those libraries take minutes to compile.
+// Package clients tests a whole node, and the simulated engine, with the vendors' Go SDKs. It is a module of its own, which
+// `make sdk-check` runs, because those libraries take minutes to compile.
 package clients

@@ -1,6 +1,9 @@
-package engine
+package clients
 
 import (
+	"context"
+	"net"
+	"net/http"
 	"testing"
 
 	"github.com/anthropics/anthropic-sdk-go"
@@ -8,12 +11,34 @@ import (
 	"github.com/openai/openai-go/v3"
 	"github.com/openai/openai-go/v3/option"
 	"github.com/openai/openai-go/v3/responses"
+
+	"kvca/bench/engine"
+	"kvca/bench/simtest"
 )
 
-// The vendors' own clients must be able to read what the server writes.
+// The vendors' own clients must be able to read what the simulated engine writes.
+
+func startSimulatedEngine(t *testing.T) (url string, client *http.Client) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- engine.Serve(ctx, listener, engine.NewServer(engine.ServerConfig{Speedup: 50})) }()
+	client = &http.Client{Transport: new(http.Transport)}
+	t.Cleanup(func() {
+		client.CloseIdleConnections()
+		cancel()
+		if err := simtest.Receive(t, ended); err != nil {
+			t.Errorf("serve: %v", err)
+		}
+	})
+	return "http://" + listener.Addr().String(), client
+}
 
 func TestOpenAIsClientReadsAChatStream(t *testing.T) {
-	_, base, hc := served(t, ServerConfig{Speedup: 50})
+	base, hc := startSimulatedEngine(t)
 	client := openai.NewClient(option.WithBaseURL(base+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(hc))
 	st := client.Chat.Completions.NewStreaming(t.Context(), openai.ChatCompletionNewParams{
 		Model: "sim", MaxTokens: openai.Int(30), Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage("hello")},
@@ -31,7 +56,7 @@ func TestOpenAIsClientReadsAChatStream(t *testing.T) {
 }
 
 func TestOpenAIsClientReadsAToolCall(t *testing.T) {
-	_, base, hc := served(t, ServerConfig{Speedup: 50})
+	base, hc := startSimulatedEngine(t)
 	client := openai.NewClient(option.WithBaseURL(base+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(hc))
 	st := client.Chat.Completions.NewStreaming(t.Context(), openai.ChatCompletionNewParams{
 		Model: "sim", Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage("hello")},
@@ -53,7 +78,7 @@ func TestOpenAIsClientReadsAToolCall(t *testing.T) {
 }
 
 func TestOpenAIsClientReadsAResponseStream(t *testing.T) {
-	_, base, hc := served(t, ServerConfig{Speedup: 50})
+	base, hc := startSimulatedEngine(t)
 	client := openai.NewClient(option.WithBaseURL(base+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(hc))
 	st := client.Responses.NewStreaming(t.Context(), responses.ResponseNewParams{
 		Model: "sim", Input: responses.ResponseNewParamsInputUnion{OfString: openai.String("hello")},
@@ -73,7 +98,7 @@ func TestOpenAIsClientReadsAResponseStream(t *testing.T) {
 }
 
 func TestAnthropicsClientReadsAMessageStream(t *testing.T) {
-	_, base, hc := served(t, ServerConfig{Speedup: 50})
+	base, hc := startSimulatedEngine(t)
 	client := anthropic.NewClient(anthropicoption.WithBaseURL(base), anthropicoption.WithAPIKey("none"), anthropicoption.WithHTTPClient(hc))
 	st := client.Messages.NewStreaming(t.Context(), anthropic.MessageNewParams{
 		Model: "sim", MaxTokens: 30, Messages: []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock("hello"))},
