@@ -1,6 +1,9 @@
 # make without a target prints what there is to make.
 SHELL := /bin/bash
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+# The latest release, and the commit's time and hash. Package managers order such versions by that time.
+LATEST_RELEASE := $(shell sed -n 's/^const latestRelease = "\(.*\)"/\1/p' cmd/kvca/version.go)
+BUILD_ID := $(shell TZ=UTC git log -1 --abbrev=8 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h 2>/dev/null || echo dev)
+VERSION ?= $(LATEST_RELEASE)+$(BUILD_ID)$(if $(shell git status --porcelain -uno 2>/dev/null),.dirty)
 COMMIT ?= $(shell git rev-parse HEAD 2>/dev/null)
 # All times are the commit's, so that the same commit gives the same bytes.
 EPOCH ?= $(or $(SOURCE_DATE_EPOCH),$(shell git log -1 --format=%ct 2>/dev/null || echo 0))
@@ -262,7 +265,7 @@ $(TOOLS)/cyclonedx-gomod:
 
 .PHONY: release-check
 release-check: $(TOOLS)/cyclonedx-gomod ## Check that the last commit's release is reproducible.
-	GO="$(GO)" TOOLS="$(TOOLS)" bash deploy/release/twice.sh
+	GO="$(GO)" TOOLS="$(TOOLS)" VERSION="$(VERSION)" bash deploy/release/twice.sh
 
 .PHONY: deploy-check
 deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -88,5 +89,12 @@ func TestCompletionOffersFlags(t *testing.T) {
 	out, _, _ := kvca(t, "", os.Args[1:]...)
 	if out != "--drain-delay\n--drain-timeout\n" {
 		t.Errorf("got %q", out)
+	}
+}
+
+func TestVersionBeginsWithTheChangelogsLatestRelease(t *testing.T) {
+	release := regexp.MustCompile(`(?m)^## (\d\S+)`).FindStringSubmatch(readPage(t, repository+"CHANGELOG.md"))[1]
+	if got := buildInfo().Version; !strings.HasPrefix(got, release+"+") {
+		t.Errorf("the version is %s, and the changelog's latest release %s: correct latestRelease", got, release)
 	}
 }

@@ -6,14 +6,15 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 )
 
-// The linker sets the version, the commit and its Unix time. The defaults come from Go's build
-// info.
+// latestRelease is the newest release in CHANGELOG.md, which this source contains. The Makefile reads this line.
+const latestRelease = "0.6.0"
+
+// The linker sets the version, the commit and its Unix time. The latter two default to Go's build info.
 var version, commit, epoch string
 
 // build is what this program was made from.
@@ -22,7 +23,6 @@ type build struct{ Version, Commit, Date, Go string }
 func buildInfo() build {
 	known := make(map[string]string)
 	if info, ok := debug.ReadBuildInfo(); ok {
-		known["version"] = strings.TrimPrefix(info.Main.Version, "(devel)")
 		for _, s := range info.Settings {
 			known[s.Key] = s.Value
 		}
@@ -34,7 +34,7 @@ func buildInfo() build {
 	if seconds, err := strconv.ParseInt(epoch, 10, 64); err == nil && seconds > 0 {
 		date = time.Unix(seconds, 0).UTC().Format(time.RFC3339)
 	}
-	return build{cmp.Or(version, known["version"], "dev"), cmp.Or(commit, known["vcs.revision"], "unknown"), date, runtime.Version()}
+	return build{cmp.Or(version, latestRelease+"+dev"), cmp.Or(commit, known["vcs.revision"], "unknown"), date, runtime.Version()}
 }
 
 func versionCommand() *cli.Command {

@@ -2,7 +2,7 @@
 # Makes the release of the last commit twice and compares the checksums. The two have
 # neither folder, build cache, time zone nor file permissions in common.
 set -euo pipefail
-version=$(git describe --tags --always)
+version=${VERSION:?run this by make release-check}
 commit=$(git rev-parse HEAD)
 epoch=$(git log -1 --format=%ct)
 dir=$(mktemp -d)
