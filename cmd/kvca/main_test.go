@@ -12,7 +12,12 @@ import (
 	"kvca/bench/simtest"
 )
 
-func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
+func TestMain(m *testing.M) {
+	if os.Args[0] == "bin/kvca" { // a link, for the commands of the manual
+		main()
+	}
+	simtest.RunAndCheckLeaks(m)
+}
 
 // kvca runs the program with its arguments and its standard input.
 func kvca(t *testing.T, in string, args ...string) (out, errs string, code int) {

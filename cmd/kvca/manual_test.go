@@ -192,11 +192,11 @@ func TestManualNamesPathsThatExist(t *testing.T) {
 	}
 }
 
-func TestManualPagesAreLinkedFromReadme(t *testing.T) {
-	readme := readPage(t, repository+"README.md")
+func TestManualIndexLinksEveryPage(t *testing.T) {
+	index := readPage(t, repository+"docs/README.md")
 	for _, page := range manualPages(t) {
-		if name := strings.TrimPrefix(page, repository); !strings.Contains(readme, "("+name+")") {
-			t.Errorf("README.md does not link to %s", name)
+		if name := filepath.Base(page); name != "README.md" && !strings.Contains(index, "("+name+")") {
+			t.Errorf("docs/README.md does not link to %s", name)
 		}
 	}
 }
