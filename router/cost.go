@@ -66,7 +66,7 @@ type CostConfig struct {
 	// Default 1.25.
 	Occupied float64
 	// SlotWait is how much the time in an engine's own queue counts, against the same time
-	// of prefill. At 0 a hot prefix fills an engine with few slots while others idle; far
+	// of prefill, while no backend is idle. At 0 a hot prefix fills an engine with few slots; far
 	// above 1 conversations give up their cache for a short wait. Default 0.5.
 	SlotWait float64
 

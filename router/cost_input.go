@@ -74,7 +74,8 @@ func (q *selection) readCandidates(pressure time.Duration) {
 		}
 		c.Remote = f.remote
 		if c.Ahead() > 0 {
-			c.SecondsPerSlot = q.eligible[i].queue.secondsPerSlot.Or(1 / float64(f.slots))
+			answerSeconds := max(q.input.Request.OutputTokens*q.input.Model.StepSeconds, 1) // until a request has waited there
+			c.SecondsPerSlot = q.eligible[i].queue.secondsPerSlot.Or(answerSeconds / float64(f.slots))
 		}
 		if f.mirrored {
 			level := uint8(f.pressure)

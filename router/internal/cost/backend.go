@@ -19,14 +19,19 @@ func priceQueue(p *Prices, costs []float64) {
 	}
 }
 
-// priceSlotWait is the wait for a slot, as far as it is longer than that for the prompts ahead.
+// priceSlotWait is the wait for a slot, as far as it is longer than that for the prompts ahead. Beside an idle backend,
+// where a prefill delays no other request, a second of waiting costs as much as a second of prefill.
 func priceSlotWait(p *Prices, costs []float64) {
 	if !p.fleet.hasFull {
 		return
 	}
+	weight := p.Weights.SlotWait
+	if p.fleet.leastActive == 0 {
+		weight = max(weight, p.perNovel)
+	}
 	for i := range costs {
 		c := &p.Candidates[i]
-		costs[i] += p.Weights.SlotWait * max(p.SlotWait(c)-float64(c.Queued)*c.Slowness, 0)
+		costs[i] += weight * max(p.SlotWait(c)-float64(c.Queued)*c.Slowness, 0)
 	}
 }
 

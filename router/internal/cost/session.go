@@ -17,7 +17,8 @@ const (
 )
 
 // priceStay keeps a conversation on the backend of its last turn, and a subagent with its parent, while loads differ only
-// by chance. That backend may hold the session long after the block map has forgotten it.
+// by chance. That backend may hold the session long after the block map has forgotten it. Where the backend holds only
+// a shared prefix, only an agent stays: other such requests are questions about one document, which look like one session.
 func priceStay(p *Prices, costs []float64) {
 	s, longest := &p.Session, p.Prefix.Longest
 	chance := p.stay()
@@ -32,7 +33,7 @@ func priceStay(p *Prices, costs []float64) {
 				costs[i] += chance
 			}
 		}
-	case s.Home >= 0 && !s.Starts && p.Candidates[s.Home].Held == longest:
+	case s.Agent && s.Home >= 0 && !s.Starts && p.Candidates[s.Home].Held == longest:
 		addToOthers(costs, s.Home, chance)
 	}
 }

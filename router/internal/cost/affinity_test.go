@@ -1,0 +1,50 @@
+package cost
+
+import (
+	"testing"
+
+	"kvca/router/internal/estimate"
+	"kvca/state/session"
+)
+
+// stays reports whether the first of two candidates is the cheaper one.
+func stays(in Input) bool {
+	in.Weights = Weights{ActiveBytes: 512, NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, SlotWait: 0.5}
+	in.Model = estimate.Snapshot{PrefillRate: 20_000}
+	in.Residents = make([]session.Residents, 2)
+	in.Candidates[0].Slowness, in.Candidates[1].Slowness = 1, 1
+	var p Prices
+	p.Price(&in)
+	terms, difference := p.Terms(), 0.0
+	for term := range termCount {
+		difference += terms[0][term] - terms[1][term]
+	}
+	return difference < 0
+}
+
+func TestBesideAnIdleBackendTheSoonerStartWins(t *testing.T) {
+	const prompt = 48_000 // 2.4 s of prefill
+	for wait, want := range map[float64]bool{2: true, 3: false} {
+		got := stays(Input{
+			Request: Request{Bytes: prompt}, Prefix: Prefix{Longest: prompt}, Session: Session{Home: -1},
+			Candidates: []Candidate{{Held: prompt, Active: 1, Slots: 1, SecondsPerSlot: wait}, {Slots: 1}},
+		})
+		if got != want {
+			t.Errorf("with a wait of %v s, the request stays: %t", wait, got)
+		}
+	}
+}
+
+func TestOnlyAnAgentStaysForAPrefixThatAllBackendsHold(t *testing.T) {
+	const document = 100_000
+	for _, agent := range []bool{true, false} {
+		got := stays(Input{
+			Request: Request{Bytes: document + 100, FollowUp: true}, Prefix: Prefix{Longest: document, Shared: document, Sharers: 50},
+			Session:    Session{Agent: agent, Continues: true},
+			Candidates: []Candidate{{Held: document, Active: 6}, {Held: document, Active: 4}},
+		})
+		if got != agent {
+			t.Errorf("agent: %t, stays at the busier backend: %t", agent, got)
+		}
+	}
+}
