@@ -18,6 +18,10 @@ func (e *Engine) Offload(blocks int) {
 	})
 }
 
+// ShareOffload makes the engine use the tier of another engine, as with one KV store for a fleet. One goroutine must run both
+// engines, and only the other one reports the tier's changes. Call it before the first Submit.
+func (e *Engine) ShareOffload(other *Engine) { e.offloaded = other.offloaded }
+
 // SetLoadRate sets the bytes a second at which a request loads from the CPU tier; at 0, the default, it takes no time. As in vLLM,
 // the request waits for its blocks while the engine works on others.
 func (e *Engine) SetLoadRate(bytesPerSecond float64) { e.loadRate = bytesPerSecond }

@@ -16,13 +16,22 @@ const (
 const tierBytesPerSecond = 50e9
 
 // newEngine returns the engine of that number with an empty cache of the configured kind.
-func (c *Config) newEngine(number int) *engine.Engine {
+// A shared tier outlasts the restart of an engine.
+func (s *simulation) newEngine(number int) *engine.Engine {
+	c := &s.cfg
 	e := engine.New(c.profileOf(number))
 	e.UseCheckpoints(c.layout().Checkpoints)
 	tierBlocks := int(c.CPUTier * float64(c.Profile.KVTokens/trace.UnitTokens))
 	switch {
 	case c.Slots > 0:
 		e.UseSlots(c.Slots, tierBlocks)
+	case c.SharedTierRate > 0:
+		if s.tierOwner == nil {
+			s.tierOwner = e
+			e.Offload(tierBlocks * c.Backends)
+		}
+		e.ShareOffload(s.tierOwner)
+		e.SetLoadRate(c.SharedTierRate)
 	case tierBlocks > 0:
 		e.Offload(tierBlocks)
 		e.SetLoadRate(tierBytesPerSecond)

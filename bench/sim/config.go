@@ -68,6 +68,9 @@ type Config struct {
 	// CPUTier is the size of each engine's CPU tier as a multiple of its GPU cache, up to
 	// MaxCPUTier; 0 for none. With Slots it holds overwritten prompts.
 	CPUTier float64
+	// SharedTierRate pools the CPU tiers of all engines into one KV store, which each request reads at so many bytes a
+	// second. 0 keeps the tiers apart.
+	SharedTierRate float64
 	// Slots gives each engine so many slots in place of a shared cache, up to MaxSlots.
 	Slots int
 	// Layout is the model's kind of attention. Only FullAttention goes with CPUTier and Slots.
@@ -175,6 +178,8 @@ func (c Config) Validate() error {
 	want(!c.Precise || c.isProduct(), "precise: policy %q ignores events: want one of the product's", c.Policy)
 	want(c.CPUTier >= 0 && c.CPUTier <= MaxCPUTier, "cpu tier: %v: want 0 to %d", c.CPUTier, MaxCPUTier)
 	want(c.Slots >= 0 && c.Slots <= MaxSlots, "slots: %d: want 0 to %d", c.Slots, MaxSlots)
+	want(c.SharedTierRate == 0 || c.SharedTierRate >= 1e6 && c.CPUTier > 0 && c.Slots == 0,
+		"shared tier rate: %v: want 0, or a million bytes a second or more with a CPU tier and no slots", c.SharedTierRate)
 	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
 	want(c.Layout == FullAttention || c.Layout > 0 && int(c.Layout) < len(layouts) && c.Slots == 0 && c.CPUTier == 0,
 		"layout: %d: want full attention, or a known layout without slots and CPU tier", c.Layout)

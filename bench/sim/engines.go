@@ -35,7 +35,7 @@ type server struct {
 func newEngines(s *simulation) *engines {
 	e := &engines{sim: s, servers: make([]*server, s.cfg.Backends)}
 	for i := range e.servers {
-		v := &server{of: e, number: i, live: make(map[uint64]*job), up: true, listed: true, Engine: s.cfg.newEngine(i)}
+		v := &server{of: e, number: i, live: make(map[uint64]*job), up: true, listed: true, Engine: s.newEngine(i)}
 		v.wake = event{place: absent, do: v.advance}
 		v.emit = v.handleEvent
 		e.servers[i] = v
@@ -90,7 +90,7 @@ func (e *engines) stop(backend int) []*job {
 	}
 	clear(v.live)
 	v.oldSteps = v.steps()
-	v.up, v.Engine = false, e.sim.cfg.newEngine(backend)
+	v.up, v.Engine = false, e.sim.newEngine(backend)
 	if e.sim.events != nil {
 		e.sim.events.restarted(backend)
 	}

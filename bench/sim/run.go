@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/rival"
 	"kvca/bench/trace"
 )
@@ -39,6 +40,8 @@ type simulation struct {
 	held    *heldTurns // nil unless sessions wait
 	// starting are nodes that were started and are not ready.
 	starting []bool
+
+	tierOwner *engine.Engine // has made the shared tier; nil without one
 }
 
 func newSimulation(cfg Config, t *trace.Trace) (*simulation, error) {

@@ -41,6 +41,7 @@ type simulateSettings struct {
 	transferRate    float64 // GB/s
 	sessionWait     time.Duration
 	cpuTier         float64 // times the GPU cache
+	sharedTier      float64 // GB/s
 	slots           int
 	noCachedTokens  bool
 	unstreamed      bool
@@ -86,6 +87,7 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: defaultAddAfter},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: simulateProfile},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
+			&cli.Float64Flag{Name: "shared-tier", Usage: "pool the backends' --cpu-tier into one KV store, which they read at so many `GB` a second"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
 			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "unstreamed", Usage: "answers come in one piece, so the first token arrives with the last", DisableDefaultText: true},
@@ -108,7 +110,7 @@ func simulateCommand() *cli.Command {
 				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"),
 				limit:          c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
-				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
+				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
 				sessionWait: c.Duration("session-wait"),
 			}
@@ -173,6 +175,7 @@ func (s *simulateSettings) check() error {
 	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
 	want(s.cpuTier >= 0 && s.cpuTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d", s.cpuTier, sim.MaxCPUTier)
 	want(s.slots >= 0 && s.slots <= sim.MaxSlots, "slots", "%d: want 0 to %d", s.slots, sim.MaxSlots)
+	want(s.sharedTier == 0 || s.sharedTier >= 0.001 && s.cpuTier > 0 && s.slots == 0, "shared-tier", "%v: want 0.001 or more, with --cpu-tier and without --slots", s.sharedTier)
 	want(!s.precise || s.slots == 0 && s.cpuTier == 0, "precise", "only the GPU's shared cache has simulated events: want it without --slots and --cpu-tier")
 	return wrong.Err()
 }
@@ -185,7 +188,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
-		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
+		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
 	}
 }

@@ -1,0 +1,22 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+)
+
+func TestSharedTierGivesEveryRouterItsHitsAtTheTiersSpeed(t *testing.T) {
+	const pause = 30 * time.Second
+	agents := pausingAgents(5, 8000, pause, pause, pause)
+	cfg := Config{Policy: "round-robin", Backends: 8, Profile: engine.Profile70B, CPUTier: 2}
+	_, apart := play(t, cfg, agents)
+	cfg.SharedTierRate = 50e9
+	_, fast := play(t, cfg, agents)
+	cfg.SharedTierRate = 5e9
+	_, slow := play(t, cfg, agents)
+	if fast.HitRate < apart.HitRate+0.4 || slow.TTFT.Mean < fast.TTFT.Mean+0.1 {
+		t.Errorf("hit rates: %.2f apart, %.2f shared; mean TTFT: %.2f s at 50 GB/s, %.2f s at 5", apart.HitRate, fast.HitRate, fast.TTFT.Mean, slow.TTFT.Mean)
+	}
+}
