@@ -110,7 +110,9 @@ func (r *request) run(ctx context.Context, d door) error {
 		case retry.GiveUp:
 			return r.giveUp(d, nil)
 		case retry.OtherModel:
+			r.try.NoteFailure()
 			if err := r.switchModel(); err != nil || r.model.prompt.Parsed.Model == p.Parsed.Model {
+				r.past.CancelRetry()
 				return r.giveUp(d, nil) // the client gets the failure of the model that it had
 			}
 		case retry.SameModel:

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
 )
 
 func TestEngineGetsABrokenRequestOnce(t *testing.T) {
@@ -96,4 +98,23 @@ func TestTransferFieldsDoNotReachATokenizer(t *testing.T) {
 	g.expect(200, chatPath, withMembers(aboutCaches, `"kv_transfer_params":{"remote_host":"CLIENTS"}`))
 	g.expect(200, chatPath, aboutCaches)
 	g.await("an ordinary prompt is tokenized", func() bool { return rendered.Load() > 0 })
+}
+
+func TestEarlierRefusalStandsIfTheFallbackIsOverItsLimit(t *testing.T) {
+	p := newPurse()
+	inVirtualFleet(t, "503, then 404", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, delayed(time.Minute, chatAnswer))
+		running := f.begin(chatPath, strings.Replace(chat("hi"), `"m"`, `"small"`, 1), "Authorization", "a")
+		p.mu.Lock()
+		maps.Copy(p.most, p.under)
+		p.mu.Unlock()
+		f.add("a", delayed(time.Second, status(503)))
+		done := f.begin(chatPath, chat("hi"), "Authorization", "a")
+		f.add("b", http.NotFound)
+		f.want(<-done, 503, "engine says 503")
+		f.want(<-running, 200)
+	}, withFallback, with(func(c *rigConfig) {
+		c.Tenants = people{"a": {Name: "a", PerModel: map[string]tenant.Limits{"small": {Concurrent: 1}}}}
+		c.Limiter = tenant.NewLimiter(p, nil)
+	}))
 }

@@ -38,9 +38,15 @@ func (s *Sender) Send(ctx context.Context, splits *split.Service, t *Try) {
 	case o.Status()/100 == 2:
 		t.awaitOutput() // which may find a failure
 	}
-	if !o.Began() {
+	t.NoteFailure()
+}
+
+// NoteFailure reports the end and the cause of an attempt that has had no output, once. Send leaves that out for a pair of legs
+// with a recovery, so the request calls NoteFailure if it does not follow that recovery.
+func (t *Try) NoteFailure() {
+	if t.End == attempt.Open && !t.Outcome.Began() {
 		t.NoteEnd()
-		t.Feedback.NoteCause(o)
+		t.Feedback.NoteCause(&t.Outcome)
 	}
 }
 

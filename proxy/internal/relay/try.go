@@ -52,7 +52,7 @@ func (t *Try) Result() retry.Result {
 func (t *Try) ChooseFailure(noGrant error) {
 	o := &t.Outcome
 	if noGrant == nil {
-		t.NoteEnd()
+		t.NoteFailure()
 		t.Prompt.NameInRecord() // a switch to a fallback model may have failed halfway
 	} else {
 		o.Err = noGrant

@@ -134,6 +134,9 @@ func (h *History) HasMovedOn() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.movedOn }) != nil
 }
 
+// CancelRetry notes that the latest failed attempt is the last one after all, so its response is no earlier refusal.
+func (h *History) CancelRetry() { h.failures[len(h.failures)-1].refusal = nil }
+
 // LastRefusal returns the latest error response after which the request was tried again, or nil.
 func (h *History) LastRefusal() *EarlierRefusal {
 	if f := h.latest(func(f *failedAttempt) bool { return f.refusal != nil }); f != nil {
