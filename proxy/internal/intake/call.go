@@ -59,6 +59,7 @@ type Call struct {
 	Caller Caller
 	Body   Body
 	// OutOfReach tells the backends that a data plane can't send the request to. It is nil where the gateway sends the request.
+	// A call with this function gets one attempt, and is never split.
 	OutOfReach func(*router.Backend) bool
 
 	// Record is what all reports on the request read. Every stage adds to it.
