@@ -43,6 +43,7 @@ func (e queueEntry) Waiter() tenant.Waiter {
 	w.Bytes = b.call.Body.Booked
 	w.Since = b.prompt.ParsedAt
 	w.Timeout = turn.NamedTimeout(b.call.Client.Request.Header)
+	b.call.Record.NamedTimeout = w.Timeout
 	w.Cached = func() float64 { return b.call.Env.Router.CachedShare(&b.candidates.Request, b.candidates.Backends) }
 	if !b.past.IsEmpty() {
 		w.Class = 0

@@ -33,7 +33,7 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	s.env.Metrics.CountRequest(public)
 	s.env.Accounts.Count(accounting.Request{Record: public, Charged: r.Charged, Computes: r.Work != router.WorkNone})
 	s.countForBackend(r)
-	s.env.Turns.Ended(public)
+	s.env.Turns.Ended(public, r.NamedTimeout)
 	if span != nil {
 		span.End(public)
 	}

@@ -15,6 +15,8 @@ type Record struct {
 	// Work is what the request has asked of an engine. Background says that the engine answers before it has done that work.
 	Work       router.Work
 	Background bool
+	// NamedTimeout is after how long the client says that it gives up; 0 if it does not say so, and without a queue.
+	NamedTimeout time.Duration
 	// Conversation is the hash by which trials tell conversations apart.
 	Conversation uint64
 	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.

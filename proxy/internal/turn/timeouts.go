@@ -2,6 +2,7 @@ package turn
 
 import (
 	"cmp"
+	"math/bits"
 	"net/http"
 	"strconv"
 	"sync"
@@ -13,8 +14,8 @@ import (
 )
 
 const (
-	// maxTimedTenants bounds the tenants whose timeouts are kept. The one that has not waited for longest is forgotten.
-	maxTimedTenants = 4096
+	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The one that has not waited for longest is forgotten.
+	maxClientKinds = 4096
 	// A timeout is learned once agreeingLeavers of a tenant's last recentLeavers have left at about the same age. People who
 	// cancel, and a job that is stopped, leave at any age.
 	recentLeavers   = 8
@@ -42,7 +43,18 @@ func NamedTimeout(h http.Header) time.Duration {
 	return 0
 }
 
-// clientTimes is what one tenant's requests have shown after a wait.
+// clientKind stands for the clients of one tenant that name about the same timeout, or none. A patient batch thus does not
+// inherit the timeout of its tenant's other clients.
+type clientKind struct {
+	tenant    string
+	namedBits int // the length of the named timeout in seconds, as a binary number
+}
+
+func kindOf(tenant string, named time.Duration) clientKind {
+	return clientKind{tenant, bits.Len64(uint64(named / time.Second))}
+}
+
+// clientTimes is what the requests of one clientKind have shown after a wait.
 type clientTimes struct {
 	// answer is the time of its longer answers: a maximum that fades.
 	answer time.Duration
@@ -86,23 +98,23 @@ func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 
 // timeoutTable has the clientTimes of this node's tenants. Its methods may be called from any goroutine.
 type timeoutTable struct {
-	mu       sync.Mutex
-	byTenant *simplelru.LRU[string, *clientTimes]
+	mu     sync.Mutex
+	byKind *simplelru.LRU[clientKind, *clientTimes]
 }
 
 func newTimeoutTable() *timeoutTable {
-	byTenant, _ := simplelru.NewLRU[string, *clientTimes](maxTimedTenants, nil) // fails only without a size
-	return &timeoutTable{byTenant: byTenant}
+	byKind, _ := simplelru.NewLRU[clientKind, *clientTimes](maxClientKinds, nil) // fails only without a size
+	return &timeoutTable{byKind: byKind}
 }
 
 // add learns from a request that has waited, and reports whether its tenant has another timeout.
-func (t *timeoutTable) add(r *observe.Record, now time.Time) (isNew bool) {
+func (t *timeoutTable) add(r *observe.Record, named time.Duration, now time.Time) (isNew bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c, known := t.byTenant.Get(r.Tenant)
+	c, known := t.byKind.Get(kindOf(r.Tenant, named))
 	if !known {
 		c = new(clientTimes)
-		t.byTenant.Add(r.Tenant, c)
+		t.byKind.Add(kindOf(r.Tenant, named), c)
 	}
 	if r.Attempts > 0 {
 		c.answer = max(r.Duration-r.Queued, c.answer-c.answer/64)
@@ -116,7 +128,7 @@ func (t *timeoutTable) add(r *observe.Record, now time.Time) (isNew bool) {
 func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time) (timeout, answer time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c, known := t.byTenant.Peek(tenant)
+	c, known := t.byKind.Peek(kindOf(tenant, named))
 	if !known {
 		return named, 0
 	}
@@ -124,9 +136,9 @@ func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time)
 	return min(cmp.Or(named, learned), cmp.Or(learned, named)), c.answer
 }
 
-// Ended learns the clients' timeouts from the record of a request. It does not keep r.
-func (s *Service) Ended(r *observe.Record) {
-	if r.Queued > 0 && s.LimitsSlots() && s.timeouts.add(r, time.Now()) {
+// Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
+func (s *Service) Ended(r *observe.Record, named time.Duration) {
+	if r.Queued > 0 && s.LimitsSlots() && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}
 }

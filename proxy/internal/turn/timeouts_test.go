@@ -35,9 +35,12 @@ func TestTimeoutIsLearnedFromClientsThatLeaveAtOneAge(t *testing.T) {
 	} {
 		table, now := newTimeoutTable(), time.Now()
 		for _, age := range c.ages {
-			table.add(&observe.Record{Tenant: "app", Status: observe.StatusClientGone, Duration: age * time.Second, Queued: age * time.Second}, now)
+			table.add(&observe.Record{Tenant: "app", Status: observe.StatusClientGone, Duration: age * time.Second, Queued: age * time.Second}, c.named*time.Second, now)
 		}
 		got, _ := table.lookup("app", c.named*time.Second, now.Add(c.later*time.Second))
+		if patient, _ := table.lookup("app", time.Hour, now); patient != time.Hour {
+			t.Errorf("%s: a client that names an hour has the timeout %v", name, patient)
+		}
 		ofOther, _ := table.lookup("batch", 0, now)
 		if got != c.want*time.Second || ofOther != 0 {
 			t.Errorf("%s: the timeout is %v, and another tenant's %v; want %d s and none", name, got, ofOther, c.want)
