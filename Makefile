@@ -267,6 +267,11 @@ $(TOOLS)/cyclonedx-gomod:
 release-check: $(TOOLS)/cyclonedx-gomod ## Check that the last commit's release is reproducible.
 	GO="$(GO)" TOOLS="$(TOOLS)" VERSION="$(VERSION)" bash deploy/release/twice.sh
 
+.PHONY: grafana-check
+grafana-check: ## Run every query of the Grafana dashboard on a real Prometheus, with traffic on two nodes.
+	@command -v prometheus >/dev/null || { echo "want prometheus in PATH: Debian and conda-forge have it"; exit 1; }
+	$(GO) test ./cmd/kvca -run '^TestGrafana' -count=1 -v
+
 .PHONY: deploy-check
 deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \

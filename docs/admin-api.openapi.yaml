@@ -463,7 +463,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file or nodes_differ." }
+              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file or nodes_differ." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -616,6 +616,9 @@ components:
         transfers_paused: { type: boolean, description: "It gets no prefill legs, because its transfers fail." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
+        notes: { type: array, items: { type: string }, description: "What the engine does not report, and which flag it lacks for that." }
+        load_unknown: { type: boolean, description: The engine does not report running and waiting. }
+        kv_usage_unknown: { type: boolean, description: The engine does not report kv_usage. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
         last_minute: { $ref: "#/components/schemas/LastMinute" }
@@ -727,6 +730,8 @@ components:
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
+        load_unknown: { type: boolean, description: The engine does not report running and waiting. }
+        kv_usage_unknown: { type: boolean, description: The engine does not report kv_usage. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
     InForce:
@@ -875,6 +880,8 @@ components:
         output_tokens: { type: integer }
         ttft_p50_ms: { type: [number, "null"] }
         ttft_p90_ms: { type: [number, "null"] }
+        ttft_10s_p50_ms: { type: number, description: Of all streams of this second and the nine before it; absent without any. }
+        ttft_10s_p90_ms: { type: number }
         in_flight: { type: integer }
         queued: { type: integer }
         reasons: { type: [object, "null"], additionalProperties: { type: integer } }

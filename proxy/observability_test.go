@@ -75,13 +75,15 @@ func checkExpression(t *testing.T, where, expr string, known map[string][]string
 
 func TestDashboardNamesMetricsThatAreThere(t *testing.T) {
 	known := knownMetrics(t)
+	type panel struct {
+		ID      int
+		Title   string
+		GridPos struct{ X, Y, W, H int }
+		Targets []struct{ Expr string }
+		Panels  []panel // of a folded row
+	}
 	var board struct {
-		Panels []struct {
-			ID      int
-			Title   string
-			GridPos struct{ X, Y, W, H int }
-			Targets []struct{ Expr string }
-		}
+		Panels     []panel
 		Templating struct {
 			List []struct{ Definition string }
 		}
@@ -92,6 +94,9 @@ func TestDashboardNamesMetricsThatAreThere(t *testing.T) {
 	}
 	if err := json.Unmarshal(text, &board); err != nil {
 		t.Fatal(err)
+	}
+	for _, row := range board.Panels {
+		board.Panels = append(board.Panels, row.Panels...)
 	}
 	expressions := 0
 	ids := make(map[int]bool)

@@ -45,6 +45,9 @@ func (w *watcher) scrape(ctx context.Context) process {
 	d := w.Dialect()
 	activeBefore := w.pool.slots.Active(w.facts)
 	status, err := w.get(ctx, d.MetricsPath(), func(body []byte) error { load = dialect.ParseMetrics(body); return nil })
+	if err == nil {
+		w.noteExposition(status, load.Counters)
+	}
 	if err == nil && noMetrics(status) && d.LoadsPath != "" {
 		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { load, err = d.ParseLoads(body); return err })
 	}
@@ -63,6 +66,16 @@ func (w *watcher) scrape(ctx context.Context) process {
 	}
 	w.scrapeFailed(ctx, status, err)
 	return processUnknown
+}
+
+// noteExposition records whether the engine has metrics, and their counters.
+func (w *watcher) noteExposition(status int, counters Counters) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.engine.lacksMetrics = noMetrics(status)
+	if status == http.StatusOK {
+		w.engine.counters.add(counters, time.Now())
+	}
 }
 
 // noMetrics reports whether the engine has no metrics, or was started without them:

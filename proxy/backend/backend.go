@@ -87,6 +87,8 @@ type engineState struct {
 	restarts        recentEvents // see Status.RecentRestarts
 	processSwitches recentEvents
 	kvUsage         recentPeak
+	counters        recentCounters
+	lacksMetrics    bool
 	history         processHistory
 	role            engineRole
 	transfers       transferBreaker

@@ -25,13 +25,17 @@ func (p *Pool) register() error {
 	t.Counter("kvca_backend_restarts_total", "Detected restarts of the engine; each invalidates its locations.",
 		func(s Status) float64 { return float64(s.Generation) })
 	t.Gauge("kvca_backend_engine_running_requests", "Running requests, as the engine reports them.",
-		func(s Status) float64 { return collect.If(s.hasLoad, s.Running) })
+		func(s Status) float64 { return collect.If(!s.LoadUnknown, s.Running) })
 	t.Gauge("kvca_backend_engine_waiting_requests", "Queued requests, as the engine reports them.",
-		func(s Status) float64 { return collect.If(s.hasLoad, s.Waiting) })
+		func(s Status) float64 { return collect.If(!s.LoadUnknown, s.Waiting) })
 	t.Gauge("kvca_backend_engine_kv_usage_ratio", "Share of the KV cache in use, as the engine reports it.",
-		func(s Status) float64 { return collect.If(s.hasLoad, s.KVUsage) })
+		func(s Status) float64 { return collect.If(!s.KVUsageUnknown, s.KVUsage) })
 	t.Gauge("kvca_backend_engine_cache_tokens", "Size of the engine's KV cache in tokens, 0 if unknown.",
 		func(s Status) float64 { return float64(s.CacheTokens) })
+	t.Counter("kvca_backend_engine_cache_query_tokens_total", "Prompt tokens that the engine has looked up in its cache, by its own metrics; take the maximum over the nodes.",
+		func(s Status) float64 { return collect.If(s.totals.Queries > 0, s.totals.Queries) })
+	t.Counter("kvca_backend_engine_cache_hit_tokens_total", "Prompt tokens that the engine has found in its cache; divide by kvca_backend_engine_cache_query_tokens_total.",
+		func(s Status) float64 { return collect.If(s.totals.Queries > 0, s.totals.Hits) })
 	t.CounterVec("kvca_backend_breaker_opens_total", "Times the backend's breaker opened.", "reason",
 		func(s Status, emit collect.Emit) {
 			for f := ConnectFailure; f <= StreamFailure; f++ {

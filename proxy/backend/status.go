@@ -51,6 +51,13 @@ type Status struct {
 
 	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
 	PrefixCachingOff bool `json:"prefix_caching_off,omitempty"`
+	// LoadUnknown says that the engine does not report Running and Waiting, and KVUsageUnknown the same of KVUsage.
+	LoadUnknown    bool `json:"load_unknown,omitempty"`
+	KVUsageUnknown bool `json:"kv_usage_unknown,omitempty"`
+	// LacksMetrics says that the engine answers that it has no metrics.
+	LacksMetrics bool `json:"-"`
+	// RecentCounters is what the engine has counted in the last minute, for all its clients.
+	RecentCounters Counters `json:"-"`
 	// BaseModels are those of Models that are no adapters.
 	BaseModels []string `json:"-"`
 	// LacksServedPath says that another backend of its model has served the path which this one last lacked.
@@ -67,7 +74,7 @@ type Status struct {
 
 	counts       *counters
 	staleRetries uint64
-	hasLoad      bool // the engine exposes its load
+	totals       Counters // since the engine's start
 }
 
 // Status lists the backends by ID.
@@ -94,7 +101,8 @@ func (b *Backend) Status() Status {
 		CacheTokens: b.engine.overAllRanks(load.CacheTokens), BlockTokens: load.BlockTokens, LoRA: load.LoRA,
 		LastError: b.cond.errorText(), Reason: b.cond.reason(), Zone: b.config.Zone, Group: b.config.Group, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
-		counts: &b.count, staleRetries: b.client.StaleRetries(), hasLoad: load.Known,
+		counts: &b.count, staleRetries: b.client.StaleRetries(), totals: load.Counters,
+		LoadUnknown: !load.Known, KVUsageUnknown: !load.HasKVUsage, LacksMetrics: b.engine.lacksMetrics,
 	}
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
@@ -108,6 +116,7 @@ func (b *Backend) Status() Status {
 	s.RecentRestarts = b.engine.restarts.count(time.Now())
 	s.ProcessSwitches = b.engine.processSwitches.count(time.Now())
 	s.PeakKVUsage = b.engine.kvUsage.value(time.Now())
+	s.RecentCounters = b.engine.counters.sum(time.Now())
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)

@@ -61,6 +61,27 @@ func (s *bucket) traffic() Traffic {
 	return t
 }
 
+// recentSeconds is the time over which the charts' percentiles are taken. One second has too few streams, and the
+// mean of its percentiles would hide the slow ones.
+const recentSeconds = 10
+
+// liveSecond is a second with the times to the first token of the recentSeconds that end with it.
+type liveSecond struct {
+	Second int64 `json:"second"`
+	Traffic
+	RecentP50 float64 `json:"ttft_10s_p50_ms,omitempty"`
+	RecentP90 float64 `json:"ttft_10s_p90_ms,omitempty"`
+}
+
+func (r *report) withRecentPercentiles(s Second, age int64) liveSecond {
+	var merged histogram
+	for earlier := range int64(recentSeconds) {
+		b := r.Seconds[age+earlier]
+		merged.merge(&b.firstByte)
+	}
+	return liveSecond{s.Second, s.Traffic, milliseconds(merged.quantile(.5)), milliseconds(merged.quantile(.9))}
+}
+
 // Minute is the traffic of the last whole seconds, at most 60 of them.
 type Minute struct {
 	// Over is how many seconds it covers.
@@ -71,10 +92,10 @@ type Minute struct {
 // liveResponse is the body of /live.
 type liveResponse struct {
 	// Now is the second that is under way.
-	Now    int64    `json:"now"`
-	Window int      `json:"window_s"`
-	Minute Minute   `json:"last_minute"`
-	List   []Second `json:"seconds"`
+	Now    int64        `json:"now"`
+	Window int          `json:"window_s"`
+	Minute Minute       `json:"last_minute"`
+	List   []liveSecond `json:"seconds"`
 	// Models divide the last minute. They are sorted by name, with the empty one last.
 	Models []modelMinute `json:"models"`
 	// Nodes counts the nodes whose traffic this is. MissingNodes were asked in vain.
@@ -103,10 +124,11 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	}
 	now := l.sample()
 	seconds := uint16(min(max(now-int64(since)+1, 0), window))
-	sum := l.ownReport(now, seconds)
+	needed := min(seconds+recentSeconds-1, window)
+	sum := l.ownReport(now, needed)
 	a := liveResponse{Now: now, Window: window, Nodes: 1}
 	if scope == "cluster" && l.cfg.AskPeers != nil {
-		for node, text := range l.cfg.AskPeers(r.Context(), seconds) {
+		for node, text := range l.cfg.AskPeers(r.Context(), needed) {
 			if sum.addPeer(text) {
 				a.Nodes++
 			} else {
@@ -122,10 +144,10 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 // setTraffic fills in a report's minute, its models, and so many of its last seconds.
 func (a *liveResponse) setTraffic(r *report, seconds uint16) {
 	a.Minute = Minute{r.Over, r.Minute.traffic()}
-	a.List = []Second{}
+	a.List = []liveSecond{}
 	for age := int64(seconds) - 1; age >= 0; age-- {
 		if b, recorded := r.Seconds[age]; recorded {
-			a.List = append(a.List, Second{a.Now - age, b.traffic()})
+			a.List = append(a.List, r.withRecentPercentiles(Second{a.Now - age, b.traffic()}, age))
 		}
 	}
 	names := slices.Sorted(maps.Keys(r.Models))

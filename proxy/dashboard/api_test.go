@@ -113,3 +113,24 @@ func TestQueriesThatCanNotBeAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestRecentPercentilesAreOfAllStreamsOfTenSeconds(t *testing.T) {
+	l, c := newLive()
+	ended := func(firstToken time.Duration) {
+		r := sampleRecord()
+		r.Streamed, r.FirstByte = true, firstToken
+		l.Ended(r)
+	}
+	for range 3 {
+		ended(time.Second)
+	}
+	for second := 1; second <= recentSeconds; second++ {
+		c.at = c.at.Add(time.Second)
+		ended(10 * time.Millisecond)
+		var a liveResponse
+		get(t, l.ServeLive, fmt.Sprintf("/live?since=%d", c.at.Unix()), &a)
+		if p90 := a.List[0].RecentP90; (p90 > 900) != (second < recentSeconds) {
+			t.Errorf("%d s after the slow streams, p90 is %v ms", second, p90)
+		}
+	}
+}

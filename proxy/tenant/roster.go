@@ -3,6 +3,7 @@ package tenant
 import (
 	"fmt"
 	"math/bits"
+	"slices"
 
 	"kvca/proxy/document"
 )
@@ -13,6 +14,7 @@ type Roster struct {
 	byName    map[string]*Tenant
 	names     []string
 	reserving []*Tenant
+	salted    []*Tenant
 	levels    uint32 // a bit for each level that a tenant has
 }
 
@@ -23,6 +25,9 @@ func NewRoster(tenants []*Tenant) *Roster {
 		r.byName[t.Name] = t
 		r.names = append(r.names, t.Name)
 		r.levels |= 1 << t.level()
+		if t.CacheSalt != "" {
+			r.salted = append(r.salted, t)
+		}
 		if t.ReservedPercent > 0 {
 			r.reserving = append(r.reserving, t)
 		}
@@ -40,6 +45,11 @@ func (t *Tenant) level() int {
 		return 2 * t.Class
 	}
 	return 2*t.Class + 1
+}
+
+// IsSalted reports whether a tenant with a cache salt may use one of these models.
+func (r *Roster) IsSalted(models []string) bool {
+	return r != nil && slices.ContainsFunc(r.salted, func(t *Tenant) bool { return slices.ContainsFunc(models, t.Allows) })
 }
 
 // Named returns the tenant of that name, or nil.

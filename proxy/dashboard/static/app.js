@@ -74,7 +74,7 @@ function showLive(live) {
   const missing = live.missing_nodes ?? [];
   setText($('coverage'), `The charts lack the requests of ${names(missing)}.`);
   setHidden($('coverage'), !missing.length);
-  series.take(live);
+  series.take(live, status.usage.total.cached_share);
   tiles.update(status.usage.total);
   decisions.showReasons(live.last_minute);
 }

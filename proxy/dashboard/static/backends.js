@@ -21,6 +21,10 @@ function figure(id, title, format, { minor = false, lowIsBad = false } = {}) {
   return { id, title, num: true, minor, text: (b) => format(of(b)), value: (b) => (of(b) === undefined ? Number.MAX_VALUE : lowIsBad ? of(b) : -of(b)) };
 }
 
+// A figure that the engine does not report comes as 0.
+const engineCount = (b, n) => count(b.load_unknown ? null : n);
+const cacheInUse = (b) => share(b.kv_usage_unknown ? null : b.kv_usage);
+
 // A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
@@ -32,7 +36,7 @@ const columns = [
   figure('tpot_ms', 'Per token', millis, { minor: true }),
   figure('answer_ms', 'Answer', millis, { minor: true }),
   { id: 'active', title: 'Active', num: true, minor: true, value: (b) => -b.active },
-  { id: 'waiting', title: 'Backlog', num: true, minor: true, value: (b) => -b.waiting, text: (b) => count(b.waiting) },
+  { id: 'waiting', title: 'Backlog', num: true, minor: true, value: (b) => -b.waiting, text: (b) => engineCount(b, b.waiting) },
   { id: 'kv_usage', title: 'Cache in use', num: true, minor: true, value: (b) => -b.kv_usage },
   { id: 'models', title: 'Models', minor: true, value: (b) => (b.models ?? []).join(), text: (b) => names(b.models ?? [], 2) },
 ];
@@ -188,7 +192,7 @@ export class Backends {
       setBar(withBar.lastChild, part);
     };
     level('active', count(b.active), b.active / this.most);
-    level('kv_usage', share(b.kv_usage), b.kv_usage);
+    level('kv_usage', cacheInUse(b), b.kv_usage);
     columns.forEach((c, i) => c.text && setText(row.cells[i], c.text(b)));
     const draining = b.health === 'draining';
     setText(action.firstChild, draining ? 'Undrain' : 'Drain');
@@ -207,10 +211,11 @@ export class Backends {
       ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
       ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
+      ['Notes', (b.notes ?? []).join(' ') || 'none'],
       ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
-      ['Active, all nodes', count(b.active)], ['Running, backlog', `${count(b.running)}, ${count(b.waiting)}`],
-      ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', share(b.kv_usage)],
+      ['Active, all nodes', count(b.active)], ['Running, backlog', `${engineCount(b, b.running)}, ${engineCount(b, b.waiting)}`],
+      ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', cacheInUse(b)],
       ['Cache size', b.cache_tokens ? `${plural(b.cache_tokens, 'token')}, blocks of ${count(b.block_tokens)}` : 'not known'],
       ['Owner', b.owner], ['Generation', count(b.generation)], ['Weight, speed', `${b.weight}, ${Math.round(b.speed * 100) / 100}`],
       ['Known from', b.learned ? 'a peer' : 'this node’s configuration'],

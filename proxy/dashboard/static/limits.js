@@ -8,6 +8,17 @@ const shown = 50;
 // Tokens a second come in thousands.
 const short = (n) => (n >= 10_000 ? `${rate(n / 1000)}k` : rate(n));
 
+// lastMinuteOf is a tenant's use in the units of its limits, or null if status does not list the tenant.
+function lastMinuteOf(tenants, name) {
+  const row = tenants.find((t) => t.name === name);
+  if (!row) return null;
+  return {
+    requests_per_second: (row.requests - row.refused) / 60,
+    tokens_per_second: (row.prompt_tokens + row.output_tokens + row.estimated_tokens) / 60,
+    concurrent: row.running + row.waiting,
+  };
+}
+
 const indexWords = {
   disabled: 'Off: no engine is asked what it holds, the block map decides. Start with --events to switch it on.',
   learning: 'Switched on, and nothing heard yet: the block map decides.',
@@ -22,7 +33,7 @@ export class Limits {
       ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting', 'Now', 'Due'].map((title) => ({ title, num: true })),
     ]);
     $('slots').append(this.slots.element);
-    this.tenants = table('Tenants with limits: used of what they may, by this node, or by all where this node is the owner', [
+    this.tenants = table('Tenants with limits: use on all nodes in the last minute, with cached tokens in full. Use is not counted for one model’s limit', [
       { title: 'Tenant' }, { title: 'Owner', minor: true }, { title: 'Requests/s', num: true }, { title: 'Tokens/s', num: true },
       { title: 'At once', num: true },
     ]);
@@ -53,7 +64,7 @@ export class Limits {
   }
 
   // A node without tenants that have limits has no such list.
-  showTenants({ limits, queue }) {
+  showTenants({ limits, queue, usage }) {
     const list = limits ?? [];
     setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
     setHidden($('tenants'), !list.length);
@@ -61,8 +72,8 @@ export class Limits {
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {
-        const used = l.cluster ?? l.here;
-        const of = (name) => (l.limit[name] ? `${short(used[name])} of ${short(l.limit[name])}` : none);
+        const used = l.model ? null : lastMinuteOf(usage.tenants, l.tenant);
+        const of = (name) => (l.limit[name] ? `${short(used?.[name])} of ${short(l.limit[name])}` : none);
         [l.degraded ? `${l.owner} (not reached)` : l.owner, of('requests_per_second'), of('tokens_per_second'), of('concurrent')]
           .forEach((text, i) => setText(row.cells[i + 1], text));
       });

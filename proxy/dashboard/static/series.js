@@ -3,8 +3,8 @@
 export const WINDOW = 600;
 const smooth = 10; // seconds that a share or a mean is of: of one second it jumps
 
-const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'p50', 'p90', 'inFlight', 'queued', 'running'];
-const smoothed = ['errors', 'refused', 'p50', 'p90'];
+const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'minuteShare', 'p50', 'p90', 'inFlight', 'queued', 'running'];
+const smoothed = ['errors', 'refused'];
 
 export class Series {
   constructor() {
@@ -15,9 +15,11 @@ export class Series {
     for (const c of smoothed) this[`${c}Smooth`] = new Array(WINDOW).fill(null);
   }
 
-  // take adds an answer of /live.
-  take(answer) {
+  // take adds an answer of /live. minuteShare is the hit rate in status, which is drawn where no answer counts cached tokens.
+  take(answer, minuteShare) {
+    const elapsed = Math.min(Math.max(answer.now - this.newest, 1), smooth);
     this.moveTo(answer.now);
+    this.minuteShare.fill(minuteShare, WINDOW - elapsed);
     for (const s of answer.seconds) {
       const i = WINDOW - 1 - (answer.now - s.second);
       if (i >= 0 && i < WINDOW) this.put(i, s, s.second === answer.now);
@@ -49,8 +51,8 @@ export class Series {
     this.refused[i] = s.refused;
     this.prompt[i] = s.prompt_tokens;
     this.cached[i] = s.cached_tokens;
-    this.p50[i] = s.ttft_p50_ms;
-    this.p90[i] = s.ttft_p90_ms;
+    this.p50[i] = s.ttft_10s_p50_ms ?? null;
+    this.p90[i] = s.ttft_10s_p90_ms ?? null;
   }
 
   shares() {
@@ -63,7 +65,7 @@ export class Series {
         prompt -= this.prompt[i - smooth] ?? 0;
         cached -= this.cached[i - smooth] ?? 0;
       }
-      this.share[i] = prompt > 0 ? cached / prompt : null;
+      this.share[i] = prompt > 0 ? cached / prompt : this.minuteShare[i];
     }
   }
 
@@ -90,25 +92,6 @@ export class Series {
     const { sum, over } = this.sum(column, seconds);
     return over ? sum / over : NaN;
   }
-
-  // minutes are the ten minutes, the newest first.
-  minutes() {
-    const list = [];
-    for (let to = WINDOW - 1; to - 60 >= 0; to -= 60) {
-      const of = (column, start, add) => this[column].slice(to - 60, to).filter((v) => v !== null).reduce(add, start);
-      const plus = (a, b) => a + b;
-      const known = this.requests.slice(to - 60, to).some((v) => v !== null);
-      if (!known) continue;
-      const prompt = of('prompt', 0, plus);
-      list.push({
-        from: this.x[to - 60], requests: of('requests', 0, plus), errors: of('errors', 0, plus),
-        share: prompt ? of('cached', 0, plus) / prompt : NaN,
-        p50: median(this.p50.slice(to - 60, to)), p90: median(this.p90.slice(to - 60, to)),
-        inFlight: of('inFlight', 0, Math.max), queued: of('queued', 0, Math.max),
-      });
-    }
-    return list;
-  }
 }
 
 // mean writes the means of the last few known values; null stays null.
@@ -126,9 +109,4 @@ function mean(from, to) {
     }
     to[i] = from[i] === null ? null : sum / known;
   }
-}
-
-function median(list) {
-  const sorted = list.filter((v) => v !== null).sort((a, b) => a - b);
-  return sorted.length ? sorted[sorted.length >> 1] : NaN;
 }

@@ -2,7 +2,7 @@
 
 import uPlot from './vendor/uPlot.esm.js';
 import { colour } from './colour.js';
-import { $, h, setAttr, setText, table } from './dom.js';
+import { $, h, setAttr, setText } from './dom.js';
 import { count, millis, minuteOf, none, rate, share, timeOf } from './format.js';
 import { onTheme } from './theme.js';
 
@@ -16,7 +16,7 @@ const kinds = [
     now: (s) => [rate(s.series.rate('requests', 10)), `${count(s.total.requests)} in the last minute`],
   },
   {
-    title: 'First token, median', lines: [['p50Smooth', 'accent'], ['p90Smooth', 'second']], show: millis, floor: 10,
+    title: 'First token, median', lines: [['p50', 'accent'], ['p90', 'second']], show: millis, floor: 10,
     now: (s) => [millis(s.total.first_token_p50_ms), firstTokenNote(s.total)],
   },
   {
@@ -120,12 +120,6 @@ export class Tiles {
     $('tiles').append(...this.tiles.map((tile) => tile.element));
     new ResizeObserver(() => this.fit()).observe($('tiles'));
     onTheme(() => this.tiles.forEach((tile) => tile.chart?.redraw(false, true)));
-    this.minutes = table('Requests, times and shares by minute, the newest first', [
-      { title: 'From' }, { title: 'Requests', num: true }, { title: 'Errors', num: true }, { title: 'TTFT p50', num: true },
-      { title: 'p90', num: true }, { title: 'From cache', num: true }, { title: 'In flight, most', num: true }, { title: 'Waiting, most', num: true },
-    ]);
-    $('minutes').append(this.minutes.element);
-    $('minutes').parentElement.addEventListener('toggle', () => this.fillMinutes());
   }
 
   fit() {
@@ -141,13 +135,5 @@ export class Tiles {
   update(total) {
     const state = { series: this.series, total };
     this.tiles.forEach((tile) => tile.update(state));
-    if ($('minutes').parentElement.open) this.fillMinutes();
-  }
-
-  fillMinutes() {
-    this.minutes.body.replaceChildren(...this.series.minutes().map((m) => h('tr', null,
-      h('th', { scope: 'row' }, minuteOf(new Date(m.from * 1000))),
-      [count(m.requests), count(m.errors), millis(m.p50), millis(m.p90), share(m.share), count(m.inFlight), count(m.queued)]
-        .map((text) => h('td', { class: 'num' }, text)))));
   }
 }

@@ -31,7 +31,7 @@ func (s *Sources) Findings(m *blockmap.Map, notes *Notes) []finding.Finding {
 func (s *Sources) diagnose(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map, notes *Notes) []finding.Finding {
 	blocks := m.Stats()
 	fleet := finding.Fleet{
-		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
+		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, RefusedFiles: notes.RefusedFiles, Differences: notes.Differences,
 	}

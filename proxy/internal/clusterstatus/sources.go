@@ -46,6 +46,7 @@ func (s *Sources) Complete(status *Status, f *Fleet) {
 	backends := s.Pool.Status()
 	minute, missing := s.Stats.LastMinute()
 	status.Backends = s.backends(backends, minute, f)
+	status.addEngineReports(minute)
 	status.Unpaired = s.Pool.UnpairedModels()
 	status.LastMinuteLacks = missing
 	status.Findings = s.diagnose(backends, minute, f.Map, &f.Notes)

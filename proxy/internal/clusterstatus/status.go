@@ -69,6 +69,8 @@ type BackendStatus struct {
 	Peers map[string]string `json:"peers"`
 	// LastMinute is what it has answered for all nodes; zero if it was idle.
 	LastMinute BackendFigures `json:"last_minute,omitzero"`
+	// Notes are sentences on what the engine does not report, and which flag it lacks for that.
+	Notes []string `json:"notes,omitempty"`
 }
 
 type blockMapStatus struct {

@@ -18,10 +18,11 @@ type Load struct {
 	Running     float64
 	Waiting     float64
 	KVUsage     float64 // 0 to 1
-	CacheTokens int     // 0 unknown
-	BlockTokens int     // 0 unknown
-	HostTokens  int     // of the tier in CPU memory, 0 unknown
-	Offloads    bool    // there is a tier behind the GPU
+	HasKVUsage  bool
+	CacheTokens int  // 0 unknown
+	BlockTokens int  // 0 unknown
+	HostTokens  int  // of the tier in CPU memory, 0 unknown
+	Offloads    bool // there is a tier behind the GPU
 	LoRA        []string
 	MaxAdapters int     // that one scheduler keeps in memory, 0 unknown
 	Start       float64 // of the process, seconds since 1970; 0 unknown
@@ -142,6 +143,7 @@ func (s *scraper) finish() Load {
 	} else if v, ok := s.oldUsage.value(); ok {
 		s.load.KVUsage = v
 	}
+	s.load.HasKVUsage = s.usage.n+s.oldUsage.n > 0
 	if s.running != nil || s.waiting != nil {
 		s.load.Known = true
 		s.load.Running += s.running.sum()

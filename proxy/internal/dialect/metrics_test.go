@@ -28,6 +28,7 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 			if want.Work == 0 {
 				got.Work, got.Scheduler = 0, Scheduler{}
 			}
+			want.HasKVUsage = got.Dialect != tgi
 			got.Counters = Counters{} // see TestCountersOfEachEngine
 			if !reflect.DeepEqual(got, want) {
 				t.Fatalf("got  %+v\nwant %+v", got, want)

@@ -21,6 +21,7 @@ import (
 // The kinds of finding.
 const (
 	PrefixCachingOff  = "prefix_caching_off"
+	CacheSaltIgnored  = "cache_salt_ignored"
 	SlowEngine        = "slow_engine"
 	ChangingPrompt    = "changing_prompt"
 	Thrashing         = "thrashing"
@@ -48,7 +49,7 @@ func Kinds() []string {
 	return []string{
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
-		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer,
+		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 	}
 }
 
@@ -90,6 +91,8 @@ type Fleet struct {
 	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
 	Differences map[string][]string
 	Node        string
+	// IsSalted reports whether a tenant with a cache salt may use one of these models. It may be nil.
+	IsSalted func(models []string) bool
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64
@@ -120,7 +123,7 @@ func Diagnose(f *Fleet) []Finding {
 	return mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
-		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f),
+		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 	))
 }
 

@@ -29,7 +29,32 @@ func backendRow(b *proxy.BackendStatus) string {
 	if len(b.Models) > mostModels {
 		models += fmt.Sprintf(" and %d more", len(b.Models)-mostModels)
 	}
-	return fmt.Sprintf("%s\t%s\t%d\t%.0f\t%.0f\t%.0f%%\t%s", b.ID, b.Health, b.Active, b.Running, b.Waiting, 100*b.KVUsage, cmp.Or(models, "-"))
+	load, kvUsage := fmt.Sprintf("%.0f\t%.0f", b.Running, b.Waiting), percent(&b.KVUsage)
+	if b.LoadUnknown {
+		load = unknown + "\t" + unknown
+	}
+	if b.KVUsageUnknown {
+		kvUsage = unknown
+	}
+	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", b.ID, b.Health, b.Active, load, kvUsage, cmp.Or(models, "-"))
+}
+
+// engineNotes has each of the backends' notes once.
+func engineNotes(s *proxy.Status) (lines []string) {
+	backends := make(map[string][]string)
+	for _, b := range s.Backends {
+		for _, note := range b.Notes {
+			backends[note] = append(backends[note], b.ID)
+		}
+	}
+	for _, note := range slices.Sorted(maps.Keys(backends)) {
+		which := backends[note][0]
+		if more := len(backends[note]) - 1; more > 0 {
+			which += fmt.Sprintf(" and %d more", more)
+		}
+		lines = append(lines, "Note on "+which+": "+note)
+	}
+	return lines
 }
 
 // lastMinute adds the figures of the backends that were busy, if any was.

@@ -36,6 +36,7 @@ func Write(out io.Writer, s *proxy.Status, o Options) error {
 	p.lastMinute(s)
 	p.table(backendTitles, rowsOf(s.Backends, backendRow))
 	p.notes(backendProblems(s))
+	p.notes(engineNotes(s))
 	p.roles(s)
 	p.discovery(s)
 	p.table(memberTitles, rowsOf(s.Members, memberRow))

@@ -1,0 +1,23 @@
+package statusview
+
+import (
+	"slices"
+	"testing"
+
+	"kvca/proxy"
+	"kvca/proxy/backend"
+)
+
+func TestUnreportedFiguresAreDashesAndEachNoteStandsOnce(t *testing.T) {
+	s := new(proxy.Status)
+	for _, id := range []string{"a", "b"} {
+		status := backend.Status{ID: id, Health: "healthy", LoadUnknown: true, KVUsageUnknown: true}
+		s.Backends = append(s.Backends, proxy.BackendStatus{Status: status, Notes: []string{"Start it with --metrics."}})
+	}
+	if row := backendRow(&s.Backends[0]); row != "a\thealthy\t0\t-\t-\t-\t-" {
+		t.Errorf("%q", row)
+	}
+	if notes := engineNotes(s); !slices.Equal(notes, []string{"Note on a and 1 more: Start it with --metrics."}) {
+		t.Errorf("%q", notes)
+	}
+}
