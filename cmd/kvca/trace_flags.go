@@ -26,6 +26,7 @@ const (
 const (
 	maxCacheTokens  = 1 << 30
 	maxTokenSpeed   = 1e7
+	maxNumSeqs      = 1 << 16
 	maxHashIDTokens = 1 << 20
 )
 
@@ -39,6 +40,7 @@ func traceFlags() []cli.Flag {
 		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
+		&cli.IntFlag{Name: "max-num-seqs", Usage: "one engine runs at most `N` requests at once", DefaultText: fromFile},
 		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played, by its name in the file: no alias", DefaultText: "the busiest"},
 		&cli.StringFlag{Name: "from", Usage: "leave out the requests before `TIME`: a date such as 2026-01-31T11:30, or 11h30m after the first request"},
 		&cli.StringFlag{Name: "to", Usage: "leave out the requests from `TIME` on"},
@@ -67,6 +69,7 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 		},
 		engines: plan.Engines{
 			DefaultProfile: defaultProfile, CacheTokens: c.Int("cache-tokens"), PrefillSpeed: c.Float64("prefill-speed"), DecodeSpeed: c.Float64("decode-speed"),
+			MaxRequests: c.Int("max-num-seqs"),
 		},
 	}
 	s.file.From, s.fromErr = recording.ParseMoment(c.String("from"))
@@ -86,6 +89,7 @@ func (s *traceSettings) check(wrong *config.Faults) {
 	want(e.CacheTokens == 0 || e.CacheTokens >= trace.UnitTokens && e.CacheTokens <= maxCacheTokens, "cache-tokens", "%d: want %d to %d", e.CacheTokens, trace.UnitTokens, maxCacheTokens)
 	want(e.PrefillSpeed == 0 || e.PrefillSpeed >= 1 && e.PrefillSpeed <= maxTokenSpeed, "prefill-speed", "%v: want 1 to %.0f tokens a second", e.PrefillSpeed, maxTokenSpeed)
 	want(e.DecodeSpeed == 0 || e.DecodeSpeed >= 0.1 && e.DecodeSpeed <= maxTokenSpeed, "decode-speed", "%v: want 0.1 to %.0f tokens a second", e.DecodeSpeed, maxTokenSpeed)
+	want(e.MaxRequests >= 0 && e.MaxRequests <= maxNumSeqs, "max-num-seqs", "%d: want 1 to %d", e.MaxRequests, maxNumSeqs)
 	want(s.fromErr == nil, "from", "%v", s.fromErr)
 	want(s.toErr == nil, "to", "%v", s.toErr)
 	want(knownUnit, "time-unit", "%q: want s, ms, us or ns", s.timeUnit)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/sim"
@@ -17,8 +18,10 @@ const (
 	// maxCorrection bounds the factor of one round. Queues amplify a change, so larger steps oscillate.
 	maxCorrection = 1.5
 	cacheRounds   = 6
-	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request.
+	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request, unless
+	// maxCacheBatches times the recorded batch is more.
 	maxCacheRequests = 256
+	maxCacheBatches  = 4
 )
 
 // Where a figure of the simulated engines comes from.
@@ -41,6 +44,10 @@ type Engines struct {
 	CacheTokens int
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
 	PrefillSpeed, DecodeSpeed float64
+	// MaxRequests is how many one engine runs at once.
+	MaxRequests int
+	// Goal is the time to the first token that they are to meet. A miss that is tiny against it makes no match poor.
+	Goal time.Duration
 }
 
 // Sources say where the engines' figures come from: given, reported, fitted, assumed or unknown.
@@ -48,6 +55,8 @@ type Sources struct {
 	Prefill string `json:"prefill_speed"`
 	Decode  string `json:"decode_speed"`
 	Cache   string `json:"cache_size"`
+	// MaxRequests is "" if it is the profile's.
+	MaxRequests string `json:"max_num_seqs,omitempty"`
 }
 
 // Fit is a simulated fleet that behaves like a recorded one, as far as the recording shows that.
@@ -64,6 +73,8 @@ type Fit struct {
 	start               engine.Profile
 	longest             int    // tokens that one request needs in a cache
 	least               speeds // that the recording proves; 0 where it proves none
+	batch               batch
+	goal                time.Duration // 0 during the fit, which heeds every miss
 	played              workload
 	recorded, simulated answers
 	// fittedToStalls says that the prefill speed comes from fitOverloaded.
@@ -81,6 +92,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 		lines = recording.Densest(recording.Peak(lines), maxRequests(fleet.Engines))
 		f.played = workloadOf(lines, 1)
 		f.least = leastSpeeds(lines, fleet.Engines)
+		f.batch = batchOf(answersOf(lines), fleet.Engines)
 		f.recorded = recorded(lines)
 	}
 	if e.Unfitted {
@@ -90,13 +102,14 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
 	}
+	f.chooseMaxRequests(e)
 	s := &simulator{ctx: ctx, progress: progress}
 	if f.recorded != nil && fleet.Policy == "" {
 		f.choosePolicy(s)
 	}
 	f.chooseCache(s, e, fleet)
 	if f.recorded != nil {
-		f.replay(s)
+		f.replay(s, e.Goal)
 	}
 	f.explain(r, e)
 	return f, s.err
@@ -196,11 +209,12 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 		tokens = fleet.GPUTokens
 	case f.recorded == nil:
 		f.Sources.Cache = assumed
-	case e.Profile != "" && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
+	case e.Profile != "" && tokens >= f.batch.tokens && !f.batch.fillsCache && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
 		f.Sources.Cache = assumed
 	default:
 		f.Sources.Cache = fitted
-		f.fitCache(s, maxCacheRequests, func(size float64) { cfg.Profile.KVTokens = int(size * float64(f.longest)) })
+		least := float64(f.leastCache(s))
+		f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { cfg.Profile.KVTokens = int(size * least) })
 		return
 	}
 	cfg.Profile.KVTokens = max(tokens, f.longest*max(cfg.Slots, 1))
@@ -226,7 +240,7 @@ func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
 	enough := max(f.recorded.figures().ComputedTokens, computedAt(most)) * 102 / 100
 	_, size := bisect(1, most, cacheRounds, func(size float64) bool { return computedAt(size) <= enough })
 	set(size)
-	f.note(true, "the cache size is fitted to the recorded hit rate, and the real one may be larger")
+	f.note(true, "the cache size is fitted to the recorded hit rate and batches, and the real one may be larger")
 }
 
 // bisect narrows the range in which a condition turns true, on a logarithmic scale.
@@ -242,7 +256,7 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 }
 
 // replay fits the speeds, and judges how well the simulation then matches the recording.
-func (f *Fit) replay(s *simulator) {
+func (f *Fit) replay(s *simulator, goal time.Duration) {
 	f.simulated = s.run(f.Config, f.played)
 	for round := 0; f.timed() && round < speedRounds; round++ {
 		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
@@ -255,6 +269,8 @@ func (f *Fit) replay(s *simulator) {
 	if f.Sources.Prefill == fitted && f.Sources.Decode == given {
 		f.fitBatchCost(s)
 	}
+	f.goal = goal
+	f.judgeMatch()
 	f.markUnknownSpeeds()
 }
 

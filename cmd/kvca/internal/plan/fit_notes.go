@@ -87,6 +87,7 @@ func (f *Fit) FittedFlags() string {
 	add(f.Sources.Prefill, "--prefill-speed", 1/p.PerPromptToken.Seconds())
 	add(f.Sources.Decode, "--decode-speed", 1/p.DecodeStep.Seconds())
 	add(f.Sources.Cache, "--cache-tokens", float64(p.KVTokens))
+	add(f.Sources.MaxRequests, "--max-num-seqs", float64(p.MaxSeqs))
 	return strings.Join(flags, " ")
 }
 
@@ -96,6 +97,9 @@ func (f *Fit) String() string {
 	cache := fmt.Sprintf("a cache of %d tokens (%s)", p.KVTokens, f.Sources.Cache)
 	if c.Slots > 0 {
 		cache = fmt.Sprintf("slots: %d", c.Slots)
+	}
+	if f.Sources.MaxRequests != "" {
+		cache += fmt.Sprintf(", %d requests at once (%s)", p.MaxSeqs, f.Sources.MaxRequests)
 	}
 	if c.CPUTier > 0 {
 		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))

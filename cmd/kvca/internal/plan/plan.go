@@ -131,6 +131,7 @@ func (w *sizing) judge(engines int, run answers, want timing) Point {
 
 // New makes a plan. Its errors are those of NewFit.
 func New(ctx context.Context, r *recording.Recording, o Options, progress *Progress) (*Plan, error) {
+	o.Engines.Goal = o.TTFT
 	f, err := NewFit(ctx, r, o.Engines, progress)
 	if err != nil {
 		return nil, err

@@ -12,13 +12,6 @@ import (
 	"kvca/proxy/observe/tap"
 )
 
-// The names that logs give to the start of a request, its first token and its end.
-var (
-	startNames      = []string{"startTime", "start_time", "timestamp", "@timestamp", "time", "ts", "created_at"}
-	firstTokenNames = []string{"completionStartTime", "completion_start_time"}
-	endNames        = []string{"endTime", "end_time"}
-)
-
 // detailsNames are the names of the part of a usage that counts cached tokens.
 var detailsNames = []string{"prompt_tokens_details", "input_tokens_details"}
 
@@ -69,6 +62,7 @@ func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error
 			e.Model = served
 		}
 	}
+	e.group = members.text(fieldNames[sessionColumn]...)
 	e.setLoggedID(members.text("request_id", "id", "litellm_call_id"))
 	if body == nil {
 		return true, nil
@@ -106,6 +100,7 @@ func generates(line object) bool {
 }
 
 func (f *requestLog) readTimes(line object, e *entry) (err error) {
+	startNames := fieldNames[timeColumn]
 	if !line.has(startNames...) {
 		return fmt.Errorf("it has no time: want one of %s beside each request body", strings.Join(startNames, ", "))
 	}
@@ -119,11 +114,11 @@ func (f *requestLog) readTimes(line object, e *entry) (err error) {
 		ms, err := f.clock.millis(line.text(names...), e.number)
 		return max(ms-e.millis, 0), err
 	}
-	if e.Duration, err = since(endNames); err != nil {
+	if e.Duration, err = since(fieldNames[endColumn]); err != nil {
 		return err
 	}
-	e.TTFT, err = since(firstTokenNames)
-	if e.TTFT >= e.Duration || line.text("stream") == "false" { // an unstreamed answer's first token is its end
+	e.TTFT, err = since(fieldNames[firstTokenColumn])
+	if e.TTFT >= e.Duration || strings.EqualFold(line.text(fieldNames[streamColumn]...), "false") { // an unstreamed answer's first token is its end
 		e.TTFT = 0
 	}
 	return err
@@ -139,13 +134,16 @@ func (f *requestLog) readUsage(line object, e *entry) error {
 		usage = line
 	}
 	var faults [3]error
-	e.Input, faults[0] = usage.tokens("prompt_tokens", "input_tokens")
-	e.Output, faults[1] = usage.tokens("completion_tokens", "output_tokens")
+	e.Input, faults[0] = usage.tokens(fieldNames[inputColumn]...)
+	e.Output, faults[1] = usage.tokens(fieldNames[outputColumn]...)
 	details := usage.child(detailsNames...)
 	if details == nil { // a spend log of LiteLLM has the answer only if it stores prompts
 		details = line.child("metadata").child("usage_object").child(detailsNames...)
 	}
-	e.Cached, faults[2] = details.tokens("cached_tokens")
+	if details == nil {
+		details = usage
+	}
+	e.Cached, faults[2] = details.tokens(fieldNames[cachedColumn]...)
 	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts them apart
 		written, _ := usage.tokens("cache_creation_input_tokens")
 		e.Input += read + max(written, 0)

@@ -14,29 +14,6 @@ import (
 	"kvca/proxy/observe/tap"
 )
 
-// The columns of a table. Those before the model are required.
-const (
-	timeColumn = iota
-	inputColumn
-	outputColumn
-	modelColumn
-	sessionColumn
-	elapsedColumn
-	idColumn
-	columnCount
-)
-
-// columnsByName has the names of Azure's and BurstGPT's columns and some common ones, as lower-case letters.
-var columnsByName = map[string]int{
-	"timestamp": timeColumn, "timestampms": timeColumn, "timestamps": timeColumn, "time": timeColumn, "starttime": timeColumn,
-	"contexttokens": inputColumn, "requesttokens": inputColumn, "prompttokens": inputColumn, "inputtokens": inputColumn, "inputlength": inputColumn,
-	"generatedtokens": outputColumn, "responsetokens": outputColumn, "completiontokens": outputColumn, "outputtokens": outputColumn, "outputlength": outputColumn,
-	"model": modelColumn, "sessionid": sessionColumn, "elapsedtime": elapsedColumn, "requestid": idColumn,
-}
-
-// vidurColumns are Vidur's names. They count only in a header that has none of the others for that column.
-var vidurColumns = [modelColumn]string{"arrivedat", "numprefilltokens", "numdecodetokens"}
-
 // emptyCells are what exports write for a value that is missing, in lower case.
 var emptyCells = []string{"", "-", "null", "nan", "none", "na", "n/a", `\n`, "#n/a"}
 
@@ -53,8 +30,10 @@ type table struct {
 	header    []string // nil until it is found
 	places    [columnCount]int
 	burstGPT  bool
-	// log reads the rows of LiteLLM's spend logs, whose columns are the members of its lines. It is nil for other tables.
-	log *requestLog
+	// log reads the rows of a table that describes answers too, as JSON lines with memberNames. It is nil for tables of
+	// arrivals and lengths, which have millions of rows and take a quicker path.
+	log         *requestLog
+	memberNames []string
 }
 
 // shortRowError is a row that ends before a column that is needed.
@@ -85,10 +64,10 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
 	}
-	e.group = strings.Clone(f.cell(cells, sessionColumn))
 	if f.log != nil {
 		return f.log.readRequest(f.members(cells), e)
 	}
+	e.group = strings.Clone(f.cell(cells, sessionColumn))
 	e.setLoggedID(f.cell(cells, idColumn))
 	return true, f.readRow(cells, e)
 }
@@ -97,14 +76,14 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 func (f *table) members(cells []string) object {
 	members := make(object)
 	for place, cell := range cells[:min(len(cells), len(f.header))] {
-		if isEmptyCell(cell) {
+		if isEmptyCell(cell) || f.memberNames[place] == "" {
 			continue
 		}
 		value := []byte(cell)
 		if !json.Valid(value) {
 			value, _ = json.Marshal(cell) // a string: can't fail
 		}
-		members[f.header[place]] = value
+		members[f.memberNames[place]] = value
 	}
 	return members
 }
@@ -169,18 +148,35 @@ func (f *table) findHeader(line []byte) error {
 		}
 		f.separator, f.header, f.places = separator, cells, places
 		f.burstGPT = letters(cells[places[inputColumn]]) == "requesttokens"
-		if isSpendLog(cells) {
-			f.log = newRequestLog(f.options)
-		}
 		switch name := letters(cells[places[timeColumn]]); {
 		case name == "timestampms":
 			f.clock.usual = time.Millisecond
-		case name == "timestamps", name == vidurColumns[timeColumn], f.burstGPT:
+		case name == "timestamps", name == "arrivedat", f.burstGPT:
 			f.clock.usual = time.Second
 		}
+		f.chooseReader()
 		return nil
 	}
 	return nil
+}
+
+// chooseReader sets log, if the header calls for it.
+func (f *table) chooseReader() {
+	switch {
+	case isSpendLog(f.header):
+		f.memberNames = f.header
+	case f.places[endColumn] >= 0, f.places[cachedColumn] >= 0:
+		f.memberNames = make([]string, len(f.header))
+		for column, place := range f.places {
+			if place >= 0 {
+				f.memberNames[place] = fieldNames[column][0]
+			}
+		}
+	default:
+		return
+	}
+	f.log = newRequestLog(f.options)
+	f.log.clock = f.clock
 }
 
 // isSpendLog reports whether a header has the required columns as LiteLLM spells them, and one that is only LiteLLM's.
@@ -191,23 +187,24 @@ func isSpendLog(header []string) bool {
 
 // placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
 func placesOf(header []string) (places [columnCount]int, twice error) {
-	places = [columnCount]int{-1, -1, -1, -1, -1, -1, -1}
-	for place, name := range header {
-		column, known := columnsByName[letters(name)]
-		if !known {
-			continue
+	for column, names := range fieldSpellings {
+		found := placesNamed(header, names.exclusive)
+		if len(found) > 1 {
+			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[found[0]], header[found[1]])
 		}
-		if places[column] >= 0 && column != idColumn {
-			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[places[column]], name)
-		}
-		places[column] = place
-	}
-	for column, vidur := range vidurColumns {
-		if places[column] < 0 {
-			places[column] = slices.IndexFunc(header, func(name string) bool { return letters(name) == vidur })
-		}
+		places[column] = slices.Concat(found, placesNamed(header, names.further), []int{-1})[0]
 	}
 	return places, twice
+}
+
+func placesNamed(header, names []string) (places []int) {
+	for place, cell := range header {
+		cell = letters(cell)
+		if slices.ContainsFunc(names, func(name string) bool { return letters(name) == cell }) {
+			places = append(places, place)
+		}
+	}
+	return places
 }
 
 func letters(name string) string {

@@ -1,0 +1,100 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"sort"
+
+	"kvca/bench/sim"
+)
+
+const (
+	// fullShare is how near to its peak a batch counts as full. Requests in prefill hold slots unseen.
+	fullShare = 0.95
+	// fullCacheShare is the same for its tokens. Preempted requests seem to run on, and raise the peak.
+	fullCacheShare = 0.85
+	// queueShare is how many requests, as a share of the peak, must await their first token to count as a queue.
+	queueShare = 0.05
+)
+
+// batch is the most that one recorded engine decoded at once, if all engines had equal parts.
+type batch struct {
+	// tokens leaves out those that came from the cache, which the requests may have shared.
+	tokens, requests int
+	// isLimit says that further requests waited while the batch stayed at that many requests, and
+	// fillsCache the same of its tokens.
+	isLimit, fillsCache bool
+}
+
+// batchOf looks at the fleet at each first token. all ascend by arrival.
+func batchOf(all answers, engines int) batch {
+	arrivals := all.streamed()
+	starts := slices.SortedFunc(slices.Values(arrivals), func(a, b sim.Answer) int { return cmp.Compare(firstToken(a), firstToken(b)) })
+	running, tokens, waiting := make([]int, len(starts)), make([]int, len(starts)), make([]int, len(starts))
+	var decoding answers
+	var peak batch
+	for i, start := range starts {
+		now := firstToken(start)
+		decoding = slices.DeleteFunc(append(decoding, start), func(a sim.Answer) bool { return end(a) <= now })
+		running[i] = len(decoding)
+		waiting[i] = sort.Search(len(arrivals), func(j int) bool { return arrivals[j].Arrived.Seconds() > now }) - i - 1
+		tokens[i] = decoding.ownTokens(now)
+		peak.tokens = max(peak.tokens, tokens[i])
+		peak.requests = max(peak.requests, len(decoding))
+	}
+	queue := queueShare * float64(peak.requests)
+	b := batch{tokens: peak.tokens / engines, requests: (peak.requests + engines - 1) / engines}
+	b.isLimit = staysFull(running, fullShare*float64(peak.requests), waiting, queue)
+	b.fillsCache = !b.isLimit && staysFull(tokens, fullCacheShare*float64(peak.tokens), waiting, queue)
+	return b
+}
+
+func firstToken(a sim.Answer) float64 { return (a.Arrived + a.TTFT).Seconds() }
+
+// ownTokens sums what running answers have computed and written up to a time, in seconds.
+func (all answers) ownTokens(now float64) int {
+	var tokens float64
+	for _, a := range all {
+		tokens += computed(a) + float64(a.OutputTokens)*(now-firstToken(a))/(end(a)-firstToken(a))
+	}
+	return int(tokens)
+}
+
+// staysFull reports whether the batch had at least fullSize at most of the moments with more than queue waiting.
+func staysFull(sizes []int, fullSize float64, waiting []int, queue float64) bool {
+	var queued, full int
+	for i := range sizes {
+		if float64(waiting[i]) > queue {
+			queued++
+			if float64(sizes[i]) >= fullSize {
+				full++
+			}
+		}
+	}
+	return full >= minStreamed && 2*full > queued
+}
+
+// chooseMaxRequests sets how many requests an engine runs at once.
+func (f *Fit) chooseMaxRequests(e Engines) {
+	cfg := &f.Config
+	hasOtherLimit := cfg.Slots > 0 || cfg.MaxActive != 0 || cfg.SessionWait > 0
+	switch {
+	case e.MaxRequests > 0:
+		f.Sources.MaxRequests = given
+		cfg.Profile.MaxSeqs = e.MaxRequests
+	case f.batch.isLimit && !hasOtherLimit, f.batch.requests > cfg.Profile.MaxSeqs:
+		f.Sources.MaxRequests = fitted
+		cfg.Profile.MaxSeqs = f.batch.requests
+	}
+}
+
+// leastCache returns the smallest size, in tokens, that holds the recorded batch. If no request waited for memory, the
+// simulated ones must not either, so it adds headroom, unless that would give more hits than were recorded.
+func (f *Fit) leastCache(s *simulator) int {
+	const headroom = 1.5
+	least, roomy := max(f.longest, f.batch.tokens), int(headroom*float64(f.batch.tokens))
+	if roomy <= least || f.batch.fillsCache || f.hitRateWith(s, roomy) > f.recorded.figures().HitRate+hitTolerance {
+		return least
+	}
+	return roomy
+}
