@@ -104,7 +104,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tools", type=Path, required=True, help="install.sh's folder")
     parser.add_argument("--kvca", type=executable, default="bin/kvca")
-    parser.add_argument("--out", type=Path, default="bench/results/versus-bench.json")
+    parser.add_argument("--out", type=Path, default="bin/versus-bench.json")
     options = parser.parse_args()
     with testbed(options.tools, options.kvca, MODEL) as bed:
         result = measure(bed)

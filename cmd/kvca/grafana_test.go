@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -79,16 +80,19 @@ func busyCluster(t *testing.T) (admins []string) {
 	return admins
 }
 
-// prometheusServer is a real Prometheus. Its log tells its port.
-type prometheusServer struct{ log simtest.Log }
-
-var prometheusAddress = regexp.MustCompile(`msg="Listening on".* address=(127\S+)`)
+// prometheusServer is a real Prometheus.
+type prometheusServer struct {
+	address string
+	log     simtest.Log
+}
 
 func startPrometheus(t *testing.T, targets []string) *prometheusServer {
 	file := simtest.WriteFile(t, "prometheus.yaml", fmt.Sprintf(
 		"scrape_configs: [{job_name: kvca, scrape_interval: 1s, static_configs: [{targets: ['%s']}]}]", strings.Join(targets, "', '")))
-	p := new(prometheusServer)
-	process := exec.CommandContext(t.Context(), "prometheus", "--config.file="+file, "--storage.tsdb.path="+t.TempDir(), "--web.listen-address="+demoAny)
+	free := httptest.NewServer(nil) // older versions don't log a port that they choose
+	free.Close()
+	p := &prometheusServer{address: free.Listener.Addr().String()}
+	process := exec.CommandContext(t.Context(), "prometheus", "--config.file="+file, "--storage.tsdb.path="+t.TempDir(), "--web.listen-address="+p.address)
 	process.Stderr = &p.log
 	if err := process.Start(); err != nil {
 		t.Fatal(err)
@@ -130,12 +134,8 @@ func (p *prometheusServer) draw(t *testing.T, panel grafanaPanel) (all []string)
 
 // query returns the values of an instant query, without NaN.
 func (p *prometheusServer) query(expr string) (values []string, err error) {
-	address := prometheusAddress.FindStringSubmatch(p.log.String())
-	if address == nil {
-		return nil, fmt.Errorf("the log lacks %s", prometheusAddress)
-	}
 	client := http.Client{Timeout: waitLimit, Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.PostForm("http://"+address[1]+"/api/v1/query", url.Values{"query": {expr}})
+	resp, err := client.PostForm("http://"+p.address+"/api/v1/query", url.Values{"query": {expr}})
 	if err != nil {
 		return nil, err
 	}
