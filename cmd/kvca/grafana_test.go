@@ -45,6 +45,7 @@ func TestGrafanaQueriesRunOnPrometheus(t *testing.T) {
 	}
 	p := startPrometheus(t, busyCluster(t))
 	p.await(t, `count(sum by (instance) (increase(kvca_backend_first_tokens_total[1m])) > 5) == 2`)
+	p.await(t, `increase(kvca_link_rtt_seconds_count[1m]) > 0`)
 
 	healthy := map[string][]string{"Errors": {"0"}, "Backends down": {"0"}, "Nodes down": {"0"}, "Findings": {"0"}, "Backends by state": {"2"}}
 	for _, panel := range board.Panels {

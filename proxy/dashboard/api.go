@@ -16,6 +16,10 @@ type Second struct {
 	// Second is the Unix time.
 	Second int64 `json:"second"`
 	Traffic
+	// RecentP50 and RecentP90 are the times to the first token, in ms, of all streams of the ten seconds that end
+	// with this one; 0 without any.
+	RecentP50 float64 `json:"ttft_10s_p50_ms,omitempty"`
+	RecentP90 float64 `json:"ttft_10s_p90_ms,omitempty"`
 }
 
 // Traffic counts the requests that finished in a period, and its peak concurrency.
@@ -65,21 +69,14 @@ func (s *bucket) traffic() Traffic {
 // mean of its percentiles would hide the slow ones.
 const recentSeconds = 10
 
-// liveSecond is a second with the times to the first token of the recentSeconds that end with it.
-type liveSecond struct {
-	Second int64 `json:"second"`
-	Traffic
-	RecentP50 float64 `json:"ttft_10s_p50_ms,omitempty"`
-	RecentP90 float64 `json:"ttft_10s_p90_ms,omitempty"`
-}
-
-func (r *report) withRecentPercentiles(s Second, age int64) liveSecond {
+func (r *report) withRecentPercentiles(s Second, age int64) Second {
 	var merged histogram
 	for earlier := range int64(recentSeconds) {
 		b := r.Seconds[age+earlier]
 		merged.merge(&b.firstByte)
 	}
-	return liveSecond{s.Second, s.Traffic, milliseconds(merged.quantile(.5)), milliseconds(merged.quantile(.9))}
+	s.RecentP50, s.RecentP90 = milliseconds(merged.quantile(.5)), milliseconds(merged.quantile(.9))
+	return s
 }
 
 // Minute is the traffic of the last whole seconds, at most 60 of them.
@@ -92,10 +89,10 @@ type Minute struct {
 // liveResponse is the body of /live.
 type liveResponse struct {
 	// Now is the second that is under way.
-	Now    int64        `json:"now"`
-	Window int          `json:"window_s"`
-	Minute Minute       `json:"last_minute"`
-	List   []liveSecond `json:"seconds"`
+	Now    int64    `json:"now"`
+	Window int      `json:"window_s"`
+	Minute Minute   `json:"last_minute"`
+	List   []Second `json:"seconds"`
 	// Models divide the last minute. They are sorted by name, with the empty one last.
 	Models []modelMinute `json:"models"`
 	// Nodes counts the nodes whose traffic this is. MissingNodes were asked in vain.
@@ -144,10 +141,10 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 // setTraffic fills in a report's minute, its models, and so many of its last seconds.
 func (a *liveResponse) setTraffic(r *report, seconds uint16) {
 	a.Minute = Minute{r.Over, r.Minute.traffic()}
-	a.List = []liveSecond{}
+	a.List = []Second{}
 	for age := int64(seconds) - 1; age >= 0; age-- {
 		if b, recorded := r.Seconds[age]; recorded {
-			a.List = append(a.List, r.withRecentPercentiles(Second{a.Now - age, b.traffic()}, age))
+			a.List = append(a.List, r.withRecentPercentiles(Second{Second: a.Now - age, Traffic: b.traffic()}, age))
 		}
 	}
 	names := slices.Sorted(maps.Keys(r.Models))

@@ -26,7 +26,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 	b.await(isLive)
 	for expression, want := range map[string]string{
 		`document.getElementById('attention').innerText`:                          "Warning: 52 requests waiting, for up to 130 s: batch",
-		`document.querySelector('#tenant-usage tbody tr').innerText.split(/\s+/)`: "batch,20,0,0,1.20M,25,%,–,–,52,2.17,min,24,75,%",
+		`document.querySelector('#tenant-usage tbody tr').innerText.split(/\s+/)`: "batch,20,0,0,0,1.20M,25,%,–,–,52,2.17,min,24,75,%",
 		`document.querySelectorAll('#tenant-usage tbody tr').length`:              "10",
 		`document.querySelector('#models tbody th').textContent`:                  markup,
 		`document.getElementById('usage-note').textContent.includes('gw-3')`:      "true",
