@@ -22,6 +22,9 @@ import (
 // Bounds of --duration.
 const minBenchDuration, maxBenchDuration = 5 * time.Second, 24 * time.Hour
 
+// maxBenchTokens bounds --prompt-tokens and --answer-tokens.
+const maxBenchTokens = 1 << 20
+
 func benchCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "bench",
@@ -40,6 +43,8 @@ func benchCommand() *cli.Command {
 			&cli.StringFlag{Name: "workload", Usage: "`KIND` of load: " + strings.Join(benchmark.Workloads(), ", "), Value: "agents"},
 			&cli.StringFlag{Name: "trace", Usage: "play `FILE` in place of a workload: any file that kvca plan reads"},
 			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at once", DefaultText: "as many as fit the engines"},
+			&cli.IntFlag{Name: "prompt-tokens", Usage: "the workload's prompts have about `N` tokens", DefaultText: "as fits the engines"},
+			&cli.IntFlag{Name: "answer-tokens", Usage: "the workload's answers have about `N` tokens", DefaultText: "as fits the engines"},
 			&cli.DurationFlag{Name: "duration", Usage: "the whole run takes at most `DURATION`", Value: 10 * time.Minute},
 			&cli.StringFlag{Name: "api-key-file", Usage: "`FILE` with the API key of the listed engines"},
 			&cli.StringFlag{Name: "against-key-file", Usage: "`FILE` with the API key for the balancer"},
@@ -71,12 +76,21 @@ func checkBenchFlags(c *cli.Context) error {
 	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
 	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")
+	wantLength := func(flag string, least int) {
+		want(!c.IsSet(flag) || c.Int(flag) >= least && c.Int(flag) <= maxBenchTokens, flag, "%d: want %d to %d", c.Int(flag), least, maxBenchTokens)
+		want(!c.IsSet(flag) || !c.IsSet("trace"), flag, "a --trace has its own lengths: keep one")
+	}
+	wantLength("prompt-tokens", benchmark.MinPromptTokens)
+	wantLength("answer-tokens", benchmark.MinAnswerTokens)
 	return wrong.Err()
 }
 
 func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	log := &benchLog{out: c.App.ErrWriter}
-	b := &benchmark.Benchmark{Workload: c.String("workload"), Sessions: c.Int("sessions"), Duration: c.Duration("duration"), Log: log}
+	b := &benchmark.Benchmark{
+		Workload: c.String("workload"), Sessions: c.Int("sessions"), Duration: c.Duration("duration"), Log: log,
+		PromptTokens: c.Int("prompt-tokens"), AnswerTokens: c.Int("answer-tokens"),
+	}
 	if c.IsSet("trace") {
 		if b.Trace, err = recording.Open(c.String("trace"), recording.Options{Options: trace.Options{Seed: 1}}); err != nil {
 			return nil, err
@@ -102,6 +116,7 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 
 func printBenchReport(c *cli.Context, report *benchmark.Report) error {
 	report.Version = buildInfo().Version
+	report.Config = c.String("config")
 	if c.Bool("json") {
 		out := json.NewEncoder(c.App.Writer)
 		out.SetIndent("", "  ")

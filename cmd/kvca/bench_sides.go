@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -154,7 +153,7 @@ func (s *benchSides) connect(name string, server backend.Config) (benchmark.Endp
 
 // chooseEngines gives b its model, the engines that serve it and their keys, and returns their configurations.
 func chooseEngines(pool *backend.Pool, model string, b *benchmark.Benchmark) (chosen []backend.Config, err error) {
-	if err := checkBenchBackends(pool.Status()); err != nil {
+	if err := checkBenchBackends(pool.Backends()); err != nil {
 		return nil, err
 	}
 	served := strings.Join(pool.Models(), ", ")
@@ -183,20 +182,27 @@ func chooseEngines(pool *backend.Pool, model string, b *benchmark.Benchmark) (ch
 }
 
 // checkBenchBackends fails unless there are backends, and all are in service.
-func checkBenchBackends(all []backend.Status) error {
+func checkBenchBackends(all []*backend.Backend) error {
 	if len(all) == 0 {
 		return errors.New("there are no engines: want --backend URL for each, a --config that has some, or --simulate N")
 	}
-	for _, b := range all {
+	for _, one := range all {
+		b := one.Status()
 		if b.Health == "healthy" && b.LastError == "" && len(b.Models) > 0 {
 			continue
 		}
-		status := 0
 		if b.Reason == backend.ReasonKeyRefused || strings.Contains(b.LastError, "api_key_file") {
-			status = http.StatusUnauthorized
+			return keyError(b.URL, one.Config().APIKey != "")
 		}
 		why := cmp.Or(b.LastError, fmt.Sprintf("it is %s, with %d models", b.Health, len(b.Models)))
-		return fmt.Errorf("engine %s: %s: %s", b.URL, why, benchmark.Advice(status, why, "--api-key-file"))
+		return fmt.Errorf("engine %s: %s: %s", b.URL, why, benchmark.Advice(0, why, "--api-key-file"))
 	}
 	return nil
+}
+
+func keyError(engine string, hasKey bool) error {
+	if hasKey {
+		return fmt.Errorf("engine %s refuses the API key: want its own key in the file of --api-key-file", engine)
+	}
+	return fmt.Errorf("engine %s asks for an API key: want --api-key-file FILE", engine)
 }

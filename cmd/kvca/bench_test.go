@@ -70,6 +70,8 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 	for flags, want := range map[string]string{
 		"":                                      "want --backend",
 		"--workload poems":                      "agents, chats, documents",
+		"--prompt-tokens 3":                     "want 64 to",
+		sound + " --api-key-file " + wrongKey:   "refuses the API key",
 		"--sessions 0":                          "want 1 to",
 		"--duration 1s":                         "want 5s",
 		"--against balancer":                    "http://",

@@ -42,6 +42,8 @@ type Benchmark struct {
 	Trace    *recording.Recording
 	// Sessions is how many run at once, 0 to fit the fleet.
 	Sessions int
+	// PromptTokens and AnswerTokens are the mean lengths of Workload, each 0 to fit the fleet.
+	PromptTokens, AnswerTokens int
 	// Duration bounds the whole run, the check included.
 	Duration time.Duration
 	// Log gets the checks, the plan and a line for each side of a round.
@@ -71,9 +73,13 @@ func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
 	}
 	fmt.Fprintf(b.Log, "%s\nEach side gets it for %v in each of %d rounds.\n\n", wrap("Load: ", work.description+"."), times.sending, roundCount)
 
-	rounds := comparableRounds(b.playRounds(ctx, work, times))
+	rounds, outage := b.playRounds(ctx, work, times)
+	rounds = comparableRounds(rounds)
 
 	report := &Report{Model: b.Model, Load: work.description, Engines: checks, PlanFlags: fleet.planFlags(), Interrupted: ctx.Err() != nil}
+	if outage != nil {
+		report.Outage = b.errorText(outage)
+	}
 	report.judge(rounds)
 	report.Warnings = b.warnings(report, work, rounds)
 	return report, nil

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"kvca/proxy/backend"
 )
 
 func TestCheckSaysWhatAnEngineLacks(t *testing.T) {
@@ -142,7 +144,7 @@ func TestLateTimersWarnOfALackOfCPU(t *testing.T) {
 	var s sums
 	var list warningList
 	s.lag.Add(2 * toleratedLag)
-	new(Benchmark).warnOfClients(&list, "kvca", &s)
+	warnOfLag(&list, new(sums), &s)
 	if len(list) != 1 || !strings.Contains(list[0], "lacked CPU") {
 		t.Error(list)
 	}
@@ -190,5 +192,49 @@ func TestTooShortADurationIsAnError(t *testing.T) {
 				t.Errorf("%v: %v", duration, err)
 			}
 		})
+	}
+}
+
+func TestOutageEndsTheRunWithoutAVerdict(t *testing.T) {
+	for want, later := range map[string]backend.Status{"e1 is unhealthy": {Health: "unhealthy"}, "e1 has restarted": {Generation: 1}, "status 502": {}} {
+		inWorld(t, func(t *testing.T, w *world) {
+			isLate := func() bool { return w.playing.Load().round >= 3 }
+			var failures atomic.Int64
+			w.Sessions = 2
+			w.Engines[1].Outage = func() string {
+				if isLate() {
+					return outageBetween(backend.Status{}, later)
+				}
+				return ""
+			}
+			w.setSide(1, func(ctx context.Context, c chat) (*http.Response, error) {
+				if isLate() {
+					return refuse(min(500+int(failures.Add(1)), 502), "down") // the first error is not the commonest
+				}
+				c.slowdown = 3
+				return w.roundRobin(ctx, c)
+			})
+			if r := w.run(t); r.Verdict != undecided || r.Change != nil || len(r.RoundRatios) != 3 || !strings.Contains(r.Warnings[0], want) {
+				t.Errorf("want %q: %s", want, r.Text())
+			}
+		})
+	}
+}
+
+func TestLoadIsSizedByTheCachesUnlessItIsGiven(t *testing.T) {
+	for want, c := range map[string]struct{ cache, prompt, answer int }{
+		"30 agents at once, with prompts of about 16000 tokens, answers of 150": {400_000, 0, 0},
+		"16 agents at once": {0, 0, 0},
+		"96 agents at once, with prompts of about 5000 tokens, answers of 700": {400_000, 5000, 700},
+		"want at most": {400_000, 99_000, 0},
+	} {
+		b := Benchmark{Workload: "agents", PromptTokens: c.prompt, AnswerTokens: c.answer}
+		w, err := b.sizeWorkload(fleet{engines: 2, ranks: 1, cacheTokens: c.cache, contextTokens: 100_000, prefillSpeed: 1e6, decodeSpeed: 100}, time.Minute)
+		if err != nil {
+			w = &workload{description: err.Error()}
+		}
+		if !strings.Contains(w.description, want) {
+			t.Errorf("got %q, want %q", w.description, want)
+		}
 	}
 }

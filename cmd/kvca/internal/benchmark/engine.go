@@ -18,6 +18,8 @@ type Engine struct {
 	Facts
 	// ReadMetrics may be called from any goroutine.
 	ReadMetrics func(context.Context) (backend.Reading, error)
+	// Outage says why the engine is out of service, or that it has restarted; "" if neither.
+	Outage func() string
 	// These sentences are shown if it lacks metrics, cached tokens in its answers, or a prefix cache.
 	MetricsNote, CachedTokensNote, CachingAdvice string
 }
@@ -42,8 +44,19 @@ func EngineOf(b *backend.Backend, model string) *Engine {
 			ContextTokens: int(b.ContextLength(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
 		},
 		ReadMetrics: b.ReadMetrics,
+		Outage:      func() string { return outageBetween(status, b.Status()) },
 		MetricsNote: dialect.MetricsNote(), CachedTokensNote: dialect.CachedTokensNote(), CachingAdvice: dialect.CachingAdvice,
 	}
+}
+
+func outageBetween(first, now backend.Status) string {
+	switch {
+	case now.Health != first.Health:
+		return "is " + now.Health + ": " + now.LastError
+	case now.Generation != first.Generation:
+		return "has restarted"
+	}
+	return ""
 }
 
 // backendTransport sends requests that have a body to one backend.

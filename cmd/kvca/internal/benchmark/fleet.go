@@ -17,6 +17,8 @@ const (
 	turnsPerRound = 8
 	// These bound the sessions of one engine or rank, unless it has fewer slots.
 	minEngineSessions, maxEngineSessions = 4, 64
+	// unknownCacheSessions bounds them where the size of the cache is unknown.
+	unknownCacheSessions = 8
 )
 
 // fleet describes the engines by their medians, and by the shortest context.
@@ -70,6 +72,9 @@ func (f fleet) budgetTokens(sending time.Duration) int {
 func (f fleet) sessions(contextTokens int, sending time.Duration) int {
 	ranks := f.engines * f.ranks
 	n := min(ranks*f.budgetTokens(sending)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
+	if f.cacheTokens == 0 {
+		n = min(n, ranks*unknownCacheSessions)
+	}
 	return min(max(n, ranks), MaxSessions)
 }
 

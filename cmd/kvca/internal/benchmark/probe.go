@@ -127,7 +127,7 @@ func (p *prober) checkCache(ctx context.Context) (err error) {
 	r.note(r.HitsFrom != fromAnswers, e.CachedTokensNote)
 	p.client.Members += `"cache_salt":"kvca-bench",`
 	hit, from, err := p.repeat(ctx)
-	r.note(hit && from != fromTiming, "It ignores cache_salt, so a tenant can find out by the cache which prompts another has sent.")
+	r.note(hit && from != fromTiming, "It ignores cache_salt. That matters only if you give tenants cache salts, to keep their prompts apart.")
 	if statusOf(err) != 0 {
 		r.note(true, "It refuses a request with cache_salt, so tenants can't have cache salts.")
 		return nil

@@ -15,12 +15,15 @@ type Report struct {
 	RoundRatios []float64 `json:"round_ratios"`
 	Interrupted bool      `json:"interrupted"`
 	Warnings    []string  `json:"warnings"`
+	// Outage says which engine or side went out of service. That ends a run without a verdict.
+	Outage string `json:"outage,omitempty"`
 	// Sides begins with KVCA.
 	Sides [2]Side `json:"sides"`
 	// HitsFrom is counters or answers, or empty if neither has the hits.
 	HitsFrom string `json:"hits_from,omitempty"`
 
-	// Version is KVCA's, and is set by the caller.
+	// Version is KVCA's, and Config the name of its configuration file. The caller sets both.
+	Config    string        `json:"config,omitempty"`
 	Version   string        `json:"version"`
 	Model     string        `json:"model"`
 	Load      string        `json:"load"`
@@ -51,7 +54,7 @@ type Side struct {
 
 func (s Side) failedShare() float64 { return float64(s.Failed) / float64(max(s.Requests, 1)) }
 
-// comparableRounds leaves out an interrupted round, unless there is no other.
+// comparableRounds leaves out an incomplete round, unless there is no other.
 func comparableRounds(rounds []round) []round {
 	if last := len(rounds) - 1; last > 0 && !rounds[last].isComplete() {
 		return rounds[:last]
@@ -59,7 +62,7 @@ func comparableRounds(rounds []round) []round {
 	return rounds
 }
 
-// judge sets the figures and the verdict. It reads Engines.
+// judge sets the figures and the verdict. It reads Engines and Outage.
 func (r *Report) judge(rounds []round) {
 	r.RoundRatios = []float64{}
 	for _, round := range rounds {
@@ -78,7 +81,9 @@ func (r *Report) judge(rounds []round) {
 			r.Sides[i].HitRate = ratio(float64(seen.cached), float64(seen.prompt))
 		}
 	}
-	r.Change = changeOf(r.RoundRatios)
+	if r.Outage == "" {
+		r.Change = changeOf(r.RoundRatios)
+	}
 	r.Verdict = verdictOf(r.Change, r.Sides[0], r.Sides[1])
 }
 

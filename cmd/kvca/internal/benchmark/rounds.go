@@ -44,8 +44,8 @@ type round [2]*tally
 
 func (r round) isComplete() bool { return r[0].complete && r[1].complete }
 
-// playRounds returns at least one round. The last one is incomplete if ctx has ended.
-func (b *Benchmark) playRounds(ctx context.Context, w *workload, times schedule) (rounds []round) {
+// playRounds returns at least one round. The last one is incomplete if ctx has ended, or after an outage.
+func (b *Benchmark) playRounds(ctx context.Context, w *workload, times schedule) (rounds []round, outage error) {
 	before := b.readEngines(ctx, times.settling)
 	for n := range roundCount {
 		r := round{{side: b.Sides[0].Name, round: n}, {side: b.Sides[1].Name, round: n}}
@@ -55,17 +55,32 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, times schedule)
 			t := r[side]
 			b.playing.Store(t)
 			play(ctx, b.newClient(b.Sides[side]), w, t, times.sending, grace)
-			t.complete = ctx.Err() == nil
+			outage = b.outageAfter(t)
+			t.complete = ctx.Err() == nil && outage == nil
 			t.before = before
 			t.after = b.readEngines(context.WithoutCancel(ctx), times.settling)
 			before = t.after
 			if !t.complete {
-				return rounds
+				return rounds, outage
 			}
 			fmt.Fprintln(b.Log, "finished", t.progress())
 		}
 	}
-	return rounds
+	return rounds, nil
+}
+
+// outageAfter returns an error if an engine or the side that has just played is out of service. Further rounds
+// would then compare how the sides fail.
+func (b *Benchmark) outageAfter(t *tally) error {
+	for _, e := range b.Engines {
+		if why := e.Outage(); why != "" {
+			return fmt.Errorf("the engine %s %s", e.Name, why)
+		}
+	}
+	if most := t.errors.commonest(); t.answered == 0 && most.n > 0 {
+		return fmt.Errorf("%s answered no request of round %d: %w", t.side, t.round+1, most.example)
+	}
+	return nil
 }
 
 // play plays one side of a round into t.

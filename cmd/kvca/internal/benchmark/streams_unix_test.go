@@ -60,7 +60,7 @@ func driveStreams(b *testing.B, url string) {
 		play(b.Context(), bench.newClient(side), w, &t, 10*time.Second, time.Minute)
 	}
 	if t.failed > 0 {
-		b.Fatalf("%d requests failed: %v", t.failed, t.firstError)
+		b.Fatalf("%d requests failed: %v", t.failed, t.errors.commonest().example)
 	}
 	b.ReportMetric((cpuTime(b)-before).Seconds()/float64(t.output)*streams/tokenInterval.Seconds(), "cores")
 	b.ReportMetric(float64(t.output)/t.decodeTime.Seconds(), "tokens/s/stream")

@@ -1,7 +1,6 @@
 package benchmark
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +18,7 @@ type tally struct {
 
 	mu sync.Mutex // guards what add changes, while the round is played
 	sums
-	complete bool // it was not interrupted
+	complete bool // it met neither an interrupt nor an outage
 	// before and after are the engines' metrics.
 	before, after []backend.Reading
 }
@@ -28,7 +27,7 @@ type tally struct {
 type sums struct {
 	// failed includes unfinished, the requests that were cut at the end of their round.
 	answered, failed, unfinished int
-	firstError                   error
+	errors                       errorCounts
 
 	// These are tokens of the answered requests. askedOutput is the sum of their max_tokens.
 	prompt, cached, output, askedOutput int
@@ -55,7 +54,7 @@ func (t *tally) add(o load.Outcome, cut error) {
 	switch {
 	case cut == nil:
 		t.failed++
-		t.firstError = cmp.Or(t.firstError, o.Err)
+		t.errors.add(o.Err, 1)
 	case errors.Is(cut, context.DeadlineExceeded):
 		t.failed++
 		t.unfinished++
@@ -89,7 +88,9 @@ func sumOf(rounds []round, side int) *sums {
 		s.answered += t.answered
 		s.failed += t.failed
 		s.unfinished += t.unfinished
-		s.firstError = cmp.Or(s.firstError, t.firstError)
+		for _, count := range t.errors {
+			s.errors.add(count.example, count.n)
+		}
 		s.prompt += t.prompt
 		s.cached += t.cached
 		s.output += t.output

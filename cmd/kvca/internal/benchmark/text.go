@@ -1,6 +1,7 @@
 package benchmark
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -16,7 +17,7 @@ const (
 // Text returns the report for people.
 func (r *Report) Text() string {
 	parts := []string{
-		fmt.Sprintf("kvca bench %s, model %s\n", r.Version, r.Model),
+		fmt.Sprintf("kvca bench %s, model %s, with %s\n", r.Version, r.Model, cmp.Or(r.Config, "default settings")),
 		enginesText(r.Engines),
 		wrap("Load: ", r.Load+".") + "\n",
 		r.sidesText(),
@@ -30,6 +31,9 @@ func (r *Report) Text() string {
 
 func (r *Report) verdictText() string {
 	c := r.Change
+	if r.Outage != "" {
+		return "An outage ended the run, so the figures compare nothing. See the first warning, and run again."
+	}
 	if c == nil {
 		return "A verdict needs two whole rounds."
 	}
@@ -37,15 +41,19 @@ func (r *Report) verdictText() string {
 	if c.Mean > 0 {
 		direction = "more"
 	}
-	text := fmt.Sprintf("Answers took %.0f%% %s time with KVCA than with %s. With 99%% confidence, the change is from %+.0f%% to %+.0f%% (%d rounds).",
-		100*math.Abs(c.Mean), direction, r.Sides[1].Name, 100*c.Low, 100*c.High, len(r.RoundRatios))
-	if r.Sides[0].Failed+r.Sides[1].Failed > 0 {
-		text += " A failed request counts here as twice the slowest of its round."
+	subject := "Answers"
+	hasFailures := r.Sides[0].Failed+r.Sides[1].Failed > 0
+	if hasFailures {
+		subject = "The table's times leave failed requests out. If each counts as twice the slowest of its round, requests"
 	}
+	text := fmt.Sprintf("%s took %.0f%% %s time with KVCA than with %s. With 99%% confidence, the change is from %+.0f%% to %+.0f%% (%d rounds).",
+		subject, 100*math.Abs(c.Mean), direction, r.Sides[1].Name, 100*c.Low, 100*c.High, len(r.RoundRatios))
 	switch {
 	case r.Verdict != undecided:
 	case c.High < -leastChange || c.Low > leastChange:
 		text += " But the faster side failed more requests."
+	case hasFailures:
+		text += " Find out why requests failed, and run again."
 	default:
 		text += fmt.Sprintf(" A verdict needs a change of over %.0f%% in that whole range. A longer --duration narrows the range.", 100*leastChange)
 	}

@@ -29,6 +29,7 @@ func (l *warningList) add(applies bool, format string, args ...any) {
 // warnings lists what may have bent the result. It is never nil.
 func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	list := warningList{}
+	list.add(r.Outage != "", "The run ended early, because %s", r.Outage)
 	list.add(r.Interrupted, "The run was interrupted after %d of %d rounds.", len(r.RoundRatios), roundCount)
 	list.add(len(b.Engines) == 1 && b.Engines[0].Ranks < 2, "With one engine, a balancer has nothing to choose. List each engine with --backend.")
 	for side, e := range b.Sides {
@@ -36,25 +37,30 @@ func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 		b.warnOfClients(&list, e.Name, seen)
 		b.warnOfCounts(&list, e.Name, seen, countsOf(rounds, side))
 	}
+	warnOfLag(&list, sumOf(rounds, 0), sumOf(rounds, 1))
 	if countsOf(rounds, 0).lacksGenerated || countsOf(rounds, 1).lacksGenerated {
 		busy := slices.ContainsFunc(rounds[0][0].before, func(r backend.Reading) bool { return r.Requests > 0 })
 		list.add(busy, "Engines had foreign traffic before the first round. Take them out of production for the run.")
-		list.add(!busy, "An engine has no counters of tokens, or lost them in the run. Requests of other clients, or to unlisted engines, would go unnoticed.")
+		list.add(!busy, "An engine has no counters of tokens, or lost them in the run. "+
+			"Other clients, or a balancer with more or fewer engines than are listed, would go unnoticed.")
 	}
 	return append(list, w.warnings...)
 }
 
 func (b *Benchmark) warnOfClients(list *warningList, side string, s *sums) {
-	if s.firstError != nil {
-		list.add(true, "%s: %d requests failed, the first with: %s", side, s.failed-s.unfinished, b.errorText(s.firstError))
+	if most := s.errors.commonest(); most.n > 0 {
+		list.add(true, "Through %s, %d requests failed, %d of them with: %s", side, s.failed-s.unfinished, most.n, b.errorText(most.example))
 	}
-	list.add(s.unfinished > 0, "%s: %d requests were unfinished at the end of their round, and count as failed. "+
+	list.add(s.unfinished > 0, "Through %s, %d requests were unfinished at the end of their round, and count as failed. "+
 		"If both sides have some, use fewer --sessions or a longer --duration.", side, s.unfinished)
-	list.add(float64(s.output) < 0.9*float64(s.askedOutput), "%s: answers had %d of the %d tokens that were asked for, since ignore_eos had no effect. "+
+	list.add(float64(s.output) < 0.9*float64(s.askedOutput), "Through %s, answers had %d of the %d tokens that were asked for, since ignore_eos had no effect. "+
 		"The sides' answers may differ in length.", side, s.output, s.askedOutput)
-	lag := s.lag.Quantile(0.9)
-	list.add(lag > toleratedLag, "%s: the benchmark lacked CPU, and one in ten of its timers was over %v late. "+
-		"Run it on an idle machine, or with fewer --sessions.", side, lag.Round(time.Millisecond))
+}
+
+func warnOfLag(list *warningList, ours, theirs *sums) {
+	lag := max(ours.lag.Quantile(0.9), theirs.lag.Quantile(0.9))
+	list.add(lag > toleratedLag, "The benchmark lacked CPU, and one in ten of its timers was over %v late. "+
+		"Run it on an idle machine, or with fewer --sessions.", lag.Round(time.Millisecond))
 }
 
 // warnOfCounts compares the tokens that the engines counted with those of a side's answers.
@@ -66,7 +72,7 @@ func (b *Benchmark) warnOfCounts(list *warningList, side string, s *sums, c engi
 	if !c.lacksPrompt {
 		excess = max(excess, c.total.Prompt/float64(max(s.prompt+s.lostBodyBytes/leastBytesPerToken, 1))-1)
 	}
-	list.add(excess > countTolerance, "%s: the engines had foreign traffic, and counted %.0f %% more tokens than this side's requests had. "+
+	list.add(excess > countTolerance, "In the rounds of %s the engines had foreign traffic, and counted %.0f %% more tokens than this side's requests had. "+
 		"Take them out of production for the run.", side, 100*excess)
 	missing := 1 - c.total.Generated/float64(s.output)
 	list.add(missing > countTolerance, "%s reaches other engines: the listed ones did not write %.0f %% of its answers' tokens. "+

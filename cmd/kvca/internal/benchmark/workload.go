@@ -58,7 +58,7 @@ var shapes = map[string]shape{
 func Workloads() []string { return slices.Sorted(maps.Keys(shapes)) }
 
 // Below these lengths a run would measure nothing of use.
-const minContextTokens, minAnswerTokens = 64, 2
+const MinPromptTokens, MinAnswerTokens = 64, 2
 
 // sizeWorkload fits the load to a fleet, and to the time for which a side sends in a round.
 func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, error) {
@@ -67,7 +67,14 @@ func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, err
 	}
 	full := shapes[b.Workload]
 	s := full.fit(f, sending)
-	if s.contextTokens < minContextTokens || s.answerTokens < minAnswerTokens {
+	shrunk := b.PromptTokens == 0 && 2*s.contextTokens < full.contextTokens || b.AnswerTokens == 0 && 2*s.answerTokens < full.answerTokens
+	s.contextTokens = cmp.Or(b.PromptTokens, s.contextTokens)
+	s.answerTokens = cmp.Or(b.AnswerTokens, s.answerTokens)
+	if most := f.longestRequest() * 2 / 3; s.contextTokens+s.answerTokens > most {
+		return nil, fmt.Errorf("--prompt-tokens and --answer-tokens are %d together: want at most %d, since lengths vary and the engines' context has %d",
+			s.contextTokens+s.answerTokens, most, f.contextTokens)
+	}
+	if s.contextTokens < MinPromptTokens || s.answerTokens < MinAnswerTokens {
 		return nil, fmt.Errorf("in %v these engines get through prompts of only %d tokens with answers of %d: want a longer --duration, or a longer context",
 			b.Duration, s.contextTokens, s.answerTokens)
 	}
@@ -78,7 +85,7 @@ func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, err
 	}
 	w.description = fmt.Sprintf("%d %s at once, with prompts of about %d tokens, answers of %d and pauses of %v",
 		w.lanes, s.noun, s.contextTokens, s.answerTokens, s.pause.Round(time.Millisecond))
-	if 2*s.contextTokens < full.contextTokens || 2*s.answerTokens < full.answerTokens {
+	if shrunk {
 		w.warnings = append(w.warnings, fmt.Sprintf("The load was shrunk to fit the engines and --duration. In full, prompts have %d tokens and answers %d. "+
 			"Shorter answers raise the gain from caches, and shorter prompts lower it.", full.contextTokens, full.answerTokens))
 	}

@@ -147,6 +147,7 @@ func inWorld(t *testing.T, test func(*testing.T, *world)) {
 		for i := range w.fakes {
 			w.Engines = append(w.Engines, &Engine{
 				Endpoint: handler(w.fakes[i].serve).endpoint(fmt.Sprint("e", i)), Facts: Facts{Kind: "fake", ContextTokens: fakeContext},
+				Outage:      func() string { return "" },
 				ReadMetrics: w.fakes[i].readMetrics, MetricsNote: "lacks metrics", CachedTokensNote: "lacks cached tokens", CachingAdvice: "lacks a cache",
 			})
 		}
