@@ -111,6 +111,9 @@ func (p *Pool) publishModels(b *Backend) {
 		p.directory.setModels(b, b.published, roles)
 		changed := !maps.Equal(b.published, roles)
 		b.published = roles
+		if countBaseModels(roles) > 1 {
+			p.hadSeveralNames.Store(true)
+		}
 		p.forgetSpellings()
 		if changed {
 			p.reportChoices()

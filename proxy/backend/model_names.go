@@ -18,6 +18,15 @@ func (p *Pool) ListedName(name string) string {
 	return p.currentSpellings().ListedName(name)
 }
 
+// MainName returns the same name for all that engines list one model under. Caches and limits go by it, while rights and
+// backends go by the listed name.
+func (p *Pool) MainName(listed string) string {
+	if !p.hadSeveralNames.Load() {
+		return listed
+	}
+	return p.currentSpellings().MainName(listed)
+}
+
 // DefaultModel returns the model for a request that names none: the only base model, if all engines would
 // serve such a request. Otherwise it returns "".
 func (p *Pool) DefaultModel() string { return p.currentSpellings().Default() }
@@ -40,6 +49,9 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 			s.Add(b.Dialect(), card)
 		}
 	}
+	for _, b := range p.Backends() {
+		s.AddEngine(b.listedCards())
+	}
 	if bases := p.BaseModels(); len(bases) == 1 && len(dialects) == 1 {
 		for d := range dialects {
 			s.SetDefault(d, bases[0])
@@ -47,6 +59,23 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 	}
 	p.spellings.Store(s)
 	return s
+}
+
+// listedCards returns the engine's cards in its own order.
+func (b *Backend) listedCards() []ModelCard {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Clone(b.engine.cards)
+}
+
+// countBaseModels counts the served names that are no adapters.
+func countBaseModels(roles map[string]modelRole) (n int) {
+	for _, role := range roles {
+		if role.served && !role.adapter {
+			n++
+		}
+	}
+	return n
 }
 
 // BaseModels is Models without adapters, unless only adapters are served.

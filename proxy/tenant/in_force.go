@@ -76,10 +76,15 @@ type LimitsDescription struct {
 	Tokens     float64 `json:"tokens_per_second,omitempty"`
 	Concurrent int     `json:"concurrent,omitempty"`
 	Burst      string  `json:"burst,omitempty"`
+	// CachedTokenWeight is nil where the keys file has none.
+	CachedTokenWeight *float64 `json:"cached_token_weight,omitempty"`
 }
 
-func describeLimits(l Limits) LimitsDescription {
+func (t *Tenant) describeLimits(name string, l Limits) LimitsDescription {
 	d := LimitsDescription{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent}
+	if weight, ok := t.CachedTokenWeights[name]; ok {
+		d.CachedTokenWeight = &weight
+	}
 	if l.Burst > 0 {
 		d.Burst = l.Burst.String()
 	}
@@ -98,10 +103,10 @@ func (d *Directory) Describe(secret []byte) []Description {
 		list[i] = Description{
 			Name: t.Name, Keys: append([]KeyDescription{}, keys[t.Name]...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
 			Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
-			Limits: describeLimits(t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
+			Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
 		}
 		for model, l := range t.PerModel {
-			list[i].PerModel[model] = describeLimits(l)
+			list[i].PerModel[model] = t.describeLimits(model, l)
 		}
 	}
 	return list

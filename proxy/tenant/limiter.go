@@ -57,11 +57,18 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 // none. model is the canonical name; others, which may be nil, returns the aliases that the keys
 // file may use. The permit of a refused or unlimited request does nothing.
 func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
-	whole, part := t.Limits, t.limitsOf(model, others)
+	return l.admit(ctx, t, model, others, Tokens{Total: tokens})
+}
+
+func (l *Limiter) admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens Tokens) (Permit, *Refusal) {
+	name, part := t.limitsOf(model, others)
+	whole := t.Limits
 	if whole.None() && part.None() {
 		return Permit{}, nil
 	}
-	p := &permit{l: l, tokens: max(tokens, 1), m: l.metrics.of(t.Name)}
+	p := &permit{l: l, m: l.metrics.of(t.Name)}
+	p.expect(0, tokens, t.cachedWeight(""))
+	p.expect(1, tokens, t.cachedWeight(name))
 	if !whole.None() {
 		p.keys[0] = t.Name
 	}
@@ -80,19 +87,25 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others fun
 // overall limits, whatever they would say now. The permit must be closed also after a refusal. No other
 // goroutine may use it meanwhile.
 func (l *Limiter) Move(ctx context.Context, p Permit, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
+	return l.Book(ctx, p, t, model, others, Tokens{Total: tokens})
+}
+
+// Book is Move for a request of which some tokens are expected to be cached.
+func (l *Limiter) Book(ctx context.Context, p Permit, t *Tenant, model string, others func(model string) []string, tokens Tokens) (Permit, *Refusal) {
 	if p.permit == nil {
-		return l.Admit(ctx, t, model, others, tokens)
+		return l.admit(ctx, t, model, others, tokens)
 	}
 	if p.keys[1] != "" {
-		l.quotas.Cancel(p.keys[1], p.tokens)
+		l.quotas.Cancel(p.keys[1], p.tokens[1])
 		p.keys[1] = ""
 	}
-	part := t.limitsOf(model, others)
+	name, part := t.limitsOf(model, others)
 	if part.None() {
 		return p, nil
 	}
 	key := l.key(t.Name, model)
-	if v := l.quotas.Acquire(ctx, key, part, p.tokens); !v.OK {
+	p.expect(1, tokens, t.cachedWeight(name))
+	if v := l.quotas.Acquire(ctx, key, part, p.tokens[1]); !v.OK {
 		l.metrics.decided(p.m, v)
 		return p, &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String()}
 	}
@@ -101,17 +114,17 @@ func (l *Limiter) Move(ctx context.Context, p Permit, t *Tenant, model string, o
 }
 
 // limitsOf returns the limits under the model's canonical name, or else under its first alias that
-// has any.
-func (t *Tenant) limitsOf(model string, others func(model string) []string) Limits {
+// has any, with that name.
+func (t *Tenant) limitsOf(model string, others func(model string) []string) (string, Limits) {
 	if limits, ok := t.PerModel[model]; ok || others == nil || len(t.PerModel) == 0 {
-		return limits
+		return model, limits
 	}
 	for _, name := range others(model) {
 		if limits, ok := t.PerModel[name]; ok {
-			return limits
+			return name, limits
 		}
 	}
-	return Limits{}
+	return "", Limits{}
 }
 
 // key returns the key of a tenant's model. Names of tenants have no line breaks, so that no
@@ -144,13 +157,20 @@ func wholeSeconds(d time.Duration) time.Duration {
 type Permit struct{ *permit }
 
 type permit struct {
-	l    *Limiter
-	m    *tenantMetrics
-	keys [2]string // "": no limits of that kind
+	l       *Limiter
+	m       *tenantMetrics
+	keys    [2]string  // "": no limits of that kind
+	weights [2]float64 // of a cached token, for each key
 
 	mu     sync.Mutex
-	tokens int64 // that are booked
+	tokens [2]int64 // that are booked, for each key
 	closed atomic.Bool
+}
+
+// expect sets what is to be booked with the key i.
+func (p *permit) expect(i int, tokens Tokens, cachedWeight float64) {
+	p.weights[i] = cachedWeight
+	p.tokens[i] = max(tokens.weighted(cachedWeight), 1)
 }
 
 // acquire books with both keys or with none.
@@ -161,12 +181,12 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 		if key == "" {
 			continue
 		}
-		if v = p.l.quotas.Acquire(ctx, key, limits[i], p.tokens); !v.OK {
+		if v = p.l.quotas.Acquire(ctx, key, limits[i], p.tokens[i]); !v.OK {
 			if i == 0 {
 				return p.longerRefusal(ctx, v, limits[1])
 			}
 			if p.keys[0] != "" {
-				p.l.quotas.Cancel(p.keys[0], p.tokens)
+				p.l.quotas.Cancel(p.keys[0], p.tokens[0])
 			}
 			return v
 		}
@@ -193,18 +213,21 @@ func (p *permit) longerRefusal(ctx context.Context, whole quota.Verdict, limits 
 
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is
 // charged.
-func (p Permit) Settle(actual int64) {
+func (p Permit) Settle(actual int64) { p.SettleTokens(Tokens{Total: actual}) }
+
+// SettleTokens is Settle for a request of which some tokens were cached.
+func (p Permit) SettleTokens(used Tokens) {
 	if p.permit == nil {
 		return
 	}
-	actual = max(actual, 0)
+	actual := [...]int64{used.weighted(p.weights[0]), used.weighted(p.weights[1])}
 	p.mu.Lock()
-	more := actual - p.tokens
+	booked := p.tokens
 	p.tokens = actual
 	p.mu.Unlock()
-	for _, key := range p.keys {
-		if key != "" && more != 0 {
-			p.l.quotas.Settle(key, more)
+	for i, key := range p.keys {
+		if key != "" && actual[i] != booked[i] {
+			p.l.quotas.Settle(key, actual[i]-booked[i])
 		}
 	}
 }

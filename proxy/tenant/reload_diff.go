@@ -64,6 +64,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},
 		{"trusted", t.Trusted != was.Trusted},
 		{"limits", t.Limits != was.Limits},
+		{"cached_token_weight", !maps.Equal(t.CachedTokenWeights, was.CachedTokenWeights)},
 		{"per_model", !maps.Equal(t.PerModel, was.PerModel)},
 	} {
 		if f.differs {

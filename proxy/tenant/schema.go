@@ -48,7 +48,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"weight":           r.number(&t.Weight, minWeight, maxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
 		"trusted":          r.boolean(&t.Trusted),
-		"limits":           func(n document.Value, p position) { t.Limits = r.limits(n, p) },
+		"limits":           func(n document.Value, p position) { t.Limits = r.limits(t, "", n, p) },
 		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },
 	}
 	if !anonymous {

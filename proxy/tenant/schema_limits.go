@@ -9,18 +9,23 @@ import (
 	"kvca/proxy/document"
 )
 
-// limits reads limits. It refuses zero, which means "unlimited" in Limits but reads as "nothing
+// limits reads those of a model, or under "" those of the tenant. It refuses zero, which means "unlimited" in Limits but reads as "nothing
 // allowed".
-func (r *parsedFile) limits(n document.Value, p position) Limits {
+func (r *parsedFile) limits(t *Tenant, model string, n document.Value, p position) Limits {
 	var l Limits
 	before := r.faultCount()
 	var burst position
+	weight := -1.0
 	r.mapping(n, p, map[string]decodeFunc{
 		"requests_per_second": r.rate(&l.Requests),
 		"tokens_per_second":   r.rate(&l.Tokens),
 		"concurrent":          r.integer(&l.Concurrent, 1, maxConcurrent),
 		"burst":               noting(&burst, r.duration(&l.Burst, minBurst, maxBurst)),
+		"cached_token_weight": r.number(&weight, 0, 1),
 	})
+	if weight >= 0 {
+		t.setCachedWeight(model, weight)
+	}
 	rated := l.Requests > 0 || l.Tokens > 0
 	if burst.path != "" && !rated && r.faultCount() == before {
 		r.fault(burst, "has no rate to apply to: want it beside requests_per_second or tokens_per_second")
@@ -52,7 +57,7 @@ func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
 			r.fault(p, "more than %d models: want fewer", maxModels)
 			return
 		}
-		t.PerModel[model] = r.limits(n, p)
+		t.PerModel[model] = r.limits(t, model, n, p)
 	})
 }
 

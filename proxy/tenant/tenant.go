@@ -42,6 +42,10 @@ type Tenant struct {
 	// beside those of the whole.
 	PerModel map[string]Limits
 
+	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name "", and in
+	// PerModel under its names. A model without one has the tenant's, and the default is 1.
+	CachedTokenWeights map[string]float64
+
 	// Trusted is whether its requests may hold fields that steer the engine.
 	Trusted bool
 }

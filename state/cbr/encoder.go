@@ -20,6 +20,10 @@ const (
 // Encoder reads requests. It is made to be kept and used again, by one goroutine
 // at a time; the zero value is ready.
 type Encoder struct {
+	// CacheName returns the name that stands for a resolved model in the CBR, so that several names can share a
+	// cache. With nil it is the model's own.
+	CacheName func(model string) string
+
 	body  []byte
 	pos   int // in body, where reading stands
 	depth int // of the arrays and objects around pos

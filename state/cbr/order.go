@@ -93,10 +93,14 @@ func (e *Encoder) write(w io.Writer, req *Request, f *schemaObject, rules *Rules
 	out := paddingWriter{w: w, media: e.media}
 	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
 	out.write(e.swap)
-	l := e.writeConfiguration(&out, req, f, rules)
+	model := req.Model
+	if e.CacheName != nil {
+		model = e.CacheName(model)
+	}
+	l := e.writeConfiguration(&out, model, f, rules)
 	order := ToolsFirst
 	if l.tools != nil { // else both orders give the same bytes
-		order = e.orderOf(req.Model, rules)
+		order = e.orderOf(model, rules)
 	}
 	e.keepOutline(f, &l, order)
 	if order == SystemFirst {
@@ -126,7 +130,7 @@ func (e *Encoder) toolsOffset(l *layout) int {
 
 // writeConfiguration writes the members that stand before all else, and returns those
 // that have a place of their own.
-func (e *Encoder) writeConfiguration(out *paddingWriter, req *Request, f *schemaObject, rules *Rules) (l layout) {
+func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schemaObject, rules *Rules) (l layout) {
 	for _, m := range e.members[f.base:] {
 		name, value, encoded := e.keyOf(m), e.valueOf(m), e.out[m.key:m.end]
 		if value[0] == tagPrompt {
@@ -135,7 +139,7 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, req *Request, f *schema
 		}
 		if string(name) == "model" {
 			e.swap = append(append(e.swap[:0], "model"...), tagString)
-			e.swap = append(append(e.swap, req.Model...), tagEnd)
+			e.swap = append(append(e.swap, model...), tagEnd)
 			out.writePlain(e.swap)
 			continue
 		}

@@ -17,6 +17,8 @@ type Request struct {
 	// Stream asks for a streamed answer, IncludeUsage for a count of tokens at the
 	// end of it.
 	Stream, IncludeUsage bool
+	// HasStreamOptions says that the body has the member stream_options, whatever its value.
+	HasStreamOptions bool
 	// StreamOff says that stream is false, not merely absent. Ollama's API streams otherwise.
 	StreamOff bool
 	// Background asks for a response that the engine goes on with after it has answered.
@@ -66,6 +68,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		case "background":
 			req.Background = e.endpoint == Responses && value[0] == tagTrue
 		case "stream_options":
+			req.HasStreamOptions = true
 			usage := field(value, "include_usage")
 			req.IncludeUsage = len(usage) > 0 && usage[0] == tagTrue
 		case "request_id":

@@ -33,6 +33,9 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 	lines := make([]string, len(tenants))
 	for i, t := range tenants {
 		lines[i] = fmt.Sprintln(t.Name, t.Models, t.Class, t.Priority, t.Weight, t.ReservedPercent, t.Trusted, t.Limits, t.PerModel)
+		if len(t.CachedTokenWeights) > 0 { // without any, the digest is that of releases up to 0.6.0
+			lines[i] += fmt.Sprintln(t.CachedTokenWeights)
+		}
 	}
 	slices.Sort(lines)
 	sum := sha256.Sum256([]byte(strings.Join(lines, "")))

@@ -6,6 +6,7 @@ const maxAliases = 64
 // Spellings has the names that engines accept beside those that they list. The zero value is empty.
 // Several goroutines may read it once it changes no more.
 type Spellings struct {
+	ServedNames
 	listed       map[spelling]string
 	defaultModel string
 }
