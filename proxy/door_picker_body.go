@@ -23,7 +23,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	if o.Cause == backend.NoSuchRank && t.Grant.NamedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
-	a := answer.NewReader(o.Response, t.Call.Client.Endpoint.API().At(o.Source), nil)
+	a := answer.NewReader(o.Response, t.AnswerAPI(), nil)
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
 	t.Call.Record.Status, d.started = o.Status(), true

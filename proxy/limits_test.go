@@ -223,10 +223,6 @@ func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 }
 
 func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
-	withLimiter := with(func(c *rigConfig) {
-		began := time.Now()
-		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Since(began) }), nil)
-	})
 	for _, c := range []struct{ tokens, first, later int }{{4000, 24, 1}, {20, 24, 24}} {
 		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *virtualFleet) {
 			usage := fmt.Sprintf(`{"usage":{"prompt_tokens":10,"completion_tokens":%d}}`, c.tokens)
@@ -240,6 +236,6 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 				}
 				time.Sleep(100 * time.Second) // the debt of the first round is paid
 			}
-		}, withLimiter, withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
+		}, with(withLocalLimiter), withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
 	}
 }

@@ -301,7 +301,7 @@ func TestStreamThatFlowsIsProgress(t *testing.T) {
 			}
 			io.WriteString(w, api.ending)
 		})
-		f.want(f.ask(api.path, api.body("hi")), 200, api.ending)
+		f.want(f.ask(api.path, api.body("hi")), 200, "[DONE]")
 		if n := s.canaries.Load(); n > 0 {
 			f.Errorf("%d canaries", n)
 		}
@@ -369,7 +369,7 @@ func TestPausedEngineKeepsItsRequests(t *testing.T) {
 			time.Sleep(5 * time.Minute)
 			f.wantReason(reason)
 			s.pause(false)
-			f.want(<-begun, 200, api.ending)
+			f.want(<-begun, 200, "[DONE]")
 			f.want(<-waiting, 200, "fine")
 			time.Sleep(5 * time.Second)
 			f.wantReason("")

@@ -135,7 +135,7 @@ func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
 				}
 				for seed := range 3 {
 					path, body := sglangRequest(name, seed)
-					if text := g.expect(want, path, body); text != refusal.Body {
+					if text := g.expect(want, path, body); text != eventWithoutChoices.ReplaceAllString(refusal.Body, "") {
 						t.Fatalf("the client got %s", text)
 					}
 				}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -157,10 +158,15 @@ func kinds(calls []*engineCall) string {
 	return strings.Join(list, " ")
 }
 
-// wroteIt reports whether the text is what an engine answered to anything but a prefill leg.
+// wroteIt reports whether the text is what an engine answered to anything but a prefill leg, with or without
+// its event of usage.
 func wroteIt(calls []*engineCall, text string) bool {
-	return slices.ContainsFunc(calls, func(c *engineCall) bool { return c.kind() != "P" && c.wrote.String() == text })
+	return slices.ContainsFunc(calls, func(c *engineCall) bool {
+		return c.kind() != "P" && (c.wrote.String() == text || eventWithoutChoices.ReplaceAllString(c.wrote.String(), "") == text)
+	})
 }
+
+var eventWithoutChoices = regexp.MustCompile(`data: .*"choices":\[\].*\n\n`)
 
 func splitChat(seed int, stream bool) string {
 	return withMembers(chat(long(seed, 3000)), fmt.Sprintf(`"max_tokens":6,"stream":%t`, stream))

@@ -50,7 +50,7 @@ var mayImportInRoom = map[string][]string{
 	"proxy/picker":             {"proxy/internal/dataplane", "proxy/internal/panics"},
 	"proxy/internal/dataplane": {},
 	"proxy/kvlookup":           {"proxy/backend", "proxy/engine/tokens"},
-	"proxy/dashboard":          {"proxy/observe", "proxy/timing"},
+	"proxy/dashboard":          {"proxy/observe", "proxy/timing", "proxy/internal/accounting"},
 	"proxy/observe":            {},
 	"proxy/observe/accesslog":  {"proxy/observe"},
 	"proxy/observe/trace":      {"proxy/observe", "proxy/document", "proxy/filewatch", "proxy/timing"},

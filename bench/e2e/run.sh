@@ -260,6 +260,9 @@ part_b() {
     --engine "a=http://127.0.0.1:$a" --engine "b=http://127.0.0.1:$b" --pid-file "$work/a.pid" --log "$work/a2.log" \
     --restart env "EVENTS=$ae,$ar" "${vllm[@]}" "$a"
   leave gateway-b "$report"
+  checks 330 "$here/.venv/bin/python" "$here/usage.py" --kvca "$kvca" --work "$work" --report "$work/part-b-usage.md" \
+    --engine "http://127.0.0.1:$b"
+  tail -n +3 "$work/part-b-usage.md" >>"$report" || failed=1
   checks 330 "$here/.venv/bin/python" "$here/stalls.py" --kvca "$kvca" --work "$work" --report "$work/part-b-stalls.md" \
     --engine "a=http://127.0.0.1:$a" --engine "b=http://127.0.0.1:$b"
   tail -n +3 "$work/part-b-stalls.md" >>"$report" || failed=1

@@ -99,7 +99,7 @@ func (e *edit) member(r *Rules) (action, bool) {
 // the comma behind it, or, of the last one, the comma before it.
 func (e *edit) drop(start int, more bool) {
 	if e.out == nil {
-		e.out = make([]byte, 0, len(e.body)+64)
+		e.out = make([]byte, 0, len(e.body)+256) // room for members that are set, here or by the caller
 	}
 	if start > e.from { // the first, or one that follows a kept one
 		e.out = append(e.out, e.body[e.from:start]...)
@@ -122,7 +122,7 @@ func (e *edit) finish(set []Member) []byte {
 		for _, m := range set {
 			size += len(m.Name) + len(m.Value) + len(`,"":""`)
 		}
-		e.out = make([]byte, 0, len(e.body)+size+16) // a little for what is escaped
+		e.out = make([]byte, 0, len(e.body)+size+64) // a little for what is escaped, or added by the caller
 	}
 	out := append(e.out, e.body[e.from:e.end]...)
 	for i, m := range set {

@@ -67,9 +67,9 @@ func (d *decisionRing) add(r *observe.Record) {
 		RequestID: strings.Clone(r.ID), // it may be a part of the request's header
 		Status:    r.Status, Code: r.Code, Attempts: r.Attempts, Streamed: r.Streamed, BodyBytes: r.BodyBytes,
 		TTFT: milliseconds(r.FirstByte), Duration: milliseconds(r.Duration), Gateway: milliseconds(r.Gateway), Queued: milliseconds(r.Queued),
-		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens,
-		Decision: *r.Decision,
+		CachedTokens: r.CachedTokens, Decision: *r.Decision,
 	}
+	k.PromptTokens, k.OutputTokens = r.ReportedTokens()
 	k.Decision.Candidates = keepCandidates(room, r.Decision)
 	k.Listed = len(k.Decision.Candidates)
 	k.LeftOut = len(r.Decision.Candidates) - k.Listed

@@ -55,8 +55,11 @@ type Record struct {
 	Split string
 	// Prefill is how long a successful prefill leg took, 0 without one.
 	Prefill time.Duration
-	// Token counts are the engine's, -1 if not reported.
+	// These token counts are the request's one usage, over all its prompts and choices, also if it was cut off. Each
+	// is -1 if it is unknown, or if no engine has worked for the request. CachedTokens is a part of PromptTokens.
 	PromptTokens, CachedTokens, OutputTokens int64
+	// A count is the engine's unless it is marked here as the gateway's estimate.
+	PromptEstimated, OutputEstimated bool
 	// Streamed is whether the answer was a stream of events.
 	Streamed bool
 	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
@@ -67,10 +70,25 @@ type Record struct {
 	// Decision is how it was routed, nil where no backend was chosen. It has no
 	// candidates unless details were asked for.
 	Decision *router.Decision
-	// Chunks counts the pieces of a stream, of about a token each.
+	// Chunks counts the pieces of a stream.
 	Chunks int64
 	// Prompt is nil unless prompts were asked for, and engines cache this one.
 	Prompt *Prompt
+}
+
+// Tokens is the sum of the prompt and the output, estimates included.
+func (r *Record) Tokens() int64 { return max(r.PromptTokens, 0) + max(r.OutputTokens, 0) }
+
+// ReportedTokens returns the counts that are the engine's own, and -1 for any other.
+func (r *Record) ReportedTokens() (prompt, output int64) {
+	prompt, output = r.PromptTokens, r.OutputTokens
+	if r.PromptEstimated {
+		prompt = -1
+	}
+	if r.OutputEstimated {
+		output = -1
+	}
+	return prompt, output
 }
 
 // Observer receives each finished request on that request's goroutine. It must not block.

@@ -45,6 +45,7 @@ type Encoder struct {
 
 	endpoint   Endpoint
 	modelSpan  [2]int
+	hasOptions bool              // the body has stream_options; members lacks one that is null
 	lastModel  string            // of the request before, which often has the same
 	cutsPrompt bool              // the engine cuts the prompt to leave room for the answer
 	ends       ends              // of the last prompt read
@@ -94,7 +95,7 @@ func (e *Encoder) Encode(ep Endpoint, body []byte, resolve Resolve, w io.Writer)
 	if !ok {
 		return Request{}, e.err
 	}
-	req := Request{Endpoint: e.endpoint, ModelSpan: e.modelSpan}
+	req := Request{Endpoint: e.endpoint, ModelSpan: e.modelSpan, HasStreamOptions: e.hasOptions}
 	e.describe(&req, &f)
 	rules, err := e.resolve(&req, &f, resolve)
 	if err != nil {
@@ -116,6 +117,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	e.beginEnds()
 	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
+	e.hasOptions = false
 	e.turn = turnState{}
 	e.references, e.prompts = false, 0
 	if !e.fits(len(body)) {
@@ -200,6 +202,9 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 		ok := e.fixedValue()
 		e.modelSpan = [2]int{start, e.pos}
 		return ok
+	case string(name) == "stream_options":
+		e.hasOptions = true
+		return e.fixedValue()
 	case e.endpoint == Other:
 		return e.fixedValue()
 	case string(name) == endpoints[e.endpoint].prompt:

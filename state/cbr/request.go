@@ -68,7 +68,6 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		case "background":
 			req.Background = e.endpoint == Responses && value[0] == tagTrue
 		case "stream_options":
-			req.HasStreamOptions = true
 			usage := field(value, "include_usage")
 			req.IncludeUsage = len(usage) > 0 && usage[0] == tagTrue
 		case "request_id":

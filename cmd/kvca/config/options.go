@@ -175,6 +175,8 @@ func (s *Settings) requestOptions() []*Option {
 			duration(&s.Proxy.SocketIdle, time.Second, day).withDefault("10m").reloadable(),
 		newOption("debug-headers", "add X-KVCA-* headers with the routing decision to answers").
 			toggle(&s.Proxy.DebugHeaders).reloadable(),
+		newOption("keep-stream-options", "don't add stream_options.include_usage to streamed requests; their tokens are then estimated").
+			toggle(&s.Proxy.KeepStreamOptions).reloadable(),
 	}
 }
 

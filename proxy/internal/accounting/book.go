@@ -40,9 +40,7 @@ type Pair struct{ Tenant, Model string }
 // Request is a request that has ended.
 type Request struct {
 	*observe.Record
-	// Charged is the tokens that count toward its tenant's limits: the engine's count, or else an estimate.
-	Charged int64
-	// Computes says that it asked for work. The answer to any other request may repeat an earlier one's counts.
+	// Computes says that it asked for work.
 	Computes bool
 }
 
@@ -86,7 +84,7 @@ func (b *Book) Count(r Request) {
 			pair.Tenant = Others
 		}
 	}
-	b.charged[pair.Tenant] += r.Charged
+	b.charged[pair.Tenant] += r.Tokens()
 	a := b.accountOf(pair)
 	a.add(&counts)
 	a.used = ended

@@ -16,7 +16,7 @@ import (
 
 // answered is a stream with 1,000 prompt tokens, of which 600 were cached, and 50 output tokens.
 func answered(tenant, model string, firstToken time.Duration) Request {
-	return Request{Charged: 1050, Computes: true, Record: &observe.Record{
+	return Request{Computes: true, Record: &observe.Record{
 		Tenant: tenant, Model: model, Began: time.Now(), Status: 200, Attempts: 1, End: observe.EndWhole,
 		Streamed: true, FirstByte: firstToken, PromptTokens: 1000, CachedTokens: 600, OutputTokens: 50,
 	}}
@@ -88,10 +88,12 @@ func TestTokensAreReportedOrEstimatedAndCountedOnce(t *testing.T) {
 	b := NewBook()
 	b.Count(answered("a", "m", time.Second))
 	silent := answered("a", "m", time.Second)
-	silent.PromptTokens, silent.Charged = -1, 70
+	silent.PromptTokens = 20
+	silent.PromptEstimated, silent.OutputEstimated = true, true
 	b.Count(silent)
 	stored := answered("a", "m", time.Second)
-	stored.Computes, stored.Charged = false, 0
+	stored.Computes = false
+	stored.PromptTokens, stored.CachedTokens, stored.OutputTokens = -1, -1, -1
 	b.Count(stored)
 	values, _ := scrape(t, b)
 	wantValues(t, values, map[string]float64{

@@ -16,7 +16,7 @@ const (
 	PromptTokens
 	CachedTokens // a part of PromptTokens
 	OutputTokens
-	EstimatedTokens // prompt and output of the answers whose engine reported none
+	EstimatedTokens // prompts and outputs that no engine has counted
 	CacheReports    // answers that said how much was cached
 
 	counters
@@ -44,17 +44,13 @@ func (c *Counts) requests() (n int64) {
 
 func (r Request) counts() (c Counts) {
 	c[ResultOf(r.Record)] = 1
-	switch {
-	case !r.Computes:
-	case r.PromptTokens < 0:
-		c[EstimatedTokens] = r.Charged
-	default:
-		c[PromptTokens] = r.PromptTokens
-		c[CachedTokens] = max(r.CachedTokens, 0)
-		c[OutputTokens] = max(r.OutputTokens, 0)
-		if r.CachedTokens >= 0 {
-			c[CacheReports] = 1
-		}
+	prompt, output := r.ReportedTokens()
+	c[PromptTokens] = max(prompt, 0)
+	c[OutputTokens] = max(output, 0)
+	c[EstimatedTokens] = r.Tokens() - c[PromptTokens] - c[OutputTokens]
+	if prompt > 0 && r.CachedTokens >= 0 {
+		c[CachedTokens] = r.CachedTokens
+		c[CacheReports] = 1
 	}
 	return c
 }

@@ -59,7 +59,7 @@ func (b *Book) tenantCollector(expected Expected) prometheus.Collector {
 	type row = keyed[string, tenantRow]
 	table := collect.Rows(func() []row { return sortedRows(b.tenantRows(expected.Tenants()), cmp.Compare) }, func(r row) []string { return []string{r.key} }, "tenant")
 	table.Counter("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.",
-		func(r row) float64 { return collect.If(r.key != NoTenant, float64(r.value.charged)) })
+		func(r row) float64 { return float64(r.value.charged) })
 	table.Gauge("kvca_tenant_in_flight", "Requests of the tenant that are under way through this node.",
 		func(r row) float64 { return collect.If(r.key != NoTenant, float64(r.value.InFlight)) })
 	table.Gauge("kvca_tenant_waiting", "Requests of the tenant that wait in this node, for a slot or under --session-wait.",
@@ -112,7 +112,7 @@ func (b *Book) countsCollector(expected Expected) prometheus.Collector {
 	tokens("kvca_tenant_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", CachedTokens)
 	tokens("kvca_tenant_output_tokens_total", "Generated tokens, as engines reported them.", OutputTokens)
 	tokens("kvca_tenant_estimated_tokens_total",
-		"Estimated prompt and output tokens of answers without the engine's counts: streams without include_usage, and those that were cut off.", EstimatedTokens)
+		"Estimated prompt and output tokens that no engine has counted, as of answers that were cut off.", EstimatedTokens)
 	return table
 }
 

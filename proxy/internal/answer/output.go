@@ -21,6 +21,7 @@ const (
 // stream differ in little but their text, so most are measured by their length alone.
 type outputEstimate struct {
 	events, textBytes int64 // of the events with text
+	counted           int64 // those events up to the engine's latest usage
 
 	length, text int // of the last event that was read
 	unread       int // events since
@@ -43,19 +44,20 @@ func (o *outputEstimate) add(data []byte, style apierror.Style) {
 	}
 }
 
-// OutputTokens returns the length of an answer that has ended, for each of the choices that were asked
-// for. It estimates what the engine has not counted, and returns 0 if it can't.
-func (w *Scanner) OutputTokens(choices int64) int64 {
-	choices = max(choices, 1)
-	u, _ := w.Usage()
+// OutputTokens returns what an answer that has ended has generated, over all its choices. That is the engine's count,
+// unless there is none or the stream has broken off behind it. It is then estimated from the text, with at least a
+// token for each event.
+func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
+	u, hasUsage := w.Usage()
+	estimate := max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
+	isCurrent := w.Native || w.output.counted == w.output.events || w.complete && !w.Failed
 	switch {
-	case u.Completion > 0 && w.Native: // each choice has its own count
-		return u.Completion
-	case u.Completion > 0:
-		return divideUp(u.Completion, choices)
+	case u.Completion > 0 && isCurrent, hasUsage && (estimate == 0 || !w.Events):
+		return u.Completion, false
+	case estimate == 0 && w.begun: // token ids, or an unknown API
+		return w.Chunks, true
 	}
-	tokens := max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
-	return divideUp(tokens, choices)
+	return max(u.Completion, estimate), estimate > 0
 }
 
 func divideUp(a, b int64) int64 { return (a + b - 1) / b }

@@ -66,8 +66,8 @@ func TestOutputTokensAreReportedOrEstimated(t *testing.T) {
 				w.Feed(piece)
 			}
 			w.End()
-			if got := w.OutputTokens(c.choices); got != c.want {
-				t.Errorf("%s, in pieces of %d bytes: %d tokens, want %d", name, pieceBytes, got, c.want)
+			if got, _ := w.OutputTokens(); got != c.want*max(c.choices, 1) {
+				t.Errorf("%s, in pieces of %d bytes: %d tokens, want %d for each choice", name, pieceBytes, got, c.want)
 			}
 		}
 	}

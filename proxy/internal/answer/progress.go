@@ -23,6 +23,8 @@ type API struct {
 	HasText bool
 	// PromptOnly says that answers are one JSON value computed from the prompt, such as embeddings.
 	PromptOnly bool
+	// HidesUsage says that the gateway has asked for a stream's usage, so a Reader keeps that event from the client.
+	HidesUsage bool
 	// Signs are those of the engine that answers.
 	Signs dialect.Signs
 }
@@ -40,6 +42,7 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
 	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
 	w.signs = api.Signs
+	w.hidesUsage = api.HidesUsage
 	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
 	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))

@@ -105,6 +105,9 @@ func (a *Reader) Take() []byte {
 	end := max(len(a.buf)-a.withheldBytes(), a.taken)
 	piece := a.buf[a.taken:end]
 	a.taken = end
+	if a.filter.active {
+		return a.filter.apply(piece)
+	}
 	return piece
 }
 

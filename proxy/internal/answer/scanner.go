@@ -34,6 +34,8 @@ type Scanner struct {
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
 	hasText     bool // see API.HasText
+	hidesUsage  bool // see API.HidesUsage
+	filter      usageFilter
 	// WantsStatus makes it read the status of a response that is not streamed.
 	WantsStatus bool
 	// OnResponseID is called with the id of a stored response; may be nil.
@@ -52,7 +54,7 @@ type Scanner struct {
 	Aborted     bool          // the engine has ended the answer early, in good form
 	sawLast     bool          // the last event of a stream went by
 	cutInEvent  bool          // the stream has ended inside an event
-	Chunks      int64         // pieces of a stream so far, of about a token each
+	Chunks      int64         // pieces of a stream so far
 
 	isMessage, hasStopReason bool // see scanBody
 

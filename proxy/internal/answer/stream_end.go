@@ -9,8 +9,9 @@ import (
 // streamEnd tells a whole stream from one that stops short. HTTP can't: a proxy in front of an engine
 // may end the body properly when the engine dies.
 type streamEnd struct {
-	complete    bool   // the stream may end here
-	openChoices uint64 // a bit for each of the first 64 choices that has begun and has no finish_reason
+	complete     bool   // the stream may end here
+	hadNoChoices bool   // a chunk without choices went by, as the one with the usage is
+	openChoices  uint64 // a bit for each of the first 64 choices that has begun and has no finish_reason
 }
 
 // lastEvents are the types of the events that end a stream of messages or responses.
@@ -27,6 +28,7 @@ var nativeContinues = [...]struct{ member, value string }{
 func (s *streamEnd) scanChoice(data []byte) (reason []byte) {
 	choices := valueOf(data, `hoices"`) // this runs for every token: it starts at a rare byte, and no search below starts before it
 	if bytes.HasPrefix(choices, []byte("[]")) {
+		s.hadNoChoices = true
 		return nil
 	}
 	if choices == nil {

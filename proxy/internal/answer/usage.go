@@ -30,27 +30,35 @@ func (u *Usage) merge(v Usage) {
 // scanUsage reads the counts in the data of one event.
 func (w *Scanner) scanUsage(b []byte) {
 	if w.Native {
-		w.nativeUsage.read(b)
+		w.nativeUsage.readEvent(b, w.complete)
 		return
 	}
 	w.readTimings(b)
-	switch {
-	case !hasTokenCounts(b):
-	case w.style == apierror.OpenAI:
-		w.usageText = append(w.usageText[:0], b...) // the last one says most
-	default:
+	if !hasTokenCounts(b) {
+		return
+	}
+	w.output.counted = w.output.events
+	if w.style != apierror.OpenAI {
 		w.mergeUsage(ParseUsage(b))
+		return
+	}
+	w.usageText = append(w.usageText[:0], b...)       // the last one says most
+	if w.hidesUsage && (w.hadNoChoices || w.Failed) { // behind an error, choices are not scanned
+		w.filter.active = true
 	}
 }
 
 // feedUsage reads the counts in the next piece of an unstreamed answer or of an overlong event.
 func (w *Scanner) feedUsage(b []byte) {
-	if w.Native {
+	switch {
+	case !w.Native:
+		w.scan.feed(b)
+		w.readTimings(b)
+	case w.Events:
 		w.nativeUsage.feed(b)
-		return
+	default:
+		w.nativeUsage.feedBody(b)
 	}
-	w.scan.feed(b)
-	w.readTimings(b)
 }
 
 // readTimings reads llama.cpp's timings where only the engine can have written them. Answers of the other APIs repeat a

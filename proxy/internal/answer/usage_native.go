@@ -11,8 +11,8 @@ type nativeField int
 
 const (
 	promptField nativeField = iota
-	cachedField
 	outputField
+	cachedField
 	computedField
 	prefillMillisField
 	prefillNanosField
@@ -22,7 +22,7 @@ const (
 // nativeKeys are their names in SGLang, Ollama and llama.cpp.
 var nativeKeys = [nativeFields][]string{
 	promptField:        {`"prompt_tokens"`, `"prompt_eval_count"`, `"tokens_evaluated"`},
-	cachedField:        {`"cached_tokens"`, `"cache_n"`},
+	cachedField:        {`"cached_tokens"`, `"cache_n"`, `"prompt_eval_cached_count"`},
 	outputField:        {`"completion_tokens"`, `"eval_count"`, `"tokens_predicted"`, `"predicted_n"`},
 	computedField:      {`"prompt_n"`},
 	prefillMillisField: {`"prompt_ms"`},
@@ -36,11 +36,17 @@ const (
 	maxNativeValue = 1e12
 )
 
-// nativeUsage collects these numbers, wherever they stand in an answer. The last of each counts.
-type nativeUsage struct {
+// nativeNumbers are those of one answer.
+type nativeNumbers struct {
 	values [nativeFields]float64
 	seen   [nativeFields]bool
-	edge   []byte // the end of what was fed, in which a member may have begun
+}
+
+// nativeUsage collects these numbers, wherever they stand in an answer. The last of each counts.
+type nativeUsage struct {
+	nativeNumbers
+	batch batchUsage
+	edge  []byte // the end of what was fed, in which a member may have begun
 }
 
 // feed takes the next piece of a JSON text. It is not kept.
@@ -56,9 +62,12 @@ func (n *nativeUsage) feed(b []byte) {
 }
 
 // read takes the members that end within b.
-func (n *nativeUsage) read(b []byte) {
-	for field, keys := range nativeKeys {
-		for _, key := range keys {
+func (n *nativeNumbers) read(b []byte) { n.readFields(b, 0, nativeFields-1) }
+
+// readFields is read for the fields from first to last.
+func (n *nativeNumbers) readFields(b []byte, first, last nativeField) {
+	for field := first; field <= last; field++ {
+		for _, key := range nativeKeys[field] {
 			if value, ok := lastNumber(b, key); ok {
 				n.values[field] = value
 				n.seen[field] = true
@@ -99,8 +108,8 @@ func (n *nativeUsage) count(field nativeField) int64 {
 	return int64(n.values[field])
 }
 
-// usage returns the counts; the prompt is 0 where there was none.
-func (n *nativeUsage) usage() Usage {
+// current returns the counts of the answer that is being read; the prompt is 0 where there was none.
+func (n *nativeUsage) current() Usage {
 	prompt := n.count(promptField)
 	if prompt < 0 && n.seen[computedField] {
 		prompt = n.count(computedField) + max(n.count(cachedField), 0)

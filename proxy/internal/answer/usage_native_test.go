@@ -51,6 +51,7 @@ func TestEnginesUsageIsReadUnderItsOwnNames(t *testing.T) {
 		want   Usage
 	}{
 		"Ollama":       {`{"done":true,"prompt_eval_count":700,"eval_count":2}`, Usage{700, -1, 2}},
+		"newer Ollama": {`{"done":true,"prompt_eval_count":700,"prompt_eval_cached_count":600,"eval_count":2}`, Usage{700, 600, 2}},
 		"llama.cpp":    {`{"content":"x","stop":true,"tokens_evaluated":90,"tokens_predicted":7,"timings":{"cache_n":60,"prompt_n":30}}`, Usage{90, 60, 7}},
 		"SGLang":       {`{"text":"x","meta_info":{"prompt_tokens":90,"completion_tokens":7,"cached_tokens":64}}`, Usage{90, 64, 7}},
 		"TGI has none": {`{"generated_text":"x","details":{"generated_tokens":3}}`, Usage{0, -1, 0}},

@@ -62,8 +62,6 @@ const (
 )
 
 const (
-	// bytesPerToken stands in where an engine reports no tokens.
-	bytesPerToken = 4
 	// minExpectedTokens is the least match that every engine's blocks are small enough to hit.
 	minExpectedTokens = 512
 	// minLaterTokens is the least length of an answer whose time per token counts. Shorter ones come in one read.
@@ -116,13 +114,11 @@ type Request struct {
 	LostTokens int64
 }
 
-// promptTally counts the request for the backend that computed its prompt. reportsCached says that earlier
-// answers of that backend had a count of cached tokens: some engines leave out one that is 0.
-func (r *Request) promptTally(reportsCached bool) (t Tally) {
-	d, prompt, cached := r.Decision, r.promptTokens(), r.CachedTokens
+// promptTally counts the request for the backend that computed its prompt.
+func (r *Request) promptTally() (t Tally) {
+	d, prompt, cached := r.Decision, max(r.PromptTokens, 0), r.CachedTokens
 	expected := prompt * int64(d.MatchedBlocks) / int64(max(d.ChainBlocks, 1))
-	if r.PromptTokens > 0 && (cached >= 0 || reportsCached) {
-		cached = max(cached, 0)
+	if r.PromptTokens > 0 && cached >= 0 {
 		t[PromptTokens], t[CachedTokens] = prompt, cached
 		if expected >= minExpectedTokens {
 			t[ExpectedHits], t[ExpectedTokens] = 1, expected
@@ -147,11 +143,8 @@ func (r *Request) promptTally(reportsCached bool) (t Tally) {
 
 // answerTally counts the request for the backend that wrote its answer.
 func (r *Request) answerTally() (t Tally) {
-	output := r.OutputTokens
-	if output <= 0 {
-		output = r.Chunks
-	}
-	t[OutputTokens], t[ContextTokens] = output, output*r.promptTokens()
+	output := max(r.OutputTokens, 0)
+	t[OutputTokens], t[ContextTokens] = output, output*max(r.PromptTokens, 0)
 	if r.Answered {
 		t[Answers] = 1
 	}
@@ -166,13 +159,6 @@ func (r *Request) answerTally() (t Tally) {
 		t[DecodedAnswers], t[LaterTokenLogs] = 1, logOf(t[LaterTokenMicros]/t[LaterTokens])
 	}
 	return t
-}
-
-func (r *Request) promptTokens() int64 {
-	if r.PromptTokens > 0 {
-		return r.PromptTokens
-	}
-	return r.BodyBytes / bytesPerToken
 }
 
 // isTimed is false after a retry, whose times include those of another backend.

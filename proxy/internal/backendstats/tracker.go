@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/internal/trial"
 	"kvca/proxy/internal/upstream"
+	"kvca/proxy/observe"
 )
 
 const (
@@ -54,16 +55,20 @@ func NewTracker() *Tracker {
 
 func (t *Tracker) slice() int64 { return int64(time.Since(t.started) / sliceLength) }
 
+// ComputedOn returns the backend that has computed the prompt of a request with a decision.
+func ComputedOn(r *observe.Record) string {
+	if r.Prefill > 0 && r.Decision.Prefill != "" {
+		return r.Decision.Prefill
+	}
+	return r.Decision.Backend
+}
+
 // CountRequest counts a request for its backend. The prompt of a split request counts for its prefill engine.
 func (t *Tracker) CountRequest(r *Request) {
-	answer, computedOn := r.answerTally(), r.Decision.Backend
-	if r.Prefill > 0 && r.Decision.Prefill != "" {
-		computedOn = r.Decision.Prefill
-	}
+	answer, computedOn := r.answerTally(), ComputedOn(r.Record)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h := t.own[computedOn]
-	prompt := r.promptTally(h != nil && h.total[CachedTokens] > 0)
+	prompt := r.promptTally()
 	if computedOn != r.Decision.Backend {
 		prompt[Answers] = 1
 	}

@@ -44,19 +44,6 @@ func TestTheLastMinuteIsThatOfAllNodes(t *testing.T) {
 	}
 }
 
-func TestAMissingCountIsAMissOnlyOnAnEngineThatHasReportedOne(t *testing.T) {
-	tracker := NewTracker()
-	tracker.CountRequest(answer(-1, time.Millisecond))
-	if f := figuresOf(tracker, "a"); f.CachedShare != nil {
-		t.Errorf("a share of %v without a count", *f.CachedShare)
-	}
-	tracker.CountRequest(answer(800, time.Millisecond))
-	tracker.CountRequest(answer(-1, time.Millisecond))
-	if f := figuresOf(tracker, "a"); *f.CachedShare != 0.4 {
-		t.Errorf("a share of %v, want 0.4", *f.CachedShare)
-	}
-}
-
 func TestASplitRequestsPromptCountsForItsPrefillEngine(t *testing.T) {
 	tracker, r := NewTracker(), answer(500, 100*time.Millisecond)
 	r.Decision.Prefill = "p"

@@ -84,6 +84,9 @@ type Dialect struct {
 	// rankMembers has the paths at which it reads a member of the body instead.
 	rankMembers map[string]string
 
+	// usagePaths are where a stream has usage only if stream_options asks for it, and then in one further event.
+	usagePaths []string
+
 	// priority is where it reads no header for a request's priority.
 	priority bodyPriority
 
@@ -159,6 +162,9 @@ func Detect(cards []ModelCard, byMetrics *Dialect) *Dialect {
 func (d *Dialect) owns(c ModelCard) bool {
 	return d.owner != "" && c.OwnedBy == d.owner || d.ownsCard != nil && d.ownsCard(c)
 }
+
+// CountsIfAsked reports whether the engine is known to take stream_options.include_usage at a path, and to need it.
+func (d *Dialect) CountsIfAsked(path string) bool { return slices.Contains(d.usagePaths, path) }
 
 // MetricsPath returns where the engine has what ParseMetrics reads.
 func (d *Dialect) MetricsPath() string { return cmp.Or(d.metricsPath, "/metrics") }

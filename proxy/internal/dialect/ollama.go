@@ -28,6 +28,8 @@ var Ollama = &Dialect{
 
 	nameKey: ollamaNameKey,
 
+	usagePaths: []string{"/v1/chat/completions"},
+
 	signs: Signs{NeverAborts: true},
 	errors: errorWords{
 		badRequest: []string{"required for image input", "image: unknown format"},

@@ -67,6 +67,8 @@ var sglang = &Dialect{
 	fixCard:      nameSGLangAdapter,
 	DefaultModel: "default",
 
+	usagePaths: []string{"/v1/chat/completions", "/v1/completions"},
+
 	signs: Signs{RoleEndsPrefill: true, FailureReason: sglangInterrupted},
 	errors: errorWords{
 		// --max-queued-requests and SGLANG_REQ_WAITING_TIMEOUT

@@ -54,6 +54,8 @@ var vllm = &Dialect{
 		"/v1/chat/completions/batch", "/v1/systemone", "/inference/v1/generate",
 	}},
 
+	usagePaths: []string{"/v1/chat/completions", "/v1/completions"},
+
 	signs: Signs{RoleEndsPrefill: true},
 	errors: errorWords{
 		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens

@@ -4,6 +4,8 @@ import (
 	"net/http"
 
 	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/prompt"
+	"kvca/state/chain"
 )
 
 // NoteJobStatus passes on what an answer that has ended shows of a background response.
@@ -29,4 +31,29 @@ func (f *Reporter) NoteJobStatus(a *answer.Scanner) {
 // showsDeletion reports whether the engine has deleted a stored response, or does not know it.
 func showsDeletion(method string, status int) bool {
 	return status == http.StatusNotFound && method == http.MethodGet || status/100 == 2 && method == http.MethodDelete
+}
+
+// noteUncountedJob tells all nodes of a background response whose request has ended before any output.
+func (f *Reporter) noteUncountedJob(a *answer.Scanner) {
+	if f.Prompt.Parsed.Background && a.ResponseStatus() == answer.Running && !(a.Events && a.HadOutput()) {
+		f.Call.Env.Router.PutNote(jobNote(f.Call.Config.Key, "uncounted", a.ResponseID), f.Grant.Ticket.Backend)
+	}
+}
+
+// recordJobOutput counts the output of such a response for the first request that reads its end.
+func (f *Reporter) recordJobOutput(a *answer.Scanner) {
+	id, _ := f.Call.Client.ResponsePath()
+	if id == "" || a.ReportedOutputTokens() == 0 || a.ResponseStatus() == answer.Running {
+		return
+	}
+	notes, key := f.Call.Env.Router, f.Call.Config.Key
+	_, wasUncounted := notes.FindNote(jobNote(key, "uncounted", id))
+	if _, counted := notes.FindNote(jobNote(key, "counted", id)); wasUncounted && !counted {
+		notes.PutNote(jobNote(key, "counted", id), f.Grant.Ticket.Backend)
+		f.Call.Record.OutputTokens = a.ReportedOutputTokens()
+	}
+}
+
+func jobNote(key chain.Key, state, id string) uint64 {
+	return uint64(prompt.ResponseKey(key, state+" "+id))
 }

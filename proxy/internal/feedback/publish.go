@@ -31,7 +31,8 @@ func NewService(e *setup.Env, stats *backendstats.Tracker) *Service {
 func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	public := new(r.Record) // a copy, since observers may keep it
 	s.env.Metrics.CountRequest(public)
-	s.env.Accounts.Count(accounting.Request{Record: public, Charged: r.Charged, Computes: r.Work != router.WorkNone})
+	s.env.Metrics.CountUsage(public)
+	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != router.WorkNone})
 	s.countForBackend(r)
 	s.env.Turns.Ended(public, r.NamedTimeout)
 	if span != nil {

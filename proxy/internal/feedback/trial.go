@@ -50,11 +50,8 @@ func (s *Service) countForTrial(r *intake.Record) {
 	a.Writing, a.Load = end.Since(r.WritingSince)
 	if r.Work == router.WorkAnswer && !r.Background {
 		a.OutputTokens = r.OutputTokens
-		if a.OutputTokens < 0 && r.Streamed {
-			a.OutputTokens = r.Chunks
-		}
 	}
-	if r.PromptTokens > 0 && (r.CachedTokens >= 0 || s.backendStats.ReportsCached(r.Backend.ID)) {
+	if r.PromptTokens > 0 && r.CachedTokens >= 0 {
 		a.PromptTokens, a.CachedTokens = r.PromptTokens, r.CachedTokens
 	}
 	if r.Streamed && r.Attempts == 1 {

@@ -3,55 +3,67 @@ package feedback
 import (
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/observe"
 	"kvca/router"
 	"kvca/state/cbr"
 )
 
-// ChargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
-// estimate and a token for each event.
-func (f *Reporter) ChargeUsage(a *answer.Scanner) {
-	if u, reported := a.Usage(); reported {
-		f.Call.Record.Charged = u.Prompt + max(u.Completion, 0)
-	} else {
-		f.Call.Record.Charged = f.Prompt.EstimateTokens() + a.Chunks
+// RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
+func (f *Reporter) RecordUsage(a *answer.Scanner) {
+	r := &f.Call.Record
+	if f.Prompt.Request.Work == router.WorkNone { // a stored response repeats the counts of the request that made it
+		f.recordJobOutput(a)
+		return
 	}
-}
-
-// CountUsage passes the engine's token counts to the request's record and to metrics, if it has reported any.
-func (f *Reporter) CountUsage(a *answer.Scanner) (u answer.Usage, reported bool) {
-	if u, reported = a.Usage(); !reported {
-		return u, false
+	f.noteUncountedJob(a)
+	u, reported := a.Usage()
+	if tokens, estimated := a.OutputTokens(); tokens > 0 || reported {
+		r.OutputTokens, r.OutputEstimated = tokens, estimated
 	}
-	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
-		u.Cached = min(a.PrefillUsage.Cached, u.Prompt)
-	}
-	f.Call.Record.PromptTokens, f.Call.Record.CachedTokens, f.Call.Record.OutputTokens = u.Prompt, u.Cached, u.Completion
-	f.Call.Env.Metrics.CountUsage(f.Prompt.Parsed.Model, u)
-	return u, true
-}
-
-// LearnUsage is CountUsage for a whole answer, whose counts also teach the router and the KV index.
-func (f *Reporter) LearnUsage(o *attempt.Outcome) {
-	e, a := f.Call.Client.Endpoint, &o.Answer.Scanner
-	u, reported := f.CountUsage(a)
 	if !reported {
-		if e.Computes && e.CBR != cbr.Other {
-			f.Call.Env.Metrics.NoUsage.WithLabelValues(f.Prompt.Parsed.Model).Inc()
-		}
+		f.EstimatePrompt()
 		return
 	}
-	if !f.isMeasuredBy(a) || f.HasUnknownSource() {
+	r.PromptTokens, r.CachedTokens = u.Prompt, u.Cached
+	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
+		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
+	}
+	// Some engines leave out a count of 0. A stream that was cut off may just not have come to its count.
+	if r.CachedTokens < 0 && r.End == observe.EndWhole && !f.HasUnknownSource() && f.service.backendStats.ReportsCached(backendstats.ComputedOn(&r.Record)) {
+		r.CachedTokens = 0
+	}
+}
+
+// EstimatePrompt records the prompt of a request on which an engine has worked, and has not counted it.
+func (f *Reporter) EstimatePrompt() {
+	if r := &f.Call.Record; f.Prompt.Request.Work != router.WorkNone {
+		r.PromptTokens, r.PromptEstimated = f.Prompt.EstimateTokens(), true
+	}
+}
+
+// LearnUsage teaches the router and the KV index the recorded prompt of a whole answer, as far as the engine has counted it.
+func (f *Reporter) LearnUsage(o *attempt.Outcome) {
+	r, e, a := &f.Call.Record, f.Call.Client.Endpoint, &o.Answer.Scanner
+	if r.PromptEstimated && e.CBR != cbr.Other {
+		f.Call.Env.Metrics.NoUsage.WithLabelValues(f.Prompt.Parsed.Model).Inc()
+	}
+	if r.PromptEstimated || !f.isMeasuredBy(a) || f.HasUnknownSource() {
 		return
+	}
+	prompt, cached := r.PromptTokens/a.Answers(), r.CachedTokens/a.Answers()
+	if own, _ := a.Usage(); own.Cached < 0 { // a presumed miss must not shrink what is known of the cache
+		cached = -1
 	}
 	if o.DecodeLeg { // the cached tokens are not this engine's
-		f.Grant.Ticket.Observe(u.Prompt, -1)
+		f.Grant.Ticket.Observe(prompt, -1)
 		return
 	}
-	if !e.Native || u.Cached >= 0 { // Ollama may count only what it computed
-		f.Grant.Ticket.Observe(u.Prompt, u.Cached)
+	if !e.Native || cached >= 0 { // Ollama may count only what it computed
+		f.Grant.Ticket.Observe(prompt, cached)
 	}
 	f.Grant.Ticket.ObservePrefill(a.Prefill())
-	f.Grant.Query.Observe(f.Grant.Ticket, u.Prompt, u.Cached)
+	f.Grant.Query.Observe(f.Grant.Ticket, prompt, cached)
 }
 
 // isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
@@ -60,13 +72,14 @@ func (f *Reporter) isMeasuredBy(a *answer.Scanner) bool {
 	return f.Prompt.Request.Work != router.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
 }
 
-// LearnOutput tells the router and the limiter the length of a whole answer.
+// LearnOutput tells the router and the limiter the length of a whole answer, for each of its choices.
 func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	if f.Prompt.Request.Work != router.WorkAnswer || !f.isMeasuredBy(a) {
 		return
 	}
 	f.Call.Record.Empty = a.LacksText() && f.Prompt.Request.MaxOutputTokens != 1
-	if tokens := a.OutputTokens(f.Prompt.Parsed.Choices); tokens > 0 {
+	choices := max(f.Prompt.Parsed.Choices, a.Answers())
+	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Grant.Ticket.ObserveOutput(tokens)
 		if f.Prompt.HasPermit {
 			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)

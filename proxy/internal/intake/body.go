@@ -26,12 +26,21 @@ func bufferSize(n int) int {
 
 // getBuffer returns an empty buffer. size is a result of bufferSize.
 func getBuffer(size int) *[]byte {
-	if size <= maxPooledBuffer {
-		if b, ok := bodyBuffers[bits.Len(uint(size))].Get().(*[]byte); ok {
-			return b
-		}
+	if size > maxPooledBuffer {
+		return new(make([]byte, 0, size+len(usageMember)))
+	}
+	if b, ok := bodyBuffers[bits.Len(uint(size))].Get().(*[]byte); ok {
+		return b
 	}
 	return new(make([]byte, 0, size))
+}
+
+// uploadRoom returns how much of a buffer an upload may fill. A large buffer keeps a few bytes for AskForUsage.
+func uploadRoom(b []byte) int {
+	if cap(b) > maxPooledBuffer {
+		return cap(b) - len(usageMember)
+	}
+	return cap(b)
 }
 
 // OnBufferRelease gets each buffer that is given up. Tests overwrite it, so that a late read fails.
@@ -52,6 +61,7 @@ type Body struct {
 	// clientModel is the model's name as the client wrote it, if data has another one at modelSpan.
 	clientModel []byte
 	modelSpan   [2]int
+	usage       usageEdit
 
 	buf     *[]byte
 	Booked  int64 // bytes of the budget for data
@@ -145,7 +155,7 @@ func (u *Body) splice(span [2]int, text []byte) error {
 	if err := u.BookCopies(size); err != nil {
 		return err
 	}
-	edited := append(make([]byte, 0, size), u.Data[:span[0]]...)
+	edited := append(make([]byte, 0, size+len(usageMember)), u.Data[:span[0]]...)
 	edited = append(edited, text...)
 	return u.Replace(append(edited, u.Data[span[1]:]...))
 }
@@ -157,9 +167,12 @@ func (u *Body) ReplaceModel(span [2]int, name []byte) error {
 	return u.splice(span, name)
 }
 
-// RestoreModel undoes ReplaceModel, so that the body can be parsed for another model. The error is a 503.
+// RestoreModel undoes AskForUsage and ReplaceModel, so that the body can be parsed for another model. The error is a 503.
 func (u *Body) RestoreModel() error {
 	u.buf = nil // an attempt may still read it, so it must not return to the pool
+	if err := u.RestoreStreamOptions(); err != nil {
+		return err
+	}
 	name := u.clientModel
 	if name == nil {
 		return nil

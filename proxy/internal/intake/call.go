@@ -168,5 +168,5 @@ func (call *Call) Close() {
 	defer call.releaseBodyID()
 	defer call.ReleaseSocketSlot()
 	defer call.Caller.Permit.Close()
-	call.Caller.Permit.Settle(call.Record.Charged)
+	call.Caller.Permit.SettleTokens(call.Record.usedTokens())
 }

@@ -5,6 +5,7 @@ import (
 
 	"kvca/proxy/internal/trial"
 	"kvca/proxy/observe"
+	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
@@ -28,8 +29,15 @@ type Record struct {
 	WritingSince trial.LoadReading
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool
-	// Charged is the tokens that count toward the tenant's limits: 0 unless an engine has worked on the request.
-	Charged int64
+}
+
+// usedTokens is the usage for the tenant's limits. Where an engine does not say what was cached, the router's match stands in.
+func (r *Record) usedTokens() tenant.Tokens {
+	used := tenant.Tokens{Total: r.Tokens(), Cached: r.CachedTokens}
+	if d := r.Decision; used.Cached < 0 && d != nil && d.ChainBlocks > 0 {
+		used.Cached = r.PromptTokens * int64(d.MatchedBlocks) / int64(d.ChainBlocks)
+	}
+	return used
 }
 
 // completeRecord adds the duration, and what the call knows of its client.

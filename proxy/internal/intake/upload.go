@@ -86,10 +86,10 @@ func nextBufferBytes(arrived, size, limit int64) int64 {
 
 // fillBuffer reads until the buffer is full (nil) or the body has ended (io.EOF).
 func fillBuffer(buf *[]byte, body io.Reader, clock *uploadDeadline, size int64) error {
-	for len(*buf) < cap(*buf) {
+	for len(*buf) < uploadRoom(*buf) {
 		clock.arm()
 		b := *buf
-		n, err := body.Read(b[len(b):cap(b)])
+		n, err := body.Read(b[len(b):uploadRoom(b)])
 		*buf = b[:len(b)+n]
 		if err != nil {
 			return err

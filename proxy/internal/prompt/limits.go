@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"cmp"
 	"net/http"
 	"time"
 
@@ -16,15 +17,7 @@ func (r *reader) checkLimits() error {
 	if cl.Tenant == nil || limiter == nil || r.HasPermit || r.Call.DryRun {
 		return nil
 	}
-	model := r.Parsed.Model
-	if adapter := r.Request.Model; adapter != model && len(r.models.limitedNames(adapter)) > 0 {
-		model = adapter
-	}
-	tokens := r.EstimateTokens()
-	if r.Request.Work == router.WorkAnswer {
-		tokens += limiter.ExpectedTokens(cl.Tenant, r.AskedAnswer())
-	}
-	permit, refusal := limiter.Move(r.client.Request.Context(), cl.Permit, cl.Tenant, model, r.models.limitedNames, tokens)
+	permit, refusal := limiter.Book(r.client.Request.Context(), cl.Permit, cl.Tenant, r.limitedModel(), r.models.limitedNames, expectTokens(r.Prompt))
 	if refusal != nil {
 		return &apierror.Error{
 			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
@@ -34,6 +27,38 @@ func (r *reader) checkLimits() error {
 	cl.Permit = permit
 	r.HasPermit = true
 	return nil
+}
+
+// limitedModel returns the model whose limits hold for the request. That is its adapter or its own model if the tenant
+// has limits for these, and else the first other served name of its model that has any.
+func (r *reader) limitedModel() string {
+	m, model := &r.models, r.Parsed.Model
+	if adapter := r.Request.Model; adapter != model && len(m.limitedNames(adapter)) > 0 {
+		return adapter
+	}
+	var other string
+	for name := range r.Call.Caller.Tenant.PerModel {
+		switch listed := m.ListedName(name); {
+		case listed == model:
+			return model
+		case m.pool.MainName(listed) == m.pool.MainName(model) && (other == "" || listed < other):
+			other = listed
+		}
+	}
+	return cmp.Or(other, model)
+}
+
+// expectTokens returns what a tenant's request books when it begins.
+func expectTokens(p *Prompt) tenant.Tokens {
+	t, env := p.Call.Caller.Tenant, p.Call.Env
+	tokens := tenant.Tokens{Total: p.EstimateTokens()}
+	if len(t.CachedTokenWeights) > 0 && !p.Request.SkipsCache {
+		tokens.Cached = int64(env.Router.CachedShare(&p.Request, p.Backends) * float64(tokens.Total))
+	}
+	if p.Request.Work == router.WorkAnswer {
+		tokens.Total += env.Limiter.ExpectedTokens(t, p.AskedAnswer())
+	}
+	return tokens
 }
 
 // limitNames are the kinds of limits as error messages name them.

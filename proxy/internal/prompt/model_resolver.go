@@ -51,7 +51,7 @@ func (m *ModelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 	if !m.mayUse(model) {
 		return "", nil, modelNotAllowed(name)
 	}
-	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[""]), nil
+	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[m.pool.MainName(model)], m.cfg.Rules[""]), nil
 }
 
 // findModel is ListedName, after the model lists have been read again if no backend serves the name. A

@@ -73,6 +73,7 @@ type bodyParser struct {
 var bodyParsers = sync.Pool{New: func() any {
 	n := new(bodyParser)
 	n.resolve = func(name string) (string, *cbr.Rules, error) { return n.models.resolveModel(name) }
+	n.encoder.CacheName = func(model string) string { return n.models.pool.MainName(model) }
 	return n
 }}
 

@@ -97,18 +97,14 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	if !t.Call.Record.Abandoned {
 		t.Feedback.NoteJobStatus(&a.Scanner)
 	}
-	if a.HadOutput() || a.Success && t.Call.Record.Abandoned {
-		t.Feedback.ChargeUsage(&a.Scanner)
+	if t.End == attempt.Whole || a.HadOutput() || a.Success && t.Call.Record.Abandoned {
+		t.Feedback.RecordUsage(&a.Scanner)
 	}
 	switch t.End {
 	case attempt.Whole:
 		t.Feedback.ReportSuccess()
 		t.Feedback.LearnUsage(o)
 		t.Feedback.LearnOutput(&a.Scanner)
-	case attempt.Aborted:
-		if !t.Call.Record.Abandoned { // else the counts are those of its beginning
-			t.Feedback.CountUsage(&a.Scanner)
-		}
 	case attempt.Refused:
 		t.Call.Record.Broken = a.Success && o.EngineFailure() != backend.NoFailure // its status does not show that
 	case attempt.Broken:

@@ -65,7 +65,7 @@ func (t *Try) AbortedError() error {
 	if !t.Call.Client.HasLeft() {
 		return prompt.ErrAborted
 	}
-	t.Call.Record.Charged = t.Prompt.EstimateTokens()
+	t.Feedback.EstimatePrompt()
 	return intake.ErrClientGone
 }
 

@@ -18,6 +18,9 @@ import (
 // BeginAttempt returns the request as the ticket's backend b is to get it. The error is an
 // *apierror.Error.
 func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) {
+	if err := t.prepareUsage(b); err != nil {
+		return out, err
+	}
 	t.CountAttempt()
 	out = attempt.Request{Header: t.attemptHeader(b), Body: t.Call.Body.Data}
 	if b.Guarded() {

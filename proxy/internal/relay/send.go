@@ -86,7 +86,7 @@ func (t *Try) awaitOutput() {
 	if o.Err != nil || o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
 		return
 	}
-	a := answer.NewReader(o.Response, t.Call.Client.Endpoint.API().At(o.Source), t.Call.Body.Data)
+	a := answer.NewReader(o.Response, t.AnswerAPI(), t.Call.Body.Data)
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
 	inTime := a.ReadOpening(t.Call.Config.FirstOutputTimeout)

@@ -67,6 +67,9 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 // which is never nil.
 func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	c := t.Call
+	if err := t.prepareUsage(c.Env.Pool.Of(t.Grant.Ticket.Backend)); err != nil {
+		return out, func() {}, err
+	}
 	out, err = c.Caller.GuardTransfers(&c.Client, attempt.Request{Header: c.Client.Request.Header, Body: c.Body.Data})
 	if err == nil {
 		out.Body, err = c.WithBodyPriority(out.Body, c.Env.Pool.Of(t.Grant.Ticket.Backend))

@@ -22,11 +22,12 @@ type Try struct {
 	// End is attempt.Open until NoteEnd has found another one.
 	End attempt.End
 
-	past     *retry.History
-	recovery attempt.Recovery // of a pair of legs
-	work     backend.Work
-	sentAt   time.Time
-	hasID    bool // the attempt has a request id of the gateway's
+	past       *retry.History
+	recovery   attempt.Recovery // of a pair of legs
+	work       backend.Work
+	sentAt     time.Time
+	hasID      bool // the attempt has a request id of the gateway's
+	askedUsage bool // the gateway has asked for the stream's usage
 }
 
 // Open begins an attempt in a value that is zero or closed. The caller must close the try.

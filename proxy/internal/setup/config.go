@@ -108,6 +108,10 @@ type Config struct {
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool
+
+	// KeepStreamOptions keeps the gateway from asking engines for the usage of a stream whose client has not. The
+	// tokens of such streams are then estimated.
+	KeepStreamOptions bool
 	// DebugHeaders adds X-KVCA-* headers to answers.
 	DebugHeaders bool
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/observe"
 	"kvca/state/collect"
@@ -48,7 +47,7 @@ func newMetrics(reg prometheus.Registerer) *Metrics {
 		prompt:        f.CounterVec("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them.", "model"),
 		cached:        f.CounterVec("kvca_usage_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", "model"),
 		completion:    f.CounterVec("kvca_usage_completion_tokens_total", "Generated tokens, as engines reported them.", "model"),
-		NoUsage:       f.CounterVec("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams without include_usage.", "model"),
+		NoUsage:       f.CounterVec("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams of an unknown engine without include_usage.", "model"),
 		Retries:       f.Counter("kvca_retries_total", "Requests retried at another backend."),
 		RetriesDenied: f.Counter("kvca_retries_denied_total", "Retries at another backend that were skipped because the retry budget was spent."),
 		BrokenStreams: f.Counter("kvca_broken_responses_total", "Answers that broke off, failed or were aborted unasked after they had begun."),
@@ -79,13 +78,17 @@ func (m *Metrics) CountRequest(r *observe.Record) {
 // ObserveGatewayTime takes the time that a request has spent in the gateway itself.
 func (m *Metrics) ObserveGatewayTime(d time.Duration) { m.gatewayTime.Observe(d.Seconds()) }
 
-// CountUsage counts the tokens that an engine has reported for an answer.
-func (m *Metrics) CountUsage(model string, u answer.Usage) {
-	s := m.usageSeries.get(usageLabels{model, u.Cached > 0}, m.findUsageSeries)
-	s.prompt.Add(float64(u.Prompt))
-	s.completion.Add(float64(u.Completion))
+// CountUsage counts the tokens that an engine has reported for a finished request.
+func (m *Metrics) CountUsage(r *observe.Record) {
+	prompt, output := r.ReportedTokens()
+	if prompt < 0 && output < 0 {
+		return
+	}
+	s := m.usageSeries.get(usageLabels{r.Model, r.CachedTokens > 0}, m.findUsageSeries)
+	s.prompt.Add(float64(max(prompt, 0)))
+	s.completion.Add(float64(max(output, 0)))
 	if s.cached != nil {
-		s.cached.Add(float64(u.Cached))
+		s.cached.Add(float64(r.CachedTokens))
 	}
 }
 

@@ -51,6 +51,8 @@ func (e *encoder) outcome(r *observe.Record) {
 	e.known("prompt_tokens", r.PromptTokens)
 	e.known("cached_tokens", r.CachedTokens)
 	e.known("output_tokens", r.OutputTokens)
+	e.flag("prompt_estimated", r.PromptEstimated)
+	e.flag("output_estimated", r.OutputEstimated)
 	e.flag("streamed", r.Streamed)
 }
 

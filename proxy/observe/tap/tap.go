@@ -122,7 +122,11 @@ func WhyUnanswered(r *observe.Record) string {
 func (t *Tap) describe(r *observe.Record) *Request {
 	q := &Request{
 		Prompt: *r.Prompt, Unanswered: WhyUnanswered(r), Model: r.Model, Began: r.Began.Sub(t.started), Duration: r.Duration,
-		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens, Chunks: r.Chunks,
+		CachedTokens: r.CachedTokens, Chunks: r.Chunks,
+	}
+	q.PromptTokens, q.OutputTokens = r.ReportedTokens()
+	if r.OutputTokens > 0 {
+		q.Chunks = r.OutputTokens
 	}
 	if d := r.Decision; d != nil {
 		q.Policy = d.Policy

@@ -70,8 +70,9 @@ func (a *attributes) genAI(r *observe.Record) {
 		*a = append(*a, attribute.Bool("gen_ai.request.stream", true))
 		a.seconds("gen_ai.response.time_to_first_chunk", r.FirstByte)
 	}
-	a.known("gen_ai.usage.input_tokens", r.PromptTokens)
-	a.known("gen_ai.usage.output_tokens", r.OutputTokens)
+	prompt, output := r.ReportedTokens() // the convention has no mark for an estimate
+	a.known("gen_ai.usage.input_tokens", prompt)
+	a.known("gen_ai.usage.output_tokens", output)
 	a.known("gen_ai.usage.cache_read.input_tokens", r.CachedTokens)
 }
 

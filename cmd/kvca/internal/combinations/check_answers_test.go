@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 )
 
 // accessLine is what the checks read of the access log.
@@ -23,6 +24,12 @@ type accessLine struct {
 	Split    string
 	Prompt   int64 `json:"prompt_tokens"`
 	Output   int64 `json:"output_tokens"`
+
+	Time            time.Time
+	Duration        float64 // in seconds
+	Tenant          string
+	PromptEstimated bool `json:"prompt_estimated"`
+	OutputEstimated bool `json:"output_estimated"`
 }
 
 // checkHistory runs when all nodes have stopped.
@@ -40,6 +47,7 @@ func (w *world) checkHistory() {
 		w.checkLogged(r)
 		w.checkOutcome(r)
 		w.checkWhole(r)
+		w.checkExactUsage(r)
 		w.checkMovedOn(r)
 		w.checkRetries(r)
 		w.checkIdleFleet(r)
@@ -49,6 +57,7 @@ func (w *world) checkHistory() {
 	}
 	w.checkPayment()
 	w.checkAccounts()
+	w.checkReportsAgree()
 	w.checkLimits()
 	w.checkTransfers()
 	w.checkUpdates()
@@ -170,7 +179,7 @@ func (r *request) hasWholeAnswer() bool {
 	}
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
 		edited := v.engine.role != "" && answerID.Match(v.answer) && bytes.Equal(answerID.Find(v.answer), answerID.Find(r.answer))
-		return v.status == http.StatusOK && (edited || bytes.Equal(v.answer, r.answer))
+		return v.status == http.StatusOK && (edited || bytes.Equal(r.dueFrom(v), r.answer))
 	})
 }
 
@@ -188,11 +197,11 @@ func (r *request) hasEnginesFailure() bool {
 		quoted, _ := json.Marshal(refusal.Error.Message + refusal.Message + refusal.Detail)
 		switch {
 		case r.err != nil: // a body that is no stream can't take an error event
-			return !v.whole && bytes.HasPrefix(v.answer, r.answer)
+			return !v.whole && bytes.HasPrefix(r.dueFrom(v), r.answer)
 		case v.status >= 400 && r.status == http.StatusOK:
 			return len(quoted) > 2 && bytes.Contains(r.answer, quoted)
 		}
-		return bytes.Equal(v.answer, r.answer)
+		return bytes.Equal(r.dueFrom(v), r.answer)
 	})
 }
 

@@ -21,7 +21,7 @@ const longestExpectedAnswer = 300
 func (r *request) cost() int64 {
 	worked := slices.ContainsFunc(r.visits, func(v *visit) bool { return v.status == http.StatusOK && len(v.answer) > 0 })
 	switch {
-	case len(r.lines) == 1 && r.lines[0].Prompt > 0 && worked:
+	case len(r.lines) == 1 && r.lines[0].Prompt > 0 && !r.lines[0].PromptEstimated && worked:
 		return r.lines[0].Prompt + r.lines[0].Output
 	case worked && r.pinned:
 		return r.estimate() + 500 // the stored prompt
@@ -161,12 +161,12 @@ func (w *world) checkConcurrency(t *tenantSpec, model string, limit int) {
 	}
 }
 
-// leastTokens is no more than an engine has counted for a request that it has served.
+// leastTokens is no more than a served request counts for in its tenant's limit.
 func (r *request) leastTokens() float64 {
 	if r.api == nil || !r.api.computes {
 		return 0
 	}
-	return max(float64(len(r.body))/4-100, 0)
+	return max(float64(len(r.body))/4-100, 0) * cmp.Or(r.tenant.Limits.CachedWeight, 1)
 }
 
 // abortedBeforeOutput reports whether an operator's abort has left the request's answer empty. That costs no tokens.

@@ -252,6 +252,7 @@ var reloadable = []struct {
 	{"session-wait", []any{"0s", "2s", "30s"}},
 	{"policy", policies},
 	{"stream-keepalive", []any{"0s", "500ms"}},
+	{"keep-stream-options", []any{true, false}},
 	{"engine-priority", []any{true, false}},
 	{"picker-fallbacks", []any{0, 1}},
 }

@@ -139,6 +139,7 @@ var optionFeatures = []feature{
 		s.settings["steering-field"] = []string{steeringField}
 	}},
 	{"engine-priority", 1, func(s *scenario, _ dice) { s.settings["engine-priority"] = true }},
+	{"keep-stream-options", 1, func(s *scenario, _ dice) { s.settings["keep-stream-options"] = true }},
 	{"matching", 1, func(s *scenario, d dice) {
 		s.set(d, "block-size", 64, 512, 2048)
 		s.set(d, "ttl", "10m", "5s")
@@ -219,6 +220,7 @@ var tenantFeatures = []feature{
 		}
 	}},
 	{"modest-tenant", 2, drawModestTenant},
+	{"cached-token-weight", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.CachedWeight = oneOf(d, 0.1, 0.5) }},
 	{"request-limits", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.Requests = oneOf(d, 1.0, 4) }},
 	{"concurrency-limits", 1, func(s *scenario, d dice) {
 		tenants := s.withTenants()

@@ -28,6 +28,8 @@ var (
 	promiseRights      = newPromise("engines get only what a tenant may send")
 	promisePayment     = newPromise("a tenant pays only for work")
 	promiseAccounts    = newPromise("the tokens by tenant add up to what the engines reported")
+	promiseOneUsage    = newPromise("the log, the metrics and status have the same tokens for each tenant")
+	promiseExactUsage  = newPromise("a whole answer is logged with its engine's counts")
 	promiseSummary     = newPromise("the summary is not well while most requests get no whole answer")
 	promiseConcurrency = newPromise("a limit on concurrent requests holds")
 	promiseModest      = newPromise("a tenant under half of its rates and its burst is not refused while nodes change")

@@ -86,10 +86,11 @@ type tenantSpec struct {
 }
 
 type limits struct {
-	Requests   float64 `json:"requests_per_second,omitempty"`
-	Tokens     float64 `json:"tokens_per_second,omitempty"`
-	Concurrent int     `json:"concurrent,omitempty"`
-	Burst      float64 `json:"burst,omitempty"` // seconds
+	Requests     float64 `json:"requests_per_second,omitempty"`
+	Tokens       float64 `json:"tokens_per_second,omitempty"`
+	Concurrent   int     `json:"concurrent,omitempty"`
+	Burst        float64 `json:"burst,omitempty"` // seconds
+	CachedWeight float64 `json:"cached_token_weight,omitempty"`
 }
 
 // feature is one thing that a seed has or lacks. Each draws from its own dice, so leaving one out changes

@@ -33,6 +33,7 @@ type world struct {
 	requests  []*request // by number
 	incidents []*incident
 	aborts    []span // of those that succeeded
+	usage     usageReading
 	// allSettings has each version of the settings.
 	allSettings []map[string]any
 
@@ -100,6 +101,7 @@ func (w *world) play() {
 	}
 	running.Wait()
 	w.checkSummary()
+	w.readUsage()
 	w.checkRest()
 	w.checkFreshRequests()
 	w.checkRest()

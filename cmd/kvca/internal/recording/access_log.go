@@ -97,6 +97,9 @@ func readAccessTokens(line object, e *entry) error {
 		e.Estimated = true
 		e.Cached = e.Input * number("matched_blocks") / max(number("chain_blocks"), 1)
 	}
+	if end := line.text("end"); end == observe.EndAborted || end == observe.EndBroken { // the count is of a part of the answer
+		e.Output = -1
+	}
 	if e.Output < 0 && e.Unanswered == "" {
 		e.remark = "without token counts: a token is assumed to have 4 bytes, and the answer to be as long as the others"
 	}
