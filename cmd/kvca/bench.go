@@ -13,7 +13,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/trace"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/benchmark"
 	"kvca/cmd/kvca/internal/recording"
@@ -35,7 +34,7 @@ func benchCommand() *cli.Command {
 			"Checks the engines, and then sends them load through two sides in turn: a KVCA node in this process, and your\n" +
 			"balancer. It says whether answers come sooner with KVCA, and by how much. The load fills the engines' caches, so\n" +
 			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.",
-		Flags: []cli.Flag{
+		Flags: append([]cli.Flag{
 			&cli.StringSliceFlag{Name: "backend", Usage: "an engine, as `[ID=]URL`; repeat it for each"},
 			&cli.StringFlag{Name: "against", Usage: "`URL` of your balancer in front of the same engines", DefaultText: "a least-request balancer in this process"},
 			&cli.StringFlag{Name: "config", Usage: "`FILE` with the node's backends and routing settings, as for kvca serve"},
@@ -51,7 +50,7 @@ func benchCommand() *cli.Command {
 			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authorities of the engines' and the balancer's certificates", DefaultText: "the system's"},
 			&cli.IntFlag{Name: "simulate", Usage: "use `N` simulated engines, to try the command without GPUs"},
 			&cli.BoolFlag{Name: "json", Usage: "print the report as one JSON object", DisableDefaultText: true},
-		},
+		}, benchTraceFlags()...),
 		Action: func(c *cli.Context) error {
 			if err := checkBenchFlags(c); err != nil {
 				return err
@@ -65,6 +64,25 @@ func benchCommand() *cli.Command {
 	}
 }
 
+// benchTraceFlags are those of kvca plan that say how to read a file.
+func benchTraceFlags() []cli.Flag {
+	return slices.DeleteFunc(traceFlags(), func(f cli.Flag) bool {
+		return !slices.Contains([]string{"from", "to", "time-unit", "hash-id-tokens"}, f.Names()[0])
+	})
+}
+
+func openBenchTrace(c *cli.Context) (*recording.Recording, error) {
+	s := traceSettingsOf(c, "")
+	s.file.Model = "" // --model is the engines' name, which the file need not have
+	s.file.Lanes = 0
+	var wrong config.Faults
+	s.check(&wrong)
+	if err := wrong.Err(); err != nil {
+		return nil, err
+	}
+	return s.open(c.String("trace"))
+}
+
 func checkBenchFlags(c *cli.Context) error {
 	var wrong config.Faults
 	want := wrong.Want
@@ -76,6 +94,9 @@ func checkBenchFlags(c *cli.Context) error {
 	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
 	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")
+	for _, f := range benchTraceFlags() {
+		want(c.IsSet("trace") || !c.IsSet(f.Names()[0]), f.Names()[0], "is about a file: want --trace too")
+	}
 	wantLength := func(flag string, least int) {
 		want(!c.IsSet(flag) || c.Int(flag) >= least && c.Int(flag) <= maxBenchTokens, flag, "%d: want %d to %d", c.Int(flag), least, maxBenchTokens)
 		want(!c.IsSet(flag) || !c.IsSet("trace"), flag, "a --trace has its own lengths: keep one")
@@ -92,7 +113,7 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 		PromptTokens: c.Int("prompt-tokens"), AnswerTokens: c.Int("answer-tokens"),
 	}
 	if c.IsSet("trace") {
-		if b.Trace, err = recording.Open(c.String("trace"), recording.Options{Options: trace.Options{Seed: 1}}); err != nil {
+		if b.Trace, err = openBenchTrace(c); err != nil {
 			return nil, err
 		}
 	}

@@ -72,6 +72,8 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 		"--workload poems":                      "agents, chats, documents",
 		"--prompt-tokens 3":                     "want 64 to",
 		sound + " --api-key-file " + wrongKey:   "refuses the API key",
+		"--trace /absent --time-unit days":      "want s, ms",
+		"--from 1h":                             "want --trace",
 		"--sessions 0":                          "want 1 to",
 		"--duration 1s":                         "want 5s",
 		"--against balancer":                    "http://",

@@ -66,7 +66,7 @@ func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
 	}
 	fmt.Fprintln(b.Log, enginesText(checks))
 
-	fleet, times := fleetOf(checks), newSchedule(deadline)
+	fleet, times := fleetOf(checks), b.newSchedule(deadline)
 	work, err := b.sizeWorkload(fleet, times.sending)
 	if err != nil {
 		return nil, err

@@ -15,6 +15,8 @@ const (
 	roundCount = 5
 	// sendingShare is the part of the time in which requests begin. In the rest they end, and counters are read.
 	sendingShare = 0.75
+	// traceSendingShare leaves more time, since a trace's requests are not sized to the fleet.
+	traceSendingShare = 0.6
 	// lagInterval is the period of the timer whose delay shows a lack of CPU.
 	lagInterval = 50 * time.Millisecond
 )
@@ -26,9 +28,13 @@ type schedule struct {
 	sending, settling time.Duration
 }
 
-func newSchedule(deadline time.Time) schedule {
+func (b *Benchmark) newSchedule(deadline time.Time) schedule {
+	share := sendingShare
+	if b.Trace != nil {
+		share = traceSendingShare
+	}
 	each := time.Until(deadline) / (2 * roundCount)
-	return schedule{deadline, time.Duration(sendingShare * float64(each)).Truncate(100 * time.Millisecond), min(each/25, 5*time.Second)}
+	return schedule{deadline, time.Duration(share * float64(each)).Truncate(100 * time.Millisecond), min(each/25, 5*time.Second)}
 }
 
 // grace returns how long each side's last requests may take in a round that begins now. Most rounds need little of
