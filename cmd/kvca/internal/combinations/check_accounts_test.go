@@ -56,7 +56,7 @@ func (w *world) checkAccounts() {
 			reported = max(reported, reportedTokens(v.answer))
 		}
 		most[a] += reported
-		if r.succeeded {
+		if r.succeeded && !w.abortedBeforeOutput(r) {
 			least[a] += reportedTokens(r.answer)
 		}
 	}
