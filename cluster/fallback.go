@@ -176,7 +176,7 @@ func (c *Cluster) applyFallback(u member.Update) {
 		e, last := c.backends.withKey(figure.Key), f.loads[figure.Key]
 		if e != nil && (u.Boot != last.boot || u.Sequence > last.sequence) {
 			f.loads[e.key] = gossipedLoad{u.Boot, u.Sequence, now + lease}
-			c.loads.setPeerLoad(p, e.slot, figure.Load, ledger.Batch{})
+			c.loads.setPeerLoad(p, e.slot, figure.Load, ledger.Batch{}, ledger.Memory{})
 			c.owners.countReportedLoads(e, now)
 		}
 	}
@@ -197,7 +197,7 @@ func (c *Cluster) expireGossipedLoads(p *Peer, now time.Duration) {
 		}
 		delete(f.loads, key)
 		if e := c.backends.withKey(key); e != nil {
-			c.loads.setPeerLoad(p, e.slot, ledger.Load{}, ledger.Batch{})
+			c.loads.setPeerLoad(p, e.slot, ledger.Load{}, ledger.Batch{}, ledger.Memory{})
 		}
 	}
 }

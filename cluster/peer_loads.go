@@ -30,16 +30,20 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 }
 
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
-	var figures, batches []byte
+	var figures, batches, memories []byte
 	n := 0
+	hasMemory := slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot) != ledger.Memory{} })
 	for _, s := range list {
 		if e := l.backends.atSlot(s.Slot); e != nil {
 			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
 			batches = wire.AppendBatch(batches, l.cfg.Ledger.SentBatch(s.Slot))
+			if hasMemory {
+				memories = wire.AppendMemory(memories, l.cfg.Ledger.SentMemory(s.Slot))
+			}
 			n++
 		}
 	}
-	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches)
+	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories)
 }
 
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
@@ -69,28 +73,38 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	}
 }
 
-// applySubtotals applies n figures and the batches behind them. It returns false if they are malformed.
+// applySubtotals applies n figures and the batches and memories behind them. It returns false if they are malformed.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
 	batches := *figures
 	for range n {
 		batches.Figure()
 	}
 	hasBatches := batches.Rest() > 0
+	memories := batches
+	for i := 0; hasBatches && i < n; i++ {
+		memories.Batch()
+	}
+	hasMemories := memories.Rest() > 0
 	for range n {
 		f := figures.Figure()
 		var batch ledger.Batch
 		if hasBatches {
 			batch = batches.Batch()
 		}
-		if e := l.backends.withKey(f.Key); e != nil && !batches.Bad() {
-			l.setPeerLoad(p, e.slot, f.Load, batch)
+		var memory ledger.Memory
+		if hasMemories {
+			memory = memories.Memory()
+		}
+		if e := l.backends.withKey(f.Key); e != nil && !memories.Bad() {
+			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
 		}
 	}
-	return !batches.Bad()
+	return !memories.Bad()
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.
-func (l *Loads) setPeerLoad(p *Peer, s state.Slot, load ledger.Load, batch ledger.Batch) {
+func (l *Loads) setPeerLoad(p *Peer, s state.Slot, load ledger.Load, batch ledger.Batch, memory ledger.Memory) {
+	l.cfg.Ledger.SetPeerMemory(p.holder, s, memory)
 	l.cfg.Ledger.SetPeerBatch(p.holder, s, batch, l.cfg.Now())
 	l.cfg.Ledger.SetPeerLoad(p.holder, s, load)
 }

@@ -349,6 +349,12 @@ func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 	}
 }
 
+// SetMemory is ledger.Ledger.SetMemory. The peers are told with the JoinBatch or Release that follows.
+func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) { l.cfg.Ledger.SetMemory(id, m) }
+
+// Occupancy returns what takes room on a slot in the whole cluster, as known here.
+func (l *Loads) Occupancy(s state.Slot) ledger.Occupancy { return l.cfg.Ledger.Occupancy(s) }
+
 // BackendLoads appends the whole cluster's load on each slot to dst, as known here.
 func (l *Loads) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
 	return l.cfg.Ledger.BackendLoads(dst, slots)

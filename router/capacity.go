@@ -106,6 +106,7 @@ type capacityState struct {
 	slowness     estimate.Slowness
 	// waiters counts the requests of this node that wait for a slot of just this backend.
 	waiters atomic.Int64
+	account roomAccount
 }
 
 // Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call
@@ -121,12 +122,12 @@ func (b *Backend) Describe(c Capacity) {
 func (b *Backend) described() *Capacity { return b.capacity.described.Load() }
 
 // SetMaxActive tells how many slots a backend of speed 1 has for requests with Request.NeedsSlot; 0 is no
-// limit. It also stands for the slots of engines that tell none.
+// limit. It also stands for the slots of engines that tell none. See also AutoMaxActive.
 func (r *Router) SetMaxActive(requests int) { r.maxActive.Store(int64(requests)) }
 
-// admitted is b's share of the requests that the gateway admits, 0 without a limit.
+// admitted is b's share of the requests that the gateway admits, 0 without such a number.
 func (r *Router) admitted(b *Backend) int {
-	return int(min(math.Ceil(float64(r.maxActive.Load())*b.Speed()), maxRunning))
+	return int(min(math.Ceil(float64(max(r.maxActive.Load(), 0))*b.Speed()), maxRunning))
 }
 
 // slotsOf returns the best knowledge of b's slots.

@@ -63,6 +63,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
+	q.bookContext(t, chosen)
 	_, contextBytes := m.expectedAnswer(req, q.now)
 	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
 	if q.samples > 0 {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/room"
 	"kvca/state"
 )
 
@@ -82,15 +83,11 @@ func (r *Router) Room(members []*Backend, most int) int {
 // Last resorts have that limit too. All requests on a backend count, whatever their model, but its excess takes no slot
 // of another. It is math.MaxInt if all members are Ineligible, since there is nothing to wait for.
 func (r *Router) RoomFor(req *Request, members []*Backend, most int) int {
-	count := r.countSlots(req, members, most)
-	if count.backends == 0 {
-		return math.MaxInt
-	}
-	return count.free
+	return r.countSlots(req, members, most).room()
 }
 
 // Slots returns how many slots the members that Room counts have together, and their Room. Both are 0 if all members are
-// Ineligible.
+// Ineligible. With AutoMaxActive both count room.Units.
 func (r *Router) Slots(members []*Backend, most int) (slots, free int) {
 	count := r.countSlots(&Request{}, members, most)
 	return count.slots, count.free
@@ -99,8 +96,25 @@ func (r *Router) Slots(members []*Backend, most int) (slots, free int) {
 // slotCount sums up the slots of some backends.
 type slotCount struct{ backends, slots, free int }
 
-// countSlots sums up the members that have the best eligibility for req.
+func (c slotCount) room() int {
+	if c.backends == 0 {
+		return math.MaxInt
+	}
+	return c.free
+}
+
 func (r *Router) countSlots(req *Request, members []*Backend, most int) slotCount {
+	return sumSlots(req, members, func(b *Backend) (slots, free int) {
+		if most == AutoMaxActive {
+			e := r.readRoom(b)
+			return room.Units, room.Units - e.Used()
+		}
+		return b.slotLimit(most), r.freeSlots(b, most)
+	})
+}
+
+// sumSlots sums up the members that have the best eligibility for req.
+func sumSlots(req *Request, members []*Backend, slotsOf func(*Backend) (slots, free int)) slotCount {
 	best := req.BestEligibility(members)
 	var answering, prefill slotCount
 	for _, b := range members {
@@ -111,9 +125,10 @@ func (r *Router) countSlots(req *Request, members []*Backend, most int) slotCoun
 		if isPrefillEngine(b) {
 			count = &prefill
 		}
+		slots, free := slotsOf(b)
 		count.backends++
-		count.slots += b.slotLimit(most)
-		count.free += r.freeSlots(b, most)
+		count.slots += slots
+		count.free += free
 	}
 	// Prefill engines add no room for answers, unless no other is left.
 	return cmp.Or(answering, prefill)
@@ -124,6 +139,10 @@ func (q *selection) readLimits() {
 	q.withFreeSlot = len(q.states)
 	most := int(q.router.maxActive.Load())
 	if most == 0 || !q.req.NeedsSlot || q.req.prefillLeg {
+		return
+	}
+	if most == AutoMaxActive {
+		q.readRoomLimits()
 		return
 	}
 	for i, b := range q.eligible {

@@ -3,6 +3,7 @@ package router
 import (
 	"slices"
 
+	"kvca/internal/room"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/session"
@@ -99,6 +100,8 @@ type Request struct {
 	MayWait bool
 	// OthersWait says that a request which is no less important would take the slot that this one leaves.
 	OthersWait bool
+	// Rank decides how much headroom it leaves under AutoMaxActive.
+	Rank room.Rank
 
 	prefillLeg bool // it stands for the prefill leg of another one
 }

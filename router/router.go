@@ -115,6 +115,7 @@ type Router struct {
 	announcer   Announcer   // the same as locations, nil without a cluster
 	coordinator Coordinator // the same as loads, nil without a cluster
 	batches     Batches     // the same as loads, or else noBatches
+	memory      memoryBooks // the same as loads, or nil
 	placements  placements
 	prefills    unseenPrefills
 	registry    registry
@@ -147,6 +148,7 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)
 	r.coordinator, _ = loads.(Coordinator)
+	r.memory, _ = loads.(memoryBooks)
 	r.batches = batchesOf(loads)
 	r.selections.New = func() any { return new(selection) }
 	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})
@@ -228,6 +230,9 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 	}
 	if wait := q.awaitedSlot(m); wait != nil {
 		return nil, wait
+	}
+	if q.lacksRoom() {
+		return nil, new(FullError)
 	}
 	q.limitOrder()
 	if !q.mayClaim(m.currentPolicy(), copies) {

@@ -133,7 +133,7 @@ func (q *selection) findHome(m *model, shared int64) {
 
 // readSlots completes the states by the slots that Router.SetMaxActive stands for.
 func (q *selection) readSlots() {
-	if q.router.maxActive.Load() == 0 {
+	if q.router.maxActive.Load() <= 0 {
 		return
 	}
 	for i := range q.states {

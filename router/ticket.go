@@ -37,6 +37,7 @@ type Ticket struct {
 	session      session.Key // of which a success is the last turn, 0 for none
 	timing       timing
 	expectation  expectation
+	context      *bookedContext // nil without AutoMaxActive
 	// cached is how many bytes of CBR the backend did not compute: as it has reported, or else as believed.
 	cached atomic.Int64
 	// promptTokens is the length of the prompt once the backend has reported cached, and 0 before.
@@ -174,6 +175,7 @@ func (t *Ticket) Close() {
 	if t.ranks.chosen {
 		t.Backend.capacity.ranks.release(t.ranks.rank.Local)
 	}
+	t.releaseContext()
 	t.router.loads.Release(t.id)
 }
 

@@ -11,7 +11,8 @@ import (
 
 // An unstreamed answer does not show when its prefill ends. If its novel-block load stayed booked to the last token, a
 // backend that only decodes would seem to have a queue of prompts. So under the cost policy that load is released when the
-// prefill should be over, at the speed that answers have taught.
+// prefill should be over, at the speed that answers have taught. Under AutoMaxActive that load keeps requests out, so it is
+// released under any policy, and at an assumed speed too.
 
 // maxUnseenPrefills bounds the prefills that are timed. A further one stays booked until its answer comes.
 const maxUnseenPrefills = 1 << 16
@@ -69,7 +70,7 @@ func (u *unseenPrefills) popEnded(now time.Duration) (id ledger.ID, ok bool) {
 // compute, the request's included. Call it only if the request need not wait for a slot or for room.
 func (q *selection) expectPrefillEnd(i int, m *model, bytes int64) {
 	rate, learned := m.PrefillRate()
-	if !learned || !q.priced() {
+	if (!learned || !q.priced()) && !q.router.isAuto() {
 		return
 	}
 	seconds := float64(bytes) / rate * q.states[i].slowness

@@ -16,7 +16,7 @@ import (
 var mayImport = map[string][]string{
 	"state":    {},
 	"internal": {},
-	"router":   {"state"},
+	"router":   {"state", "internal"},
 	"cluster":  {"state", "internal"},
 	"proxy":    {"router", "state", "internal"},
 	"bench":    {"state", "internal", "router", "cluster", "proxy"},

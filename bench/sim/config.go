@@ -52,11 +52,11 @@ type Config struct {
 	// NoSessions hides from the product which session a request belongs to.
 	NoSessions bool
 	// MaxActive and QueueWait are the product's flags of these names, for one undisturbed node.
-	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival.
+	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival. See also router.AutoMaxActive.
 	MaxActive int
 	QueueWait time.Duration
 	// Tenants take turns at the trace's sessions: the first sends the first session, and so on. Only the
-	// product's queues and places tell them apart. Nil is one tenant.
+	// product's queues and places tell them apart. A tenant with the name of a trace.Request.Client sends those requests. Nil is one tenant.
 	Tenants []Tenant
 	// SessionWait is the product's flag of this name, for a run in which nothing fails; 0 holds no session.
 	// For ThunderAgent's rule it replaces the limit of 30 minutes. Other rivals ignore it.
@@ -186,8 +186,8 @@ func (c Config) Validate() error {
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
-	want(c.MaxActive == 0 || c.MaxActive > 0 && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
-		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
+	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
+		"max active: %d: want 0, or auto or more on one undisturbed node of the product", c.MaxActive)
 	want(c.SessionWait == 0 || c.SessionWait > 0 && !slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend }),
 		"session wait: %v: want 0s, or more in a run whose only disturbances add backends", c.SessionWait)
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)

@@ -12,6 +12,8 @@ import (
 // job is one request of the trace on its way: from its client to a node, to an
 // engine, and back.
 type job struct {
+	// slots is how many it holds of the queue.
+	slots   int
 	request *trace.Request
 	session *session
 	index   int    // in the session

@@ -27,8 +27,11 @@ func newProduct(s *simulation) (*product, error) {
 	if s.cfg.SessionWait > 0 {
 		s.held = newHeldTurns(s, func(int) *node { return p.node }, func(*job) {})
 	}
-	if s.cfg.MaxActive > 0 {
+	if s.cfg.MaxActive != 0 {
 		s.queue = newQueue(s, p.node)
+	}
+	if s.cfg.MaxActive == router.AutoMaxActive {
+		s.loop.every(pollInterval, s.queue.fillSlots)
 	}
 	s.loop.every(scrapeInterval, func() {
 		p.node.scrape(s.engines.servers)

@@ -7,9 +7,13 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/room"
 	"kvca/internal/waitlist"
 	"kvca/router"
 )
+
+// pollInterval is how often the product's queue looks for room that the end of a prefill has freed.
+const pollInterval = 20 * time.Millisecond
 
 // waiters are requests that wait, in the order of the product's queues. Unlike those it has no bound.
 type waiters struct {
@@ -35,13 +39,12 @@ func (w *waiters) entryOf(j *job, precedence float64) *waitlist.Entry {
 
 // admitNext removes and returns the first candidate that fits, or nil.
 func (w *waiters) admitNext(reserves []waitlist.Reserves, fits func(*waitlist.Entry) bool) *waitlist.Entry {
-	for _, e := range w.list.Candidates(model, w.now(), func(string) []waitlist.Reserves { return reserves }) {
-		if fits(e) {
-			w.list.Admit(e, w.now())
-			return e
-		}
+	all := w.list.CandidatesWithRoom(model, w.now(), func(string) []waitlist.Reserves { return reserves }, fits)
+	if len(all) == 0 {
+		return nil
 	}
-	return nil
+	w.list.Admit(all[0], w.now())
+	return all[0]
 }
 
 // queue holds the requests for which no backend has a free slot under Config.MaxActive, by the rules of package
@@ -50,6 +53,7 @@ type queue struct {
 	waiters
 	node     *node
 	reserved map[string]float64 // percent, by tenant
+	classes  room.Classes
 	// forAnySlot counts, by class, the waiters that take any slot.
 	forAnySlot [waitlist.Classes]int
 }
@@ -57,7 +61,10 @@ type queue struct {
 func newQueue(s *simulation, n *node) *queue {
 	q := &queue{waiters: newWaiters(s, s.cfg.QueueWait), node: n, reserved: make(map[string]float64)}
 	for _, t := range s.cfg.Tenants {
-		q.reserved[t.Name] = t.ReservedPercent
+		q.classes = q.classes.With(t.Class)
+		if t.ReservedPercent > 0 {
+			q.reserved[t.Name] = t.ReservedPercent
+		}
 	}
 	return q
 }
@@ -69,6 +76,9 @@ type slotWaiter struct {
 	// awaited is the backend that has its prompt, while it waits for just that one. It does so once.
 	awaited    *router.Backend
 	hasAwaited bool
+	// need is what it waits for under router.AutoMaxActive. It reckons with no shared prefix once it has foundNoRoom.
+	need        room.Need
+	foundNoRoom bool
 }
 
 // enqueue routes a request as soon as a backend has a slot for it.
@@ -89,6 +99,10 @@ func (s *simulation) enqueue(j *job) {
 func (q *queue) add(w *slotWaiter, pool string) *waitlist.Entry {
 	e := w.entry
 	e.Pool = pool
+	if q.isAuto() {
+		q.estimate(w, &e)
+	}
+	w.slots = max(e.Units, 1)
 	if w.awaited == nil {
 		q.forAnySlot[e.Class]++
 	}
@@ -96,20 +110,40 @@ func (q *queue) add(w *slotWaiter, pool string) *waitlist.Entry {
 	return &e
 }
 
+func (q *queue) isAuto() bool { return q.sim.cfg.MaxActive == router.AutoMaxActive }
+
+// estimate gives a waiter and its entry their size.
+func (q *queue) estimate(w *slotWaiter, e *waitlist.Entry) {
+	estimate := q.node.router.Estimate(q.node.routerRequest(w.job), q.backendsOf(w))
+	e.Units = estimate.Units
+	e.HeadStart = waitlist.HeadStart(room.Precedence(estimate.Prefill, q.maxWait), q.maxWait)
+	w.need = estimate.Least
+	if w.foundNoRoom {
+		w.need = estimate.Most
+	}
+}
+
+func (q *queue) backendsOf(w *slotWaiter) []*router.Backend {
+	if w.awaited != nil {
+		return []*router.Backend{w.awaited}
+	}
+	return q.node.present
+}
+
 // release gives back the slot of a request that has ended.
 func (q *queue) release(j *job) {
-	q.list.AddHeld(model, q.sim.tenantOf(j).Name, -1, q.now())
+	q.list.AddHeld(model, q.sim.tenantOf(j).Name, -j.slots, q.now())
 	q.fillSlots()
 }
 
 // fillSlots books waiters while there are slots that they may take.
 func (q *queue) fillSlots() {
-	for {
-		slots, free := q.node.router.Slots(q.node.present, q.sim.cfg.MaxActive)
-		if free == 0 {
-			return
+	for q.list.Len() > 0 {
+		var reserves []waitlist.Reserves
+		if len(q.reserved) > 0 {
+			slots, free := q.node.router.Slots(q.node.present, q.sim.cfg.MaxActive)
+			reserves = []waitlist.Reserves{{Slots: slots, Free: free, Percent: q.reserved}}
 		}
-		reserves := []waitlist.Reserves{{Slots: slots, Free: free, Percent: q.reserved}}
 		e := q.admitNext(reserves, q.hasRoom)
 		if e == nil || !q.book(e.Owner.(*slotWaiter)) {
 			return
@@ -117,9 +151,17 @@ func (q *queue) fillSlots() {
 	}
 }
 
+// hasRoom also sets the rank with which the waiter would be booked.
 func (q *queue) hasRoom(e *waitlist.Entry) bool {
-	b := e.Owner.(*slotWaiter).awaited
-	return b == nil || q.node.router.Room([]*router.Backend{b}, q.sim.cfg.MaxActive) > 0
+	w := e.Owner.(*slotWaiter)
+	if !q.isAuto() {
+		return q.node.router.Room(q.backendsOf(w), q.sim.cfg.MaxActive) > 0
+	}
+	w.need.Rank = q.classes.RankOf(e.Class)
+	if e.IsUrgent() {
+		w.need = w.need.Urgent()
+	}
+	return q.node.router.RoomForNeed(&router.Request{}, q.backendsOf(w), w.need) > 0
 }
 
 // book routes an admitted request, or lets it wait on. It returns false if that has found no slot at all.
@@ -130,6 +172,7 @@ func (q *queue) book(w *slotWaiter) bool {
 	w.stopAwaiting()
 	request := q.node.routerRequest(w.job)
 	request.NeedsSlot = true
+	request.Rank = w.need.Rank
 	request.MayWait = !w.hasAwaited
 	request.OthersWait = q.othersWait(w)
 	t, err := q.node.router.Route(context.Background(), request, q.node.present)
@@ -139,17 +182,27 @@ func (q *queue) book(w *slotWaiter) bool {
 		backend := none
 		if err == nil {
 			backend = q.node.numbers[t.Backend]
+			q.resize(w, max(t.Units(), 1))
 		}
 		q.sim.decided(w.job, backend, t)
 		return true
 	}
-	q.list.AddHeld(model, w.entry.Tenant, -1, q.now())
+	q.list.AddHeld(model, w.entry.Tenant, -w.slots, q.now())
 	if full.Backend == nil {
+		w.foundNoRoom = true
 		q.add(w, model)
 		return false
 	}
 	q.await(w, full)
 	return true
+}
+
+// resize replaces the estimate of a request's slots by what it has booked.
+func (q *queue) resize(w *slotWaiter, slots int) {
+	if slots != w.slots {
+		q.list.AddHeld(model, w.entry.Tenant, slots-w.slots, q.now())
+		w.slots = slots
+	}
 }
 
 // await lets a request wait for the backend that has its prompt, for as long as that pays.

@@ -32,6 +32,11 @@ func (s *simulation) tenantOf(j *job) Tenant {
 	if len(s.cfg.Tenants) == 0 {
 		return Tenant{}
 	}
+	for _, t := range s.cfg.Tenants {
+		if t.Name == j.request.Client && t.Name != "" {
+			return t
+		}
+	}
 	return s.cfg.Tenants[j.session.number%uint64(len(s.cfg.Tenants))]
 }
 

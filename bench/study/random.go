@@ -96,11 +96,15 @@ func (r *runner) playDraws(first, count uint64) []match {
 	return matches
 }
 
-func random(r *runner, out *report.Writer) {
-	first, count := r.FirstDraw, r.Draws
-	if count == 0 {
-		first, count = firstReportedDraw, reportedDraws
+func (o Options) drawRange() (first, count uint64) {
+	if o.Draws == 0 {
+		return firstReportedDraw, reportedDraws
 	}
+	return o.FirstDraw, o.Draws
+}
+
+func random(r *runner, out *report.Writer) {
+	first, count := r.drawRange()
 	out.Printf("Draws %d to %d.\n\n", first, first+count-1)
 	reportMatches(out, r.playDraws(first, count))
 }

@@ -23,6 +23,8 @@ var sections = []section{
 	{"sessions", "What does each mechanism for sessions and queues gain? No request times out in the simulated queue.", compare(sessions)},
 	{"overload", overloadIntro, overload},
 	{"mixed", mixedIntro, mixed},
+	{"shared-fleet", sharedFleetIntro, sharedFleet},
+	{"auto", autoIntro, autoAlone},
 	{"session-wait", sessionWaitIntro, compare(sessionWaitElsewhere)},
 	{"split", "What do prefill engines gain, against leaving them idle and against eight engines without roles?", compare(split)},
 	{"nodes", "What is lost when eight nodes decide instead of one? KVCA's are 1 ms apart; others' shared loads are 50 ms old.", compare(nodes)},

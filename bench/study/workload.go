@@ -55,6 +55,9 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 	if t := generateAnswers(k); t != nil {
 		return t, nil
 	}
+	if t := generateSharedFleet(k); t != nil {
+		return t, nil
+	}
 	if t := generateMixed(k); t != nil {
 		return t, nil
 	}

@@ -28,6 +28,17 @@ func (r *Reader) Batch() ledger.Batch {
 	return ledger.Batch{Requests: r.Amount(), ContextBytes: r.Amount()}
 }
 
+// AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one for each of
+// its figures behind the batches. Releases up to 0.6.0 send none, and skip them.
+func AppendMemory(b []byte, m ledger.Memory) []byte {
+	return appendAmount(appendAmount(b, m.Prompts), m.Answers)
+}
+
+// Memory reads one memory of a Subtotals frame.
+func (r *Reader) Memory() ledger.Memory {
+	return ledger.Memory{Prompts: r.Amount(), Answers: r.Amount()}
+}
+
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of
 // the location that the backend's mirror would evict next, or 0 if the mirror is not full.
 func AppendAge(b []byte, key uint64, age uint64) []byte {

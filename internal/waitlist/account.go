@@ -34,7 +34,7 @@ type account struct {
 	tag     float64   // slot-seconds for each unit of weight, on the scale of class.clock
 	rank    float64   // the lowest goes next
 	settled time.Time // up to when tag and rank count
-	// chargedTurns is how many of its last turns in a row took a charged slot.
+	// chargedTurns is how many charged slots its last turns in a row took.
 	chargedTurns int
 }
 
@@ -96,9 +96,9 @@ func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 		c.clock = max(c.clock, a.tag)
 	}
 	charged = a.hasRival()
-	a.chargedTurns++
+	a.chargedTurns += e.slots()
 	if !charged || !e.Timed {
-		a.tag += at.usualHold / a.weight
+		a.tag += float64(e.slots()) * at.usualHold / a.weight
 	}
 	if !charged { // the clock keeps up, so the turn makes no debt, and lessens those of the other tenants
 		c.clock = max(c.clock, a.tag)

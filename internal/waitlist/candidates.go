@@ -23,13 +23,18 @@ func (l *List) CandidatesWithRoom(group string, now time.Time, reserves func(poo
 	at := l.advance(g, now)
 	var all []candidate
 	for _, p := range g.pools {
+		if p.isSized {
+			p.setReserves(reserves(p.name))
+			all = p.appendSized(all, at, hasRoom)
+			continue
+		}
 		others := len(all)
 		all = p.appendCandidates(all, reserveBar{}, at, hasRoom)
 		if len(all) == others {
 			continue
 		}
 		p.setReserves(reserves(p.name))
-		if bar := g.barOf(p.reserves); len(bar.tight) > 0 {
+		if bar := g.barOf(p.reserves, 1); len(bar.tight) > 0 {
 			all = p.appendCandidates(all[:others], bar, at, hasRoom)
 		}
 	}
@@ -69,6 +74,20 @@ func (p *pool) appendCandidates(all []candidate, bar reserveBar, at moment, hasR
 	}
 	if e := p.next(bar, at); e != nil && hasRoom(e) {
 		all = append(all, candidate{e, false})
+	}
+	return all
+}
+
+// appendSized is appendCandidates for waiters with Units. The next waiter keeps smaller ones back until it fits, except those
+// that their tenants' reserves are for.
+func (p *pool) appendSized(all []candidate, at moment, hasRoom func(*Entry) bool) []candidate {
+	others := len(all)
+	bar := p.group.barOf(p.reserves, p.next(reserveBar{}, at).slots())
+	all = p.appendCandidates(all, bar, at, hasRoom)
+	for c := 0; c < Classes && len(all) == others; c++ {
+		if e := p.class[c].next(belowReserve, bar, at); e != nil && hasRoom(e) {
+			all = append(all, candidate{e, false})
+		}
 	}
 	return all
 }

@@ -23,6 +23,11 @@
 //
 // Each pool offers its own first waiter, so a pool without room blocks no other.
 //
+// # Sizes
+//
+// Under --max-active auto a slot is a small part of an engine, and each waiter takes its Units of them. All rules above
+// hold in that unit.
+//
 // # Eviction
 //
 // A full list evicts from the last class first, and there the last request of the tenant with the most

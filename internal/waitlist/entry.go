@@ -25,6 +25,9 @@ type Entry struct {
 	// Timed says that it holds a slot from its admission until AddHeld gives that back. Without it, the
 	// tenant is charged for a slot of the usual duration.
 	Timed bool
+	// Units is how many slots it takes, where requests differ in size and a slot is a small part of an engine. It is 0
+	// where each request takes one.
+	Units int
 	// Exempt keeps it out of the list's bounds, so it neither evicts nor is evicted. It is for a request
 	// that has a free slot. The caller bounds their number.
 	Exempt bool
@@ -40,6 +43,14 @@ type Entry struct {
 
 // Waits reports whether the entry is in a List.
 func (e *Entry) Waits() bool { return e.flow != nil }
+
+func (e *Entry) slots() int { return max(e.Units, 1) }
+
+// IsUrgent reports whether a waiter may use the headroom of earlier classes: its tenant is below its reserve, or it is old
+// and its tenant holds nothing.
+func (e *Entry) IsUrgent() bool {
+	return e.Units > 0 && e.Waits() && (e.flow.kind&belowReserve != 0 || e.old && e.flow.account.holding.slots == 0)
+}
 
 // goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {

@@ -30,16 +30,16 @@ type group struct {
 // holding is one tenant's slots. It has old of them by old turns, and took charged of them while another tenant waited.
 type holding struct{ slots, old, charged int }
 
-// withTurn adds a slot. A tenant that gets one in order does not starve, so its old turns are forgotten.
-func (h holding) withTurn(isOld, isCharged bool) holding {
-	h.slots++
+// withTurn adds the slots of a request. A tenant that gets one in order does not starve, so its old turns are forgotten.
+func (h holding) withTurn(slots int, isOld, isCharged bool) holding {
+	h.slots += slots
 	if isOld {
-		h.old++
+		h.old += slots
 	} else {
 		h.old = 0
 	}
 	if isCharged {
-		h.charged++
+		h.charged += slots
 	}
 	return h
 }
@@ -180,7 +180,7 @@ func (l *List) Admit(e *Entry, now time.Time) bool {
 	isCharged := e.flow.account.chargeTurn(e, at)
 	h := g.holdings[e.Tenant]
 	if e.Timed {
-		h = h.withTurn(isOld, isCharged)
+		h = h.withTurn(e.slots(), isOld, isCharged)
 	}
 	g.setHolding(e.Tenant, h, at)
 	l.remove(e)

@@ -7,6 +7,7 @@ type pool struct {
 	index   int // in group.pools
 	class   [Classes]line
 	waiting int
+	isSized bool // its latest waiter has Units
 	// reserves are those by which its flows are filed.
 	reserves []Reserves
 }
@@ -48,6 +49,7 @@ func (p *pool) insert(e *Entry, at moment) {
 	f.waiters.push(e)
 	f.refile()
 	p.waiting++
+	p.isSized = e.Units > 0
 }
 
 func (p *pool) remove(e *Entry) {

@@ -13,6 +13,8 @@ const maxReserveUses = 64
 type Reserves struct {
 	// Slots is how many the model has, and Free how many of them no request holds or is about to take.
 	Slots, Free int
+	// Unbooked is how many requests are about to take some of Free, where waiters have Units. Each counts as the next waiter does.
+	Unbooked int
 	// Percent is each tenant's part.
 	Percent map[string]float64
 	// Nested says that these slots are only some of those that the pool can take, such as an adapter's. They stop no
@@ -123,7 +125,8 @@ type reserveBar struct {
 	tight []Reserves // those that leave no free slot to other tenants
 }
 
-func (g *group) barOf(all []Reserves) (bar reserveBar) {
+// barOf returns the bar for a pool whose next waiter would take so many slots.
+func (g *group) barOf(all []Reserves, slots int) (bar reserveBar) {
 	nested := 0.0
 	for _, r := range all {
 		if r.Nested {
@@ -131,12 +134,18 @@ func (g *group) barOf(all []Reserves) (bar reserveBar) {
 		}
 	}
 	for _, r := range all {
-		if !r.Nested && r.Free <= g.useOf(r).kept(nested) || r.Pinned && r.Free <= g.useOf(r).kept(0) {
+		if !r.Nested && !r.leaves(g.useOf(r).kept(nested), slots) || r.Pinned && !r.leaves(g.useOf(r).kept(0), slots) {
 			bar.own = all[0]
 			bar.tight = append(bar.tight, r)
 		}
 	}
 	return bar
+}
+
+// leaves reports whether a request of so many slots leaves those free that are kept. It counts as half of all other slots at
+// most, or it might never go.
+func (r Reserves) leaves(kept, slots int) bool {
+	return r.Free-r.Unbooked*slots-min(slots, max((r.Slots-kept)/2, 1)) >= kept
 }
 
 func (b reserveBar) allows(a *account) bool {

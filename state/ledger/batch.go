@@ -128,9 +128,12 @@ func (l *Ledger) addBatch(t *holder, s state.Slot, d Batch) {
 	l.batches[s].Batch = l.batches[s].plus(d)
 }
 
-// clearBatches takes all of a holder's requests out of their batches.
+// clearBatches takes all of a holder's requests out of their batches and their memory.
 func (l *Ledger) clearBatches(t *holder) {
 	for s, b := range t.batches {
 		l.addBatch(t, state.Slot(s), Batch{}.minus(b))
+	}
+	for s := range t.memory {
+		l.setMemory(t, state.Slot(s), Memory{})
 	}
 }

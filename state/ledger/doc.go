@@ -41,7 +41,8 @@
 //
 // The contexts of a backend's requests slow its steps. JoinBatch books one with a hold of Self, and
 // peers report theirs with their subtotals. Choosing does not read them: the routing node prices them
-// into the candidates' costs, so an owner need not know of them.
+// into the candidates' costs, so an owner need not know of them. The same goes for KV memory (SetMemory),
+// which the routing node turns into each candidate's MaxActive.
 //
 // # Healing
 //
@@ -62,9 +63,9 @@
 //   - Holds: MaxHeld of this node, and again MaxHeld of all peers together, about
 //     100 bytes each. Beyond that Reserve still chooses but books nothing and says
 //     so; Adopt and Replace leave out what has no room.
-//   - Tables: a row, a view and a batch per slot seen (144 bytes), and for each of at most
+//   - Tables: a row, a view and a batch per slot seen (176 bytes), and for each of at most
 //     MaxHolders two loads and a batch per slot seen (48 bytes), grown when needed: 53 MB with
-//     64 nodes and 16,384 backends. Drop frees a peer's.
+//     64 nodes and 16,384 backends. Memory, where it is booked, adds a third. Drop frees a peer's.
 //   - Released ids: two generations of releasedPerGeneration, which is how long a booking
 //     may come later than its release and still book nothing.
 //   - Values: what a peer claims of one hold or one subtotal is cut to a range in

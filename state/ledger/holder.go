@@ -19,6 +19,7 @@ type holder struct {
 	booked   []Load // what the holds add up to, earlier incarnations' left out
 	reported []Load
 	batches  []Batch // of the holds for Self, as reported for a peer
+	memory   []Memory
 }
 
 func newHolder() *holder { return &holder{holds: make(map[ID]hold)} }

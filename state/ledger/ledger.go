@@ -113,6 +113,7 @@ func (l *Ledger) Reset(s state.Slot) {
 	for _, t := range l.holders {
 		if t != nil {
 			t.forget(s)
+			l.setMemory(t, s, Memory{})
 		}
 	}
 	r.granted, r.reported, r.noteLeft = Load{}, Load{}, 0

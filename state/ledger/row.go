@@ -28,11 +28,13 @@ var neverSent = Load{-1, -1}
 // incarnation tells a backend from an earlier one in the same slot: holds of an
 // earlier one no longer count.
 type row struct {
-	granted     Load  // sum of what peers hold here
-	reported    Load  // sum of what peers reported of themselves
-	note        Load  // what the owner said of others
-	sent        Load  // Self's subtotal at the last Changes
-	sentBatch   Batch // and its part of the batch
+	granted     Load   // sum of what peers hold here
+	reported    Load   // sum of what peers reported of themselves
+	note        Load   // what the owner said of others
+	sent        Load   // Self's subtotal at the last Changes
+	sentBatch   Batch  // and its part of the batch
+	memory      Memory // of all holders
+	sentMemory  Memory // Self's at the last Changes
 	incarnation uint32
 	role        Role
 	noteLeft    uint8 // epochs that the note has still to live

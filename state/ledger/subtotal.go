@@ -8,15 +8,17 @@ type Subtotal struct {
 	Load
 }
 
-// Changes appends the subtotals that are no longer what the last call returned, or whose SentBatch has
-// changed.
+// Changes appends the subtotals that are no longer what the last call returned, or whose SentBatch or
+// SentMemory has changed.
 func (l *Ledger) Changes(dst []Subtotal) []Subtotal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.changed {
 		r, own := &l.rows[s], at(l.holders[Self].booked, s)
 		r.changed = false
-		if batch := at(l.holders[Self].batches, s); own != r.sent || batch != r.sentBatch {
+		batch, memory := at(l.holders[Self].batches, s), at(l.holders[Self].memory, s)
+		if own != r.sent || batch != r.sentBatch || memory != r.sentMemory {
+			r.sentMemory = memory
 			r.sent = own
 			r.sentBatch = batch
 			dst = append(dst, Subtotal{s, own})

@@ -1,0 +1,70 @@
+package study
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"kvca/bench/report"
+)
+
+const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run on one node with one seed,
+with it and without a queue. The ratio is that of their mean times to the last token. No request times out in the simulated queue, so
+"late" counts the draws in which the p99 of the first token exceeds the default --queue-wait only with auto.`
+
+const defaultQueueWait = 30 * time.Second
+
+// autoMatch is a setup with auto and without a queue.
+type autoMatch struct {
+	name          string
+	with, without sample
+}
+
+func (r *runner) playAuto(name string, s setup) autoMatch {
+	s.Nodes = 1
+	queued := s.with(autoMaxActive)
+	queued.QueueWait = defaultQueueWait
+	return autoMatch{name, r.run(queued), r.run(s)}
+}
+
+func (m autoMatch) ratio() float64 { return m.with.mean(meanLastToken) / m.without.mean(meanLastToken) }
+
+func autoAlone(r *runner, out *report.Writer) {
+	var draws, overloads []autoMatch
+	late := 0
+	first, count := r.drawRange()
+	for number := first; number < first+count; number++ {
+		d := r.findLoad(drawSetup(number))
+		m := r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed))
+		draws = append(draws, m)
+		if limit := defaultQueueWait.Seconds(); m.with.mean(p99TTFT) > limit && m.without.mean(p99TTFT) <= limit {
+			late++
+		}
+	}
+	for _, s := range []setup{conversations.at(1.1), conversations.at(1.3), busyAgents(24).with(limit(3000)), busyAgents(40).with(limit(3000)), place{"tenants-200", "70b"}.at(1.5)} {
+		overloads = append(overloads, r.playAuto(s.String(), s))
+	}
+	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })
+	out.Printf("The worst of %d draws, of which %d are late:\n\n%s\nIn overload:\n\n%s\n", count, late, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))
+	out.Check(meanRatio(draws) <= 1.01, "geometric mean of the draws' ratios %.3f, promised 1.01 at most", meanRatio(draws))
+	out.Goal(meanRatio(overloads), 0.9, "geometric mean in overload %.3f; at most 0.90", meanRatio(overloads))
+}
+
+func meanRatio(matches []autoMatch) float64 {
+	logs := 0.0
+	for _, m := range matches {
+		logs += math.Log(m.ratio())
+	}
+	return math.Exp(logs / float64(len(matches)))
+}
+
+func autoTable(matches []autoMatch) *report.Table {
+	t := &report.Table{Header: []string{"traffic", "ratio", "mean last token, s: auto, no queue", "mean TTFT, s", "p99 TTFT, s", "hit rate"}}
+	for _, m := range matches {
+		both := func(of metric) string { return m.with.meanCell(of) + ", " + m.without.meanCell(of) }
+		t.Add(m.name, fmt.Sprintf("%.3f", m.ratio()), both(meanLastToken), both(meanTTFT), both(p99TTFT), both(hitRate))
+	}
+	return t
+}

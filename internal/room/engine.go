@@ -1,0 +1,150 @@
+package room
+
+import (
+	"cmp"
+	"math"
+)
+
+// Resource is one of the things that an engine can run out of. Its values appear in status.
+type Resource string
+
+// The resources.
+const (
+	Memory  Resource = "memory"
+	Prefill Resource = "prefill"
+	Slots   Resource = "slots"
+)
+
+const (
+	// Units is the Share of a request that takes a whole engine.
+	Units = 10_000
+	// maxFits bounds Fits, and so the requests that are on their way to one engine at a time.
+	maxFits = 256
+	// nearlyEmpty is the part of its memory up to which an engine takes a request of any size. Earlier classes may never
+	// leave it quite empty.
+	nearlyEmpty = 0.2
+	// usualMemory stands for an unknown one in a Share: 128,000 tokens.
+	usualMemory = 512_000
+)
+
+// limits is how far the requests of one rank may fill an engine.
+type limits struct {
+	// fill is the part of the memory and of the slots.
+	fill float64
+	// answers is the part of the expected answers for which memory is kept. They are half written on average, and more
+	// when many have begun together.
+	answers float64
+	// prefillSeconds is the outstanding prefill from which they wait.
+	prefillSeconds float64
+}
+
+var limitsOf = [...]limits{
+	Alone:  {fill: 1, answers: 0, prefillSeconds: 2},
+	First:  {fill: 1, answers: 0, prefillSeconds: 30}, // one long prompt of a later class must not stop it
+	Middle: {fill: 0.9, answers: 0.75, prefillSeconds: 5},
+	Last:   {fill: 0.8, answers: 0.75, prefillSeconds: 0.2},
+}
+
+// Engine is the state of one engine, with the requests of all nodes and those that bypass the gateway.
+type Engine struct {
+	// Memory is the size of its KV memory, 0 if that is unknown.
+	Memory int64
+	// Prompts is the memory of its requests' prompts, and Answers that of their whole expected answers.
+	Prompts, Answers int64
+	// Gauge corrects those two.
+	Gauge Gauge
+
+	// Prefill is what it has yet to compute. PrefillRate is how much that is a second, above 0.
+	Prefill     int64
+	PrefillRate float64
+	// StepSeconds is the time of one of its steps, 0 if that is unknown.
+	StepSeconds float64
+	// HasQueue says that its last metrics have shown requests that wait.
+	HasQueue bool
+
+	// Requests is how many it has, and Slots how many it runs at once, 0 if that is unknown.
+	Requests, Slots int64
+	// SlotsAreLearned says that only its queue has shown that number, which may be too low.
+	SlotsAreLearned bool
+}
+
+// Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
+// empty engine has room for one at least.
+func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
+	l := &limitsOf[min(n.Rank, Last)]
+	least, scarcest := e.fitsPrefill(n, l), Prefill
+	if fits := e.fitsMemory(n, l); fits <= least && e.Memory > 0 {
+		least, scarcest = fits, Memory
+	}
+	if fits := e.fitsSlots(l); fits <= least && e.Slots > 0 {
+		least, scarcest = fits, Slots
+	}
+	if e.Requests == 0 {
+		least = max(least, 1)
+	}
+	return int(min(max(least, 0), maxFits)), scarcest
+}
+
+func (e *Engine) fitsMemory(n Need, l *limits) float64 {
+	free := l.fill*float64(e.Memory) - e.usedMemory(l.answers)
+	size := max(float64(n.Prompt)+l.answers*float64(n.Answer), 1)
+	if l.fill == 1 {
+		return math.Ceil(free / size)
+	}
+	return math.Floor(free / min(size, (l.fill-nearlyEmpty)*float64(e.Memory)))
+}
+
+// usedMemory is the memory in use once that part of the expected answers is written, or now if that is more.
+func (e *Engine) usedMemory(answers float64) float64 {
+	beyond := e.Gauge.beyond(e.Prompts)
+	if beyond < 0 {
+		return float64(e.Prompts) + answers*float64(e.Answers) + beyond
+	}
+	return float64(e.Prompts) + max(answers*float64(e.Answers), beyond)
+}
+
+// fitsPrefill allows work for two steps at least, since a prompt counts until its first token has come back. The speed may
+// be learned too low. So where no headroom is at stake, the engine must confirm that it is behind.
+func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
+	if l.fill == 1 && !e.HasQueue {
+		return math.Inf(1)
+	}
+	free := max(l.prefillSeconds, 2*e.StepSeconds)*e.PrefillRate - float64(e.Prefill)
+	return math.Ceil(free / float64(max(n.Prefill, 1)))
+}
+
+// fitsSlots exceeds a learned number a little, so that the engine's queue confirms it or more requests run.
+func (e *Engine) fitsSlots(l *limits) float64 {
+	slots := math.Floor(l.fill * float64(e.Slots))
+	if l.fill == 1 && e.SlotsAreLearned {
+		slots += max(math.Floor(slots/4), 2)
+	}
+	return slots - float64(e.Requests)
+}
+
+// Share returns what a request takes of the memory or of the slots, whichever is more: 1 to Units.
+func (e *Engine) Share(n Need) int {
+	return max(e.units(float64(n.Prompt+n.Answer/2), 1), 1)
+}
+
+// Used returns the same for all of the engine's requests together: 0 to Units.
+func (e *Engine) Used() int { return e.units(e.usedMemory(0.5), e.Requests) }
+
+// UsedMemory returns the part of the memory that is in use or booked, which may exceed 1. It is 0 if the size is unknown.
+func (e *Engine) UsedMemory() float64 {
+	if e.Memory == 0 {
+		return 0
+	}
+	return max(e.usedMemory(0), 0) / float64(e.Memory)
+}
+
+func (e *Engine) units(memory float64, requests int64) int {
+	part := 0.0
+	if e.Slots > 0 {
+		part = float64(requests) / float64(e.Slots)
+	}
+	if e.Memory > 0 || e.Slots == 0 {
+		part = max(part, memory/float64(cmp.Or(e.Memory, usualMemory)))
+	}
+	return int(math.Round(Units * min(part, 1)))
+}

@@ -1,0 +1,37 @@
+package room
+
+// Gauge is how an engine's last report of its memory has differed from the prompts that were booked on it. It shows more
+// for the answers so far, for pictures and for foreign requests. It shows less for sliding windows, and for a prefix that
+// the requests of several nodes share. The zero value corrects nothing.
+type Gauge struct {
+	difference float64
+	// prompts were booked at that time. It is 0 if the difference does not end with them.
+	prompts int64
+}
+
+// ReadGauge returns the engine's next Gauge after it has reported that part of its memory as in use. hasForeign says that
+// requests bypass the gateway.
+func (e *Engine) ReadGauge(usage float64, hasForeign bool) Gauge {
+	if !(usage > 0) || e.Memory == 0 {
+		return Gauge{}
+	}
+	g := Gauge{difference: usage*float64(e.Memory) - float64(e.Prompts), prompts: e.Prompts}
+	switch {
+	case g.difference >= 0 && hasForeign:
+		g.prompts = 0
+	case g.difference < 0: // a prompt may have no memory until it is computed
+		g.difference = min(g.difference+float64(e.Prefill), 0)
+		if e.HasQueue { // nor has one that waits, though it is cached
+			g.difference = max(g.difference, min(e.Gauge.beyond(e.Prompts), 0))
+		}
+	}
+	return g
+}
+
+// beyond returns the memory in use beyond so many prompts. It may be negative, and shrinks as requests end.
+func (g Gauge) beyond(prompts int64) float64 {
+	if prompts >= g.prompts {
+		return g.difference
+	}
+	return g.difference * float64(prompts) / float64(g.prompts)
+}

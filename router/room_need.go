@@ -1,0 +1,135 @@
+package router
+
+import (
+	"slices"
+	"time"
+
+	"kvca/internal/room"
+	"kvca/state/ledger"
+)
+
+// Estimate is what a request would take under AutoMaxActive, for a queue that knows neither its prompt nor its backend.
+type Estimate struct {
+	// Least is its need on the backend that has most of its prompt, and Most that on one which has nothing.
+	Least, Most room.Need
+	// Units and Prefill are the share of an engine and the time that Least stands for.
+	Units   int
+	Prefill time.Duration
+}
+
+// Estimate returns what req would take of one of members. It books and learns nothing.
+func (r *Router) Estimate(req *Request, members []*Backend) Estimate {
+	q := r.newSelection(req, members)
+	defer q.release()
+	whole := q.wholeNeed(r.models.get(req.Model))
+	if len(q.eligible) == 0 {
+		return Estimate{Least: whole, Most: whole, Units: 1}
+	}
+	best := slices.Index(q.held, q.longest)
+	least, e := q.needOn(best, whole), r.readRoom(q.eligible[best])
+	return Estimate{Least: least, Most: whole, Units: e.Share(least), Prefill: e.prefillTime(least.Prefill)}
+}
+
+// wholeNeed is the request's need on a backend that has nothing of it.
+func (q *selection) wholeNeed(m *model) room.Need {
+	tokens, _ := m.expectedAnswer(q.req, q.now)
+	n := room.Need{Prompt: q.req.Bytes, Answer: int64(tokens * m.BytesPerToken()), Prefill: q.req.Bytes, Rank: q.req.Rank}
+	if len(q.req.Chain) == 0 { // an upload or a list of inputs is never in memory as a whole, so the gauge has to tell
+		n.Prompt = min(n.Prompt, maxUnchainedPrompt)
+	}
+	return n
+}
+
+// maxUnchainedPrompt bounds the memory that is booked for a prompt without a chain, in bytes of CBR.
+const maxUnchainedPrompt = 8 << 10
+
+// needOn is the request's need on the eligible backend i.
+func (q *selection) needOn(i int, whole room.Need) room.Need {
+	b, n := q.eligible[i], whole
+	if q.held[i] == 0 {
+		return n
+	}
+	n.Prefill = q.novel(q.held[i])
+	a := &b.capacity.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	n.Prompt -= int64(a.contexts.SharedBlocks(q.sharedChain(i)) * q.router.cfg.BlockSize)
+	return n
+}
+
+// sharedChain returns the blocks whose memory the request can share with others on the eligible backend i.
+func (q *selection) sharedChain(i int) []uint64 {
+	if q.req.SkipsCache || q.states[i].slotted {
+		return nil
+	}
+	return q.req.Chain
+}
+
+// readRoomLimits is readLimits under AutoMaxActive.
+func (q *selection) readRoomLimits() {
+	whole := q.wholeNeed(q.router.models.get(q.req.Model))
+	for i, b := range q.eligible {
+		f, e := &q.states[i], q.router.readRoom(b)
+		fits := e.fits(q.needOn(i, whole))
+		f.limit = int32(min(e.Requests+int64(fits), maxRunning))
+		f.full = fits == 0
+		if f.full {
+			q.withFreeSlot--
+		}
+	}
+}
+
+// bookedContext is a ticket's part of its backend's memory.
+type bookedContext struct {
+	room.Context
+	units int
+}
+
+// bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
+func (q *selection) bookContext(t *Ticket, i int) {
+	r := q.router
+	if !r.isAuto() || q.req.Work == WorkNone {
+		return
+	}
+	n := q.wholeNeed(t.model)
+	t.context = &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
+	t.changeAccount(func(a *roomAccount) {
+		a.model = t.model
+		n.Prompt -= int64(a.contexts.Add(&t.context.Context) * float64(r.cfg.BlockSize))
+	})
+	e := r.readRoom(t.Backend)
+	t.context.units = e.Share(n)
+}
+
+// Units returns the request's share of its engine under AutoMaxActive, of room.Units. Otherwise it is 0.
+func (t *Ticket) Units() int {
+	if t.context == nil {
+		return 0
+	}
+	return t.context.units
+}
+
+// releaseContext undoes bookContext.
+func (t *Ticket) releaseContext() {
+	if t.context != nil {
+		t.changeAccount(func(a *roomAccount) { a.contexts.Remove(&t.context.Context) })
+	}
+}
+
+// changeAccount changes the account of the ticket's backend, and passes its sums on to the ledger.
+func (t *Ticket) changeAccount(change func(*roomAccount)) {
+	r, a := t.router, &t.Backend.capacity.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	change(a)
+	if r.memory != nil {
+		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
+		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers})
+	}
+}
+
+// lacksRoom reports whether all candidates are full under AutoMaxActive. Their owners are then not asked, since a request
+// that has ended there need not have freed enough.
+func (q *selection) lacksRoom() bool {
+	return q.router.isAuto() && !slices.ContainsFunc(q.order.Candidates, func(c ledger.Candidate) bool { return !q.states[c.Ref].full })
+}

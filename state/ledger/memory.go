@@ -1,0 +1,75 @@
+package ledger
+
+import "kvca/state"
+
+// Memory is what requests take of a backend's KV memory, in bytes of CBR. Only nodes with --max-active auto book it.
+type Memory struct {
+	// Prompts counts a prefix once for each node whose requests share it. Answers are the whole expected ones.
+	Prompts, Answers int64
+}
+
+// Occupancy is all that takes room on one backend, as of one moment.
+type Occupancy struct {
+	// Load is by the highest figures that the ledger has; see MostActive.
+	Load
+	Memory
+	// Unsized is how many of the active requests have not joined the batch, as far as this node knows. Memory may lack them.
+	Unsized int64
+}
+
+// Occupancy returns that of slot s, over all nodes.
+func (l *Ledger) Occupancy(s state.Slot) Occupancy {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if int(s) >= len(l.rows) {
+		return Occupancy{}
+	}
+	r := &l.rows[s]
+	o := Occupancy{Load: l.views[s], Memory: r.memory}
+	if r.role == Follower {
+		o.Load = o.greater(at(l.holders[Self].booked, s).plus(r.reported))
+	}
+	o.Unsized = max(o.Active-l.batches[s].Requests, 0)
+	return o
+}
+
+// SetMemory replaces this node's whole memory on the backend of one of its reservations. Requests share memory, so it is no
+// sum over holds. Call it before JoinBatch and before Release. It does nothing for an unknown id.
+func (l *Ledger) SetMemory(id ID, m Memory) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t := l.holders[Self]
+	if n, ok := t.holds[id]; ok && l.isCurrent(n) {
+		l.setMemory(t, n.slot, m)
+		l.markChanged(n.slot)
+	}
+}
+
+// SetPeerMemory replaces peer h's memory on slot s. Call it before the SetPeerBatch of the same report.
+func (l *Ledger) SetPeerMemory(h Holder, s state.Slot, m Memory) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if h != Self && h < MaxHolders {
+		l.setMemory(l.ensureHolder(h), s, m)
+	}
+}
+
+// SentMemory returns this node's memory on slot s, as of the last call of Changes.
+func (l *Ledger) SentMemory(s state.Slot) Memory {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return at(l.rows, s).sentMemory
+}
+
+func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
+	m = Memory{min(max(m.Prompts, 0), maxContextBytes), min(max(m.Answers, 0), maxContextBytes)}
+	was := at(t.memory, s)
+	if m == was {
+		return
+	}
+	t.memory = grown(t.memory, s)
+	t.memory[s] = m
+	sum := &l.row(s).memory
+	sum.Prompts += m.Prompts - was.Prompts
+	sum.Answers += m.Answers - was.Answers
+}
