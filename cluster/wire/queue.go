@@ -10,6 +10,8 @@ import (
 const (
 	leasedBit = 1 << iota
 	overdueBit
+	urgentBit
+	needBit
 )
 
 // AppendQueueMessage appends a QueueMessage or SlotUsage frame.
@@ -17,11 +19,23 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
-	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit))
+	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit))
+	if m.Need.Units > 0 {
+		b = appendNeed(b, &m.Need)
+	}
 	if m.Op == queuemsg.SlotUsage {
 		b = appendUsage(b, m.Usage)
 	}
 	return b
+}
+
+func appendNeed(b []byte, n *queuemsg.Need) []byte {
+	b = appendAmount(append(b, n.Rank), int64(n.Units))
+	return appendAmount(appendAmount(appendAmount(b, n.Prompt), n.Answer), n.Prefill)
+}
+
+func (r *Reader) need() queuemsg.Need {
+	return queuemsg.Need{Rank: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
 }
 
 func appendUsage(b []byte, u *queuemsg.Usage) []byte {
@@ -47,6 +61,10 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		flags := r.U8()
 		m.Leased = flags&leasedBit != 0
 		m.Overdue = flags&overdueBit != 0
+		m.Urgent = flags&urgentBit != 0
+		if flags&needBit != 0 {
+			m.Need = r.need()
+		}
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()

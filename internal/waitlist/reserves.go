@@ -11,9 +11,9 @@ const maxReserveUses = 64
 // Reserves are the parts of one model's slots that are kept for tenants. In the list of those that bind a pool, the first
 // are of the pool's own model.
 type Reserves struct {
-	// Slots is how many the model has, and Free how many of them no request holds or is about to take.
+	// Slots is how many the model has, and Free how many of them no request holds.
 	Slots, Free int
-	// Unbooked is how many requests are about to take some of Free, where waiters have Units. Each counts as the next waiter does.
+	// Unbooked is how many requests are about to take some of Free. Each counts as the next waiter does.
 	Unbooked int
 	// Percent is each tenant's part.
 	Percent map[string]float64
@@ -22,8 +22,12 @@ type Reserves struct {
 	Nested bool
 	// Pinned says that the pool has only slots of these Nested ones, so they do stop its requests.
 	Pinned bool
+	// Apart names groups that count those of the tenants' slots again which belong to other models, and so use none of these
+	// reserves. It has an effect only through List.SetApart.
+	Apart []string
 
-	table *ReserveTable // nil unless they are from one
+	apart map[string]int // the slots in those groups, by tenant
+	table *ReserveTable  // nil unless they are from one
 }
 
 // ReserveTable is each tenant's reserved percent. It is immutable, so a List can keep sums for it. Reserves that are
@@ -49,6 +53,29 @@ func (t *ReserveTable) Reserves(slots, free int) Reserves {
 
 // Of returns the number of slots that are kept for a tenant, rounded up.
 func (r Reserves) Of(tenant string) int { return roundUp(r.slotsOf(r.Percent[tenant])) }
+
+// Exceeds reports whether a tenant's reserve is more than it uses with so many of the group's slots.
+func (r Reserves) Exceeds(tenant string, slots int) bool { return r.used(tenant, slots) < r.Of(tenant) }
+
+func (r Reserves) used(tenant string, slots int) int { return max(slots-r.apart[tenant], 0) }
+
+// SetApart returns r with the slots that are held in r.Apart at this moment.
+func (l *List) SetApart(r Reserves) Reserves {
+	for _, name := range r.Apart {
+		g := l.groups[name]
+		if g == nil {
+			continue
+		}
+		if r.apart == nil {
+			r.apart = make(map[string]int)
+			r.table = nil // its sums lack them
+		}
+		for tenant, h := range g.holdings {
+			r.apart[tenant] += h.slots
+		}
+	}
+	return r
+}
 
 func (r Reserves) slotsOf(percent float64) float64 { return percent * float64(r.Slots) / 100 }
 
@@ -100,7 +127,7 @@ func (g *group) useOf(r Reserves) *reserveUse {
 	}
 	use := newReserveUse(r)
 	for tenant, h := range g.holdings {
-		use.change(tenant, 0, h.slots)
+		use.change(tenant, 0, r.used(tenant, h.slots))
 	}
 	if r.table != nil {
 		if g.inUse == nil || len(g.inUse) == maxReserveUses {
@@ -130,7 +157,7 @@ func (g *group) barOf(all []Reserves, slots int) (bar reserveBar) {
 	nested := 0.0
 	for _, r := range all {
 		if r.Nested {
-			nested += min(g.useOf(r).unused, float64(max(r.Free, 0)))
+			nested += min(g.useOf(r).unused, float64(max(r.Free-r.Unbooked*slots, 0)))
 		}
 	}
 	for _, r := range all {
@@ -157,7 +184,7 @@ func (b reserveBar) allows(a *account) bool {
 	return true
 }
 
-func (a *account) isBelow(r Reserves) bool { return a.holding.slots < r.Of(a.tenant) }
+func (a *account) isBelow(r Reserves) bool { return r.Exceeds(a.tenant, a.holding.slots) }
 
 // setReserves files the pool's flows anew, unless the tenants' reserves are known to be the same as before.
 func (p *pool) setReserves(all []Reserves) {

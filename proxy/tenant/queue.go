@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/room"
 	"kvca/internal/waitlist"
 )
 
@@ -66,6 +67,10 @@ type Waiter struct {
 	Backends uint64
 	// Size is how much room it needs, for the function of ShareSized.
 	Size int64
+	// Units is its share of an engine under --max-active auto, and else 0. Its lease then holds so many slots, and Need is
+	// for the function of SetRoomForNeed.
+	Units int
+	Need  room.Need
 	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
 	// called once, and only if the request has to wait. See HeadStart.
 	Cached func() float64
@@ -109,7 +114,7 @@ type entry struct {
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
 		Pool: e.pool, Group: group, Tenant: e.Tenant, Class: e.Class, Weight: e.Weight,
-		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Owner: e,
+		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Units: e.Units, Owner: e,
 	}
 }
 
@@ -152,6 +157,8 @@ type Queue struct {
 	groupOf    func(pool string) string     // see SetGroups
 	reservesOf func(pool string) []Reserves // see SetReserves
 	scopeOf    func(pool string) string     // see SetReserveScopes
+
+	roomForNeed func(pool string, n room.Need) int // see SetRoomForNeed; nil before
 }
 
 // NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
@@ -269,6 +276,7 @@ func (q *Queue) newEntry(pool string, w Waiter, room Room) *entry {
 }
 
 func (w Waiter) clamped() Waiter {
+	w.Units = min(max(w.Units, 0), room.Units)
 	w.Bytes = max(w.Bytes, 0)
 	w.Class = min(max(w.Class, 0), lowestClass)
 	if !(w.Weight > 0) {
@@ -295,6 +303,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 		return ErrWaited
 	}
 	q.mu.Lock()
+	q.sizeRoom(e)
 	e.Since = cmp.Or(e.Since, now)
 	e.listed = e.listEntry(q.groupOf(e.pool))
 	e.listed.Bytes = e.Bytes

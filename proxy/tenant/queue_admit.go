@@ -55,6 +55,7 @@ func (q *Queue) nextWaiter(group string, now time.Time, hasRoom func(*entry) boo
 
 // admitWaiter admits a scheduled entry. q.mu is held.
 func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
+	isUrgent := e.scheduled.IsUrgent()
 	q.scheduled.Admit(&e.scheduled, now)
 	if e.Slot != nil {
 		q.unbooked.addEntered(e.pool, group, 1)
@@ -62,10 +63,10 @@ func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
 		q.unbooked.addWaiter(e.pool, group, now)
 	}
 	if e.node != "" {
-		q.admitRemote(e, group, now)
+		q.admitRemote(e, group, isUrgent, now)
 	} else {
 		q.metrics.turns.WithLabelValues("own").Inc()
-		q.admitLocal(e, Slot{group: group})
+		q.admitLocal(e, Slot{group: group, isUrgent: isUrgent})
 	}
 }
 
@@ -80,20 +81,20 @@ func (q *Queue) admitLocal(e *entry, s Slot) {
 	delete(q.remote.localByID, e.id)
 	q.forgetScheduler(e.pool)
 	if e.Lease != nil {
-		q.grantLease(e.Lease, Lease{pool: e.pool, group: s.group, tenant: e.Tenant, waited: true})
+		q.grantLease(e.Lease, Lease{pool: e.pool, group: s.group, tenant: e.Tenant, slots: e.slots(), waited: true})
 	}
 	e.done <- nil
 }
 
 // admitRemote admits a waiter on another node. q.mu is held.
-func (q *Queue) admitRemote(e *entry, group string, now time.Time) {
+func (q *Queue) admitRemote(e *entry, group string, isUrgent bool, now time.Time) {
 	delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
 	q.metrics.turns.WithLabelValues("other").Inc()
 	if e.scheduled.Timed {
-		q.usage.addToPeer(peerGroup{e.node, group}, TenantUsage{Tenant: e.Tenant, Held: 1}, now)
+		q.usage.addToPeer(peerGroup{e.node, group}, TenantUsage{Tenant: e.Tenant, Held: e.slots()}, now)
 		q.scheduleReport()
 	}
-	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id, Tenant: e.Tenant}) // if this fails, PeerDown follows
+	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Urgent: isUrgent}) // if this fails, PeerDown follows
 }
 
 // expireScheduled drops scheduled entries that were never withdrawn.

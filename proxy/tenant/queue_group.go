@@ -25,6 +25,7 @@ type Slot struct {
 	group string
 	// fromPeer says that another node has admitted the request, and counts it.
 	fromPeer bool
+	isUrgent bool
 }
 
 // TryEnter admits a request without a wait, if the pool has room and no waiter on any node could take that. The

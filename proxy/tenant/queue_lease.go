@@ -12,6 +12,8 @@ import (
 type Lease struct {
 	queue               *Queue
 	pool, group, tenant string
+	part                string // see CountIn; "" for none
+	slots               int
 	waited              bool
 }
 
@@ -24,7 +26,7 @@ func (q *Queue) TryLease(pool, tenant string, lease *Lease, room Room) (s Slot, 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.scheduled.AddHeld(s.group, tenant, 1, time.Now())
-	q.grantLease(lease, Lease{pool: pool, group: s.group, tenant: tenant})
+	q.grantLease(lease, Lease{pool: pool, group: s.group, tenant: tenant, slots: 1})
 	return s, true
 }
 
@@ -32,8 +34,34 @@ func (q *Queue) TryLease(pool, tenant string, lease *Lease, room Room) (s Slot, 
 func (q *Queue) grantLease(lease *Lease, terms Lease) {
 	*lease = terms
 	lease.queue = q
-	q.usage.addLocal(terms.group, terms.tenant, 1)
+	q.usage.addLocal(terms.group, terms.tenant, terms.slots)
 	q.scheduleReport()
+}
+
+// add changes the number of the lease's slots. Queue.mu is held.
+func (l *Lease) add(slots int, now time.Time) {
+	l.slots += slots
+	l.addTo(l.group, slots, now)
+	if l.part != "" {
+		l.addTo(l.part, slots, now)
+	}
+}
+
+func (l *Lease) addTo(group string, slots int, now time.Time) {
+	l.queue.scheduled.AddHeld(group, l.tenant, slots, now)
+	l.queue.usage.addLocal(group, l.tenant, slots)
+}
+
+// CountIn also counts a lease under the name of a part of its group, for Reserves.Apart. Peers learn that within a
+// second. Call it once at most. It does nothing on nil, or on a lease that holds nothing.
+func (l *Lease) CountIn(part string) {
+	if l == nil || l.queue == nil {
+		return
+	}
+	l.queue.mu.Lock()
+	defer l.queue.mu.Unlock()
+	l.part = part
+	l.addTo(part, l.slots, time.Now())
 }
 
 // Release ends the lease. Call it before the request leaves its backend's load, or another tenant could take
@@ -43,12 +71,11 @@ func (l *Lease) Release() {
 		return
 	}
 	q := l.queue
-	l.queue = nil
 	now := time.Now()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.scheduled.AddHeld(l.group, l.tenant, -1, now)
-	q.usage.addLocal(l.group, l.tenant, -1)
+	l.add(-l.slots, now)
+	l.queue = nil
 	if !l.waited && !q.hasWaiters(l.group, now) {
 		return // the next whole report will do
 	}
@@ -88,8 +115,9 @@ func (q *Queue) reservesBeside(unbooked int) func(pool string) []Reserves {
 		}
 		all = q.reservesOf(pool)
 		for i := range all {
+			all[i] = q.scheduled.SetApart(all[i])
 			if !all[i].Nested || all[i].Pinned { // what those keep free must not shrink by requests that go elsewhere
-				all[i].Free -= unbooked
+				all[i].Unbooked = unbooked
 			}
 		}
 		byScope[scope] = all
@@ -116,6 +144,6 @@ func (q *Queue) hasFreeSlot(e *entry, now time.Time) bool {
 	if room > 0 { // its tenant's waiters for other backends do not take that slot
 		ahead = q.local.CountInFlow(e.pool, e.Tenant, e.Class)
 	}
-	wanted := q.scheduled.Held(e.listed.Group, e.Tenant) + ahead
-	return slices.ContainsFunc(q.reservesOf(e.pool), func(r Reserves) bool { return wanted < r.Of(e.Tenant) })
+	wanted := q.scheduled.Held(e.listed.Group, e.Tenant) + ahead*e.slots()
+	return slices.ContainsFunc(q.reservesOf(e.pool), func(r Reserves) bool { return q.scheduled.SetApart(r).Exceeds(e.Tenant, wanted) })
 }

@@ -63,6 +63,7 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 		return false
 	}
 	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left + remoteGrace)}
+	w.setNeed(m.Need)
 	pool, size, room := m.Pool, m.Size, q.remote.room
 	e := &entry{Waiter: w.clamped(), pool: pool, headStart: min(m.HeadStart, HeadStart(1, q.MaxWait())), node: node, id: m.ID, room: func() int {
 		if free, known := room(pool, 0, size); known {
@@ -70,6 +71,7 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 		}
 		return math.MaxInt // there is nothing to wait for any more
 	}}
+	q.sizeRoom(e)
 	q.remote.remoteWaiters[at] = e
 	e.scheduled = e.listEntry(q.groupOf(pool))
 	e.scheduled.Timed = m.Leased
@@ -98,10 +100,10 @@ func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
 		p.lastSeen = now
 		if e.Lease != nil {
-			q.scheduled.AddHeld(group, e.Tenant, 1, now)
+			q.scheduled.AddHeld(group, e.Tenant, e.slots(), now)
 		}
 		q.remote.noteAdmission(m.Pool, node)
-		q.admitLocal(e, Slot{group: group, fromPeer: true})
+		q.admitLocal(e, Slot{group: group, fromPeer: true, isUrgent: m.Urgent})
 	}
 	if e == nil || e.Lease != nil {
 		q.reportLeases(node, group, m.Tenant)

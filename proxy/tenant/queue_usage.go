@@ -142,7 +142,7 @@ func (q *Queue) dropPeerUsage(now time.Time, ended func(peerGroup, *peerUsage) b
 
 // reportLeases tells a scheduler how many leases a tenant has on this node. q.mu is held.
 func (q *Queue) reportLeases(node, group, tenant string) {
-	u := TenantUsage{Tenant: tenant, Held: q.usage.local[group][tenant].Held}
+	u := TenantUsage{Tenant: tenant, Held: min(q.usage.local[group][tenant].Held, queuemsg.MaxRequests)}
 	q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: &queuemsg.Usage{Tenants: []TenantUsage{u}}})
 }
 
@@ -166,6 +166,9 @@ func (q *Queue) report() {
 	q.usage.reported = slices.Collect(maps.Keys(tables))
 	for _, group := range slices.Concat(emptied, q.usage.reported) {
 		report := &queuemsg.Usage{Whole: true, Tenants: slices.Collect(maps.Values(tables[group]))}
+		for i, u := range report.Tenants {
+			report.Tenants[i].Held = min(u.Held, queuemsg.MaxRequests)
+		}
 		q.remote.peers.Broadcast(&queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: report})
 	}
 	q.usage.reporting = false

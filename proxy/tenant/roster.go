@@ -78,14 +78,14 @@ func (r *Roster) Reserving() []*Tenant {
 
 // ReserveProblem says why the reserves have no effect under a value of --max-active, or returns "".
 func (r *Roster) ReserveProblem(maxActive int) string {
-	if maxActive > 0 || len(r.Reserving()) == 0 {
+	if maxActive != 0 || len(r.Reserving()) == 0 {
 		return ""
 	}
 	var names []string
 	for _, t := range r.reserving {
 		names = append(names, t.Name)
 	}
-	return fmt.Sprintf("reserved_percent of %s has no effect without --max-active: set that to the number of requests that one engine runs at once", document.JoinNames(names))
+	return fmt.Sprintf("reserved_percent of %s has no effect without --max-active: set that to auto", document.JoinNames(names))
 }
 
 // Headroom returns the part of a node's shared limits that t must leave to more important tenants. It is 0

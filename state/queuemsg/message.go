@@ -76,9 +76,20 @@ type Message struct {
 	Leased bool
 	// Overdue puts the waiter behind its tenant's others. Releases up to 0.6.0 neither send nor read it.
 	Overdue bool
+	// Need is set under --max-active auto. Urgent, for Admit, lets such a waiter use the headroom of earlier classes.
+	Need   Need
+	Urgent bool
 
 	// Usage is for SlotUsage only.
 	Usage *Usage
+}
+
+// Need is the size of a waiter, as package kvca/internal/room has it. Releases up to 0.6.0 have none.
+type Need struct {
+	// Units is how many slots its lease holds, at most MaxRequests. With 0 the other fields are not sent.
+	Units                   int
+	Prompt, Answer, Prefill int64
+	Rank                    uint8
 }
 
 // MaxRequests bounds the counts of a TenantUsage.
@@ -92,7 +103,8 @@ type Usage struct {
 	Tenants []TenantUsage
 }
 
-// TenantUsage counts a tenant's requests that hold a slot, and those that wait for one.
+// TenantUsage counts a tenant's requests that hold a slot, and those that wait for one. Under --max-active auto,
+// Held counts the requests' Need.Units.
 type TenantUsage struct {
 	Tenant        string
 	Held, Waiting int

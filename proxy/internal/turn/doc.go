@@ -18,6 +18,11 @@
 //
 // A split request takes a slot of its decode engine, and none for its prefill leg.
 //
+// # Slots under --max-active auto
+//
+// A pool then has as many free slots for a request as requests like it would fit (auto.go, and package kvca/internal/room).
+// The waiter tells the scheduler its need, and its tenant's lease holds its share of an engine. All else is the same.
+//
 // # Who may take it
 //
 // A request waits in the Pool of the backends that can take it. For most requests those are the backends of a model on

@@ -5,8 +5,10 @@ import (
 	"slices"
 	"strings"
 
+	"kvca/internal/room"
 	"kvca/proxy/internal/group"
 	"kvca/router"
+	"kvca/state/ring"
 )
 
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
@@ -106,8 +108,9 @@ func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
 }
 
 // room returns the free slots of a pool. It follows the limit of the moment: under an earlier, lower one, later requests
-// would keep a waiter out for good. It is math.MaxInt where there is nothing to wait for.
-func (s *Service) room(p Pool) int {
+// would keep a waiter out for good. It is math.MaxInt where there is nothing to wait for. Under --max-active auto it
+// counts requests with that need.
+func (s *Service) room(p Pool, need room.Need) int {
 	most, backends := s.settings.Load().MaxActive, s.Backends(p)
 	request := router.Request{}
 	switch {
@@ -118,6 +121,9 @@ func (s *Service) room(p Pool) int {
 	case p.Only == "" && s.AwaitsEngine(p.Model):
 		return 0
 	}
+	if most == router.AutoMaxActive {
+		return s.cfg.Router.RoomForNeed(&request, backends, need)
+	}
 	return s.cfg.Router.RoomFor(&request, backends, most)
 }
 
@@ -126,18 +132,43 @@ func (s *Service) room(p Pool) int {
 func (s *Service) RoomForPeer(name string, backends uint64) (free int, known bool) {
 	p := ParsePool(name)
 	members, _ := s.cfg.Fleet.Model(p.Model)
-	sameFleet := len(members) > 0 && (backends == 0 || backends == s.cfg.Fleet.Fingerprint(p.Model))
+	sameFleet := len(members) > 0 && (backends == 0 || backends == s.fingerprint(p))
 	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
 	if s.settings.Load().MaxActive == 0 || !sameFleet || !hasOnly {
 		return 0, false
 	}
-	return s.room(p), true
+	return s.room(p, room.Need{}), true
+}
+
+// fingerprint is the same on the nodes that would find the same room in a pool. Each node judges the health of engines
+// alone, so one that disagrees with the scheduler schedules its own waiters. The backends' owners still guard the slots.
+func (s *Service) fingerprint(p Pool) uint64 {
+	sum := s.cfg.Fleet.Fingerprint(p.Model)
+	if s.isAuto() {
+		sum = ring.Mix(sum)
+	}
+	for _, b := range s.Backends(p) {
+		if b.Eligibility() != router.Eligible {
+			sum += ring.Key(b.ID)
+		}
+	}
+	return sum
 }
 
 // groupOf is the function of tenant.Queue.SetGroups.
 func (s *Service) groupOf(name string) string {
 	p := ParsePool(name)
-	return Pool{Model: s.cfg.Fleet.SlotSharing(p.Model).Group, Side: p.Side}.Name()
+	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
+}
+
+// GroupName is how the queue and peers know a group of models on one side. Under --max-active auto it is another, since
+// its leases have another unit.
+func (s *Service) GroupName(group, side string) string {
+	name := Pool{Model: group, Side: side}.Name()
+	if s.isAuto() {
+		return name + idSeparator + "auto"
+	}
+	return name
 }
 
 // AwaitsEngine reports whether the model has no running engine, and a source that may bring one.

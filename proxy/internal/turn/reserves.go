@@ -29,6 +29,8 @@ type reserveSet struct {
 	// within has the other sets that have all of these backends, and nested those that have only some of them. They list
 	// the group's first set and the narrow ones.
 	within, nested []*reserveSet
+	// apart has the sets of the group's other base models that lack one of these backends, and have another one.
+	apart []*reserveSet
 }
 
 // currentReserves returns the table, or nil if no tenant has a reserve. The first call after a change of the tenants or
@@ -53,6 +55,7 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 		models[shared.Pool] = append(models[shared.Pool], model)
 	}
 	tables := make(reserveTables)
+	bases := make(map[string][]*reserveSet) // the sets of base models, by group
 	mayUse := func(t *tenant.Tenant, pool string) bool {
 		return slices.ContainsFunc(models[pool], func(model string) bool { return s.cfg.Allows(t, model) })
 	}
@@ -66,6 +69,9 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 		set.all = tables.of(roster, func(t *tenant.Tenant) bool { return mayUse(t, pool) })
 		set.only = tables.of(roster, func(t *tenant.Tenant) bool { return !mayUse(t, group) && mayUse(t, pool) })
 		table.sets[pool] = set
+		if s.cfg.Fleet.Adapter(pool) == "" {
+			bases[group] = append(bases[group], set)
+		}
 		if set.only != nil {
 			table.narrow[group] = append(table.narrow[group], set)
 		}
@@ -75,6 +81,11 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 		set.relateTo(table.sets[group])
 		for _, other := range table.narrow[group] {
 			set.relateTo(other)
+		}
+		for _, other := range bases[group] {
+			if s.cfg.Fleet.Adapter(pool) == "" && !set.isPartOf(other) && !other.isPartOf(set) {
+				set.apart = append(set.apart, other)
+			}
 		}
 	}
 	return table
@@ -154,6 +165,9 @@ func (s *Service) reservesOf(pool string) []tenant.Reserves {
 		return nil
 	}
 	all := []tenant.Reserves{s.reservesIn(set.all, model, side)}
+	for _, other := range set.apart {
+		all[0].Apart = append(all[0].Apart, s.partName(other.model, side))
+	}
 	for _, other := range set.within {
 		all = append(all, s.reservesIn(other.all, other.model, side))
 	}
@@ -168,6 +182,20 @@ func (s *Service) reservesOf(pool string) []tenant.Reserves {
 		return nil
 	}
 	return all
+}
+
+// partName names the leases of one model within its group.
+func (s *Service) partName(model, side string) string {
+	return s.GroupName(model, side) + idSeparator + "model"
+}
+
+// countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's group.
+func (s *Service) countForModel(lease *tenant.Lease, name string, pool Pool) {
+	if set := s.reserveSetOf(pool.Model); set != nil && len(set.apart) > 0 {
+		if t := s.cfg.Roster().Named(name); t != nil && t.ReservedPercent > 0 {
+			lease.CountIn(s.partName(set.model, pool.Side))
+		}
+	}
 }
 
 // reserveScope is the function of tenant.Queue.SetReserveScopes. It names all that reservesOf reads of a pool.

@@ -31,7 +31,7 @@ type Config struct {
 
 // Settings are what a reload may change. They hold for requests that wait already.
 type Settings struct {
-	// MaxActive is the slots of a backend of weight 1; 0 is no limit.
+	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be router.AutoMaxActive.
 	MaxActive int
 	// SessionWait bounds the wait for a place; with 0 no request asks for one.
 	SessionWait time.Duration
@@ -43,6 +43,7 @@ type Service struct {
 	cfg       Config
 	settings  atomic.Pointer[Settings]
 	reserves  atomic.Pointer[reserveTable] // see currentReserves
+	classes   atomic.Pointer[classTable]   // see ClassesOf
 	released  atomic.Bool                  // see ReleaseSessions
 	heldTurns *heldTurns
 	timeouts  *timeoutTable
@@ -68,6 +69,7 @@ func New(cfg Config) *Service {
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {
 		cfg.Queue.SetGroups(s.groupOf)
+		cfg.Queue.SetRoomForNeed(s.roomForNeed)
 		cfg.Queue.SetReserves(s.reservesOf)
 		cfg.Queue.SetReserveScopes(s.reserveScope)
 	}

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/internal/room"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/group"
 	"kvca/proxy/tenant"
@@ -132,7 +133,7 @@ func fill(b *testing.B, s *Service) {
 		})
 	}
 	await(b, "all but the reserved fifth of the slots are taken, and the other requests wait", func() bool {
-		free := s.room(Pool{})
+		free := s.room(Pool{}, room.Need{})
 		return free >= slots/5 && free <= slots/5+2 && slots-free+int(s.cfg.Queue.WaitingAll()) == requests
 	})
 }

@@ -36,7 +36,9 @@ func (w *waiter) takeSlot(ctx context.Context) (Turn, error) {
 			w.awaited = newCacheWait(full, w.deadline)
 		case full != nil && !time.Now().Before(w.deadline):
 			return Turn{}, tenant.ErrWaited
-		case full != nil, errors.Is(err, tenant.ErrRequeue):
+		case full != nil:
+			w.foundNoRoom = true
+		case errors.Is(err, tenant.ErrRequeue):
 		case errors.Is(err, tenant.ErrQueueFull) && w.awaited.lasts():
 			w.awaited.end() // another backend may have a slot
 		default:
@@ -50,7 +52,11 @@ func (w *waiter) takeSlot(ctx context.Context) (Turn, error) {
 func (s *Service) RoomFor(r Request) int {
 	w := waiter{Service: s, request: r}
 	pool, _ := w.findPool()
-	return s.room(pool)
+	described := r.Waiter()
+	if s.isAuto() {
+		w.addNeed(&described, pool)
+	}
+	return s.room(pool, described.Need)
 }
 
 // findPool returns where the request belongs at this moment. waits is false if it has no backend to wait for.
@@ -77,21 +83,30 @@ func (w *waiter) try(ctx context.Context) (Turn, error) {
 	if w.cfg.HasTenants {
 		t.lease = new(tenant.Lease)
 	}
-	service := w.Service
-	room := func() int { return service.room(pool) }
-	slot, entered := queue.TryLease(t.pool, described.Tenant, t.lease, room)
+	var sized *router.Request
+	if w.isAuto() {
+		sized = w.addNeed(&described, pool)
+		t.isSized = true
+	}
+	service, need := w.Service, described.Need
+	free := func() int { return service.room(pool, need) }
+	slot, entered := queue.TryLease(t.pool, described.Tenant, t.lease, free)
 	defer slot.Release()
 	if !entered {
 		described.Lease = t.lease
 		described.Slot = &slot
-		if err := w.wait(ctx, pool, described, room); err != nil {
+		if err := w.wait(ctx, pool, described, free); err != nil {
 			return Turn{}, err
 		}
-		if w.mustMove(pool) {
+		if w.mustMove(pool) || w.isAuto() != t.isSized {
 			t.lease.Release()
 			return Turn{}, tenant.ErrRequeue
 		}
 	}
+	if t.isSized && slot.IsUrgent() {
+		sized.Rank = need.Urgent().Rank
+	}
+	w.countForModel(t.lease, described.Tenant, pool)
 	return w.book(ctx, line{pool, described.Class}, t)
 }
 
@@ -118,11 +133,12 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, r
 	defer w.overdue.stop()
 	isOverdue := w.overdue.check()
 	described.Overdue = isOverdue
+	fingerprint := w.fingerprint(pool)
 	described.Requeue = func() bool {
 		w.awaited.endRound(func() bool { return w.othersWait(at) })
-		return w.mustMove(pool) || w.overdue.check() != isOverdue
+		return w.mustMove(pool) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint
 	}
-	described.Backends = w.cfg.Fleet.Fingerprint(pool.Model)
+	described.Backends = fingerprint
 	if pool.Only == "" && w.AwaitsEngine(pool.Model) {
 		described.Backends = noFleet
 	}

@@ -46,6 +46,8 @@ type Turn struct {
 	queue *tenant.Queue
 	pool  string
 	lease *tenant.Lease // nil on a node without tenants
+	// isSized says that the lease counts room.Units.
+	isSized bool
 }
 
 // Release gives the turn back. It calls unbook, which takes the request out of its backend's load: after the tenant's
@@ -80,7 +82,7 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 }
 
 // LimitsSlots reports whether requests need slots.
-func (s *Service) LimitsSlots() bool { return s.settings.Load().MaxActive > 0 && s.cfg.Queue != nil }
+func (s *Service) LimitsSlots() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
 func (w *waiter) take(ctx context.Context, needs Needs) (Turn, error) {
 	before := w.waited
@@ -105,4 +107,6 @@ type waiter struct {
 	request Request
 	awaited *cacheWait // nil until the router says so, which it does once
 	overdue overdueWatch
+	// foundNoRoom says that it was admitted in vain before.
+	foundNoRoom bool
 }

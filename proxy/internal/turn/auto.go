@@ -1,0 +1,79 @@
+package turn
+
+import (
+	"math"
+
+	"kvca/internal/room"
+	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
+	"kvca/router"
+)
+
+func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == router.AutoMaxActive }
+
+// classTable has the classes of the tenants that may use each group of models. It is immutable.
+type classTable struct {
+	roster  *tenant.Roster
+	sharing *backend.SharingTable
+	byGroup map[string]room.Classes // by SlotSharing.Group
+}
+
+// ClassesOf returns the classes that compete for a model's backends. The first call after a change of the tenants or the
+// models finds them for all models.
+func (s *Service) ClassesOf(model string) room.Classes {
+	table, roster, sharing := s.classes.Load(), s.cfg.Roster(), s.cfg.Fleet.SharingTable()
+	if table == nil || table.roster != roster || table.sharing != sharing {
+		table = s.buildClassTable(roster, sharing)
+		s.classes.Store(table)
+	}
+	return table.byGroup[(*sharing)[model].Group]
+}
+
+func (s *Service) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
+	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes)}
+	for model, shared := range *sharing {
+		classes := table.byGroup[shared.Group]
+		for _, name := range roster.Names() {
+			if t := roster.Named(name); classes.With(t.Class) != classes && s.cfg.Allows(t, model) {
+				classes = classes.With(t.Class)
+			}
+		}
+		table.byGroup[shared.Group] = classes
+	}
+	return table
+}
+
+// addNeed gives a waiter its size, its rank and its head start, and returns the request that is to be booked with that
+// rank. A retry goes first, but leaves the headroom of its tenant's class.
+func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
+	q, _ := w.request.Candidates()
+	class := described.Class
+	if t := w.cfg.Roster().Named(described.Tenant); t != nil {
+		class = t.Class
+	}
+	q.Rank = w.ClassesOf(q.Model).RankOf(class)
+	estimate := w.cfg.Router.Estimate(q, w.Backends(pool))
+	described.Units = estimate.Units
+	described.Need = estimate.Least
+	if w.foundNoRoom { // the queue would admit it again and again for a backend that lacks its prefix
+		described.Need = estimate.Most
+	}
+	precedence := room.Precedence(estimate.Prefill, w.cfg.Queue.MaxWait())
+	described.Cached = func() float64 { return precedence }
+	return q
+}
+
+// roomForNeed is the function of tenant.Queue.SetRoomForNeed.
+func (s *Service) roomForNeed(pool string, n room.Need) int {
+	if !s.isAuto() {
+		return math.MaxInt // the waiter is to ask anew
+	}
+	return s.room(ParsePool(pool), n)
+}
+
+// Charge makes the tenant pay for what the request has booked, in place of the estimate with which it has waited.
+func (t Turn) Charge(ticket *router.Ticket) {
+	if t.isSized && ticket.Units() > 0 {
+		t.lease.Resize(ticket.Units())
+	}
+}
