@@ -355,6 +355,9 @@ func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) { l.cfg.Ledger.SetMemor
 // Occupancy returns what takes room on a slot in the whole cluster, as known here.
 func (l *Loads) Occupancy(s state.Slot) ledger.Occupancy { return l.cfg.Ledger.Occupancy(s) }
 
+// OnDrop is ledger.Ledger.OnDrop.
+func (l *Loads) OnDrop(dropped func(s state.Slot, requests int64)) { l.cfg.Ledger.OnDrop(dropped) }
+
 // BackendLoads appends the whole cluster's load on each slot to dst, as known here.
 func (l *Loads) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
 	return l.cfg.Ledger.BackendLoads(dst, slots)

@@ -362,6 +362,7 @@ components:
           required: [waiting]
           properties:
             waiting: { type: integer }
+            auto: { type: boolean, description: "--max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them." }
             problem: { type: string, description: Why the tenants' reserves have no effect. }
             shares:
               type: array
@@ -622,6 +623,16 @@ components:
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
         last_minute: { $ref: "#/components/schemas/LastMinute" }
+        room:
+          type: object
+          description: How full it is, under --max-active auto.
+          required: [limit, full, prefill_s]
+          properties:
+            limit: { type: string, enum: [memory, prefill, slots], description: The resource that lets the fewest further requests in. }
+            full: { type: boolean, description: The tenants of the last class have to wait. }
+            memory: { type: number, description: "The part of its KV memory that is in use or booked, which may exceed 1. Absent if the size is unknown." }
+            prefill_s: { type: number, description: Seconds of prefill that are outstanding. }
+            slots: { type: integer, description: Absent if they are unknown. }
         owner: { type: string, description: The node that counts its load. }
         generation: { type: integer, description: How often its cache was found lost. }
         novel_blocks: { type: integer, description: Uncached blocks reserved by all nodes. }

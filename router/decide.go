@@ -64,6 +64,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	}
 	t.announce(matched, q.walk.Idle)
 	q.bookContext(t, chosen)
+	t.bookSequences(req.Sequences)
 	_, contextBytes := m.expectedAnswer(req, q.now)
 	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
 	if q.samples > 0 {

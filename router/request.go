@@ -60,6 +60,8 @@ type Request struct {
 	EndsToolLoop bool
 	// MaxOutputTokens is the client's limit on the length of the answer, 0 for none.
 	MaxOutputTokens int64
+	// Sequences is how many inputs or choices it has; 0 stands for one.
+	Sequences int64
 	// Index is what the KV index holds of the prompt, nil where it was not asked.
 	Index *IndexAnswer
 	// Fallback says why the index was not asked though it covers the model; empty

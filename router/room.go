@@ -32,6 +32,8 @@ type roomAccount struct {
 	model    *model // of the last request, or nil
 	gauge    room.Gauge
 	hasQueue bool
+	// extraSequences is as in ledger.Memory, for this node.
+	extraSequences int64
 }
 
 func (r *Router) isAuto() bool { return r.maxActive.Load() == AutoMaxActive }

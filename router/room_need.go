@@ -33,6 +33,7 @@ func (r *Router) Estimate(req *Request, members []*Backend) Estimate {
 // wholeNeed is the request's need on a backend that has nothing of it.
 func (q *selection) wholeNeed(m *model) room.Need {
 	tokens, _ := m.expectedAnswer(q.req, q.now)
+	tokens *= float64(min(max(q.req.Sequences, 1), maxRunning))
 	n := room.Need{Prompt: q.req.Bytes, Answer: int64(tokens * m.BytesPerToken()), Prefill: q.req.Bytes, Rank: q.req.Rank}
 	if len(q.req.Chain) == 0 { // an upload or a list of inputs is never in memory as a whole, so the gauge has to tell
 		n.Prompt = min(n.Prompt, maxUnchainedPrompt)
@@ -124,7 +125,7 @@ func (t *Ticket) changeAccount(change func(*roomAccount)) {
 	change(a)
 	if r.memory != nil {
 		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
-		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers})
+		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences})
 	}
 }
 

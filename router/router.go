@@ -149,6 +149,9 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	r.announcer, _ = locations.(Announcer)
 	r.coordinator, _ = loads.(Coordinator)
 	r.memory, _ = loads.(memoryBooks)
+	if shared, ok := loads.(interface{ OnDrop(func(state.Slot, int64)) }); ok {
+		shared.OnDrop(r.countOrphans)
+	}
 	r.batches = batchesOf(loads)
 	r.selections.New = func() any { return new(selection) }
 	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})

@@ -38,6 +38,8 @@ type Ticket struct {
 	timing       timing
 	expectation  expectation
 	context      *bookedContext // nil without AutoMaxActive
+	// extraSequences counts its inputs and choices beyond the first.
+	extraSequences int64
 	// cached is how many bytes of CBR the backend did not compute: as it has reported, or else as believed.
 	cached atomic.Int64
 	// promptTokens is the length of the prompt once the backend has reported cached, and 0 before.
@@ -176,6 +178,7 @@ func (t *Ticket) Close() {
 		t.Backend.capacity.ranks.release(t.ranks.rank.Local)
 	}
 	t.releaseContext()
+	t.releaseSequences()
 	t.router.loads.Release(t.id)
 }
 

@@ -11,7 +11,7 @@ import (
 	"kvca/router"
 )
 
-const sharedFleetIntro = `Tenants share two 70b engines with 131,072 tokens of KV memory each, and steps of 2,048 tokens. A chat of class 1 arrives
+const sharedFleetIntro = `Tenants share two 70b engines with 131,072 tokens of KV memory each. A chat of class 1 arrives
 each second, beside a batch of class 9. "Chunks" is vLLM's --long-prefill-token-threshold 512. A batch's throughput is against that
 without a queue and without chunks. Under a number, the chats also reserve 10 % of the slots.`
 
@@ -47,7 +47,6 @@ func smallFleet(workload string, tenants ...sim.Tenant) setup {
 	s := place{workload, "70b"}.play(1, 0)
 	s.Backends = 2
 	s.Profile.KVTokens = 131_072
-	s.Profile.MaxBatchedTokens = 2048
 	s.Tenants = tenants
 	s.QueueWait = 10 * time.Minute
 	return s

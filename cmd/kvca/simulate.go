@@ -40,6 +40,7 @@ type simulateSettings struct {
 	split           router.SplitMode
 	transferRate    float64 // GB/s
 	sessionWait     time.Duration
+	maxActive       string
 	cpuTier         float64 // times the GPU cache
 	sharedTier      float64 // GB/s
 	slots           int
@@ -97,6 +98,7 @@ func simulateCommand() *cli.Command {
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; 0 holds none"},
+			&cli.StringFlag{Name: "max-active", Usage: "requests wait in the gateway beyond `N` for each backend, or with auto while the engines are full, as in kvca serve; none times out", Value: "0"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
 			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
@@ -112,7 +114,7 @@ func simulateCommand() *cli.Command {
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
-				sessionWait: c.Duration("session-wait"),
+				sessionWait: c.Duration("session-wait"), maxActive: c.String("max-active"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -127,6 +129,9 @@ var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.M
 
 // simulateProfile is what the backends are unless a flag or the file says otherwise.
 const simulateProfile = "70b"
+
+// simulatedQueueWait is the default of kvca serve's --queue-wait. It bounds how far a request overtakes others.
+const simulatedQueueWait = 30 * time.Second
 
 // defaultAddAfter lets sessions take a few turns before backends are added.
 const defaultAddAfter = 30 * time.Second
@@ -169,6 +174,9 @@ func (s *simulateSettings) check() error {
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
 	want(sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", sessions)
 	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
+	maxActive, err := config.ParseMaxActive(s.maxActive)
+	want(err == nil, "max-active", "%v", err)
+	want(maxActive == 0 || s.nodes == 1 && s.addBackends == 0, "max-active", "%s: the simulated queue has one node and a fixed fleet: want it without --nodes and --add-backends", s.maxActive)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
 	want(s.split == router.SplitByCost || s.split == router.SplitAlways || s.split == router.SplitNever, "split", "%q: want cost, always or never", s.split)
@@ -185,11 +193,16 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	backends := s.backends + s.addBackends
+	maxActive := 0
+	if slices.Contains(router.PolicyNames(), policy) { // other routers have no such queue
+		maxActive, _ = config.ParseMaxActive(s.maxActive) // check has read it
+	}
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
+		MaxActive: maxActive, QueueWait: simulatedQueueWait,
 	}
 }
 

@@ -1,6 +1,9 @@
 package room
 
-import "time"
+import (
+	"math/bits"
+	"time"
+)
 
 // Rank is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
@@ -33,6 +36,9 @@ func (c Classes) RankOf(class int) Rank {
 	}
 	return Alone
 }
+
+// LastRank returns the rank of the last of these classes.
+func (c Classes) LastRank() Rank { return c.RankOf(max(bits.Len16(uint16(c))-1, 0)) }
 
 // Need is what a request would take of an engine.
 type Need struct {

@@ -9,6 +9,7 @@ import (
 	"kvca/proxy/internal/dialect"
 	"kvca/proxy/internal/upstream"
 	"kvca/proxy/timing"
+	"kvca/router"
 )
 
 // markRestarted starts a new generation: what was learned of the cache is void.
@@ -43,7 +44,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 	defer cancel()
 	var load dialect.Load
 	d := w.Dialect()
-	activeBefore := w.pool.slots.Active(w.facts)
+	activeBefore := w.ownSequences()
 	status, err := w.get(ctx, d.MetricsPath(), func(body []byte) error { load = dialect.ParseMetrics(body); return nil })
 	if err == nil {
 		w.noteExposition(status, load.Counters)
@@ -192,5 +193,22 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 		w.releaseFinishedJobs(reported, time.Now())
 	}
 	w.publishRanks()
-	w.facts.SetBypass(reported - max(activeBefore, w.pool.slots.Active(w.facts)))
+	w.facts.SetBypass(reported - max(activeBefore, w.ownSequences()))
+	if books, ok := w.pool.slots.(roomBooks); ok {
+		books.CorrectRoom(w.facts, int64(min(load.Waiting, most)))
+	}
+}
+
+// roomBooks is implemented by Slots that have a router.Router's account of the backends' room.
+type roomBooks interface {
+	Sequences(b *router.Backend) int64
+	CorrectRoom(b *router.Backend, waiting int64)
+}
+
+// ownSequences is how many requests the engine counts for those of the gateway.
+func (w *watcher) ownSequences() int64 {
+	if books, ok := w.pool.slots.(roomBooks); ok {
+		return books.Sequences(w.facts)
+	}
+	return w.pool.slots.Active(w.facts)
 }

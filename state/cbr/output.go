@@ -20,6 +20,10 @@ func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 		req.multiplyChoices(countOf(value))
 	case "prompt":
 		req.multiplyChoices(e.prompts)
+	case "input", "documents", "text_2":
+		if e.endpoint == Other && value[0] == tagArray && value[1] != tagNumber { // numbers are the tokens of one text
+			req.Inputs = countElements(value)
+		}
 	case "messages":
 		if value[0] == tagArray && value[1] == tagArray { // a batch of conversations
 			req.multiplyChoices(countElements(value))

@@ -54,6 +54,14 @@ func (l *Ledger) ensureHolder(h Holder) *holder {
 	return t
 }
 
+// OnDrop sets a function that Drop calls for each backend on which it forgets requests. It runs under the ledger's lock, so
+// it must not call the ledger.
+func (l *Ledger) OnDrop(dropped func(s state.Slot, requests int64)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.onDrop = dropped
+}
+
 // Drop forgets all that was granted to h and reported by it: its lease
 // is over. This node's own cannot be dropped.
 func (l *Ledger) Drop(h Holder) {
@@ -68,6 +76,9 @@ func (l *Ledger) Drop(h Holder) {
 	l.clearBatches(t)
 	for s := range max(len(t.booked), len(t.reported)) {
 		slot := state.Slot(s)
+		if requests := max(at(t.booked, slot).Active, at(t.reported, slot).Active); requests > 0 && l.onDrop != nil {
+			l.onDrop(slot, requests)
+		}
 		r := l.row(slot)
 		r.granted = r.granted.minus(at(t.booked, slot))
 		r.reported = r.reported.minus(at(t.reported, slot))

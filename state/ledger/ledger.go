@@ -44,6 +44,7 @@ type Ledger struct {
 	noted    []state.Slot // where a note may be live
 	released releasedIDs
 	counters Counters
+	onDrop   func(s state.Slot, requests int64) // nil for none
 }
 
 // New returns an empty ledger, in which this node owns every backend.

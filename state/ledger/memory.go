@@ -2,10 +2,13 @@ package ledger
 
 import "kvca/state"
 
-// Memory is what requests take of a backend's KV memory, in bytes of CBR. Only nodes with --max-active auto book it.
+// Memory is what requests take of a backend's KV memory.
 type Memory struct {
-	// Prompts counts a prefix once for each node whose requests share it. Answers are the whole expected ones.
+	// Prompts counts a prefix once for each node whose requests share it. Answers are the whole expected ones. Both
+	// are in bytes of CBR, and only nodes with --max-active auto book them.
 	Prompts, Answers int64
+	// ExtraSequences is how many more sequences than requests they have, by several inputs or choices.
+	ExtraSequences int64
 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -62,7 +65,7 @@ func (l *Ledger) SentMemory(s state.Slot) Memory {
 }
 
 func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
-	m = Memory{min(max(m.Prompts, 0), maxContextBytes), min(max(m.Answers, 0), maxContextBytes)}
+	m = Memory{min(max(m.Prompts, 0), maxContextBytes), min(max(m.Answers, 0), maxContextBytes), min(max(m.ExtraSequences, 0), maxContextBytes)}
 	was := at(t.memory, s)
 	if m == was {
 		return
@@ -72,4 +75,5 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum := &l.row(s).memory
 	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers
+	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
 }

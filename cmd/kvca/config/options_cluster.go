@@ -237,8 +237,8 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 	if len(s.Proxy.SessionHeaders) > 0 {
 		settings["session-header"] = strings.ToLower(strings.Join(s.Proxy.SessionHeaders, ","))
 	}
-	if s.Proxy.MaxActive > 0 {
-		settings["max-active"] = strconv.Itoa(s.Proxy.MaxActive)
+	if s.Proxy.MaxActive != 0 {
+		settings["max-active"] = formatMaxActive(s.Proxy.MaxActive)
 	}
 	return settings
 }

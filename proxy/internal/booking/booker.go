@@ -80,6 +80,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
 		return nil, b.queueError(ctx, err)
 	}
 	w.current = turn.Wait{}
+	t.Charge(b.grant.Ticket)
 	b.grant.turn = t
 	return &b.grant, nil
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"kvca/internal/waitlist"
-	"kvca/proxy/internal/turn"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -15,6 +14,8 @@ import (
 // queueStatus is what waits in this node, and how the tenants share the slots.
 type queueStatus struct {
 	Waiting int64 `json:"waiting"`
+	// Auto says that --max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them.
+	Auto bool `json:"auto,omitempty"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
 	// It is nil for none. A pointer keeps the type comparable, as it is released.
 	Shares *[]SlotShare `json:"shares,omitempty"`
@@ -43,7 +44,7 @@ type SlotShare struct {
 
 // QueueStatus returns the state of the queue.
 func (s *Sources) QueueStatus() queueStatus {
-	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive)}
+	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Auto: s.MaxActive == router.AutoMaxActive}
 	if s.Queue == nil {
 		return status
 	}
@@ -55,7 +56,7 @@ func (s *Sources) QueueStatus() queueStatus {
 	var shares []SlotShare
 	for group, members := range backends {
 		for _, side := range s.Shares.Divide(slices.Collect(maps.Keys(members))) {
-			used := usage[turn.Pool{Model: group, Side: side.Name}.Name()]
+			used := usage[s.Turns.GroupName(group, side.Name)]
 			if side.Percent == 0 && len(used) == 0 {
 				continue
 			}
@@ -100,6 +101,9 @@ func (s *Sources) slotShares(group, side string, reserves tenant.Reserves, usage
 	for i, u := range usage {
 		t := cmp.Or(s.Roster.Named(u.Tenant), &tenant.Tenant{Class: s.DefaultClass, Weight: 1})
 		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
+		if s.MaxActive == router.AutoMaxActive && u.Waiting > 0 { // peers don't tell the sizes of their waiters
+			demands[i].Requests = reserves.Slots
+		}
 		shares[i] = SlotShare{
 			Model: group, Group: side, Slots: reserves.Slots, Tenant: u.Tenant, Class: t.Class, Weight: t.Weight,
 			Reserved: reserves.Of(u.Tenant), Held: u.Held, Waiting: u.Waiting,

@@ -88,6 +88,7 @@ func (s *Sources) backends(all []backend.Status, minute map[string]backendstats.
 		if tally, busy := minute[own.ID]; busy {
 			b.LastMinute = tally.Figures()
 		}
+		b.Room = s.roomOf(&b)
 		if f.Cluster.Generation != nil {
 			b.Generation = f.Cluster.Generation(own.ID)
 		}

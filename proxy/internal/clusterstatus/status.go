@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/kvlookup"
+	"kvca/router"
 	"kvca/state"
 	"kvca/state/quota"
 )
@@ -71,6 +72,8 @@ type BackendStatus struct {
 	LastMinute BackendFigures `json:"last_minute,omitzero"`
 	// Notes are sentences on what the engine does not report, and which flag it lacks for that.
 	Notes []string `json:"notes,omitempty"`
+	// Room is nil without --max-active auto.
+	Room *router.RoomStatus `json:"room,omitempty"`
 }
 
 type blockMapStatus struct {

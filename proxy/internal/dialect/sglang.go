@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+
+	"kvca/router"
 )
 
 const (
@@ -97,10 +99,18 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Replicas      uint16 `json:"dp_size"`
 		Groups        uint16 `json:"attn_dp_size"`
 		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
+		Schedulers    []struct {
+			Slots uint32 `json:"effective_max_running_requests_per_dp"`
+		} `json:"internal_states"`
 	}
 	err := get("/server_info", &info)
+	ranks, slots := min(int(info.Replicas)*max(int(info.Groups), 1), MaxRanks), 0
+	if len(info.Schedulers) > 0 {
+		slots = min(int(info.Schedulers[0].Slots)*max(ranks, 1), MaxSlots)
+	}
 	return Properties{
-		Ranks:         min(int(info.Replicas)*max(int(info.Groups), 1), MaxRanks),
+		Capacity:      router.Capacity{Slots: router.Count(slots, router.FromEngine)},
+		Ranks:         ranks,
 		BootstrapPort: int(info.BootstrapPort),
 		Fixed:         info.Replicas > 0 || info.BootstrapPort > 0,
 	}, err

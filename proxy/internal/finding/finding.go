@@ -25,6 +25,7 @@ const (
 	SlowEngine        = "slow_engine"
 	ChangingPrompt    = "changing_prompt"
 	Thrashing         = "thrashing"
+	UnfairQueue       = "unfair_queue"
 	BlockMapFull      = "block_map_full"
 	BackendAvoided    = "backend_avoided"
 	EngineErrors      = "engine_errors"
@@ -48,7 +49,7 @@ const (
 func Kinds() []string {
 	return []string{
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
-		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
+		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 	}
 }
@@ -76,6 +77,8 @@ type Fleet struct {
 	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
 	Overloads []Overload
+	// UnfairQueues are the backends in which requests wait, out of the reach of their tenants' classes and weights.
+	UnfairQueues []string
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []Change
 	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
@@ -122,7 +125,7 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	return mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
-		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
+		thrashing(f, missing), unfairQueues(f), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 	))
 }
@@ -136,6 +139,18 @@ func fullMap(f *Fleet) []Finding {
 		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node notes what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
 		Cost:    "Conversations are forgotten early, so their next turns may miss a cache that still holds them.",
 		Advice:  "Raise --max-index-bytes on all nodes.",
+	}}
+}
+
+func unfairQueues(f *Fleet) []Finding {
+	if len(f.UnfairQueues) == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind:    UnfairQueue,
+		Problem: fmt.Sprintf("Tenants have classes or weights, but requests wait inside %s, where those have no effect.", listSome(f.UnfairQueues)),
+		Cost:    "Important requests wait behind all others, and the tenant with the longest prompts gets most of the fleet.",
+		Advice:  "Set --max-active auto, so that requests wait in KVCA while an engine is full.",
 	}}
 }
 

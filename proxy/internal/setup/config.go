@@ -99,7 +99,8 @@ type Config struct {
 	// MaxActive is how many requests a backend of weight 1 may have at the same
 	// time. Requests for which no backend has such a slot free wait in Queue. 0: none
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
-	// queue up in the engine, which knows no tenants.
+	// queue up in the engine, which knows no tenants. router.AutoMaxActive goes by
+	// each engine's memory, prefill and slots in place of a number.
 	MaxActive int
 	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
 	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"kvca/proxy/internal/group"
+	"kvca/router"
 	"kvca/state"
 )
 
@@ -30,7 +31,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.StreamIdle >= 0, "stream_idle: %v must not be negative", c.StreamIdle)
 	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
 	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
-	faults.Want(c.MaxActive >= 0, "max_active: %d must not be negative", c.MaxActive)
+	faults.Want(c.MaxActive >= router.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
 	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait, "session_wait: %v is not between 0s and %v", c.SessionWait, MaxSessionWait)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)

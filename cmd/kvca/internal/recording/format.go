@@ -7,6 +7,7 @@ import (
 
 	"kvca/bench/sim"
 	"kvca/bench/trace"
+	"kvca/router"
 )
 
 const (
@@ -86,6 +87,8 @@ type Fleet struct {
 	Slots int `json:"slots,omitempty"`
 	// CPUTier says that engines keep further prompts in host memory.
 	CPUTier bool `json:"cpu_tier,omitempty"`
+	// AutoMaxActive says that --max-active was auto. MaxActive is then 0.
+	AutoMaxActive bool `json:"max_active_auto,omitempty"`
 	// MaxActive and SessionWait, in ms, are the gateway's settings.
 	MaxActive   int   `json:"max_active,omitempty"`
 	SessionWait int64 `json:"session_wait_ms,omitempty"`
@@ -142,4 +145,12 @@ func (l *Line) check() error {
 		return fmt.Errorf("units has %.0f ids: want %d for these lengths", units, want)
 	}
 	return errors.Join(faults...)
+}
+
+// QueueLimit returns the gateway's --max-active, which may be router.AutoMaxActive.
+func (f *Fleet) QueueLimit() int {
+	if f.AutoMaxActive {
+		return router.AutoMaxActive
+	}
+	return f.MaxActive
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/proxy/observe/tap"
+	"kvca/router"
 )
 
 // Nodes report a request when it ends, and lines are in the order of arrival. So a Writer holds requests
@@ -146,7 +147,8 @@ func (w *Writer) line(r *tap.Request) *Line {
 	for ; len(m.fleets) > 0 && m.fleets[0].at <= r.Began; m.fleets = m.fleets[1:] {
 		fleet := m.fleets[0].fleet
 		fleet.Policy = cmp.Or(m.policy, "cost")
-		fleet.MaxActive, fleet.SessionWait, fleet.WithUnanswered = w.gateway.MaxActive, w.gateway.SessionWait, w.gateway.WithUnanswered
+		fleet.MaxActive, fleet.SessionWait, fleet.WithUnanswered = max(w.gateway.MaxActive, 0), w.gateway.SessionWait, w.gateway.WithUnanswered
+		fleet.AutoMaxActive = w.gateway.MaxActive == router.AutoMaxActive
 		l.Fleet = &fleet
 	}
 	return l

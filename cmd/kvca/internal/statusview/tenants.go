@@ -44,11 +44,12 @@ func (p *page) shares(s *proxy.Status, most int) {
 	if s.Queue.Shares == nil {
 		return
 	}
+	if s.Queue.Auto {
+		p.roomShares(*s.Queue.Shares, most)
+		return
+	}
 	rows := rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
-		slots, of := float64(max(t.Slots, 1)), t.Model
-		if t.Group != "" {
-			of += " (" + t.Group + ")"
-		}
+		slots, of := float64(max(t.Slots, 1)), sharedModel(t)
 		return fmt.Sprintf("%s\t%s\t%d\t%g\t%d\t%d of %d\t%d\t%.0f%%\t%.0f%%",
 			cmp.Or(t.Tenant, "-"), of, t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
 	})

@@ -30,6 +30,7 @@ func Write(out io.Writer, s *proxy.Status, o Options) error {
 	p.summary(s)
 	p.usage(s.Usage, usageRows)
 	p.shares(s, usageRows)
+	p.room(s, usageRows)
 	p.sessions(&s.Sessions)
 	p.findings(s)
 	p.groups(s)
