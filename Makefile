@@ -246,6 +246,11 @@ versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timin
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-tenants
+versus-tenants: build ## Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes 90 minutes, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release

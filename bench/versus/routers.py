@@ -5,11 +5,12 @@ import time
 from functools import partial
 
 from processes import HOST, PORTS, Testbed, fetch, greet
-from workloads import KVCA_QUEUE, LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
+from workloads import KVCA_AUTO, KVCA_QUEUE, LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
 
 KVCA_FLAGS = {
     LEAST_REQUEST: ["--policy=least-request"],
     SESSION_WAIT: ["--session-wait=4m"],
+    KVCA_AUTO: ["--max-active=auto", "--queue-wait=10m"],
     KVCA_QUEUE: ["--max-active=6", "--queue-wait=10m"],
 }
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other

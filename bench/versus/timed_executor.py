@@ -46,10 +46,13 @@ class TimedExecutor(ScriptedExecutor):
     def supports_async_scheduling(cls) -> bool:
         return True
 
-    def begin_answer(self, request: Any) -> Answer:
+    def answer_tokens(self, request: Any) -> int:
+        """Return the length of a request's answer."""
         asked = request.sampling_params
-        length = asked.max_tokens + 1 if asked.ignore_eos else 2
-        text = answer_text(asked.seed or length)
+        return int(asked.seed or (asked.max_tokens + 1 if asked.ignore_eos else 2))
+
+    def begin_answer(self, request: Any) -> Answer:
+        text = answer_text(self.answer_tokens(request))
         tokens = self.tokenizer.encode(spell(text, self.words)).ids[: text.tokens]
         end = repeat(self.model_config.hf_config.eos_token_id)
         return Answer(len(request.prompt_token_ids), chain(tokens, end))

@@ -1,7 +1,10 @@
 """Starts real vLLM engines with a GPU's timing, and a router in front of them."""
 
+import argparse
 import json
+import socket
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -39,8 +42,8 @@ class TimedEngine:
     replay: int = field(default_factory=PORTS.__next__)
     default_flags: bool = False
 
-    def arguments(self, model: Path) -> str:
-        """Return vLLM's arguments as a JSON list."""
+    def arguments(self, model: Path, flags: Sequence[str]) -> str:
+        """Return vLLM's arguments as a JSON list. flags override ARGUMENTS."""
         events = {
             "enable_kv_cache_events": True,
             "publisher": "zmq",
@@ -51,7 +54,7 @@ class TimedEngine:
         own = [f"--port={self.port}"]
         if not self.default_flags:
             own += [*ROUTER_ARGUMENTS, f"--kv-events-config={json.dumps(events)}"]
-        return json.dumps([f"--model={model}", *ARGUMENTS, *own])
+        return json.dumps([f"--model={model}", *ARGUMENTS, *own, *flags])
 
     def warm_up(self) -> bool:
         """Make the first requests, which load code and would slow the first run. Raise OSError."""
@@ -103,13 +106,19 @@ class TimedFleet:
         return start_kvca(bed, name, flags, [port])[0]
 
 
-def start_timed_fleet(bed: Testbed, default_flags: bool = False) -> TimedFleet:
+def require_own_network(parser: argparse.ArgumentParser, target: str) -> None:
+    """Exit unless there is only loopback, since the engines' event sockets listen on all interfaces."""
+    if [name for _, name in socket.if_nameindex()] != ["lo"]:
+        parser.error(f"want a network with only loopback: run make {target}")
+
+
+def start_timed_fleet(bed: Testbed, default_flags: bool = False, count: int = ENGINES, flags: Sequence[str] = ()) -> TimedFleet:
     """Start the engines. Raise RuntimeError if one fails."""
-    engines = [TimedEngine(default_flags=default_flags) for _ in range(ENGINES)]
+    engines = [TimedEngine(default_flags=default_flags) for _ in range(count)]
     launcher = bed.start(
         bed.tools / "vllm/bin/python",
         HERE / "timed_launcher.py",
-        *(engine.arguments(bed.tools / "vllm/model") for engine in engines),
+        *(engine.arguments(bed.tools / "vllm/model", flags) for engine in engines),
         PYTHONPATH=f"{HERE}:{HERE.parent / 'e2e'}",
         PYTHONPYCACHEPREFIX=str(bed.tools / "vllm/bytecode"),
         RAYON_NUM_THREADS="1",

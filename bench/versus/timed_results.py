@@ -7,10 +7,11 @@ from pathlib import Path
 
 from mock_results import MEANS, MOST_LAG_MS, MockRun, cells
 from timed_workloads import KV_EVENTS, RIVALS, TIMED_WORKLOADS
-from workloads import LEAST_REQUEST
+from workloads import KVCA_AUTO, LEAST_REQUEST
 
 MOST_TIME = 1.02  # of KVCA's mean answer, as a multiple of the best rival's
 MOST_TIME_WITH_EVENTS = 1.03  # as a multiple of that without them
+MOST_TIME_WITH_AUTO = 1.03  # as a multiple of that without a queue
 MOST_ENGINE_LAG_MS = 20  # each first token is late by several such lags
 
 Promises = Iterator[tuple[bool, str]]
@@ -59,6 +60,7 @@ class TimedResults:
                 yield from check_runs(name, runs)
             yield from self.compare(name, "kvca", RIVALS, MOST_TIME)
             yield from self.compare(name, KV_EVENTS, ("kvca",), MOST_TIME_WITH_EVENTS)
+            yield from self.compare(name, KVCA_AUTO, ("kvca",), MOST_TIME_WITH_AUTO)
 
     def compare(
         self, name: str, router: str, others: tuple[str, ...], most: float

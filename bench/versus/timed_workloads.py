@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from mock_workloads import Session, Text, Turn, recorded_agents
-from workloads import LEAST_REQUEST, SESSION_WAIT
+from workloads import KVCA_AUTO, LEAST_REQUEST, SESSION_WAIT
 
 ENGINES = 4
 CACHE_TOKENS = 131_072  # of one engine
@@ -143,7 +143,7 @@ class TimedWorkload:
     """Traffic, and the routers under comparison."""
 
     sessions: Callable[[int], list[Session]]  # by seed
-    routers: tuple[str, ...] = ("kvca", KV_EVENTS, *RIVALS)
+    routers: tuple[str, ...] = ("kvca", KV_EVENTS, KVCA_AUTO, *RIVALS)
     tools: bool = False  # the requests offer tools
     true_findings: tuple[str, ...] = ()  # any other is false
 
@@ -153,7 +153,7 @@ TIMED_WORKLOADS = {
     "agents": TimedWorkload(partial(agents, count=20, turns=14), tools=True),
     "too-many-agents": TimedWorkload(
         partial(agents, count=72, turns=4),  # they need twice the caches
-        routers=("kvca", KV_EVENTS, SESSION_WAIT, *RIVALS),
+        routers=("kvca", KV_EVENTS, KVCA_AUTO, SESSION_WAIT, *RIVALS),
         tools=True,
         true_findings=("thrashing",),
     ),

@@ -10,7 +10,6 @@ The simulator is told the speeds that a recording does not show.
 import argparse
 import json
 import signal
-import socket
 import sys
 import time
 from dataclasses import asdict
@@ -34,7 +33,7 @@ from processes import (
 from results import append_run, write_report
 from routers import SETTLE_SECONDS
 from timed_clients import TimedClients
-from timed_fleet import MODEL, TimedFleet, start_timed_fleet
+from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
 from timed_models import check_simulator, recording_path
 from timed_results import TimedResults, TimedRun
 from timed_workloads import TIMED_WORKLOADS
@@ -110,9 +109,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
     add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
-    if [name for _, name in socket.if_nameindex()] != ["lo"]:
-        # The engines' event sockets listen on all interfaces.
-        parser.error("want a network with only loopback: run make versus-vllm")
+    require_own_network(parser, "versus-vllm")
     return args
 
 

@@ -14,6 +14,7 @@ SINGLE = ("kvca", "smg", "sglang-router")
 ALL = (*SINGLE, "kvca:3", "smg:3", "smg-mesh:3", "round-robin")
 LEAST_REQUEST = "kvca-least-request"
 SESSION_WAIT = "kvca-session-wait"
+KVCA_AUTO = "kvca-auto"
 KVCA_QUEUE = "kvca-queue"
 FEW_AT_ONCE = "kvca-8-at-once"  # the clients run only FEW_SESSIONS side by side
 FEW_SESSIONS = 8

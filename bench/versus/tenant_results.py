@@ -1,0 +1,97 @@
+"""The results of tenants that share timed engines: their table, and the promises of --max-active auto."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import astuple, dataclass, replace
+from pathlib import Path
+
+from mock_results import MOST_LAG_MS
+from timed_results import Promises
+
+MOST_MEDIAN_SECONDS, MOST_P90_SECONDS, MOST_P90_WITH_CHUNKS = 0.5, 3, 0.6
+LEAST_THROUGHPUT = 0.85  # of that without a queue and without chunks
+MOST_SHARE_ERROR = 0.1
+# The weight of the short prompts, beside long ones of weight 1.
+WEIGHTS = {"1:1": 1, "3:1": 3}
+
+
+@dataclass(frozen=True, order=True)
+class Setup:
+    """What one run plays."""
+
+    traffic: str  # the batch that runs beside chats, or one of WEIGHTS
+    max_active: str
+    chunks: bool
+    nodes: int
+    seed: int
+
+    def __str__(self) -> str:
+        chunks = ", chunks" if self.chunks else ""
+        return f"{self.traffic}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
+
+
+COLUMNS = {
+    "median": "chats' first token, s: median",
+    "p90": "p90",
+    "throughput": "batch, tokens/s",
+    "gpu": "short prompts' share: GPU time",
+    "memory": "used memory",
+    "status": "in status",
+    "failed": "failed",
+    "lag_ms": "clients' lag, ms",
+}
+
+
+class TenantResults:
+    """The figures of the latest run of each setup in a file of JSON lines."""
+
+    def __init__(self, path: Path) -> None:
+        lines = [json.loads(line) for line in path.read_text().splitlines()]
+        self.runs = {Setup(**line["setup"]): line for line in lines}
+
+    def table(self) -> Iterator[str]:
+        """Yield the versions that were measured, and a Markdown table."""
+        versions = ", ".join(sorted({run["version"] for run in self.runs.values()}))
+        yield f"KVCA at {versions}, with tenants that share two real vLLM with a GPU's timing."
+        yield "A chat without a first token counts with its wait until the run's end."
+        yield ""
+        header = ["traffic", "--max-active", "chunks", "nodes", "seed", *COLUMNS.values()]
+        yield "| " + " | ".join(header) + " |"
+        yield "|---" * len(header) + "|"
+        for setup in sorted(self.runs):
+            figures = [self.runs[setup].get(name, "") for name in COLUMNS]
+            yield "| " + " | ".join(map(str, [*astuple(setup), *figures])) + " |"
+
+    def promises(self) -> Promises:
+        """Yield whether each promise is kept, and its figures."""
+        for setup in sorted(self.runs):
+            run = self.runs[setup]
+            if run["lag_ms"] > MOST_LAG_MS:
+                yield False, f"{setup}: the clients lacked CPU: repeat it on an idler machine"
+            if run["failed"]:
+                yield False, f"{setup}: {run['failed']} requests failed"
+            if setup.max_active == "auto":
+                check = self.check_shares if setup.traffic in WEIGHTS else self.check_chats
+                yield from check(setup)
+
+    def check_chats(self, setup: Setup) -> Promises:
+        """Check the chats' first tokens, and what they cost the batch."""
+        run = self.runs[setup]
+        most = MOST_P90_WITH_CHUNKS if setup.chunks else MOST_P90_SECONDS
+        kept = run["median"] < MOST_MEDIAN_SECONDS and run["p90"] < most
+        text = f"{setup}: first tokens after {run['median']} and {run['p90']} s"
+        yield kept, f"{text}, want under {MOST_MEDIAN_SECONDS} and {most}"
+        if plain := self.runs.get(replace(setup, max_active="0", chunks=False, nodes=1)):
+            ratio = run["throughput"] / max(plain["throughput"], 1)
+            text = f"{setup}: {ratio:.2f} of the throughput without a queue"
+            yield ratio >= LEAST_THROUGHPUT, f"{text}, want {LEAST_THROUGHPUT}"
+
+    def check_shares(self, setup: Setup) -> Promises:
+        """Check that the GPU time or the memory follows the weights, and that status says so."""
+        run, weight = self.runs[setup], WEIGHTS[setup.traffic]
+        error = min(
+            max(abs(share - weight / (weight + 1)), abs(share - run["status"]))
+            for share in (run["gpu"], run["memory"])
+        )
+        text = f"{setup}: the share is within {error:.2f} of its weight and of status"
+        yield error <= MOST_SHARE_ERROR, f"{text}, want {MOST_SHARE_ERROR}"

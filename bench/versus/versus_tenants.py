@@ -1,0 +1,167 @@
+"""Plays chats beside batches, and batches with weights, on two real vLLM with a GPU's timing.
+
+`make versus-tenants` runs it in a network namespace. It compares --max-active auto with a number
+and with no queue. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
+"""
+
+import argparse
+import hashlib
+import json
+import signal
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
+from itertools import product
+from pathlib import Path
+from statistics import median, quantiles
+from typing import Any
+
+from answers import read_vocabulary
+from machine_load import watch_machine
+from processes import HOST, PORTS, Testbed, executable, fetch, testbed
+from results import append_run, write_report
+from routers import SETTLE_SECONDS, start_kvca
+from tenant_clients import BATCHES, Call, TenantClients, key_of
+from tenant_meter import Use, read_meters
+from tenant_results import WEIGHTS, Setup, TenantResults
+from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
+from versus_dynamo import version_of
+
+ENGINES = 2
+# A run's start does not count, nor do the chats that begin in its tail.
+WARM_SECONDS, MEASURED_SECONDS, TAIL_SECONDS = 20, 80, 10
+TRAFFIC = [*BATCHES, *WEIGHTS]
+# --max-active, and whether the engines compute prompts in chunks of 512 tokens.
+SETTINGS = {
+    "none": ("0", False),
+    "64": ("64", False),
+    "auto": ("auto", False),
+    "auto-chunks": ("auto", True),
+}
+
+
+def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
+    """Return each tenant's settings. Under a number, chats need a reserve."""
+    if setup.traffic in WEIGHTS:
+        return {"short": {"weight": WEIGHTS[setup.traffic]}, "long": {"weight": 1}}
+    reserve = {} if setup.max_active in ("0", "auto") else {"reserved_percent": 10}
+    return {"chat": {"class": 1, **reserve}, setup.traffic: {"class": 9}}
+
+
+def start_gateway(bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]) -> int:
+    """Start the nodes, and return the admin port of one."""
+    tenants = []
+    for name, settings in tenants_of(setup).items():
+        digest = hashlib.sha256(key_of(name).encode()).hexdigest()
+        tenants.append({"name": name, "keys": [f"sha256:{digest}"], **settings})
+    keys = bed.scratch / "keys.yaml"
+    keys.write_text(json.dumps({"tenants": tenants}))
+    flags = [f"--backend=http://{HOST}:{engine.port}" for engine in fleet.engines]
+    flags += [f"--keys-file={keys}", f"--max-active={setup.max_active}", "--queue-wait=10m"]
+    return start_kvca(bed, "kvca", flags, ports)[0]
+
+
+def watch_shares(admin: int, end: float) -> Counter[str]:
+    """Sum up what status shows as each tenant's, once a second."""
+    held: Counter[str] = Counter()
+    while time.monotonic() < end:
+        for share in json.loads(fetch(admin, "/cluster/status"))["queue"].get("shares", []):
+            held[share["tenant"]] += share["held"]
+        time.sleep(1)
+    return held
+
+
+def share_figures(use: Use, held: Counter[str]) -> dict[str, float]:
+    """Return the shares of the short prompts."""
+    shares = {"status": held["short"] / max(held.total(), 1)}
+    for kind in ("gpu", "memory"):
+        shares[kind] = use["short"][kind] / (use["short"][kind] + use["long"][kind])
+    return {kind: round(share, 3) for kind, share in shares.items()}
+
+
+def chat_figures(calls: list[Call], begin: float, end: float) -> dict[str, float]:
+    """Return the times to the chats' first tokens."""
+    waits = [
+        min(call.first_token, end) - call.start
+        for call in calls
+        if call.tenant == "chat" and begin <= call.start < end - TAIL_SECONDS
+    ]
+    return {"median": round(median(waits), 2), "p90": round(quantiles(waits, n=10)[-1], 2)}
+
+
+def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]:
+    """Play one setup, and return its figures. Raise RuntimeError if a program fails."""
+    fleet.empty_caches()
+    ports = [next(PORTS) for _ in range(setup.nodes)]
+    clients = TenantClients(ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed)
+    with testbed(engines.tools, engines.kvca, MODEL) as bed, ThreadPoolExecutor(1) as pool:
+        admin = start_gateway(bed, fleet, setup, ports)
+        bed.cleanup.callback(clients.stopped.set)
+        time.sleep(SETTLE_SECONDS)
+        for tenant in tenants_of(setup):
+            clients.start(tenant)
+        time.sleep(WARM_SECONDS)
+        begin = time.monotonic()
+        end = begin + MEASURED_SECONDS
+        held = pool.submit(watch_shares, admin, end)
+        figures = asdict(watch_machine(held.done))
+    clients.join()
+    figures["failed"] = sum(call.failed for call in clients.calls)
+    use, shown = read_meters(engines.scratch, begin, end), held.result()
+    if setup.traffic in WEIGHTS:
+        return figures | share_figures(use, shown)
+    tokens = use[setup.traffic][BATCHES[setup.traffic].work]
+    figures["throughput"] = round(tokens / MEASURED_SECONDS)
+    return figures | chat_figures(clients.calls, begin, end)
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--tools", type=Path, required=True, help="the folder of install.sh")
+    add("--kvca", type=executable, default="bin/kvca")
+    add("--out", type=Path, default="bench/results/versus-tenants.jsonl")
+    add("--traffic", nargs="+", choices=TRAFFIC, default=TRAFFIC)
+    add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS)
+    add("--nodes", nargs="+", type=int, choices=range(1, 9), default=[1, 3], help="with auto")
+    add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
+    add("--append", action="store_true", help="keep the other runs that --out has")
+    args = parser.parse_args()
+    require_own_network(parser, "versus-tenants")
+    return args
+
+
+def list_setups(args: argparse.Namespace) -> Iterator[Setup]:
+    """Yield the runs. Weights need a queue, and no chunks."""
+    for seed, traffic, name in product(args.seeds, args.traffic, args.settings):
+        max_active, chunks = SETTINGS[name]
+        if traffic in BATCHES or (max_active != "0" and not chunks):
+            for nodes in args.nodes if max_active == "auto" else [1]:
+                yield Setup(traffic, max_active, chunks, nodes, seed)
+
+
+def main() -> int:
+    """Make the runs, write the report beside their file, and return the exit code."""
+    args = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    args.out.open("a" if args.append else "w").close()
+    setups = list(list_setups(args))
+    for chunks in sorted({setup.chunks for setup in setups}):
+        flags = ["--distributed-executor-backend=tenant_executor.TenantExecutor"]
+        if chunks:
+            flags.append("--long-prefill-token-threshold=512")
+        with testbed(args.tools, args.kvca) as bed:
+            fleet = start_timed_fleet(bed, count=ENGINES, flags=flags)
+            for setup in (s for s in setups if s.chunks == chunks):
+                run = {"setup": asdict(setup), "version": version_of(args.kvca)}
+                append_run(args.out, run | measure(bed, fleet, setup))
+    results = TenantResults(args.out)
+    return write_report(args.out, results.table(), results.promises())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
