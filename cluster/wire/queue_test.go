@@ -58,3 +58,17 @@ func TestSlotUsageIsReadWholeOrNotAtAll(t *testing.T) {
 		t.Error("a count beyond the bound was read")
 	}
 }
+
+func TestNeedOfAWaiterFollowsWhatEarlierReleasesRead(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Leased: true, Urgent: true}
+	released := len(AppendQueueMessage(nil, &want))
+	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Rank: 3}
+	whole := AppendQueueMessage(nil, &want)
+	for n := released; n <= len(whole); n++ {
+		r := NewReader(whole[:n])
+		got := r.QueueMessage()
+		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && got != want {
+			t.Errorf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
+		}
+	}
+}

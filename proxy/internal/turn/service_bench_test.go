@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -29,9 +30,9 @@ const (
 	benchWaiters  = 5000
 )
 
-// newBenchService has a trial on a tenth of its engines. Its tenants "0" to "1999" reserve 20 % together. The engines
+// newService has a trial on a tenth of its engines. Its tenants "0" to "1999" reserve 20 % together. The engines
 // are checked only once, so that the process does nothing but the queue's work.
-func newBenchService(b *testing.B) *Service {
+func newService(b testing.TB, engines int) *Service {
 	check := func(err error) {
 		if err != nil {
 			b.Fatal(err)
@@ -46,10 +47,10 @@ func newBenchService(b *testing.B) *Service {
 	}, routes)
 	check(err)
 	b.Cleanup(fleet.Close)
-	for i := range benchEngines {
+	for i := range engines {
 		engine := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		b.Cleanup(engine.Close)
-		c := backend.Config{ID: strconv.Itoa(i), URL: engine.URL, Models: []string{"m"}}
+		c := backend.Config{ID: strconv.Itoa(i), URL: engine.URL, Models: []string{"m"}, Slots: benchSlots}
 		if i%10 == 0 {
 			c.Group = "next"
 		}
@@ -66,11 +67,24 @@ func newBenchService(b *testing.B) *Service {
 		Roster: func() *tenant.Roster { return roster }, Allows: func(*tenant.Tenant, string) bool { return true },
 	})
 	s.Apply(Settings{MaxActive: benchSlots, Shares: group.Shares{"next": 10}})
-	await(b, "all engines are healthy", func() bool { return routes.Room(fleet.All(), benchSlots) == benchEngines*benchSlots })
+	await(b, "all engines are healthy", func() bool {
+		return !slices.ContainsFunc(fleet.All(), func(b *router.Backend) bool { return b.Standing() != router.Available })
+	})
 	return s
 }
 
-func await(b *testing.B, what string, ok func() bool) {
+// underBothLimits runs a benchmark with a number and with auto, which the engines' slots then bound.
+func underBothLimits(b *testing.B, run func(*testing.B, *Service)) {
+	for i, name := range []string{"number", "auto"} {
+		b.Run(name, func(b *testing.B) {
+			s := newService(b, benchEngines)
+			s.Apply(Settings{MaxActive: [...]int{benchSlots, router.AutoMaxActive}[i], Shares: s.settings.Load().Shares})
+			run(b, s)
+		})
+	}
+}
+
+func await(b testing.TB, what string, ok func() bool) {
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			b.Fatal("waited in vain until " + what)
@@ -148,12 +162,14 @@ func cpuSeconds(b *testing.B) float64 {
 
 // The reserved slots are free, so the queue's timer finds room that no waiter may take. The goal is 0.2 cores.
 func BenchmarkWaitersBesideIdleReserves(b *testing.B) {
-	fill(b, newBenchService(b))
-	before := cpuSeconds(b)
-	for b.Loop() {
-		time.Sleep(100 * time.Millisecond)
-	}
-	b.ReportMetric((cpuSeconds(b)-before)/b.Elapsed().Seconds(), "cores")
+	underBothLimits(b, func(b *testing.B, s *Service) {
+		fill(b, s)
+		before := cpuSeconds(b)
+		for b.Loop() {
+			time.Sleep(100 * time.Millisecond)
+		}
+		b.ReportMetric((cpuSeconds(b)-before)/b.Elapsed().Seconds(), "cores")
+	})
 }
 
 // 300 tenants with a reserve send one request each, which any engine of its side can take. The goal is 1 s of CPU.
@@ -176,10 +192,11 @@ func BenchmarkBurstWithManyReserves(b *testing.B) {
 		}
 		b.ReportMetric((cpuSeconds(b)-before)/float64(b.N), "cpu-s/op")
 	}
-	b.Run("idle fleet", func(b *testing.B) { burst(b, newBenchService(b)) })
+	b.Run("idle fleet", func(b *testing.B) { underBothLimits(b, burst) })
 	b.Run("5000 waiters", func(b *testing.B) {
-		s := newBenchService(b)
-		fill(b, s)
-		burst(b, s)
+		underBothLimits(b, func(b *testing.B, s *Service) {
+			fill(b, s)
+			burst(b, s)
+		})
 	})
 }

@@ -18,6 +18,8 @@ type team struct {
 	tokens  int // of its longest answer
 	pause   time.Duration
 	begins  time.Duration
+	// promptBytes is the length of its single questions, if they are long.
+	promptBytes int
 	// followsUp says that it holds conversations, and stores that the engines keep them for it.
 	followsUp, stores bool
 }
@@ -155,7 +157,7 @@ func (w *world) runWorker(d dice, t *team, end time.Duration) {
 		case t.followsUp:
 			w.talk(d, c, d.words(40), tokens)
 		default:
-			w.talk(d, &conversation{tenant: t.tenantSpec, model: t.model}, d.words(100), tokens)
+			w.talk(d, &conversation{tenant: t.tenantSpec, model: t.model}, d.words(max(t.promptBytes, 100)), tokens)
 		}
 		time.Sleep(t.pause/2 + d.duration(10*time.Millisecond, 50*time.Millisecond+t.pause))
 	}

@@ -24,6 +24,7 @@ var workloads = []workload{
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker"}},
 	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
 	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial"}},
+	{feature{"full-engines", 2, drawFullEngines}, []string{"chats-first", "team-weights", "idle-reserves", "policy", "picker"}},
 	{feature{"peak", 2, drawPeak}, []string{"named-timeouts", "patient-batch", "picker"}},
 }
 
@@ -38,7 +39,7 @@ var calmFeatures = slices.Concat([]feature{
 			e.lacks = "/metrics"
 		}
 	}},
-}, backlogFeatures, conversationFeatures, agentFeatures, peakFeatures)
+}, backlogFeatures, conversationFeatures, agentFeatures, peakFeatures, fullFeatures)
 
 // clashes has the features that are left out of a seed which has drawn one of some others before.
 var clashes = map[string][]string{
@@ -172,6 +173,9 @@ func (w *world) checkCalm() {
 	if w.surge != nil { // the other checks know no clients that leave
 		w.checkPeak()
 		return
+	}
+	if w.full != nil {
+		w.checkFullEngines()
 	}
 	w.checkQueue()
 	w.checkConversations()

@@ -248,7 +248,7 @@ var reloadable = []struct {
 	option string
 	values []any
 }{
-	{"max-active", []any{0, 1, 3}},
+	{"max-active", []any{0, 1, 3, "auto"}},
 	{"session-wait", []any{"0s", "2s", "30s"}},
 	{"policy", policies},
 	{"stream-keepalive", []any{"0s", "500ms"}},

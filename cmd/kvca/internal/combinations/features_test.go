@@ -214,6 +214,7 @@ var tenantFeatures = []feature{
 		tenants[1].Reserved = oneOf(d, 0, 0, 20)
 		s.set(d, "max-active", 2, 4)
 	}},
+	{"auto", 1.5, func(s *scenario, _ dice) { s.settings["max-active"] = "auto" }},
 	{"token-limits", 2, func(s *scenario, d dice) {
 		for _, t := range s.withTenants()[:2] {
 			t.Limits.Tokens = oneOf(d, 20.0, 2000, 100000) // at 20, one prompt is a debt of minutes

@@ -48,6 +48,7 @@ type scenario struct {
 	chats  *chatPlan
 	agents *agentPlan
 	surge  *peakPlan
+	full   *fullPlan
 	// streaming is the share of the requests that ask for a stream.
 	streaming float64
 	share     int // of the trial, in percent

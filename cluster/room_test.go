@@ -1,0 +1,50 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"kvca/router"
+)
+
+func TestNodesThatRouteAtOnceDoNotOverfillAnEnginesMemory(t *testing.T) {
+	inBubble(t, 132, func(w *world) {
+		const requests, fitting = 30, 4
+		fronts, bytes := w.startFronts(3, 1, 100*time.Microsecond), w.newPrompt(64).Bytes
+		for _, f := range fronts {
+			f.router.SetMaxActive(router.AutoMaxActive)
+			f.members[0].Describe(router.Capacity{GPUTokens: int(fitting * bytes / 4)})
+		}
+		tickets := make(chan *router.Ticket, requests)
+		var all sync.WaitGroup
+		for i := range requests {
+			f, req := fronts[i%3], w.newPrompt(64)
+			req.NeedsSlot = true
+			all.Go(func() {
+				if ticket, err := f.router.Route(context.Background(), req, f.members); err == nil {
+					tickets <- ticket
+				}
+			})
+		}
+		all.Wait()
+		close(tickets)
+		allSee := func(want int64) func() string {
+			return func() string {
+				for _, f := range fronts {
+					if got := f.c.Loads().Occupancy(0).Prompts; got != want {
+						return fmt.Sprintf("%s sees %d bytes, want %d", f.name, got, want)
+					}
+				}
+				return ""
+			}
+		}
+		w.eventually("a full memory", 100*time.Millisecond, allSee(fitting*bytes))
+		for ticket := range tickets {
+			ticket.Close()
+		}
+		w.eventually("an empty memory", 100*time.Millisecond, allSee(0))
+	})
+}

@@ -1,0 +1,75 @@
+package combinations
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// fullTokens is the memory of an engine that holds six long prompts. Each of them takes several steps to compute.
+const fullTokens = 24_000
+
+// fullPlan is two teams that want more than the engines' memory and prefill, and far less than their slots.
+type fullPlan struct {
+	short, long *team
+	chat        *team // nil for none
+}
+
+func drawFullEngines(s *scenario, d dice) {
+	profile := calmProfile
+	profile.KVTokens = fullTokens
+	profile.MaxBatchedTokens = 2048
+	s.setFleet(d.between(1, 2), profile)
+	s.settings["max-active"] = "auto"
+	s.settings["queue-wait"] = "8m"
+	s.streaming = oneOf(d, 0.3, 1)
+	s.full = &fullPlan{
+		short: s.addTeam("short", team{workers: 24 * len(s.engines), tokens: 32, promptBytes: 4000}),
+		long:  s.addTeam("long", team{workers: 14 * len(s.engines), tokens: 32, promptBytes: 15_000}),
+	}
+	s.start(d, (*world).runTeams)
+}
+
+var fullFeatures = []feature{
+	{"chats-first", 2.5, func(s *scenario, _ dice) {
+		s.full.chat = s.addTeam("chat", team{workers: 2, tokens: 4, pause: 3 * time.Second})
+		s.full.chat.Class = 1
+	}},
+}
+
+// checkFullEngines judges the time in which both teams have a backlog, and their first answers have ended.
+func (w *world) checkFullEngines() {
+	h, began := w.historyOf(side{model: mainModel}), w.requests[0].from
+	busy := span{began + backlogTime/4, began + backlogTime}
+	short, long := h.promptSeconds(w.full.short, busy), h.promptSeconds(w.full.long, busy)
+	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
+	w.expectAtMost(promiseRoomShares, math.Abs(short/(short+long)-due), 0.15, "the short prompts have %.2f of the memory, and are due %.2f", short/(short+long), due)
+	fill := (short + long) / busy.length().Seconds() / float64(4*fullTokens*len(h.engines))
+	w.expectAtMost(promiseRoom, fill, 1.3, "the prompts at an engine, as a multiple of its memory")
+	w.expectAtMost(promiseRoomUsed, 1-fill, 0.6, "the part of the memory that is idle")
+	if w.full.chat != nil {
+		h.checkChats(busy)
+	}
+}
+
+// promptSeconds is the bytes of a team's prompts at the engines, times their seconds within a span.
+func (h *sideHistory) promptSeconds(of *team, s span) (sum float64) {
+	for _, t := range h.turns {
+		if t.tenant == of.tenantSpec {
+			sum += float64(of.promptBytes) * t.running.within(s)
+		}
+	}
+	return sum
+}
+
+// checkChats allows a chat its own four steps, and those of two long prompts.
+func (h *sideHistory) checkChats(busy span) {
+	var seconds []float64
+	for _, t := range h.turns {
+		if t.tenant == h.full.chat.tenantSpec && t.overlaps(busy) {
+			seconds = append(seconds, t.length().Seconds())
+		}
+	}
+	slices.Sort(seconds)
+	h.expectAtMost(promiseHeadroom, seconds[len(seconds)*8/10], 3.5, "seconds within which four of five chats are answered")
+}

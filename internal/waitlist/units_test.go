@@ -1,0 +1,78 @@
+package waitlist
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func (l *List) arriveWithUnits(tenant string, units int) *Entry {
+	e := newEntry(tenant, "m", 5, 1)
+	e.Units = units
+	e.Timed = true
+	l.arrive(e, start)
+	return e
+}
+
+func TestTenantsShareUnitsAndNotRequests(t *testing.T) {
+	l := New(100, 100, time.Hour)
+	for range 40 {
+		l.arriveWithUnits("short", 10)
+		l.arriveWithUnits("long", 100)
+	}
+	for range 33 {
+		l.Admit(l.first("m", start), start)
+	}
+	if short, long := l.Held("m", "short"), l.Held("m", "long"); short != 300 || long != 300 {
+		t.Errorf("they hold %d and %d units, want 300 each", short, long)
+	}
+}
+
+func TestLargeWaiterIsPassedOnlyForAReserve(t *testing.T) {
+	l := New(100, 100, time.Hour)
+	large := l.arriveWithUnits("job", 300)
+	l.arriveWithUnits("other", 1)
+	reserved := l.arriveWithUnits("team", 1)
+	for name, c := range map[string]struct {
+		free, fits int
+		want       *Entry
+	}{
+		"it fits":                      {500, 300, large},
+		"no engine has room for it":    {500, 299, reserved},
+		"it would take of the reserve": {399, 300, reserved},
+	} {
+		reserves := func(string) []Reserves {
+			return []Reserves{{Slots: 1000, Free: c.free, Percent: map[string]float64{"team": 10}}}
+		}
+		got := l.CandidatesWithRoom("m", start, reserves, func(e *Entry) bool { return e.Units <= c.fits })
+		if !slices.Equal(got, []*Entry{c.want}) || large.IsUrgent() || !reserved.IsUrgent() {
+			t.Errorf("%s: got %v, want the waiter of %s, and only the team's to be urgent", name, got, c.want.Tenant)
+		}
+	}
+}
+
+func TestOldWaiterIsUrgentWhileItsTenantHoldsNothing(t *testing.T) {
+	l, later := New(100, 100, time.Minute), start.Add(31*time.Second)
+	l.arriveWithUnits("job", 300)
+	l.arriveWithUnits("job", 300)
+	for i, want := range []bool{true, false} {
+		e := l.first("m", later)
+		if e.IsUrgent() != want {
+			t.Errorf("waiter %d: urgent is %t", i, !want)
+		}
+		l.Admit(e, later)
+	}
+}
+
+func TestSlotsOfAnotherModelUseNoReserve(t *testing.T) {
+	l := New(100, 100, time.Minute)
+	r := NewReserveTable(map[string]float64{"team": 25}).Reserves(8, 8)
+	r.Apart = []string{"other model"}
+	l.AddHeld("m", "team", 2, start)
+	for want := range 3 {
+		if got := l.Kept("m", l.SetApart(r)); got != want {
+			t.Errorf("with %d of 2 slots in the other model, %d are kept", want, got)
+		}
+		l.AddHeld("other model", "team", 1, start)
+	}
+}

@@ -1,0 +1,52 @@
+//go:build unix
+
+package turn
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"kvca/router"
+)
+
+// leavesWhenAdmitted is a request that is aborted at the moment of its admission.
+type leavesWhenAdmitted struct {
+	benchRequest
+	wasAdmitted bool
+}
+
+func (r *leavesWhenAdmitted) MustLeave() bool {
+	for _, u := range r.service.cfg.Queue.Usage()["m"] {
+		r.wasAdmitted = r.wasAdmitted || u.Held > 0
+	}
+	return r.wasAdmitted
+}
+
+func TestRequestThatLeavesAsItIsAdmittedEndsItsLease(t *testing.T) {
+	s := newService(t, 1)
+	s.Apply(Settings{MaxActive: 4})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for range 30 { // chance decides whether it notices before or after the queue has returned
+		_, err := s.Take(ctx, &leavesWhenAdmitted{benchRequest: benchRequest{service: s, tenant: "0"}}, Needs{Slot: true}, new(Wait))
+		if usage := s.cfg.Queue.Usage(); err != ErrLeave || len(usage) > 0 {
+			t.Fatalf("got %v and the leases %v, want ErrLeave and none", err, usage)
+		}
+	}
+}
+
+func TestSchedulerDeclinesAPeerThatFindsOtherRoom(t *testing.T) {
+	for name, change := range map[string]func(*Service){
+		"an unhealthy engine": func(s *Service) { s.cfg.Fleet.All()[1].SetStanding(router.Unhealthy) },
+		"auto":                func(s *Service) { s.Apply(Settings{MaxActive: router.AutoMaxActive}) },
+	} {
+		s := newService(t, 3)
+		ofPeer := s.cfg.Fleet.Fingerprint("m") // as earlier releases send it too
+		_, before := s.RoomForPeer("m", ofPeer)
+		change(s)
+		if _, after := s.RoomForPeer("m", ofPeer); !before || after {
+			t.Errorf("%s: it schedules the peer before: %t, and after: %t", name, before, after)
+		}
+	}
+}

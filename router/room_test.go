@@ -1,0 +1,117 @@
+package router
+
+import (
+	"testing"
+	"time"
+
+	"kvca/internal/room"
+	"kvca/state/ledger"
+)
+
+// newAutoRig has backends with 100 kB of memory.
+func newAutoRig(t *testing.T, backends int) *rig {
+	g := newRig(t, backends, nil)
+	g.SetMaxActive(AutoMaxActive)
+	for _, b := range g.members {
+		b.Describe(Capacity{GPUTokens: 25_000})
+	}
+	return g
+}
+
+func ofRank(rank room.Rank, prompt string) *Request {
+	req := needingSlot(prompt)
+	req.Rank = rank
+	return req
+}
+
+// decoding starts a request that runs until the test ends.
+func (g *rig) decoding(req *Request) *Ticket {
+	g.Helper()
+	t := g.route(req)
+	t.Begin()
+	g.Cleanup(t.Close)
+	return t
+}
+
+func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
+	g := newAutoRig(t, 1)
+	var tickets []*Ticket
+	for i := range 10 {
+		tickets = append(tickets, g.decoding(ofRank(room.Last, text(0, 50_000)+text(i+1, 1000))))
+	}
+	if first, last := tickets[0].Units(), tickets[9].Units(); last > first/5 {
+		t.Errorf("the first request pays %d units, and the tenth %d", first, last)
+	}
+	for i, ticket := range tickets {
+		if g.fullError(t, ofRank(room.Last, text(99, 40_000))) == nil {
+			t.Fatalf("another document has room after %d ends", i)
+		}
+		ticket.Close()
+	}
+	if left := g.ledger.Occupancy(0); left != (ledger.Occupancy{}) {
+		t.Errorf("%+v is left", left)
+	}
+}
+
+func TestAutoTimesThePrefillOfUnstreamedAnswers(t *testing.T) {
+	g := newAutoRig(t, 1)
+	req := ofRank(room.Last, text(1, 40_000)) // one second at the assumed speed
+	req.Unstreamed = true
+	defer g.route(req).Close()
+	for _, want := range []bool{false, true} {
+		g.clock += 600 * time.Millisecond
+		if free := g.RoomForNeed(&Request{}, g.members, room.Need{Rank: room.Last}); (free > 0) != want {
+			t.Errorf("after %v there is room for %d", g.clock, free)
+		}
+	}
+}
+
+func TestAutoFollowsTheGauge(t *testing.T) {
+	g := newAutoRig(t, 1)
+	b := g.members[0]
+	b.SetUsage(0.85, 3)
+	b.SetBypass(3)
+	g.CorrectRoom(b, 0)
+	if g.fullError(t, ofRank(room.Last, "a")) == nil || g.fullError(t, ofRank(room.First, "b")) != nil {
+		t.Error("want room only for the first class beside foreign requests")
+	}
+	if s := g.RoomStatus(b, room.Last); s.Limit != "memory" || !s.Full || *s.Memory != 0.85 {
+		t.Errorf("status is %+v", s)
+	}
+}
+
+func TestAutoQueuesACachedPromptInItsEngineOnlyWhileAnotherHasRoom(t *testing.T) {
+	g := newAutoRig(t, 2)
+	home := g.decoding(needingSlot(text(1, 110_000))).Backend
+	cached := needingSlot(text(1, 110_000) + text(2, 1000))
+	cached.OthersWait = true
+	if got := g.serve(cached); got != home.ID {
+		t.Errorf("it went to %s, want %s", got, home.ID)
+	}
+	g.decoding(needingSlot(text(3, 110_000)))
+	if g.fullError(t, cached) == nil {
+		t.Error("it was booked in a full fleet")
+	}
+}
+
+func TestSequencesCountInputsUntilTheirRequestEnds(t *testing.T) {
+	g := newRig(t, 1, nil)
+	ticket := g.route(&Request{Model: "m", Sequences: 64})
+	during := g.Sequences(g.members[0])
+	ticket.Close()
+	if after := g.Sequences(g.members[0]); during != 64 || after != 0 {
+		t.Errorf("%d sequences and then %d, want 64 and 0", during, after)
+	}
+}
+
+func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
+	for running, want := range map[int64]int{3: 1, 0: 4} {
+		g := newRig(t, 1, nil)
+		g.ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
+		g.members[0].SetQueue(running, 0)
+		g.ledger.Drop(1)
+		if got := g.Room(g.members, 4); got != want {
+			t.Errorf("with %d running in the metrics, %d slots are free, want %d", running, got, want)
+		}
+	}
+}
