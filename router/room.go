@@ -45,13 +45,11 @@ type engineRoom struct {
 	unsized int64
 }
 
-// fits is Fits, where the unsized requests count as ones like this.
-func (e *engineRoom) fits(n room.Need) int {
-	sized := e.Engine
-	sized.Prompts += e.unsized * n.Prompt
-	sized.Answers += e.unsized * n.Answer
-	requests, _ := sized.Fits(n)
-	return requests
+// assumeUnsized counts the unsized requests as ones with that need.
+func (e *engineRoom) assumeUnsized(n room.Need) {
+	e.Prompts += e.unsized * n.Prompt
+	e.Answers += e.unsized * n.Answer
+	e.unsized = 0
 }
 
 func (r *Router) occupancy(b *Backend) ledger.Occupancy {
@@ -130,7 +128,9 @@ func (r *Router) RoomForNeed(req *Request, members []*Backend, n room.Need) int 
 	}
 	return sumSlots(req, members, func(b *Backend) (slots, free int) {
 		e := r.readRoom(b)
-		return 0, e.fits(n)
+		e.assumeUnsized(n)
+		free, _ = e.Fits(n)
+		return 0, free
 	}).room()
 }
 

@@ -66,16 +66,32 @@ func (q *selection) sharedChain(i int) []uint64 {
 	return q.req.Chain
 }
 
-// readRoomLimits is readLimits under AutoMaxActive.
+// readRoomLimits is readLimits under AutoMaxActive. While any backend has room, the policy may also prefer the queue of a full
+// one, as it does without a limit. Filling every engine to the brim would push all waiting conversations out of their caches.
 func (q *selection) readRoomLimits() {
 	whole := q.wholeNeed(q.router.models.get(q.req.Model))
+	q.setRoomLimits(whole, false)
+	if q.hasFullAndFree() {
+		q.setRoomLimits(whole, true)
+	}
+}
+
+// setRoomLimits sets each state's limit. With mayQueue, a request may wait inside an engine that has most of its prompt, or
+// inside any if it competes with no other waiter and no other class.
+func (q *selection) setRoomLimits(whole room.Need, mayQueue bool) {
+	isUncontested := whole.Rank == room.Alone && !q.req.OthersWait
+	q.withFreeSlot = 0
 	for i, b := range q.eligible {
-		f, e := &q.states[i], q.router.readRoom(b)
-		fits := e.fits(q.needOn(i, whole))
+		f, e, need := &q.states[i], q.router.readRoom(b), q.needOn(i, whole)
+		e.assumeUnsized(need)
+		fits, _ := e.Fits(need)
+		if mayQueue && fits == 0 && (isUncontested || 2*need.Prefill < whole.Prefill) {
+			fits = e.FitsQueued(need)
+		}
 		f.limit = int32(min(e.Requests+int64(fits), maxRunning))
 		f.full = fits == 0
-		if f.full {
-			q.withFreeSlot--
+		if !f.full {
+			q.withFreeSlot++
 		}
 	}
 }

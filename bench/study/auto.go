@@ -12,7 +12,8 @@ import (
 
 const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run on one node with one seed,
 with it and without a queue. The ratio is that of their mean times to the last token. No request times out in the simulated queue, so
-"late" counts the draws in which the p99 of the first token exceeds the default --queue-wait only with auto.`
+"late" counts the draws in which the p99 of the first token exceeds the default --queue-wait only with auto. Waits in overload are
+longer than that default, so those rows have --queue-wait 10m.`
 
 const defaultQueueWait = 30 * time.Second
 
@@ -22,10 +23,10 @@ type autoMatch struct {
 	with, without sample
 }
 
-func (r *runner) playAuto(name string, s setup) autoMatch {
+func (r *runner) playAuto(name string, s setup, queueWait time.Duration) autoMatch {
 	s.Nodes = 1
 	queued := s.with(autoMaxActive)
-	queued.QueueWait = defaultQueueWait
+	queued.QueueWait = queueWait
 	return autoMatch{name, r.run(queued), r.run(s)}
 }
 
@@ -37,14 +38,14 @@ func autoAlone(r *runner, out *report.Writer) {
 	first, count := r.drawRange()
 	for number := first; number < first+count; number++ {
 		d := r.findLoad(drawSetup(number))
-		m := r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed))
+		m := r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed), defaultQueueWait)
 		draws = append(draws, m)
 		if limit := defaultQueueWait.Seconds(); m.with.mean(p99TTFT) > limit && m.without.mean(p99TTFT) <= limit {
 			late++
 		}
 	}
 	for _, s := range []setup{conversations.at(1.1), conversations.at(1.3), busyAgents(24).with(limit(3000)), busyAgents(40).with(limit(3000)), place{"tenants-200", "70b"}.at(1.5)} {
-		overloads = append(overloads, r.playAuto(s.String(), s))
+		overloads = append(overloads, r.playAuto(s.String(), s, 10*time.Minute))
 	}
 	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })
 	out.Printf("The worst of %d draws, of which %d are late:\n\n%s\nIn overload:\n\n%s\n", count, late, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))

@@ -23,6 +23,8 @@ const (
 	// nearlyEmpty is the part of its memory up to which an engine takes a request of any size. Earlier classes may never
 	// leave it quite empty.
 	nearlyEmpty = 0.2
+	// queuedMemory is limits.queued for FitsQueued.
+	queuedMemory = 0.5
 	// usualMemory stands for an unknown one in a Share: 128,000 tokens.
 	usualMemory = 512_000
 )
@@ -31,6 +33,8 @@ const (
 type limits struct {
 	// fill is the part of the memory and of the slots.
 	fill float64
+	// queued is how much may wait inside the engine beyond that, as a part of the memory.
+	queued float64
 	// answers is the part of the expected answers for which memory is kept. They are half written on average, and more
 	// when many have begun together.
 	answers float64
@@ -39,7 +43,7 @@ type limits struct {
 }
 
 var limitsOf = [...]limits{
-	Alone:  {fill: 1, answers: 0, prefillSeconds: 2},
+	Alone:  {fill: 1, answers: 0, prefillSeconds: 4},
 	First:  {fill: 1, answers: 0, prefillSeconds: 30}, // one long prompt of a later class must not stop it
 	Middle: {fill: 0.9, answers: 0.75, prefillSeconds: 5},
 	Last:   {fill: 0.8, answers: 0.75, prefillSeconds: 0.2},
@@ -71,7 +75,22 @@ type Engine struct {
 // Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
 // empty engine has room for one at least.
 func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
-	l := &limitsOf[min(n.Rank, Last)]
+	return e.fits(n, &limitsOf[min(n.Rank, Last)])
+}
+
+// FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue. It allows no
+// more than Fits to a request that has to leave headroom.
+func (e *Engine) FitsQueued(n Need) int {
+	l := limitsOf[min(n.Rank, Last)]
+	if l.fill == 1 {
+		l.queued = queuedMemory
+		l.prefillSeconds = limitsOf[First].prefillSeconds
+	}
+	requests, _ := e.fits(n, &l)
+	return requests
+}
+
+func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 	least, scarcest := e.fitsPrefill(n, l), Prefill
 	if fits := e.fitsMemory(n, l); fits <= least && e.Memory > 0 {
 		least, scarcest = fits, Memory
@@ -86,7 +105,7 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
 }
 
 func (e *Engine) fitsMemory(n Need, l *limits) float64 {
-	free := l.fill*float64(e.Memory) - e.usedMemory(l.answers)
+	free := (l.fill+l.queued)*float64(e.Memory) - e.usedMemory(l.answers)
 	size := max(float64(n.Prompt)+l.answers*float64(n.Answer), 1)
 	if l.fill == 1 {
 		return math.Ceil(free / size)
