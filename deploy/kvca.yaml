@@ -41,8 +41,8 @@ admin: 127.0.0.1:8081
 
 # Engines that are found, beside or in place of backend.
 #discover: ["dns://vllm.example.com:8000"]
-# How many requests a backend of weight 1 runs at once; more of them wait their turn.
-#max_active: 256
+# Requests wait their turn in the gateway while the engines are full.
+#max_active: auto
 
 # A line for each request; the service has this folder.
 #access_log: /var/log/kvca/access.log

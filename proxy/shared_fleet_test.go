@@ -15,6 +15,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/retry"
 	"kvca/proxy/tenant"
+	"kvca/router"
 )
 
 // listedPeople are people with a roster.
@@ -76,6 +77,23 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 			"m: team holds 2 of 8, reserved 2, waiting 1, due 2",
 			"other: job holds 4 of 4, reserved 0, waiting 1, due 4",
 		)
+	}, withQueue(4), tenants)
+}
+
+func TestReserveHoldsForEachOfTwoModelsThatShareAnEngine(t *testing.T) {
+	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
+	inVirtualFleet(t, "the team runs the other", func(f *virtualFleet) {
+		f.addListing("a", `{"id":"other"}`, delayed(time.Minute, chatAnswer))
+		f.addListing("b", `{"id":"m"},{"id":"other"}`, delayed(answerTime, chatAnswer))
+		f.add("c", delayed(answerTime, chatAnswer))
+		facts := f.pool.Get("b").Facts()
+		facts.SetStanding(router.Draining)
+		defer f.beginAs(2, "team", "other")()
+		facts.SetStanding(router.Available)
+		defer f.beginAs(8, "job", "m")()
+		if waiting := f.proxy.statusSources().QueueStatus().Waiting; waiting != 2 {
+			t.Errorf("%d of the job's 8 requests wait for 8 slots, want 2", waiting)
+		}
 	}, withQueue(4), tenants)
 }
 

@@ -308,6 +308,7 @@ func (r *Router) Run(ctx context.Context) {
 		case <-tick.C:
 			r.releaseUnseenPrefills(r.now())
 			r.vacuum(ctx)
+			tick.Reset(r.untilNextVacuum())
 		}
 	}
 }
@@ -318,6 +319,14 @@ const (
 	vacuumInterval = 250 * time.Millisecond
 	vacuumStep     = 512
 )
+
+// untilNextVacuum is short while a peer's queue may wait for the end of this node's unseen prefills.
+func (r *Router) untilNextVacuum() time.Duration {
+	if r.isAuto() && r.hasPeers() {
+		return vacuumInterval / 10
+	}
+	return vacuumInterval
+}
 
 func (r *Router) vacuum(ctx context.Context) {
 	for more := true; more && ctx.Err() == nil; {

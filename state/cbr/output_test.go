@@ -84,3 +84,13 @@ func TestMediaHaveTheirFixedRateWithoutACBR(t *testing.T) {
 		t.Errorf("%d bytes lack the text beside the image", req.BytesWithMedia)
 	}
 }
+
+func TestInputsAreCounted(t *testing.T) {
+	for members, want := range map[string]int64{
+		`"input":["a","b","c"]`: 3, `"input":[[1,2],[3]]`: 2, `"input":[1,2,3]`: 0, `"input":"a"`: 0, `"input":[]`: 0, `"documents":["a",{"text":"b"}]`: 2,
+	} {
+		if _, req := encoded(t, Other, `{"model":"m",`+members+`}`, nil); req.Inputs != want {
+			t.Errorf("%s: %d inputs, want %d", members, req.Inputs, want)
+		}
+	}
+}

@@ -23,16 +23,17 @@ func (s *Sources) roomOf(b *BackendStatus) *router.RoomStatus {
 // unfairQueues names the engines in which requests wait although tenants differ in class or weight. It names none under
 // --max-active auto.
 func (s *Sources) unfairQueues(backends []finding.Backend) (ids []string) {
-	if s.MaxActive == router.AutoMaxActive || !s.ranksTenants() {
-		return nil
-	}
 	for i := range backends {
 		b := BackendStatus{Status: *backends[i].Status, LastMinute: backends[i].Minute.Figures()}
-		if b.engineWait() >= unfairWait {
+		if s.hasUnfairQueue(&b) {
 			ids = append(ids, b.ID)
 		}
 	}
 	return ids
+}
+
+func (s *Sources) hasUnfairQueue(b *BackendStatus) bool {
+	return s.MaxActive != router.AutoMaxActive && b.engineWait() >= unfairWait && s.ranksTenants()
 }
 
 func (s *Sources) ranksTenants() bool {

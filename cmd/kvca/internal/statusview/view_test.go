@@ -31,6 +31,8 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 		},
 		{status: `{"picker_refusals":[{"reason":"no_path","streams":5,"from":"a:4711","message":"want :path"}]}`, want: "5 streams as no_path, the latest from a:4711: want :path"},
 		{status: `{"queue":{"shares":[{"model":"m","slots":8,"tenant":"team","class":1,"weight":2,"reserved":2,"held":3,"waiting":7,"due":4}]}}`, want: "NOW DUE team m 1 2 2 3 of 8 7 38% 50%"},
+		{status: `{"queue":{"auto":true,"shares":[{"model":"m","slots":20000,"tenant":"team","class":1,"weight":2,"reserved":2000,"held":9000,"waiting":7,"due":10000}]}}`, want: "NOW DUE team m 1 2 10% 7 45% 50%"},
+		{status: `{"backends":[{"id":"a","room":{"limit":"memory","full":true,"memory":0.78,"prefill_s":1.5}}]}`, want: "SLOTS a memory (full) 78% 1.5 s -"},
 		{status: `{"queue":{"problem":"set --max-active"}}`, want: "Warning: set --max-active"},
 		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "gw-2: no answer, or an earlier version. MODEL REQUESTS"},
 		{
