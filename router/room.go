@@ -31,7 +31,7 @@ type roomAccount struct {
 	contexts room.Contexts
 	model    *model // of the last request, or nil
 	gauge    room.Gauge
-	hasQueue bool
+	waiting  int64 // in the engine, at its last metrics
 	// extraSequences is as in ledger.Memory, for this node.
 	extraSequences int64
 }
@@ -64,7 +64,7 @@ func (r *Router) readRoom(b *Backend) (e engineRoom) {
 	a.mu.Lock()
 	m := cmp.Or(a.model, &unknownModel)
 	e.Gauge = a.gauge
-	e.HasQueue = a.hasQueue
+	e.Waiting = a.waiting
 	a.mu.Unlock()
 
 	o := r.occupancy(b)
@@ -112,13 +112,13 @@ func (r *Router) CorrectRoom(b *Backend, waiting int64) {
 		return
 	}
 	e := r.readRoom(b)
-	e.HasQueue = waiting > 0
+	e.Waiting = max(waiting, 0)
 	gauge := e.ReadGauge(math.Float64frombits(b.usage.Load()), b.Bypass() > 0)
 	a := &b.capacity.account
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.gauge = gauge
-	a.hasQueue = e.HasQueue
+	a.waiting = e.Waiting
 }
 
 // RoomForNeed is RoomFor under AutoMaxActive: how many requests with that need the best of members have room for.

@@ -31,5 +31,7 @@ class TenantExecutor(TimedExecutor):
         for request in batch.finished_req_ids:
             self.progress.pop(request, None)
         scheduled = batch.num_scheduled_tokens.items()
-        step = meter_step([(self.progress[r], computed[r], new) for r, new in scheduled])
+        step = meter_step(
+            [(self.progress[r], computed[r], new) for r, new in scheduled]
+        )
         print(json.dumps([self.busy_until, step]), file=self.meter)

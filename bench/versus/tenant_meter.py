@@ -24,7 +24,9 @@ class Progress:
     computed: int = 0
 
 
-def meter_step(requests: list[tuple[Progress, int, int]]) -> dict[str, dict[str, float]]:
+def meter_step(
+    requests: list[tuple[Progress, int, int]],
+) -> dict[str, dict[str, float]]:
     """Divide a step among the tenants, from each request's earlier and new tokens.
 
     A request pays for its own attention, and for the rest of the step by its new tokens.

@@ -55,7 +55,14 @@ class TenantResults:
         yield f"KVCA at {versions}, with tenants that share two real vLLM with a GPU's timing."
         yield "A chat without a first token counts with its wait until the run's end."
         yield ""
-        header = ["traffic", "--max-active", "chunks", "nodes", "seed", *COLUMNS.values()]
+        header = [
+            "traffic",
+            "--max-active",
+            "chunks",
+            "nodes",
+            "seed",
+            *COLUMNS.values(),
+        ]
         yield "| " + " | ".join(header) + " |"
         yield "|---" * len(header) + "|"
         for setup in sorted(self.runs):
@@ -67,11 +74,16 @@ class TenantResults:
         for setup in sorted(self.runs):
             run = self.runs[setup]
             if run["lag_ms"] > MOST_LAG_MS:
-                yield False, f"{setup}: the clients lacked CPU: repeat it on an idler machine"
+                yield (
+                    False,
+                    f"{setup}: the clients lacked CPU: repeat it on an idler machine",
+                )
             if run["failed"]:
                 yield False, f"{setup}: {run['failed']} requests failed"
             if setup.max_active == "auto":
-                check = self.check_shares if setup.traffic in WEIGHTS else self.check_chats
+                check = (
+                    self.check_shares if setup.traffic in WEIGHTS else self.check_chats
+                )
                 yield from check(setup)
 
     def check_chats(self, setup: Setup) -> Promises:
@@ -81,7 +93,9 @@ class TenantResults:
         kept = run["median"] < MOST_MEDIAN_SECONDS and run["p90"] < most
         text = f"{setup}: first tokens after {run['median']} and {run['p90']} s"
         yield kept, f"{text}, want under {MOST_MEDIAN_SECONDS} and {most}"
-        if plain := self.runs.get(replace(setup, max_active="0", chunks=False, nodes=1)):
+        if plain := self.runs.get(
+            replace(setup, max_active="0", chunks=False, nodes=1)
+        ):
             ratio = run["throughput"] / max(plain["throughput"], 1)
             text = f"{setup}: {ratio:.2f} of the throughput without a queue"
             yield ratio >= LEAST_THROUGHPUT, f"{text}, want {LEAST_THROUGHPUT}"

@@ -112,7 +112,12 @@ def require_own_network(parser: argparse.ArgumentParser, target: str) -> None:
         parser.error(f"want a network with only loopback: run make {target}")
 
 
-def start_timed_fleet(bed: Testbed, default_flags: bool = False, count: int = ENGINES, flags: Sequence[str] = ()) -> TimedFleet:
+def start_timed_fleet(
+    bed: Testbed,
+    default_flags: bool = False,
+    count: int = ENGINES,
+    flags: Sequence[str] = (),
+) -> TimedFleet:
     """Start the engines. Raise RuntimeError if one fails."""
     engines = [TimedEngine(default_flags=default_flags) for _ in range(count)]
     launcher = bed.start(

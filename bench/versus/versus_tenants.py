@@ -51,7 +51,9 @@ def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
     return {"chat": {"class": 1, **reserve}, setup.traffic: {"class": 9}}
 
 
-def start_gateway(bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]) -> int:
+def start_gateway(
+    bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]
+) -> int:
     """Start the nodes, and return the admin port of one."""
     tenants = []
     for name, settings in tenants_of(setup).items():
@@ -60,7 +62,11 @@ def start_gateway(bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int
     keys = bed.scratch / "keys.yaml"
     keys.write_text(json.dumps({"tenants": tenants}))
     flags = [f"--backend=http://{HOST}:{engine.port}" for engine in fleet.engines]
-    flags += [f"--keys-file={keys}", f"--max-active={setup.max_active}", "--queue-wait=10m"]
+    flags += [
+        f"--keys-file={keys}",
+        f"--max-active={setup.max_active}",
+        "--queue-wait=10m",
+    ]
     return start_kvca(bed, "kvca", flags, ports)[0]
 
 
@@ -68,7 +74,9 @@ def watch_shares(admin: int, end: float) -> Counter[str]:
     """Sum up what status shows as each tenant's, once a second."""
     held: Counter[str] = Counter()
     while time.monotonic() < end:
-        for share in json.loads(fetch(admin, "/cluster/status"))["queue"].get("shares", []):
+        for share in json.loads(fetch(admin, "/cluster/status"))["queue"].get(
+            "shares", []
+        ):
             held[share["tenant"]] += share["held"]
         time.sleep(1)
     return held
@@ -89,15 +97,23 @@ def chat_figures(calls: list[Call], begin: float, end: float) -> dict[str, float
         for call in calls
         if call.tenant == "chat" and begin <= call.start < end - TAIL_SECONDS
     ]
-    return {"median": round(median(waits), 2), "p90": round(quantiles(waits, n=10)[-1], 2)}
+    return {
+        "median": round(median(waits), 2),
+        "p90": round(quantiles(waits, n=10)[-1], 2),
+    }
 
 
 def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]:
     """Play one setup, and return its figures. Raise RuntimeError if a program fails."""
     fleet.empty_caches()
     ports = [next(PORTS) for _ in range(setup.nodes)]
-    clients = TenantClients(ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed)
-    with testbed(engines.tools, engines.kvca, MODEL) as bed, ThreadPoolExecutor(1) as pool:
+    clients = TenantClients(
+        ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed
+    )
+    with (
+        testbed(engines.tools, engines.kvca, MODEL) as bed,
+        ThreadPoolExecutor(1) as pool,
+    ):
         admin = start_gateway(bed, fleet, setup, ports)
         bed.cleanup.callback(clients.stopped.set)
         time.sleep(SETTLE_SECONDS)
@@ -127,7 +143,14 @@ def parse_arguments() -> argparse.Namespace:
     add("--out", type=Path, default="bench/results/versus-tenants.jsonl")
     add("--traffic", nargs="+", choices=TRAFFIC, default=TRAFFIC)
     add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS)
-    add("--nodes", nargs="+", type=int, choices=range(1, 9), default=[1, 3], help="with auto")
+    add(
+        "--nodes",
+        nargs="+",
+        type=int,
+        choices=range(1, 9),
+        default=[1, 3],
+        help="with auto",
+    )
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
     add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()

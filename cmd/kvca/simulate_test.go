@@ -200,3 +200,12 @@ func TestSimulateSaysHowToKeepTheEnginesThatItFitsToALog(t *testing.T) {
 		t.Errorf("with the flags %q:\n%s%s", flags, out, errs)
 	}
 }
+
+func TestSimulateTakesMaxActive(t *testing.T) {
+	firstToken := func(value string) float64 {
+		return simulateOnce(t, "--workload", "long-answers", "--limit", "5", "--backends", "1", "--max-active", value).TTFT.Mean
+	}
+	if one, auto := firstToken("1"), firstToken("auto"); one < 2*auto {
+		t.Errorf("the first token takes %.2f s with one slot, and %.2f s with auto", one, auto)
+	}
+}

@@ -63,8 +63,8 @@ type Engine struct {
 	PrefillRate float64
 	// StepSeconds is the time of one of its steps, 0 if that is unknown.
 	StepSeconds float64
-	// HasQueue says that its last metrics have shown requests that wait.
-	HasQueue bool
+	// Waiting is how many requests its last metrics have shown in its own queue.
+	Waiting int64
 
 	// Requests is how many it has, and Slots how many it runs at once, 0 if that is unknown.
 	Requests, Slots int64
@@ -125,7 +125,7 @@ func (e *Engine) usedMemory(answers float64) float64 {
 // fitsPrefill allows work for two steps at least, since a prompt counts until its first token has come back. The speed may
 // be learned too low. So where no headroom is at stake, the engine must confirm that it is behind.
 func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
-	if l.fill == 1 && !e.HasQueue {
+	if l.fill == 1 && e.Waiting == 0 {
 		return math.Inf(1)
 	}
 	free := max(l.prefillSeconds, 2*e.StepSeconds)*e.PrefillRate - float64(e.Prefill)

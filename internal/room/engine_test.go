@@ -21,8 +21,8 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},
 		"prefill holds the last class":     {Engine{Prefill: 300, Requests: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
 		"slow steps need more of it":       {Engine{Prefill: 300, StepSeconds: 0.25, Requests: 1}, Need{Prefill: 100, Rank: Last}, 2, Prefill},
-		"the first class passes a prefill": {Engine{Prefill: 10_000, HasQueue: true, Requests: 2}, Need{Prefill: 10_000, Rank: First}, 2, Prefill},
-		"a backlog of prefill":             {Engine{Prefill: 10_000, HasQueue: true, Requests: 2}, Need{Prefill: 10}, 0, Prefill},
+		"the first class passes a prefill": {Engine{Prefill: 10_000, Waiting: 1, Requests: 2}, Need{Prefill: 10_000, Rank: First}, 2, Prefill},
+		"a backlog of prefill":             {Engine{Prefill: 10_000, Waiting: 1, Requests: 2}, Need{Prefill: 10}, 0, Prefill},
 		"one that the engine denies":       {Engine{Prefill: 10_000, Requests: 2}, Need{Prefill: 10}, maxFits, Prefill},
 		"slots":                            {Engine{Memory: 1000, Slots: 4, Requests: 3}, Need{Prompt: 1}, 1, Slots},
 		"slots with headroom":              {Engine{Slots: 4, Requests: 3}, Need{Rank: Last}, 0, Slots},
@@ -44,12 +44,13 @@ func TestGaugeCorrectsTheBookedMemory(t *testing.T) {
 		// want is the used memory with prompts of 400 as at the reading, and wantLater with those of 200.
 		want, wantLater float64
 	}{
-		"no gauge":              {want: 0.4, wantLater: 0.2},
-		"pictures":              {usage: 0.8, want: 0.8, wantLater: 0.4},
-		"foreign requests":      {usage: 0.8, hasForeign: true, want: 0.8, wantLater: 0.6},
-		"sliding windows":       {usage: 0.1, want: 0.1, wantLater: 0.05},
-		"a prompt in prefill":   {engine: Engine{Prefill: 350}, usage: 0.1, want: 0.4, wantLater: 0.2},
-		"a cached prompt waits": {engine: Engine{HasQueue: true}, usage: 0.1, want: 0.4, wantLater: 0.2},
+		"no gauge":                          {want: 0.4, wantLater: 0.2},
+		"pictures":                          {usage: 0.8, want: 0.8, wantLater: 0.4},
+		"foreign requests":                  {usage: 0.8, hasForeign: true, want: 0.8, wantLater: 0.6},
+		"sliding windows":                   {usage: 0.1, want: 0.1, wantLater: 0.05},
+		"a prompt in prefill":               {engine: Engine{Prefill: 350}, usage: 0.1, want: 0.4, wantLater: 0.2},
+		"cached prompts wait":               {engine: Engine{Waiting: 3, Requests: 4}, usage: 0.1, want: 0.4, wantLater: 0.2},
+		"a prompt waits for answers to end": {engine: Engine{Waiting: 1, Requests: 40, Prefill: 300}, usage: 0.9, want: 1.2, wantLater: 0.6},
 	} {
 		e := c.engine
 		e.Memory = 1000

@@ -16,14 +16,15 @@ func (e *Engine) ReadGauge(usage float64, hasForeign bool) Gauge {
 		return Gauge{}
 	}
 	g := Gauge{difference: usage*float64(e.Memory) - float64(e.Prompts), prompts: e.Prompts}
+	uncomputed := float64(min(e.Prefill, e.Prompts))
 	switch {
-	case g.difference >= 0 && hasForeign:
+	case e.Waiting > 0: // those requests have no memory yet, whether they are new, cached or preempted
+		g.difference += max(uncomputed, float64(e.Prompts)*float64(e.Waiting)/float64(max(e.Requests, e.Waiting)))
+	case g.difference < 0: // a prompt may get its memory only as it is computed
+		g.difference = min(g.difference+uncomputed, 0)
+	}
+	if g.difference > 0 && hasForeign {
 		g.prompts = 0
-	case g.difference < 0: // a prompt may have no memory until it is computed
-		g.difference = min(g.difference+float64(e.Prefill), 0)
-		if e.HasQueue { // nor has one that waits, though it is cached
-			g.difference = max(g.difference, min(e.Gauge.beyond(e.Prompts), 0))
-		}
 	}
 	return g
 }
