@@ -79,7 +79,7 @@ func (q *selection) readRoomLimits() {
 // setRoomLimits sets each state's limit. With mayQueue, a request may wait inside an engine that has most of its prompt, or
 // inside any if it competes with no other waiter and no other class.
 func (q *selection) setRoomLimits(whole room.Need, mayQueue bool) {
-	isUncontested := whole.Rank == room.Alone && !q.req.OthersWait
+	isUncontested := (whole.Rank == room.Alone || whole.Rank == room.Equal) && !q.req.OthersWait
 	q.withFreeSlot = 0
 	for i, b := range q.eligible {
 		f, e, need := &q.states[i], q.router.readRoom(b), q.needOn(i, whole)

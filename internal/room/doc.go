@@ -7,10 +7,10 @@
 //
 // # Headroom
 //
-// A request of a class that has no earlier one enters while any memory is left, even if it does not fit. The engine then
+// A request of a lone tenant or of the first class enters while any memory is left, even if it does not fit. The engine then
 // starts it at the first moment, as it would without a queue, and no large request is passed by small ones for good.
 //
-// A request of a later class must fit, and leaves a part of each resource to the earlier classes. See Rank.
+// Any other request must fit. One of a later class also leaves a part of each resource to the earlier classes. See Rank.
 //
 // # Units
 //

@@ -33,6 +33,8 @@ const (
 type limits struct {
 	// fill is the part of the memory and of the slots.
 	fill float64
+	// mustFit keeps a request out until there is memory for all of it.
+	mustFit bool
 	// queued is how much may wait inside the engine beyond that, as a part of the memory.
 	queued float64
 	// answers is the part of the expected answers for which memory is kept. They are half written on average, and more
@@ -44,9 +46,10 @@ type limits struct {
 
 var limitsOf = [...]limits{
 	Alone:  {fill: 1, answers: 0, prefillSeconds: 4},
-	First:  {fill: 1, answers: 0, prefillSeconds: 30}, // one long prompt of a later class must not stop it
-	Middle: {fill: 0.9, answers: 0.75, prefillSeconds: 5},
-	Last:   {fill: 0.8, answers: 0.75, prefillSeconds: 0.2},
+	Equal:  {fill: 1, mustFit: true, answers: 0.5, prefillSeconds: 1}, // a tenant also pays for a wait inside the engine
+	First:  {fill: 1, answers: 0, prefillSeconds: 30},                 // one long prompt of a later class must not stop it
+	Middle: {fill: 0.9, mustFit: true, answers: 0.75, prefillSeconds: 5},
+	Last:   {fill: 0.8, mustFit: true, answers: 0.75, prefillSeconds: 0.2},
 }
 
 // Engine is the state of one engine, with the requests of all nodes and those that bypass the gateway.
@@ -83,8 +86,8 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
 func (e *Engine) FitsQueued(n Need) int {
 	l := limitsOf[min(n.Rank, Last)]
 	if l.fill == 1 {
+		l = limitsOf[First]
 		l.queued = queuedMemory
-		l.prefillSeconds = limitsOf[First].prefillSeconds
 	}
 	requests, _ := e.fits(n, &l)
 	return requests
@@ -107,7 +110,7 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 func (e *Engine) fitsMemory(n Need, l *limits) float64 {
 	free := (l.fill+l.queued)*float64(e.Memory) - e.usedMemory(l.answers)
 	size := max(float64(n.Prompt)+l.answers*float64(n.Answer), 1)
-	if l.fill == 1 {
+	if !l.mustFit {
 		return math.Ceil(free / size)
 	}
 	return math.Floor(free / min(size, (l.fill-nearlyEmpty)*float64(e.Memory)))

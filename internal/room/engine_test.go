@@ -13,6 +13,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		by     Resource
 	}{
 		"the last one need not fit":        {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100}, 3, Memory},
+		"among equals it must":             {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Equal}, 2, Memory},
 		"full":                             {Engine{Memory: 1000, Prompts: 1000, Requests: 1}, Need{Prompt: 1}, 0, Memory},
 		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Last}, 0, Memory},
 		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Middle}, 1, Memory},
@@ -75,9 +76,9 @@ func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
 }
 
 func TestRankDependsOnTheOtherClasses(t *testing.T) {
-	three := Classes(0).With(1).With(5).With(9)
-	got := [...]Rank{Classes(0).With(5).RankOf(5), three.RankOf(1), three.RankOf(5), three.LastRank(), Classes(0).LastRank()}
-	if want := [...]Rank{Alone, First, Middle, Last, Alone}; got != want {
+	three := Classes{}.With(1).With(5).With(9)
+	got := [...]Rank{Classes{}.With(5).RankOf(5), three.RankOf(1), three.RankOf(5), three.LastRank(), Classes{}.LastRank(), Classes{}.With(5).With(5).RankOf(5)}
+	if want := [...]Rank{Alone, First, Middle, Last, Alone, Equal}; got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

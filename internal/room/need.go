@@ -11,21 +11,25 @@ type Rank uint8
 
 // The ranks.
 const (
-	Alone  Rank = iota // there is no other class
+	Alone  Rank = iota // there is no other tenant
+	Equal              // all others have the same class
 	First              // all others are later
 	Middle             // some are earlier, and some later
 	Last               // all others are earlier
 )
 
-// Classes is a set of the classes 0 to 15.
-type Classes uint16
+// Classes has the classes of some tenants, 0 to 15. The zero value has none.
+type Classes struct {
+	bits       uint16
+	hasSeveral bool // tenants
+}
 
-// With adds a class.
-func (c Classes) With(class int) Classes { return c | 1<<class }
+// With adds the class of another tenant.
+func (c Classes) With(class int) Classes { return Classes{c.bits | 1<<class, c.bits != 0} }
 
 // RankOf returns the rank of a class beside these.
 func (c Classes) RankOf(class int) Rank {
-	hasEarlier, hasLater := c&(1<<class-1) != 0, c>>(class+1) != 0
+	hasEarlier, hasLater := c.bits&(1<<class-1) != 0, c.bits>>(class+1) != 0
 	switch {
 	case hasEarlier && hasLater:
 		return Middle
@@ -33,12 +37,14 @@ func (c Classes) RankOf(class int) Rank {
 		return Last
 	case hasLater:
 		return First
+	case c.hasSeveral:
+		return Equal
 	}
 	return Alone
 }
 
 // LastRank returns the rank of the last of these classes.
-func (c Classes) LastRank() Rank { return c.RankOf(max(bits.Len16(uint16(c))-1, 0)) }
+func (c Classes) LastRank() Rank { return c.RankOf(max(bits.Len16(c.bits)-1, 0)) }
 
 // Need is what a request would take of an engine.
 type Need struct {

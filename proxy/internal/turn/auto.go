@@ -2,6 +2,7 @@ package turn
 
 import (
 	"math"
+	"slices"
 
 	"kvca/internal/room"
 	"kvca/proxy/backend"
@@ -31,14 +32,20 @@ func (s *Service) ClassesOf(model string) room.Classes {
 
 func (s *Service) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
 	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes)}
+	modelsOf := make(map[string][]string) // by group
 	for model, shared := range *sharing {
-		classes := table.byGroup[shared.Group]
+		modelsOf[shared.Group] = append(modelsOf[shared.Group], model)
+	}
+	for group, models := range modelsOf {
+		var classes room.Classes
 		for _, name := range roster.Names() {
-			if t := roster.Named(name); classes.With(t.Class) != classes && s.cfg.Allows(t, model) {
-				classes = classes.With(t.Class)
+			t := roster.Named(name)
+			mayUse := func(model string) bool { return s.cfg.Allows(t, model) }
+			if more := classes.With(t.Class); more != classes && slices.ContainsFunc(models, mayUse) {
+				classes = more
 			}
 		}
-		table.byGroup[shared.Group] = classes
+		table.byGroup[group] = classes
 	}
 	return table
 }
