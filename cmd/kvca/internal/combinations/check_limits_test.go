@@ -14,7 +14,7 @@ import (
 // estimate is at least the tokens that a request is booked with, or costs if no engine counts them.
 func (r *request) estimate() int64 { return int64(len(r.body))/4 + 100 }
 
-// longestExpectedAnswer is what the gateway books for an answer without a limit, in tokens.
+// longestExpectedAnswer is more than the gateway books for any answer of these clients, in tokens.
 const longestExpectedAnswer = 300
 
 // cost is the most that the request may be charged.
