@@ -8,6 +8,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/headers"
 )
 
 // API is what is known of a path's answers before one comes.
@@ -39,7 +40,7 @@ func (api API) At(b *backend.Backend) API {
 
 // NewScanner returns the scanner for a response. It does not read its body.
 func NewScanner(resp *http.Response, api API) Scanner {
-	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
+	kind, coding := headers.First(resp.Header, "Content-Type"), headers.First(resp.Header, "Content-Encoding")
 	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
 	w.signs = api.Signs
 	w.hidesUsage = api.HidesUsage

@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+
+	"kvca/proxy/internal/headers"
 )
 
 const (
@@ -34,7 +36,7 @@ func (c *Client) HandleCORS() *Reply {
 
 // setAllowOrigin says in the answer's header which origin may read it.
 func (c *Client) setAllowOrigin() bool {
-	h, origin := c.Header, c.Request.Header.Get("Origin")
+	h, origin := c.Header, headers.First(c.Request.Header, "Origin")
 	if slices.Contains(c.Config.AllowedOrigins, "*") {
 		h["Access-Control-Allow-Origin"] = []string{"*"}
 		h["Access-Control-Expose-Headers"] = []string{exposedHeaders}

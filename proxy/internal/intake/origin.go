@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/headers"
 )
 
 // checkOrigin refuses requests of web pages that are not permitted. A gateway on loopback
@@ -23,7 +24,7 @@ import (
 // Engines don't see the origin of a request that is permitted: one with a list of its own,
 // such as Ollama, would refuse it.
 func (c *Client) checkOrigin(hasKey bool) error {
-	origin := c.Request.Header.Get("Origin")
+	origin := headers.First(c.Request.Header, "Origin")
 	if origin == "" {
 		return nil
 	}

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/headers"
 	"kvca/proxy/internal/setup"
 )
 
 // ReadBody reads the whole body as the client has sent it. The errors are an *apierror.Error and ErrClientGone.
 func (call *Call) ReadBody() error {
 	c := &call.Client
-	if coding := c.Request.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
+	if coding := headers.First(c.Request.Header, "Content-Encoding"); coding != "" && coding != "identity" {
 		c.Header["Accept-Encoding"] = []string{"identity"}
 		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
 	}

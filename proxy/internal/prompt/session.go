@@ -2,10 +2,10 @@ package prompt
 
 import (
 	"bytes"
-	"net/http"
 
 	"github.com/dchest/siphash"
 
+	"kvca/proxy/internal/headers"
 	"kvca/proxy/internal/intake"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -65,9 +65,9 @@ func (r *reader) identifySession(scope keyHasher) router.Session {
 	}
 	named := scope.with([]byte(name))
 	s := router.Session{Key: named.key(), Agent: true}
-	if subagent := firstHeader(header, subagentHeader); subagent != "" {
+	if subagent := headers.First(header, subagentHeader); subagent != "" {
 		s.Key, s.Parent = named.with([]byte(subagent)).key(), s.Key
-	} else if parent := firstHeader(header, parentHeaders...); parent != "" {
+	} else if parent := headers.First(header, parentHeaders...); parent != "" {
 		s.Parent = scope.with([]byte(parent)).key()
 	}
 	return s
@@ -75,7 +75,7 @@ func (r *reader) identifySession(scope keyHasher) router.Session {
 
 // sessionName is the name that the client gives its session, "" for none.
 func (r *reader) sessionName() string {
-	name := firstHeader(r.client.Request.Header, r.client.Config.KnownSessionHeaders...)
+	name := headers.First(r.client.Request.Header, r.client.Config.KnownSessionHeaders...)
 	if name == "" && r.parser != nil {
 		return string(sessionField(&r.parser.outline))
 	}
@@ -91,16 +91,6 @@ func sessionField(o *cbr.Outline) []byte {
 		return o.UserID
 	}
 	return o.CacheKey
-}
-
-// firstHeader returns the first value that is not empty. The names must be canonical.
-func firstHeader(h http.Header, names ...string) string {
-	for _, name := range names {
-		if values := h[name]; len(values) > 0 && values[0] != "" {
-			return values[0]
-		}
-	}
-	return ""
 }
 
 // SessionKey returns the router's key of the caller's session with that name on a model.

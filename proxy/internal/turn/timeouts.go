@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
+	"kvca/proxy/internal/headers"
 	"kvca/proxy/observe"
 )
 
@@ -32,7 +33,7 @@ var timeoutHeaders = [...]string{"X-Stainless-Read-Timeout", "X-Stainless-Timeou
 // NamedTimeout returns after how long a client says that it gives up, or 0 if it names no valid time.
 func NamedTimeout(h http.Header) time.Duration {
 	for _, name := range timeoutHeaders {
-		text := h.Get(name)
+		text := headers.First(h, name)
 		if text == "" || text[0] > '9' { // parsing a word such as "None" would allocate an error
 			continue
 		}

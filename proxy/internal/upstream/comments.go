@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"net/http"
 	"strings"
+
+	"kvca/proxy/internal/headers"
 )
 
 // commentFilter tells the comments of an event stream from its events. An engine's API server sends
@@ -19,7 +21,7 @@ const (
 )
 
 func newCommentFilter(h http.Header) commentFilter {
-	if strings.HasPrefix(h.Get("Content-Type"), "text/event-stream") && h.Get("Content-Encoding") == "" {
+	if strings.HasPrefix(headers.First(h, "Content-Type"), "text/event-stream") && headers.First(h, "Content-Encoding") == "" {
 		return atLineStart
 	}
 	return noEventStream
