@@ -166,3 +166,21 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 		}
 	}, with(withLocalLimiter), roster)
 }
+
+func TestEngineThatRefusesTheQuestionForUsageGetsTheClientsBody(t *testing.T) {
+	inVirtualFleet(t, "400", func(f *virtualFleet) {
+		api := streamAPIs["chat"]
+		e := f.addListing("a", cardOwnedBy("vllm"), func(w http.ResponseWriter, r *http.Request) {
+			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "stream_options") {
+				answers(400, "application/json", `{"error":{"message":"stream_options: extra inputs are not permitted"}}`)(w, r)
+				return
+			}
+			api.sends(chatEnd("stop"), nil)(w, r)
+		})
+		f.want(f.ask(chatPath, api.body("hi")), 200, "[DONE]")
+		f.want(f.ask(chatPath, withMembers(api.body("hi"), `"stream_options":{}`)), 400, "stream_options")
+		if n := e.served.Load(); n != 4 {
+			f.Errorf("%d attempts for two requests, want 4", n)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package attempt
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -143,12 +144,19 @@ func (o *Outcome) BlamesRequest() bool { return blamesRequest(o.Cause) }
 var idMention = regexp.MustCompile(`(?i)request[-_ ]id[^"]`)
 
 // MentionsID reports whether a refusal speaks of the request's id. One that only has it as a member does not.
-func (o *Outcome) MentionsID() bool {
+func (o *Outcome) MentionsID() bool { return idMention.Match(o.errorText()) }
+
+// RefusesStreamOptions reports whether an error status of the 4xx class speaks of the member stream_options.
+func (o *Outcome) RefusesStreamOptions() bool {
+	return o.Status()/100 == 4 && bytes.Contains(o.errorText(), []byte("stream_options"))
+}
+
+func (o *Outcome) errorText() []byte {
 	text, _ := upstream.ErrorText(o.Response)
 	if o.Answer != nil && o.Answer.Failed {
 		text = o.Answer.ErrorText
 	}
-	return idMention.Match(text)
+	return text
 }
 
 // Began reports whether the engine has begun a successful answer.

@@ -13,7 +13,7 @@ import (
 // it. b may be nil. Call it before the attempt is counted. The error is a 503.
 func (t *Try) prepareUsage(b *backend.Backend) error {
 	body := &t.Call.Body
-	if !wantsUsage(t.Prompt, b) {
+	if !wantsUsage(t.Prompt, b) || !t.past.MayAskForUsage() {
 		return body.RestoreStreamOptions()
 	}
 	t.askedUsage = body.AskForUsage(t.Prompt.Parsed.HasStreamOptions, t.Call.Record.Attempts > 0)

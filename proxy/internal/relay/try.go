@@ -43,7 +43,7 @@ func (t *Try) Close() { t.Outcome.Close() }
 func (t *Try) Result() retry.Result {
 	return retry.Result{
 		Prompt: t.Prompt, Ticket: t.Grant.Ticket, Outcome: &t.Outcome, End: t.End, Recovery: t.recovery, SentAt: t.sentAt,
-		HadRank: t.Grant.NamedRank(), HadID: t.hasID,
+		HadRank: t.Grant.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage,
 	}
 }
 

@@ -46,6 +46,7 @@ const (
 	backendLost                     // the engine gave no answer, and may still work on the request
 	rankMissing                     // the engine lacks the data-parallel rank that the gateway has named
 	additionsRefused                // the gateway's rank or request id may have caused the engine's refusal
+	usageRefused                    // the engine has refused the gateway's question for the stream's usage
 )
 
 // failedAttempt is one entry of a history.
@@ -118,6 +119,11 @@ func (h *History) Barred() (bar prompt.Barred) {
 // SendsBare reports whether attempts go without a request id of the gateway's, because an engine has refused an addition.
 func (h *History) SendsBare() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.verdict == rankMissing || f.verdict == additionsRefused }) != nil
+}
+
+// MayAskForUsage reports whether attempts may ask for the stream's usage, since no engine has refused that.
+func (h *History) MayAskForUsage() bool {
+	return h.latest(func(f *failedAttempt) bool { return f.verdict == usageRefused }) == nil
 }
 
 // AdditionsRefusedBy returns the backend that has refused the request with the gateway's additions and not said why, or nil.

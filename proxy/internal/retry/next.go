@@ -38,6 +38,8 @@ type Result struct {
 	SentAt   time.Time
 	// HadRank and HadID say whether the gateway has added a data-parallel rank and a request id.
 	HadRank, HadID bool
+	// AskedUsage says that the gateway has changed the body's stream_options.
+	AskedUsage bool
 }
 
 // Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for some seconds, to see
@@ -53,6 +55,10 @@ func (h *History) Next(r Result) Step {
 		return GiveUp
 	}
 	if d.recoverPair() {
+		return SameModel
+	}
+	if r.AskedUsage && !r.Outcome.Spent && r.Outcome.RefusesStreamOptions() { // needs no budget: it happens once, before any work
+		d.failure.verdict = usageRefused
 		return SameModel
 	}
 	next := d.decide()
