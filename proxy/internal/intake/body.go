@@ -58,13 +58,13 @@ func putBuffer(b *[]byte) {
 type Body struct {
 	Data []byte // what backends get; in buf unless it was edited
 
-	// clientModel is the model's name as the client wrote it, if data has another one at modelSpan.
+	// clientModel is the model's name as the client wrote it, if Data has another one at modelSpan.
 	clientModel []byte
 	modelSpan   [2]int
 	usage       usageEdit
 
 	buf     *[]byte
-	Booked  int64 // bytes of the budget for data
+	Booked  int64 // bytes of the budget for Data
 	variant int64 // and for the form of it that one backend gets
 	working int64 // and for working copies
 	budget  *bodyBudget
@@ -117,7 +117,7 @@ func (u *Body) grow(n int64) error {
 // book sets the body's share of the budget to n bytes, or returns 503.
 func (u *Body) book(n int) error { return u.resize(&u.Booked, n) }
 
-// BookVariant books the body that the next attempt sends, unless that is data itself. It replaces that
+// BookVariant books the body that the next attempt sends, unless that is Data itself. It replaces the booking
 // of the attempt before, or returns 503.
 func (u *Body) BookVariant(sent []byte) error {
 	if len(sent) == 0 || &sent[0] == &u.Data[0] {

@@ -25,7 +25,7 @@ type Client struct {
 	Request  *http.Request
 	upload   ReadDeadline // of r.Body
 	ID       string
-	OwnID    bool            // the client has chosen id
+	OwnID    bool            // the client has chosen the ID
 	Endpoint *setup.Endpoint // nil for an unknown path
 
 	Header   http.Header // of the response
