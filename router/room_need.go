@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/internal/room"
+	"kvca/router/internal/estimate"
 	"kvca/state/ledger"
 )
 
@@ -12,7 +13,8 @@ import (
 type Estimate struct {
 	// Least is its need on the backend that has most of its prompt, and Most that on one which has nothing.
 	Least, Most room.Need
-	// Units and Prefill are the share of an engine and the time that Least stands for.
+	// Units and Prefill are the share of an engine and the time that Least stands for. The time is at a fixed speed, so
+	// that equal requests keep their order while the true one is learned.
 	Units   int
 	Prefill time.Duration
 }
@@ -27,7 +29,7 @@ func (r *Router) Estimate(req *Request, members []*Backend) Estimate {
 	}
 	best := slices.Index(q.held, q.longest)
 	least, e := q.needOn(best, whole), r.readRoom(q.eligible[best])
-	return Estimate{Least: least, Most: whole, Units: e.Share(least), Prefill: e.prefillTime(least.Prefill)}
+	return Estimate{Least: least, Most: whole, Units: e.Share(least), Prefill: time.Duration(least.Prefill) * (time.Second / estimate.DefaultPrefillRate)}
 }
 
 // wholeNeed is the request's need on a backend that has nothing of it.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/internal/room"
+	"kvca/router/internal/estimate"
 	"kvca/state/ledger"
 )
 
@@ -63,6 +64,16 @@ func TestAutoTimesThePrefillOfUnstreamedAnswers(t *testing.T) {
 		if free := g.RoomForNeed(&Request{}, g.members, room.Need{Rank: room.Last}); (free > 0) != want {
 			t.Errorf("after %v there is room for %d", g.clock, free)
 		}
+	}
+}
+
+func TestEqualRequestsGetEqualPrefillWhileTheSpeedIsLearned(t *testing.T) {
+	g := newAutoRig(t, 1)
+	g.serve(needingSlot("a"))
+	before := g.Estimate(needingSlot(text(1, 40_000)), g.members).Prefill
+	g.models.get("m").AddPrefill(estimate.PrefillSample{Bytes: 40_000, OwnBytes: 40_000, Seconds: 0.1})
+	if after := g.Estimate(needingSlot(text(2, 40_000)), g.members).Prefill; after != before || after == 0 {
+		t.Errorf("%v at first, and then %v", before, after)
 	}
 }
 
