@@ -47,9 +47,11 @@ race:
 	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 	CGO_ENABLED=1 $(GOTEST) -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
+SDK_TESTS := cmd/kvca/internal/clients
+
 .PHONY: sdk-check
-sdk-check: tools ## Test a node with the Go SDKs of OpenAI and Anthropic.
-	cd cmd/kvca/internal/clients && $(GO) vet . && $(TOOLS)/staticcheck . && $(GOTEST) .
+sdk-check: ## Test a node with the Go SDKs of OpenAI and Anthropic.
+	cd $(SDK_TESTS) && $(GOTEST) .
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
@@ -75,10 +77,12 @@ format: tools
 .PHONY: vet
 vet:
 	$(GO) vet ./...
+	cd $(SDK_TESTS) && $(GO) vet .
 
 .PHONY: staticcheck
 staticcheck: tools
 	$(TOOLS)/staticcheck ./...
+	cd $(SDK_TESTS) && $(TOOLS)/staticcheck .
 
 # It is no part of make check: its result changes with its database, which it downloads.
 .PHONY: vulncheck
