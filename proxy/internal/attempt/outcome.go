@@ -146,9 +146,12 @@ var idMention = regexp.MustCompile(`(?i)request[-_ ]id[^"]`)
 // MentionsID reports whether a refusal speaks of the request's id. One that only has it as a member does not.
 func (o *Outcome) MentionsID() bool { return idMention.Match(o.errorText()) }
 
-// RefusesStreamOptions reports whether an error status of the 4xx class speaks of the member stream_options.
+// quotedStreamOptions is that member in a copy of the request, as JSON or as Python prints it.
+var quotedStreamOptions = regexp.MustCompile(`stream_options\\*["']: ?\{`)
+
+// RefusesStreamOptions reports whether a 4xx speaks of the member stream_options. One that only quotes the request does not.
 func (o *Outcome) RefusesStreamOptions() bool {
-	return o.Status()/100 == 4 && bytes.Contains(o.errorText(), []byte("stream_options"))
+	return o.Status()/100 == 4 && bytes.Contains(quotedStreamOptions.ReplaceAll(o.errorText(), nil), []byte("stream_options"))
 }
 
 func (o *Outcome) errorText() []byte {
