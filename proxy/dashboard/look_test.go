@@ -6,6 +6,7 @@ package dashboard
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -380,14 +381,18 @@ func (b *tab) now() (now time.Time) {
 	return now
 }
 
-// memory is the heap in bytes and the nodes of the document, what is garbage apart.
+// memory is the heap in bytes and the nodes of the document, what is garbage apart. The page goes on drawing, so a
+// reading may include new garbage, and the least of several is the true one.
 func (b *tab) memory() (heap float64, nodes int64) {
 	b.Helper()
-	for range 2 {
+	heap, nodes = math.Inf(1), math.MaxInt64
+	for range 5 {
 		call(b, heapprofiler.CollectGarbage, cdp.Empty{})
+		nodes = min(nodes, call(b, memory.GetDOMCounters, cdp.Empty{}).Nodes)
+		heap = min(heap, call(b, runtime.GetHeapUsage, cdp.Empty{}).UsedSize)
 		b.js(`new Promise((done) => setTimeout(done, 50))`, nil) // finalizers
 	}
-	return call(b, runtime.GetHeapUsage, cdp.Empty{}).UsedSize, call(b, memory.GetDOMCounters, cdp.Empty{}).Nodes
+	return heap, nodes
 }
 
 func TestSentencesSayOneThing(t *testing.T) {
