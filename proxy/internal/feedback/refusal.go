@@ -18,9 +18,13 @@ const (
 	ShortContextTime = 10 * time.Minute
 )
 
-// NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It reports whether
+// NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It sets o.Unfit if
 // that is a reason to try another backend.
-func (f *Reporter) NoteRefusal(b *backend.Backend, resp *http.Response) bool {
+func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
+	o.Unfit = o.Response != nil && f.reportUnfit(o.Source, o.Response)
+}
+
+func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {
 	switch model, e := f.Prompt.Parsed.Model, f.Call.Client.Endpoint; {
 	case model != "" && backend.LacksModel(resp, model):
 		b.ReportMissingModel(model)

@@ -46,7 +46,7 @@ func (f *Reporter) HasUnknownSource() bool { return f.Call.Record.Backend == nil
 
 // NoteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
 func (f *Reporter) NoteOutcome(o *attempt.Outcome) {
-	o.Unfit = o.Response != nil && f.NoteRefusal(o.Source, o.Response)
+	f.NoteRefusal(o)
 	o.EndSpan(f.Call.Span)
 }
 

@@ -22,12 +22,12 @@ func (m *ModelResolver) isBarred(b *router.Backend) bool {
 	return m.call.OutOfReach != nil && m.call.OutOfReach(b) || slices.Contains(m.barred.Backends, b)
 }
 
-// WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil if none of members has the
-// path, so that the client gets an engine's own refusal.
+// WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil if the other members can't
+// answer, so that the client gets an engine's own refusal.
 func (m *ModelResolver) WithoutPath(members []*router.Backend) []*router.Backend {
 	lacking := m.pool.BackendsWithoutPath(m.call.Client.Endpoint.Path)
 	hasPath := func(b *router.Backend) bool { return !m.isBarred(b) && !slices.Contains(lacking, b) }
-	if len(lacking) == 0 || !m.barred.IsRetry && !slices.ContainsFunc(members, hasPath) {
+	if len(lacking) == 0 || !m.barred.IsRetry && !canAnswer(members, hasPath) {
 		return nil
 	}
 	return lacking
@@ -68,7 +68,7 @@ func (m *ModelResolver) servesWell(model string) bool {
 	return m.CanServeWithout(model, func(b *router.Backend) bool { return m.pool.FailsClient(b, client) })
 }
 
-// CanServeWithout is canServe without some backends. An engine that takes only legs needs a partner.
+// CanServeWithout is canServe without some backends.
 func (m *ModelResolver) CanServeWithout(model string, without func(*router.Backend) bool) bool {
 	if slices.Contains(m.barred.Models, model) {
 		return false
@@ -76,9 +76,13 @@ func (m *ModelResolver) CanServeWithout(model string, without func(*router.Backe
 	members, _ := m.pool.Model(model)
 	lacking := m.WithoutPath(members)
 	members = m.cfg.Shares().Serving(members)
-	usable := func(b *router.Backend) bool {
+	return canAnswer(members, func(b *router.Backend) bool {
 		return IsAvailable(b) && !m.isBarred(b) && !slices.Contains(lacking, b) && !without(b)
-	}
+	})
+}
+
+// canAnswer reports whether the usable members can answer a request. An engine that takes only legs needs a partner.
+func canAnswer(members []*router.Backend, usable func(*router.Backend) bool) bool {
 	return slices.ContainsFunc(members, func(b *router.Backend) bool {
 		role, transfer := b.Role()
 		isPartner := func(other *router.Backend) bool {

@@ -53,14 +53,18 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 		o.Err = context.Canceled
 		return attempt.SendWhole()
 	}
-	if recovery, sent := pair.Decode(ctx, o); !sent {
-		return recovery
+	recovery, sent := pair.Decode(ctx, o)
+	if sent {
+		t.Feedback.NoteRefusal(o)
+		if pair.PrepareAnswer(o) {
+			t.awaitOutput()
+		}
+		recovery = pair.Finish(o)
 	}
-	o.Unfit = o.Response != nil && t.Feedback.NoteRefusal(o.Source, o.Response)
-	if pair.PrepareAnswer(o) {
-		t.awaitOutput()
+	if !o.DecodeLeg { // the outcome is the prefill engine's
+		t.Feedback.NoteRefusal(o)
 	}
-	return pair.Finish(o)
+	return recovery
 }
 
 // guardedRequest returns the request without its client's transfer fields, and books the memory of its legs until release,

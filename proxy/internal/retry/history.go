@@ -112,7 +112,7 @@ func (h *History) Barred() (bar prompt.Barred) {
 			bar.Backends = append(bar.Backends, f.tried...)
 		}
 	}
-	bar.IsRetry = h.countedAttempts() > 0
+	bar.IsRetry = h.countedAttempts() > 0 || h.LastRefusal() != nil
 	return bar
 }
 

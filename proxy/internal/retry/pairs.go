@@ -25,6 +25,9 @@ func (d *decision) recoverPair() bool {
 	if recovery.Step == attempt.OtherPrefill {
 		d.failure.endsSplitting = len(d.failure.tried) == 0 || !d.spendLegs(1)
 	}
+	if o.Unfit { // the client gets that refusal if no other pair is left
+		d.keepRefusal()
+	}
 	// Only SGLang asks for another pair. A 500 of vLLM's may be no more than a lost transfer.
 	if o.BrokeUnderRequest() || recovery.Step == attempt.OtherPair && o.HasInternalError() {
 		d.addVictim()

@@ -118,6 +118,7 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 	if backend.IsIncompleteError(r.Response) {
 		return // its status says enough
 	}
+	refusal := backend.CopyError(r.Response)
 	text, err := io.ReadAll(io.LimitReader(r.Response.Body, limit))
 	r.Response.Body.Close()
 	if err != nil {
@@ -125,6 +126,9 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 		return
 	}
 	r.text, r.Response.Body = text, io.NopCloser(bytes.NewReader(text))
+	if refusal != nil && !backend.IsIncompleteError(refusal) { // only such a response shows a missing path or model
+		r.Response = refusal
+	}
 	a := answer.NewScanner(r.Response, api)
 	a.Feed(text)
 	a.End()
