@@ -29,7 +29,7 @@ func (r *Router) Estimate(req *Request, members []*Backend) Estimate {
 	}
 	best := slices.Index(q.held, q.longest)
 	least, e := q.needOn(best, whole), r.readRoom(q.eligible[best])
-	return Estimate{Least: least, Most: whole, Units: e.Share(least), Prefill: time.Duration(least.Prefill) * (time.Second / estimate.DefaultPrefillRate)}
+	return Estimate{Least: least, Most: whole, Units: e.Share(least.Prompt + least.Answer/2), Prefill: time.Duration(least.Prefill) * (time.Second / estimate.DefaultPrefillRate)}
 }
 
 // wholeNeed is the request's need on a backend that has nothing of it.
@@ -101,7 +101,7 @@ func (q *selection) setRoomLimits(whole room.Need, mayQueue bool) {
 // bookedContext is a ticket's part of its backend's memory.
 type bookedContext struct {
 	room.Context
-	units int
+	paidPrompt int64 // the part of Prompt for which no other request pays
 }
 
 // bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
@@ -114,18 +114,26 @@ func (q *selection) bookContext(t *Ticket, i int) {
 	t.context = &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
 	t.changeAccount(func(a *roomAccount) {
 		a.model = t.model
-		n.Prompt -= int64(a.contexts.Add(&t.context.Context) * float64(r.cfg.BlockSize))
+		t.context.paidPrompt = n.Prompt - int64(a.contexts.Add(&t.context.Context)*float64(r.cfg.BlockSize))
 	})
-	e := r.readRoom(t.Backend)
-	t.context.units = e.Share(n)
 }
 
-// Units returns the request's share of its engine under AutoMaxActive, of room.Units. Otherwise it is 0.
+// Units is UnitsAt for a request halfway through its expected answer.
 func (t *Ticket) Units() int {
 	if t.context == nil {
 		return 0
 	}
-	return t.context.units
+	return t.UnitsAt(t.context.Answer / 2)
+}
+
+// UnitsAt returns the request's share of its engine, of room.Units, once its answer has so many bytes of text. It is 0
+// without AutoMaxActive.
+func (t *Ticket) UnitsAt(answerBytes int64) int {
+	if t.context == nil {
+		return 0
+	}
+	e := t.router.readRoom(t.Backend)
+	return e.Share(t.context.paidPrompt + answerBytes)
 }
 
 // releaseContext undoes bookContext.
@@ -142,8 +150,8 @@ func (t *Ticket) changeAccount(change func(*roomAccount)) {
 	defer a.mu.Unlock()
 	change(a)
 	if r.memory != nil {
-		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
-		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences})
+		prompts, shared, answers := a.contexts.Sums(r.cfg.BlockSize)
+		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Shared: shared, Answers: answers, ExtraSequences: a.extraSequences})
 	}
 }
 

@@ -144,9 +144,9 @@ func (e *Engine) fitsSlots(l *limits) float64 {
 	return slots - float64(e.Requests)
 }
 
-// Share returns what a request takes of the memory or of the slots, whichever is more: 1 to Units.
-func (e *Engine) Share(n Need) int {
-	return max(e.units(float64(n.Prompt+n.Answer/2), 1), 1)
+// Share returns what a request with a context of that size takes of the memory or of the slots, whichever is more: 1 to Units.
+func (e *Engine) Share(context int64) int {
+	return max(e.units(float64(context), 1), 1)
 }
 
 // Used returns the same for all of the engine's requests together: 0 to Units.

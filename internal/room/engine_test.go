@@ -69,7 +69,7 @@ func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
 	for want, e := range map[int]Engine{
 		Units / 5: {Memory: 25_600, Slots: 10}, Units / 2: {Memory: 25_600, Slots: 2}, Units / 200: {Slots: 200}, Units / 100: {}, Units: {Memory: 1},
 	} {
-		if got := e.Share(Need{Prompt: 5000, Answer: 240}); got != want {
+		if got := e.Share(5120); got != want {
 			t.Errorf("%+v: a share of %d, want %d", e, got, want)
 		}
 	}

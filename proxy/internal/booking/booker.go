@@ -80,7 +80,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
 		return nil, b.queueError(ctx, err)
 	}
 	w.current = turn.Wait{}
-	t.Charge(b.grant.Ticket)
+	t.Charge(b.grant.Ticket.Units()) // in place of the estimate with which the request has waited
 	b.grant.turn = t
 	return &b.grant, nil
 }

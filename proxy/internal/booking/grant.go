@@ -21,6 +21,24 @@ type Grant struct {
 	turn turn.Turn
 	held bool           // release is due
 	job  *backgroundJob // nil unless the reservation may outlast the request
+	// chargedText is up to how many bytes of its answer the tenant's charge holds.
+	chargedText int64
+}
+
+// chargeStep is after how many bytes of text a stream is charged anew: about 64 tokens.
+const chargeStep = 256
+
+// ChargeText makes the tenant pay for the text that the stream has so far, in bytes. Until then the tenant pays for an
+// expected answer, which goes by other tenants' answers too.
+func (g *Grant) ChargeText(bytes int64) {
+	if g.turn.PaysBySize() && bytes > g.chargedText {
+		g.chargeStepFrom(bytes)
+	}
+}
+
+func (g *Grant) chargeStepFrom(bytes int64) {
+	g.chargedText = bytes + chargeStep
+	g.turn.Charge(g.Ticket.UnitsAt(bytes + chargeStep/2))
 }
 
 // NamedRank reports whether the gateway has named a data-parallel rank in the attempt.

@@ -71,6 +71,7 @@ func (c *Responder) copyBody(t *Try) error {
 			t.Feedback.NoteOutput(o)
 			t.releaseSpentChain()
 		}
+		t.Grant.ChargeText(a.StreamedText())
 		err = c.sendChunk(t, out)
 	}
 	c.keepalive.stop()

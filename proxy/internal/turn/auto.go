@@ -78,9 +78,12 @@ func (s *Service) roomForNeed(pool string, n room.Need) int {
 	return s.room(ParsePool(pool), n)
 }
 
-// Charge makes the tenant pay for what the request has booked, in place of the estimate with which it has waited.
-func (t Turn) Charge(ticket *router.Ticket) {
-	if t.isSized && ticket.Units() > 0 {
-		t.lease.Resize(ticket.Units())
+// PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.
+func (t Turn) PaysBySize() bool { return t.isSized && t.lease != nil }
+
+// Charge makes the tenant pay for so many room.Units from here on. It does nothing for 0.
+func (t Turn) Charge(units int) {
+	if t.PaysBySize() && units > 0 {
+		t.lease.Resize(units)
 	}
 }
