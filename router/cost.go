@@ -105,11 +105,14 @@ func (c *CostConfig) validate() error {
 	if !(c.CrossZone >= 0) || math.IsInf(c.CrossZone, 0) {
 		return fmt.Errorf("cost: cross zone %v must be 0 or more bytes", c.CrossZone)
 	}
-	if c.Without != "" && !slices.Contains(CostRules(), c.Without) {
+	if c.Without != "" && c.Without != retiredRule && !slices.Contains(CostRules(), c.Without) {
 		return fmt.Errorf("cost: without %q: want one of %s", c.Without, strings.Join(CostRules(), ", "))
 	}
 	return nil
 }
+
+// retiredRule is a rule of 0.6.0 that CostConfig.Without still takes, with no effect. The rule "prefill" does its job.
+const retiredRule = "thrashing"
 
 // CostRules returns the names of the rules whose sum is the cost.
 func CostRules() []string { return cost.Names() }

@@ -13,7 +13,8 @@ func TestFollowUpLeavesAThrashingCacheOnlyForRoom(t *testing.T) {
 		wantMove        bool
 	}{
 		"waiters overwrite it":  {here: 12, kind: CacheBlocks, wantMove: true},
-		"no request waits":      {here: 8, kind: CacheBlocks},
+		"running ones fill it":  {here: 8, kind: CacheBlocks, wantMove: true},
+		"they leave it room":    {here: 7, kind: CacheBlocks},
 		"the fleet is full too": {here: 14, elsewhere: 8, kind: CacheBlocks},
 		"a tier keeps it":       {here: 12, kind: CacheTiers},
 	} {

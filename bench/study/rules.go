@@ -31,7 +31,6 @@ var needs = []need{
 	{rule: "prefill", setup: tenants.at(usualLoad)},
 	{rule: "stall", setup: conversations.at(usualLoad)},
 	{rule: "eviction", setup: place{"tenants-200", "32b"}.play(15, 0)},
-	{rule: "thrashing", situation: "one engine's requests wait for room while another has some", test: "TestFollowUpLeavesAThrashingCacheOnlyForRoom"},
 	{rule: "popular", situation: "a burst behind a new system prompt reaches many nodes", test: "TestManyNodesPlaceBatchesAsOneNode"},
 	{rule: "copy", setup: place{"burst", "70b"}.play(1, 0)},
 	{rule: "slow", setup: unevenFleet(conversations, 3)},

@@ -48,3 +48,16 @@ func TestOnlyAnAgentStaysForAPrefixThatAllBackendsHold(t *testing.T) {
 		}
 	}
 }
+
+func TestConversationDoesNotStayWhereRunningRequestsOverwriteIt(t *testing.T) {
+	const prompt = 2000
+	in := Input{
+		Weights: Weights{ActiveBytes: 512}, Request: Request{Bytes: prompt + 100, FollowUp: true}, Prefix: Prefix{Longest: prompt},
+		Candidates: []Candidate{{Held: prompt, Active: 9, Room: 7}, {}},
+	}
+	var p Prices
+	p.Price(&in)
+	if terms := p.Terms(); terms[0][Sessions] != terms[1][Sessions] {
+		t.Errorf("staying costs %v, and leaving %v", terms[0][Sessions], terms[1][Sessions])
+	}
+}

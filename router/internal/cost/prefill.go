@@ -11,8 +11,6 @@ const (
 	maxLaterRequests = 64
 	// busyQueueSeconds is the queue of prompts at which a backend is half as fit for a copy.
 	busyQueueSeconds = 1.0 / 3
-	// waitersToOverwrite is behind how many waiters a conversation counts as lost.
-	waitersToOverwrite = 2
 )
 
 // pricePrefill is the request's novel work. It delays those behind it too, and a busy fleet has no time to compute a
@@ -115,22 +113,15 @@ func (p *Prices) sampleCredit(c *Candidate) float64 {
 	return price * share
 }
 
-// priceThrashing is the prefill of a conversation that waiters will overwrite. A waiting request pins no blocks in
-// vLLM or SGLang, so where running requests fill a cache, a follow-up is a miss by the time that it runs. Running
-// requests do pin a shared prefix. The price fades as the emptiest backend fills up, since the small chance of a
-// hit is then better than none.
-func priceThrashing(p *Prices, costs []float64) {
-	if !p.fleet.hasCrowded {
-		return
+// overwritten is the part of the conversation that a candidate will have lost when the request runs there, from 0 to 1. A
+// waiting request pins no blocks in vLLM or SGLang, so the conversation keeps only the room that running requests leave. Those
+// do pin a shared prefix. The part fades as the emptiest backend fills up, since the small chance of a hit is then better than none.
+func (p *Prices) overwritten(c *Candidate) float64 {
+	if !c.isCrowded() || c.Held <= p.Prefix.Shared {
+		return 0
 	}
-	for i := range costs {
-		c := &p.Candidates[i]
-		if c.Held <= p.Prefix.Shared || !c.isCrowded() {
-			continue
-		}
-		room := float64(c.Room)
-		waiters := max(float64(c.Active)-room/FullUsage, 0)
-		roomElsewhere := min(max(2*(1-float64(p.fleet.leastActive)/room), 0), 1)
-		costs[i] += p.perNovel * min(waiters/waitersToOverwrite, 1) * roomElsewhere * float64(c.Held-p.Prefix.Shared)
-	}
+	room := float64(c.Room)
+	lacking := min(max(float64(c.Active+1)-room/FullUsage, 0), 1)
+	roomElsewhere := min(max(2*(1-float64(p.fleet.leastActive)/room), 0), 1)
+	return lacking * roomElsewhere
 }

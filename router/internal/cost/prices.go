@@ -20,12 +20,12 @@ type Prices struct {
 
 // fleet sums up the candidates. With it, most rules need no pass over thousands of them.
 type fleet struct {
-	meanRunning                      float64 // requests on a candidate
-	meanQueued                       float64 // novel bytes of an active request that are still to be computed
-	leastActive                      int64
-	knownContexts, contextBytes      int64
-	hasFull, hasCrowded, hasPressure bool // has no free slot; has more requests than room; is short of room
-	hasOtherSpeed, hasRemote         bool
+	meanRunning                 float64 // requests on a candidate
+	meanQueued                  float64 // novel bytes of an active request that are still to be computed
+	leastActive                 int64
+	knownContexts, contextBytes int64
+	hasFull, hasPressure        bool // has no free slot; is short of room
+	hasOtherSpeed, hasRemote    bool
 }
 
 // Price prices the candidates of in, which must not change while p is in use.
@@ -73,6 +73,7 @@ func (p *Prices) prepare(in *Input) {
 		p.novel[i] = float64(max(in.Request.Bytes-c.Held, 0))
 		p.steps[i] = 0
 		if c.Active > 0 {
+			p.novel[i] += p.overwritten(c) * float64(c.Held-in.Prefix.Shared)
 			p.steps[i] = p.sharedSteps(c)
 		}
 	}
@@ -96,7 +97,6 @@ func sumUp(candidates []Candidate) fleet {
 		f.knownContexts += c.KnownContexts
 		f.contextBytes += c.ContextBytes
 		f.hasFull = f.hasFull || c.Ahead() > 0
-		f.hasCrowded = f.hasCrowded || c.isCrowded()
 	}
 	f.meanRunning = float64(running) / float64(len(candidates))
 	f.meanQueued = float64(queued) / float64(max(active, 1))

@@ -32,7 +32,6 @@ var rules = [...]rule{
 	{"prefill", Prefill, pricePrefill},
 	{"stall", Prefill, priceStall},
 	{"eviction", Prefill, priceEviction},
-	{"thrashing", Prefill, priceThrashing},
 	{"popular", Prefill, pricePopular},
 	{"copy", Prefill, priceCopy},
 	{"slow", Prefill, priceSlow},

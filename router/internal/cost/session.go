@@ -27,11 +27,12 @@ func priceStay(p *Prices, costs []float64) {
 		known := float64(longest - p.Candidates[s.Home].Held) // a system prompt elsewhere must not draw it away
 		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
 	case p.Request.FollowUp && longest > p.Prefix.Shared:
-		least := p.leastNovel()
-		for i, novel := range p.novel {
-			if novel > least {
-				costs[i] += chance
+		for i := range costs {
+			lost := 1.0
+			if c := &p.Candidates[i]; c.Held >= min(longest, p.Request.Bytes) {
+				lost = p.overwritten(c)
 			}
+			costs[i] += lost * chance
 		}
 	case s.Agent && s.Home >= 0 && !s.Starts && p.Candidates[s.Home].Held == longest:
 		addToOthers(costs, s.Home, chance)
