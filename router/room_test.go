@@ -43,9 +43,6 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	if first, last := tickets[0].Units(), tickets[9].Units(); last > first/5 {
 		t.Errorf("the first request pays %d units, and the tenth %d", first, last)
 	}
-	if shared := g.ledger.Occupancy(0).Shared; shared < 49_000 || shared > 50_000 {
-		t.Errorf("peers are told of %d shared bytes, want the document's", shared)
-	}
 	for i, ticket := range tickets {
 		if g.fullError(t, ofRank(room.Last, text(99, 40_000))) == nil {
 			t.Fatalf("another document has room after %d ends", i)

@@ -31,15 +31,12 @@ func (r *Reader) Batch() ledger.Batch {
 // AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one for each of
 // its figures behind the batches. Releases up to 0.6.0 send none, and skip them.
 func AppendMemory(b []byte, m ledger.Memory) []byte {
-	for _, amount := range [...]int64{m.Prompts, m.Shared, m.Answers, m.ExtraSequences} {
-		b = appendAmount(b, amount)
-	}
-	return b
+	return appendAmount(appendAmount(appendAmount(b, m.Prompts), m.Answers), m.ExtraSequences)
 }
 
 // Memory reads one memory of a Subtotals frame.
 func (r *Reader) Memory() ledger.Memory {
-	return ledger.Memory{Prompts: r.Amount(), Shared: r.Amount(), Answers: r.Amount(), ExtraSequences: r.Amount()}
+	return ledger.Memory{Prompts: r.Amount(), Answers: r.Amount(), ExtraSequences: r.Amount()}
 }
 
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of

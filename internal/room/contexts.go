@@ -13,8 +13,7 @@ type Context struct {
 // zero value has none.
 type Contexts struct {
 	users            map[uint64]int32 // by block
-	repeatedBlocks   int64            // uses of blocks beyond the first of each
-	sharedBlocks     int64            // that have several users
+	repeatedBlocks   int64
 	prompts, answers int64
 }
 
@@ -28,9 +27,6 @@ func (c *Contexts) Add(x *Context) (paidByOthers float64) {
 		others := c.users[block]
 		c.users[block] = others + 1
 		c.repeatedBlocks += int64(min(others, 1))
-		if others == 1 {
-			c.sharedBlocks++
-		}
 		paidByOthers += float64(others) / float64(others+1)
 	}
 	c.prompts += x.Prompt
@@ -41,15 +37,11 @@ func (c *Contexts) Add(x *Context) (paidByOthers float64) {
 // Remove undoes Add.
 func (c *Contexts) Remove(x *Context) {
 	for _, block := range x.Chain {
-		others := c.users[block] - 1
-		if others == 0 {
+		if others := c.users[block] - 1; others > 0 {
+			c.users[block] = others
+			c.repeatedBlocks--
+		} else {
 			delete(c.users, block)
-			continue
-		}
-		c.users[block] = others
-		c.repeatedBlocks--
-		if others == 1 {
-			c.sharedBlocks--
 		}
 	}
 	c.prompts -= x.Prompt
@@ -61,8 +53,7 @@ func (c *Contexts) SharedBlocks(chain []uint64) int {
 	return sort.Search(len(chain), func(i int) bool { return c.users[chain[i]] == 0 })
 }
 
-// Sums returns Engine.Prompts and Engine.Answers. A block that several prompts have counts once, and shared is the part
-// of prompts that such blocks make up.
-func (c *Contexts) Sums(blockSize int) (prompts, shared, answers int64) {
-	return c.prompts - c.repeatedBlocks*int64(blockSize), c.sharedBlocks * int64(blockSize), c.answers
+// Sums returns Engine.Prompts and Engine.Answers. A block that several prompts have counts once.
+func (c *Contexts) Sums(blockSize int) (prompts, answers int64) {
+	return c.prompts - c.repeatedBlocks*int64(blockSize), c.answers
 }

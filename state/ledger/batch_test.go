@@ -67,20 +67,3 @@ func TestTotalsCountAllNodesAndFillInUnknownContexts(t *testing.T) {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }
-
-func TestPrefixesThatSeveralNodesShareCountOnce(t *testing.T) {
-	l := New()
-	wantPrompts := func(want int64) {
-		t.Helper()
-		if got := l.Occupancy(2).Prompts; got != want {
-			t.Errorf("the prompts take %d, want %d", got, want)
-		}
-	}
-	l.SetPeerMemory(1, 2, Memory{Prompts: 1010, Shared: 1000})
-	l.SetPeerMemory(2, 2, Memory{Prompts: 2020, Shared: 2000})
-	wantPrompts(2030)
-	l.Drop(2)
-	wantPrompts(1010)
-	l.SetPeerMemory(1, 2, Memory{Prompts: 5, Shared: 1000})
-	wantPrompts(5)
-}

@@ -4,9 +4,9 @@ import "kvca/state"
 
 // Memory is what requests take of a backend's KV memory.
 type Memory struct {
-	// Prompts counts a prefix once, however many requests share it, and Shared is the part that such prefixes make up.
-	// Answers are the whole expected ones. All are in bytes of CBR, and only nodes with --max-active auto book them.
-	Prompts, Shared, Answers int64
+	// Prompts counts a prefix once for each node whose requests share it. Answers are the whole expected ones. Both
+	// are in bytes of CBR, and only nodes with --max-active auto book them.
+	Prompts, Answers int64
 	// ExtraSequences is how many more sequences than requests they have, by several inputs or choices.
 	ExtraSequences int64
 }
@@ -64,19 +64,8 @@ func (l *Ledger) SentMemory(s state.Slot) Memory {
 	return at(l.rows, s).sentMemory
 }
 
-// bounded returns m with each figure from 0 to its limit, whatever a peer has sent.
-func (m Memory) bounded() Memory {
-	m.Prompts = min(max(m.Prompts, 0), maxContextBytes)
-	m.Shared = min(max(m.Shared, 0), m.Prompts)
-	m.Answers = min(max(m.Answers, 0), maxContextBytes)
-	m.ExtraSequences = min(max(m.ExtraSequences, 0), maxContextBytes)
-	return m
-}
-
-// setMemory keeps the sum over all nodes. A balancer gives each node requests with the same popular prefixes, so only the
-// node with the largest Shared adds that part. Where the nodes' prefixes differ, the engine's gauge shows the rest.
 func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
-	m = m.bounded()
+	m = Memory{min(max(m.Prompts, 0), maxContextBytes), min(max(m.Answers, 0), maxContextBytes), min(max(m.ExtraSequences, 0), maxContextBytes)}
 	was := at(t.memory, s)
 	if m == was {
 		return
@@ -84,22 +73,7 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	t.memory = grown(t.memory, s)
 	t.memory[s] = m
 	sum := &l.row(s).memory
-	unshared := sum.unshared() + m.unshared() - was.unshared()
-	if m.Shared != was.Shared {
-		sum.Shared = l.mostShared(s)
-	}
-	sum.Prompts = unshared + sum.Shared
+	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers
 	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
-}
-
-func (m Memory) unshared() int64 { return m.Prompts - m.Shared }
-
-func (l *Ledger) mostShared(s state.Slot) (most int64) {
-	for _, t := range &l.holders {
-		if t != nil {
-			most = max(most, at(t.memory, s).Shared)
-		}
-	}
-	return most
 }

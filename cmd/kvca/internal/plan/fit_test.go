@@ -98,6 +98,19 @@ func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T)
 	}
 }
 
+// The file is a recording of make versus-vllm. A tenth of its answers ran after the last prefills.
+func TestTheEndOfAnOverloadDoesNotDecideTheFit(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r, err := recording.Open("testdata/too-many-agents.jsonl.gz", recording.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := mustFit(t, r, Engines{DecodeSpeed: 34})
+	if off := f.Simulated.AnswerMean / f.Recorded.AnswerMean; f.Match != "good" || off < 0.9 || off > 1.1 {
+		t.Errorf("the match of %v is %s, with %.2f times the recorded answer", f, f.Match, off)
+	}
+}
+
 func TestAGivenDecodeSpeedLeavesTheCostOfABatchToBeFitted(t *testing.T) {
 	truth := engine.Profile70B
 	scaleLoad(&truth, 20)

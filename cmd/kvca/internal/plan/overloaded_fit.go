@@ -44,7 +44,11 @@ func (f *Fit) fitOverloaded(s *simulator) {
 	})
 	for _, step := range searchSteps {
 		f.descend(s, step, scalePrefill)
+	}
+	// A large step in the batch's cost would else make up for a prefill speed that is still coarse.
+	for _, step := range searchSteps {
 		f.descend(s, step*step, scaleLoad)
+		f.descend(s, math.Sqrt(step), scalePrefill)
 	}
 	f.judgeMatch()
 	if first.mismatch() < f.mismatch() || first.Match == "good" && f.Match == "poor" {
@@ -86,13 +90,22 @@ func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
 // mismatch is 0 if the simulation has the recorded times. Prefills stall the answers that run beside them, so the
 // spread of the times per output token shows their share of the engines' time.
 func (f *Fit) mismatch() (sum float64) {
-	apart := func(figure func(answers) float64) {
-		sum += math.Pow(math.Log(max(figure(f.simulated), leastTime)/max(figure(f.recorded), leastTime)), 2)
-	}
-	apart(func(all answers) float64 { return all.mean(duration) })
-	apart(func(all answers) float64 { return all.streamed().mean(ttft) })
+	sum += apart(f.simulated.mean(duration), f.recorded.mean(duration))
+	sum += apart(f.simulated.streamed().mean(ttft), f.recorded.streamed().mean(ttft))
+	simulated, recorded := f.simulated.decoded(), f.recorded.decoded()
 	for _, q := range []float64{unstalledShare, 0.5, 0.9} {
-		apart(func(all answers) float64 { return all.decoded().quantile(q, tpot) })
+		sum += recorded.steadiness(q) * apart(simulated.quantile(q, tpot), recorded.quantile(q, tpot))
 	}
 	return sum
+}
+
+// apart is the squared logarithm of the ratio of two times.
+func apart(a, b float64) float64 { return math.Pow(math.Log(max(a, leastTime)/max(b, leastTime)), 2) }
+
+// steadiness is how far a quantile of the times per output token would repeat in another run: 1 if as well as a mean, and
+// near 0 if not at all. In overload only the last few answers run without prefills, and a few more or less double a low quantile.
+func (all answers) steadiness(q float64) float64 {
+	chance := 1 / math.Sqrt(float64(len(all)+1))
+	spread := apart(all.quantile(min(q+chance, 1), tpot), all.quantile(max(q-chance, 0), tpot))
+	return 1 / (1 + spread/(meanTolerance*meanTolerance))
 }
