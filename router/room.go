@@ -23,12 +23,14 @@ const AutoMaxActive = -1
 type memoryBooks interface {
 	SetMemory(id ledger.ID, m ledger.Memory)
 	Occupancy(s state.Slot) ledger.Occupancy
+	PeersWithPrefix(s state.Slot, hash uint64) int
 }
 
 // roomAccount is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's.
 type roomAccount struct {
 	mu       sync.Mutex
 	contexts room.Contexts
+	prefixes runningPrefixes
 	model    *model // of the last request, or nil
 	gauge    room.Gauge
 	waiting  int64 // in the engine, at its last metrics
@@ -71,6 +73,7 @@ func (r *Router) readRoom(b *Backend) (e engineRoom) {
 	e.Memory = int64(float64(b.memoryTokens()) * m.BytesPerToken())
 	e.Prompts = o.Prompts
 	e.Answers = o.Answers
+	e.Shared = o.Shared
 	e.Prefill = o.Novel
 	e.PrefillRate = m.prefillSpeed().Value * b.Speed()
 	e.StepSeconds = m.StepSeconds()

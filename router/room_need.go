@@ -11,7 +11,7 @@ import (
 
 // Estimate is what a request would take under AutoMaxActive, for a queue that knows neither its prompt nor its backend.
 type Estimate struct {
-	// Least is its need on the backend that has most of its prompt, and Most that on one which has nothing.
+	// Least is its need on the backend that has most of its prompt, and Most that on the backend which has least.
 	Least, Most room.Need
 	// Units and Prefill are the share of an engine and the time that Least stands for. The time is at a fixed speed, so
 	// that equal requests keep their order while the true one is learned.
@@ -29,7 +29,18 @@ func (r *Router) Estimate(req *Request, members []*Backend) Estimate {
 	}
 	best := slices.Index(q.held, q.longest)
 	least, e := q.needOn(best, whole), r.readRoom(q.eligible[best])
-	return Estimate{Least: least, Most: whole, Units: e.Share(least.Prompt + least.Answer/2), Prefill: time.Duration(least.Prefill) * (time.Second / estimate.DefaultPrefillRate)}
+	return Estimate{Least: least, Most: q.mostNeed(whole), Units: e.Share(least.Prompt + least.Answer/2), Prefill: time.Duration(least.Prefill) * (time.Second / estimate.DefaultPrefillRate)}
+}
+
+// mostNeed is the request's largest need on any eligible backend.
+func (q *selection) mostNeed(whole room.Need) room.Need {
+	most := room.Need{Answer: whole.Answer, Rank: whole.Rank}
+	for i := 0; i < len(q.eligible) && most != whole; i++ {
+		n := q.needOn(i, whole)
+		most.Prompt = max(most.Prompt, n.Prompt)
+		most.Prefill = max(most.Prefill, n.Prefill)
+	}
+	return most
 }
 
 // wholeNeed is the request's need on a backend that has nothing of it.
@@ -53,11 +64,20 @@ func (q *selection) needOn(i int, whole room.Need) room.Need {
 		return n
 	}
 	n.Prefill = q.novel(q.held[i])
+	n.Prompt -= int64(q.runningBlocks(b, q.sharedChain(i)) * q.router.cfg.BlockSize)
+	return n
+}
+
+// runningBlocks returns how many leading blocks of the request's chain are in b's memory for running requests.
+func (q *selection) runningBlocks(b *Backend, chain []uint64) int {
 	a := &b.capacity.account
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	n.Prompt -= int64(a.contexts.SharedBlocks(q.sharedChain(i)) * q.router.cfg.BlockSize)
-	return n
+	blocks := a.contexts.SharedBlocks(chain)
+	a.mu.Unlock()
+	if prefix := q.sharedPrefixOf(chain); len(prefix) > blocks && q.router.peersWithPrefix(b, prefix) > 0 {
+		return len(prefix)
+	}
+	return blocks
 }
 
 // sharedChain returns the blocks whose memory the request can share with others on the eligible backend i.
@@ -101,7 +121,8 @@ func (q *selection) setRoomLimits(whole room.Need, mayQueue bool) {
 // bookedContext is a ticket's part of its backend's memory.
 type bookedContext struct {
 	room.Context
-	paidPrompt int64 // the part of Prompt for which no other request pays
+	prefix     []uint64 // the part of Chain that other conversations begin with too
+	paidPrompt int64    // the part of Prompt for which no other request pays
 }
 
 // bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
@@ -111,36 +132,42 @@ func (q *selection) bookContext(t *Ticket, i int) {
 		return
 	}
 	n := q.wholeNeed(t.model)
-	t.context = &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
+	c := &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
+	c.prefix = q.sharedPrefixOf(c.Chain)
+	t.context = c
+	var paidByOthers float64 // blocks
 	t.changeAccount(func(a *roomAccount) {
 		a.model = t.model
-		t.context.paidPrompt = n.Prompt - int64(a.contexts.Add(&t.context.Context)*float64(r.cfg.BlockSize))
+		a.prefixes.add(c.prefix, 1)
+		paidByOthers = a.contexts.Add(&c.Context)
 	})
+	peers := float64(r.peersWithPrefix(t.Backend, c.prefix)) // each node's requests pay an equal part of the prefix
+	paidByOthers += max(float64(len(c.prefix))-paidByOthers, 0) * peers / (peers + 1)
+	c.paidPrompt = n.Prompt - int64(paidByOthers*float64(r.cfg.BlockSize))
 }
 
-// Units is UnitsAt for a request halfway through its expected answer.
-func (t *Ticket) Units() int {
-	if t.context == nil {
-		return 0
-	}
-	return t.UnitsAt(t.context.Answer / 2)
-}
+// Units is UnitsAt for an answer that has not begun.
+func (t *Ticket) Units() int { return t.UnitsAt(0) }
 
 // UnitsAt returns the request's share of its engine, of room.Units, once its answer has so many bytes of text. It is 0
-// without AutoMaxActive.
+// without AutoMaxActive. Half of the expected answer counts from the start, or a tenant could begin more than its share holds.
 func (t *Ticket) UnitsAt(answerBytes int64) int {
 	if t.context == nil {
 		return 0
 	}
 	e := t.router.readRoom(t.Backend)
-	return e.Share(t.context.paidPrompt + answerBytes)
+	return e.Share(t.context.paidPrompt + max(answerBytes, t.context.Answer/2))
 }
 
 // releaseContext undoes bookContext.
 func (t *Ticket) releaseContext() {
-	if t.context != nil {
-		t.changeAccount(func(a *roomAccount) { a.contexts.Remove(&t.context.Context) })
+	if t.context == nil {
+		return
 	}
+	t.changeAccount(func(a *roomAccount) {
+		a.prefixes.add(t.context.prefix, -1)
+		a.contexts.Remove(&t.context.Context)
+	})
 }
 
 // changeAccount changes the account of the ticket's backend, and passes its sums on to the ledger.
@@ -150,8 +177,8 @@ func (t *Ticket) changeAccount(change func(*roomAccount)) {
 	defer a.mu.Unlock()
 	change(a)
 	if r.memory != nil {
-		prompts, shared, answers := a.contexts.Sums(r.cfg.BlockSize)
-		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Shared: shared, Answers: answers, ExtraSequences: a.extraSequences})
+		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
+		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(r.cfg.BlockSize)})
 	}
 }
 

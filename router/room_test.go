@@ -43,6 +43,9 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	if first, last := tickets[0].Units(), tickets[9].Units(); last > first/5 {
 		t.Errorf("the first request pays %d units, and the tenth %d", first, last)
 	}
+	if begun, grown := tickets[0].UnitsAt(1), tickets[0].UnitsAt(10_000); begun != tickets[0].UnitsAt(500) || grown < begun+900 {
+		t.Errorf("a request pays %d units at its first token, and %d after 10 kB", begun, grown)
+	}
 	for i, ticket := range tickets {
 		if g.fullError(t, ofRank(room.Last, text(99, 40_000))) == nil {
 			t.Fatalf("another document has room after %d ends", i)
@@ -124,5 +127,59 @@ func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
 		if got := g.Room(g.members, 4); got != want {
 			t.Errorf("with %d running in the metrics, %d slots are free, want %d", running, got, want)
 		}
+	}
+}
+
+// afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
+func (g *rig) afterQuestions(documents int) (question func(document, number int) *Request) {
+	question = func(document, number int) *Request {
+		return ofRank(room.Last, text(0, 10_000)+text(document+1, 20_000)+text(100*document+number+100, 1000))
+	}
+	for document := range documents {
+		for number := range sharedFan {
+			g.serve(question(document, 50+number))
+		}
+	}
+	return question
+}
+
+// copyMemoryToPeer makes a peer report what this node has on the first backend.
+func (g *rig) copyMemoryToPeer(peer ledger.Holder) {
+	g.ledger.Changes(nil)
+	g.ledger.SetPeerMemory(peer, 0, g.ledger.SentMemory(0))
+}
+
+func TestAutoCountsAPrefixOnceOverAllNodes(t *testing.T) {
+	g := newAutoRig(t, 1)
+	question := g.afterQuestions(2)
+	g.decoding(question(0, 0))
+	g.decoding(question(1, 0))
+	alone := g.ledger.Occupancy(0).Prompts
+	g.copyMemoryToPeer(1)
+	g.copyMemoryToPeer(2)
+	if added := g.ledger.Occupancy(0).Prompts - alone; added < 4000 || added > 6000 {
+		t.Errorf("the peers add %d bytes, want those of their four questions", added)
+	}
+	if shared := g.readRoom(g.members[0]).Shared; shared < 49_000 || shared > 50_000 {
+		t.Errorf("%d bytes are shared, want the system prompt and both documents", shared)
+	}
+	g.ledger.Drop(1)
+	g.ledger.ClearPeerLoads(2)
+	if left := g.ledger.Occupancy(0).Prompts; left != alone {
+		t.Errorf("%d bytes are left without the peers, want %d", left, alone)
+	}
+}
+
+func TestPrefixThatAPeerRunsNeedsNoRoomAndCostsHalf(t *testing.T) {
+	g := newAutoRig(t, 1)
+	question := g.afterQuestions(1)
+	first := g.decoding(question(0, 0))
+	g.copyMemoryToPeer(1)
+	first.Close()
+	if e := g.Estimate(question(0, 1), g.members); e.Least.Prompt > 2000 || e.Most != e.Least {
+		t.Errorf("the estimate is %+v, want the need of a question", e)
+	}
+	if share := float64(g.decoding(question(0, 1)).Units()) / float64(first.Units()); share < 0.5 || share > 0.6 {
+		t.Errorf("it pays %.2f of the price without a peer", share)
 	}
 }

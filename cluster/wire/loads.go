@@ -31,12 +31,31 @@ func (r *Reader) Batch() ledger.Batch {
 // AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one for each of
 // its figures behind the batches. Releases up to 0.6.0 send none, and skip them.
 func AppendMemory(b []byte, m ledger.Memory) []byte {
-	return appendAmount(appendAmount(appendAmount(b, m.Prompts), m.Answers), m.ExtraSequences)
+	b = appendAmount(appendAmount(appendAmount(b, m.Prompts), m.Answers), m.ExtraSequences)
+	b = binary.AppendUvarint(b, uint64(len(m.Prefixes.All())))
+	for _, p := range m.Prefixes.All() {
+		b = appendAmount(appendU64(b, p.Hash), p.Bytes)
+	}
+	return b
 }
 
-// Memory reads one memory of a Subtotals frame.
+// Memory reads one memory of a Subtotals frame. It skips prefixes beyond ledger.MaxPrefixes.
 func (r *Reader) Memory() ledger.Memory {
-	return ledger.Memory{Prompts: r.Amount(), Answers: r.Amount(), ExtraSequences: r.Amount()}
+	const prefixBytes = 9 // at least
+	m := ledger.Memory{Prompts: r.Amount(), Answers: r.Amount(), ExtraSequences: r.Amount()}
+	n := r.Count(prefixBytes)
+	if n == 0 {
+		return m
+	}
+	prefixes := make(ledger.Prefixes, min(n, ledger.MaxPrefixes))
+	for i := range n {
+		p := ledger.Prefix{Hash: r.U64(), Bytes: r.Amount()}
+		if i < len(prefixes) {
+			prefixes[i] = p
+		}
+	}
+	m.Prefixes = &prefixes
+	return m
 }
 
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of

@@ -60,6 +60,8 @@ type Engine struct {
 	Prompts, Answers int64
 	// Gauge corrects those two.
 	Gauge Gauge
+	// Shared is the part of Prompts that many conversations begin with.
+	Shared int64
 
 	// Prefill is what it has yet to compute. PrefillRate is how much that is a second, above 0.
 	Prefill     int64
@@ -107,8 +109,11 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 	return int(min(max(least, 0), maxFits)), scarcest
 }
 
+// fitsMemory leaves a part of the memory beside the shared prefixes as headroom, since those stay while requests come and go.
+// Behind long documents, a part of the whole memory would take half of the room for a batch's requests.
 func (e *Engine) fitsMemory(n Need, l *limits) float64 {
-	free := (l.fill+l.queued)*float64(e.Memory) - e.usedMemory(l.answers)
+	shared := float64(min(e.Shared, e.Memory/2))
+	free := (l.fill+l.queued)*float64(e.Memory) + (1-l.fill)*shared - e.usedMemory(l.answers)
 	size := max(float64(n.Prompt)+l.answers*float64(n.Answer), 1)
 	if !l.mustFit {
 		return math.Ceil(free / size)

@@ -17,6 +17,8 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"full":                             {Engine{Memory: 1000, Prompts: 1000, Requests: 1}, Need{Prompt: 1}, 0, Memory},
 		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Last}, 0, Memory},
 		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Middle}, 1, Memory},
+		"less beside shared prefixes":      {Engine{Memory: 1000, Prompts: 750, Shared: 400, Requests: 9}, Need{Prompt: 100, Rank: Last}, 1, Memory},
+		"but half of it at least":          {Engine{Memory: 1000, Prompts: 820, Shared: 800, Requests: 9}, Need{Prompt: 100, Rank: Last}, 0, Memory},
 		"answers will grow":                {Engine{Memory: 1000, Prompts: 100, Answers: 800, Requests: 1}, Need{Prompt: 50, Answer: 100, Rank: Last}, 0, Memory},
 		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Requests: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
 		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},

@@ -2,7 +2,7 @@ package room
 
 // Gauge is how an engine's last report of its memory has differed from the prompts that were booked on it. It shows more
 // for the answers so far, for pictures and for foreign requests. It shows less for sliding windows, and for a prefix that
-// single requests of several nodes share. The zero value corrects nothing.
+// several nodes have counted. The zero value corrects nothing.
 type Gauge struct {
 	difference float64
 	// prompts were booked at that time. It is 0 if the difference does not end with them.

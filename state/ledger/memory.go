@@ -1,14 +1,20 @@
 package ledger
 
-import "kvca/state"
+import (
+	"slices"
+
+	"kvca/state"
+)
 
 // Memory is what requests take of a backend's KV memory.
 type Memory struct {
-	// Prompts counts a prefix once for each node whose requests share it. Answers are the whole expected ones. Both
+	// Prompts counts a prefix once, however many requests share it. Answers are the whole expected ones. Both
 	// are in bytes of CBR, and only nodes with --max-active auto book them.
 	Prompts, Answers int64
 	// ExtraSequences is how many more sequences than requests they have, by several inputs or choices.
 	ExtraSequences int64
+	// Prefixes lets the ledger count once what the requests of several nodes share. It is nil in a sum over nodes.
+	Prefixes *Prefixes
 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -16,6 +22,8 @@ type Occupancy struct {
 	// Load is by the highest figures that the ledger has; see MostActive.
 	Load
 	Memory
+	// Shared is the part of Prompts that the nodes' Prefixes make up.
+	Shared int64
 	// Unsized is how many of the active requests have not joined the batch, as far as this node knows. Memory may lack them.
 	Unsized int64
 }
@@ -28,7 +36,8 @@ func (l *Ledger) Occupancy(s state.Slot) Occupancy {
 		return Occupancy{}
 	}
 	r := &l.rows[s]
-	o := Occupancy{Load: l.views[s], Memory: r.memory}
+	o := Occupancy{Load: l.views[s], Memory: r.memory, Shared: r.prefixes.distinct}
+	o.Prompts = max(o.Prompts-r.prefixes.repeated, 0)
 	if r.role == Follower {
 		o.Load = o.greater(at(l.holders[Self].booked, s).plus(r.reported))
 	}
@@ -65,7 +74,9 @@ func (l *Ledger) SentMemory(s state.Slot) Memory {
 }
 
 func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
-	m = Memory{min(max(m.Prompts, 0), maxContextBytes), min(max(m.Answers, 0), maxContextBytes), min(max(m.ExtraSequences, 0), maxContextBytes)}
+	m.Prompts = min(max(m.Prompts, 0), maxContextBytes)
+	m.Answers = min(max(m.Answers, 0), maxContextBytes)
+	m.ExtraSequences = min(max(m.ExtraSequences, 0), maxContextBytes)
 	was := at(t.memory, s)
 	if m == was {
 		return
@@ -76,4 +87,7 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers
 	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
+	if !slices.Equal(m.Prefixes.All(), was.Prefixes.All()) {
+		l.row(s).prefixes = l.sumPrefixes(s)
+	}
 }

@@ -35,6 +35,7 @@ type row struct {
 	sentBatch   Batch  // and its part of the batch
 	memory      Memory // of all holders
 	sentMemory  Memory // Self's at the last Changes
+	prefixes    prefixBytes
 	incarnation uint32
 	role        Role
 	noteLeft    uint8 // epochs that the note has still to live

@@ -28,8 +28,8 @@ type Grant struct {
 // chargeStep is after how many bytes of text a stream is charged anew: about 64 tokens.
 const chargeStep = 256
 
-// ChargeText makes the tenant pay for the text that the stream has so far, in bytes. Until then the tenant pays for an
-// expected answer, which goes by other tenants' answers too.
+// ChargeText makes the tenant pay more once its stream, with so many bytes of text, has outgrown the estimate. That estimate
+// is too low at first, and goes by other tenants' answers too.
 func (g *Grant) ChargeText(bytes int64) {
 	if g.turn.PaysBySize() && bytes > g.chargedText {
 		g.chargeStepFrom(bytes)

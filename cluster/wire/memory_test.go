@@ -1,0 +1,20 @@
+package wire
+
+import (
+	"slices"
+	"testing"
+
+	"kvca/state/ledger"
+)
+
+func TestMemoryKeepsItsFirstPrefixes(t *testing.T) {
+	var prefixes ledger.Prefixes
+	for n := range 2 * ledger.MaxPrefixes {
+		r := NewReader(AppendMemory(nil, ledger.Memory{Prompts: 5, Prefixes: &prefixes}))
+		got := r.Memory()
+		if r.Bad() || r.Rest() > 0 || got.Prompts != 5 || !slices.Equal(got.Prefixes.All(), prefixes[:min(n, ledger.MaxPrefixes)]) {
+			t.Errorf("with %d prefixes, got %+v and %v", n, got, got.Prefixes.All())
+		}
+		prefixes = append(prefixes, ledger.Prefix{Hash: uint64(n), Bytes: int64(1000 * n)})
+	}
+}
