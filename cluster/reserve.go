@@ -349,6 +349,13 @@ func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 	}
 }
 
+var _ ledger.MemoryBooks = (*Loads)(nil)
+
+// PeersWithPrefix is ledger.Ledger.PeersWithPrefix.
+func (l *Loads) PeersWithPrefix(s state.Slot, hash uint64) int {
+	return l.cfg.Ledger.PeersWithPrefix(s, hash)
+}
+
 // SetMemory is ledger.Ledger.SetMemory. The peers are told with the JoinBatch or Release that follows.
 func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) { l.cfg.Ledger.SetMemory(id, m) }
 

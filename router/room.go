@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kvca/internal/room"
-	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -18,13 +17,6 @@ import (
 // would fit if they were like its own. The owner checks that limit and books in one step. So requests that other nodes have
 // booked meanwhile use the room up, and an owner of an earlier release guards it too.
 const AutoMaxActive = -1
-
-// memoryBooks is implemented by Loads that also book KV memory; see ledger.Memory. Without it only the engines' gauges tell that.
-type memoryBooks interface {
-	SetMemory(id ledger.ID, m ledger.Memory)
-	Occupancy(s state.Slot) ledger.Occupancy
-	PeersWithPrefix(s state.Slot, hash uint64) int
-}
 
 // roomAccount is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's.
 type roomAccount struct {

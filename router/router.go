@@ -112,10 +112,10 @@ type Router struct {
 	cfg         Config
 	loads       Loads
 	locations   Locations
-	announcer   Announcer   // the same as locations, nil without a cluster
-	coordinator Coordinator // the same as loads, nil without a cluster
-	batches     Batches     // the same as loads, or else noBatches
-	memory      memoryBooks // the same as loads, or nil
+	announcer   Announcer          // the same as locations, nil without a cluster
+	coordinator Coordinator        // the same as loads, nil without a cluster
+	batches     Batches            // the same as loads, or else noBatches
+	memory      ledger.MemoryBooks // the same as loads, or nil
 	placements  placements
 	prefills    unseenPrefills
 	registry    registry
@@ -148,7 +148,7 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)
 	r.coordinator, _ = loads.(Coordinator)
-	r.memory, _ = loads.(memoryBooks)
+	r.memory, _ = loads.(ledger.MemoryBooks)
 	if shared, ok := loads.(interface{ OnDrop(func(state.Slot, int64)) }); ok {
 		shared.OnDrop(r.countOrphans)
 	}

@@ -28,6 +28,16 @@ type Occupancy struct {
 	Unsized int64
 }
 
+// MemoryBooks are the methods of Ledger that book KV memory. A router whose loads lack one of them books none, and only the
+// engines' gauges then show the memory. So each implementation should assert this interface.
+type MemoryBooks interface {
+	SetMemory(id ID, m Memory)
+	Occupancy(s state.Slot) Occupancy
+	PeersWithPrefix(s state.Slot, hash uint64) int
+}
+
+var _ MemoryBooks = (*Ledger)(nil)
+
 // Occupancy returns that of slot s, over all nodes.
 func (l *Ledger) Occupancy(s state.Slot) Occupancy {
 	l.mu.Lock()
