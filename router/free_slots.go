@@ -15,8 +15,8 @@ import (
 
 // FullError is the error of Route for a request that has to wait for a slot. Nothing is booked.
 type FullError struct {
-	// Backend is full, but has so much of the prompt that its next slot is worth the wait. It is nil if no
-	// backend has a free slot.
+	// Backend is full, but has so much of the prompt that its next slot is worth the wait. It is nil for a
+	// request that waits for any backend.
 	Backend *Backend
 	// Saves is the time that the request would lose elsewhere. It should wait for that long, and for further such rounds
 	// while Request.OthersWait holds, up to MaxWaitRounds in all.
@@ -205,7 +205,7 @@ func (q *selection) awaitedSlot(m *model) *FullError {
 	if !q.req.MayWait || !q.hasFullAndFree() || !m.currentPolicy().usesPrompt() {
 		return nil
 	}
-	chosen := int(q.order.Candidates[q.router.loads.Peek(&q.order).Index].Ref)
+	chosen := q.policysChoice()
 	if !q.states[chosen].full {
 		return nil
 	}
@@ -226,6 +226,11 @@ func (q *selection) awaitedSlot(m *model) *FullError {
 		return nil
 	}
 	return &FullError{Backend: b, Saves: time.Duration(saved * float64(time.Second))}
+}
+
+// policysChoice returns the eligible backend that the order would book, whatever its limit.
+func (q *selection) policysChoice() int {
+	return int(q.order.Candidates[q.router.loads.Peek(&q.order).Index].Ref)
 }
 
 // startSeconds is how long the eligible backend i would take to load the model and to compute the prompt.

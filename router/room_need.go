@@ -118,72 +118,23 @@ func (q *selection) setRoomLimits(whole room.Need, mayQueue bool) {
 	}
 }
 
-// bookedContext is a ticket's part of its backend's memory.
-type bookedContext struct {
-	room.Context
-	prefix     []uint64 // the part of Chain that other conversations begin with too
-	paidPrompt int64    // the part of Prompt for which no other request pays
-}
-
-// bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
-func (q *selection) bookContext(t *Ticket, i int) {
-	r := q.router
-	if !r.isAuto() || q.req.Work == WorkNone {
-		return
-	}
-	n := q.wholeNeed(t.model)
-	c := &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
-	c.prefix = q.sharedPrefixOf(c.Chain)
-	t.context = c
-	var paidByOthers float64 // blocks
-	t.changeAccount(func(a *roomAccount) {
-		a.model = t.model
-		a.prefixes.add(c.prefix, 1)
-		paidByOthers = a.contexts.Add(&c.Context)
-	})
-	peers := float64(r.peersWithPrefix(t.Backend, c.prefix)) // each node's requests pay an equal part of the prefix
-	paidByOthers += max(float64(len(c.prefix))-paidByOthers, 0) * peers / (peers + 1)
-	c.paidPrompt = n.Prompt - int64(paidByOthers*float64(r.cfg.BlockSize))
-}
-
-// Units is UnitsAt for an answer that has not begun.
-func (t *Ticket) Units() int { return t.UnitsAt(0) }
-
-// UnitsAt returns the request's share of its engine, of room.Units, once its answer has so many bytes of text. It is 0
-// without AutoMaxActive. Half of the expected answer counts from the start, or a tenant could begin more than its share holds.
-func (t *Ticket) UnitsAt(answerBytes int64) int {
-	if t.context == nil {
-		return 0
-	}
-	e := t.router.readRoom(t.Backend)
-	return e.Share(t.context.paidPrompt + max(answerBytes, t.context.Answer/2))
-}
-
-// releaseContext undoes bookContext.
-func (t *Ticket) releaseContext() {
-	if t.context == nil {
-		return
-	}
-	t.changeAccount(func(a *roomAccount) {
-		a.prefixes.add(t.context.prefix, -1)
-		a.contexts.Remove(&t.context.Context)
-	})
-}
-
-// changeAccount changes the account of the ticket's backend, and passes its sums on to the ledger.
-func (t *Ticket) changeAccount(change func(*roomAccount)) {
-	r, a := t.router, &t.Backend.capacity.account
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	change(a)
-	if r.memory != nil {
-		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
-		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(r.cfg.BlockSize)})
-	}
-}
-
 // lacksRoom reports whether all candidates are full under AutoMaxActive. Their owners are then not asked, since a request
 // that has ended there need not have freed enough.
 func (q *selection) lacksRoom() bool {
 	return q.router.isAuto() && !slices.ContainsFunc(q.order.Candidates, func(c ledger.Candidate) bool { return !q.states[c.Ref].full })
+}
+
+// awaitedRoom returns the wait of a request that no candidate has room for. It waits for the policy's choice if most of its
+// prompt runs there already. At the head of the whole queue, it would keep all others back until any engine had room for a copy.
+func (q *selection) awaitedRoom(m *model) *FullError {
+	if !q.req.MayWait || !m.currentPolicy().usesPrompt() {
+		return new(FullError)
+	}
+	chosen, whole := q.policysChoice(), q.wholeNeed(m)
+	there, elsewhere := q.needOn(chosen, whole).Prompt, q.mostNeed(whole).Prompt
+	if 2*there >= elsewhere {
+		return new(FullError)
+	}
+	e := q.router.readRoom(q.eligible[chosen])
+	return &FullError{Backend: q.eligible[chosen], Saves: e.prefillTime(elsewhere - there)}
 }

@@ -40,8 +40,8 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	for i := range 10 {
 		tickets = append(tickets, g.decoding(ofRank(room.Last, text(0, 50_000)+text(i+1, 1000))))
 	}
-	if first, last := tickets[0].Units(), tickets[9].Units(); last > first/5 {
-		t.Errorf("the first request pays %d units, and the tenth %d", first, last)
+	if first, last := tickets[0].Units(), tickets[9].Units(); first != last || last < 600 || last > 750 {
+		t.Errorf("the first request pays %d units, and the tenth %d, want a question and a tenth of the document", first, last)
 	}
 	if begun, grown := tickets[0].UnitsAt(1), tickets[0].UnitsAt(10_000); begun != tickets[0].UnitsAt(500) || grown < begun+900 {
 		t.Errorf("a request pays %d units at its first token, and %d after 10 kB", begun, grown)
@@ -174,12 +174,26 @@ func TestPrefixThatAPeerRunsNeedsNoRoomAndCostsHalf(t *testing.T) {
 	g := newAutoRig(t, 1)
 	question := g.afterQuestions(1)
 	first := g.decoding(question(0, 0))
+	alone := first.Units()
 	g.copyMemoryToPeer(1)
 	first.Close()
 	if e := g.Estimate(question(0, 1), g.members); e.Least.Prompt > 2000 || e.Most != e.Least {
 		t.Errorf("the estimate is %+v, want the need of a question", e)
 	}
-	if share := float64(g.decoding(question(0, 1)).Units()) / float64(first.Units()); share < 0.5 || share > 0.6 {
+	if share := float64(g.decoding(question(0, 1)).Units()) / float64(alone); share < 0.5 || share > 0.6 {
 		t.Errorf("it pays %.2f of the price without a peer", share)
+	}
+}
+
+func TestQuestionWaitsForTheEngineThatRunsItsDocument(t *testing.T) {
+	g := newAutoRig(t, 2)
+	home := g.decoding(needingSlot(text(1, 95_000))).Backend
+	g.decoding(needingSlot(text(2, 50_000)))
+	for document, want := range map[int]*Backend{1: home, 3: nil} {
+		question := ofRank(room.Last, text(document, 95_000)+text(9, 1000))
+		question.MayWait = true
+		if full := g.fullError(t, question); full == nil || full.Backend != want {
+			t.Errorf("document %d: got %v", document, full)
+		}
 	}
 }

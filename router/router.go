@@ -235,7 +235,7 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 		return nil, wait
 	}
 	if q.lacksRoom() {
-		return nil, new(FullError)
+		return nil, q.awaitedRoom(m)
 	}
 	q.limitOrder()
 	if !q.mayClaim(m.currentPolicy(), copies) {

@@ -17,9 +17,8 @@ type Contexts struct {
 	prompts, answers int64
 }
 
-// Add counts a context until Remove. It returns how many of its blocks the other contexts pay for, if all users of a block
-// pay alike.
-func (c *Contexts) Add(x *Context) (paidByOthers float64) {
+// Add counts a context until Remove.
+func (c *Contexts) Add(x *Context) {
 	if c.users == nil {
 		c.users = make(map[uint64]int32)
 	}
@@ -27,11 +26,21 @@ func (c *Contexts) Add(x *Context) (paidByOthers float64) {
 		others := c.users[block]
 		c.users[block] = others + 1
 		c.repeatedBlocks += int64(min(others, 1))
-		paidByOthers += float64(others) / float64(others+1)
 	}
 	c.prompts += x.Prompt
 	c.answers += x.Answer
-	return paidByOthers
+}
+
+// PaidByOthers returns how many blocks of an added context's chain the other contexts pay for, if all users of a block pay alike.
+func (c *Contexts) PaidByOthers(chain []uint64) (blocks float64) {
+	for _, block := range chain {
+		users := c.users[block]
+		if users <= 1 {
+			break
+		}
+		blocks += 1 - 1/float64(users)
+	}
+	return blocks
 }
 
 // Remove undoes Add.

@@ -28,8 +28,8 @@ type Grant struct {
 // chargeStep is after how many bytes of text a stream is charged anew: about 64 tokens.
 const chargeStep = 256
 
-// ChargeText makes the tenant pay more once its stream, with so many bytes of text, has outgrown the estimate. That estimate
-// is too low at first, and goes by other tenants' answers too.
+// ChargeText renews the tenant's charge for a stream with so many bytes of text. The stream may have outgrown its expected
+// answer, and other requests may have come to share its prefix.
 func (g *Grant) ChargeText(bytes int64) {
 	if g.turn.PaysBySize() && bytes > g.chargedText {
 		g.chargeStepFrom(bytes)
