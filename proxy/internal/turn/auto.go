@@ -61,13 +61,18 @@ func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
 	q.Rank = w.ClassesOf(q.Model).RankOf(class)
 	estimate := w.cfg.Router.Estimate(q, w.Backends(pool))
 	described.Units = estimate.Units
-	described.Need = estimate.Least
-	if w.foundNoRoom { // the queue would admit it again and again for a backend that lacks its prefix
-		described.Need = estimate.Most
-	}
+	described.Need = w.needOf(estimate)
 	precedence := room.Precedence(estimate.Prefill, w.cfg.Queue.MaxWait())
 	described.Cached = func() float64 { return precedence }
 	return q
+}
+
+// needOf returns the need with which the request waits.
+func (w *waiter) needOf(e router.Estimate) room.Need {
+	if w.foundNoRoom { // the queue would admit it again and again for a backend that lacks its prefix
+		return e.Most
+	}
+	return e.Least
 }
 
 // roomForNeed is the function of tenant.Queue.SetRoomForNeed.

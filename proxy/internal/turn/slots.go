@@ -133,10 +133,12 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, r
 	defer w.overdue.stop()
 	isOverdue := w.overdue.check()
 	described.Overdue = isOverdue
+	w.need = watchNeed(&described, changed)
+	defer w.need.stop()
 	fingerprint := w.fingerprint(pool)
 	described.Requeue = func() bool {
 		w.awaited.endRound(func() bool { return w.othersWait(at) })
-		return w.mustMove(pool) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint
+		return w.mustMove(pool) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint || w.needsLess(pool)
 	}
 	described.Backends = fingerprint
 	if pool.Only == "" && w.AwaitsEngine(pool.Model) {

@@ -107,6 +107,7 @@ type waiter struct {
 	request Request
 	awaited *cacheWait // nil until the router says so, which it does once
 	overdue overdueWatch
+	need    needWatch
 	// foundNoRoom says that it was admitted in vain before.
 	foundNoRoom bool
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -35,4 +36,25 @@ func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
 		f.want(<-done, 200)
 		f.wantShares()
 	}, withQueue(router.AutoMaxActive), withRoster(tenant.Tenant{Name: "team"}))
+}
+
+// The document takes 60 kB of 100. Its questions arrive while another prompt fills the engine. The answers have no usage, which
+// would change the bytes of a token.
+func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
+	inVirtualFleet(t, "a burst", func(f *virtualFleet) {
+		e := f.start("a", delayed(20*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
+		f.register(backend.Config{ID: "a", CacheTokens: 25_000})
+		pending := []<-chan reply{f.begin(chatPath, chat(long(99, 60_000)), "Authorization", "job")}
+		time.Sleep(18 * time.Second)
+		for i := range 4 {
+			pending = append(pending, f.begin(chatPath, chat(long(0, 60_000)+long(i+1, 500)), "Authorization", "job"))
+		}
+		time.Sleep(10 * time.Second)
+		if sent := e.served.Load(); sent != 5 {
+			f.Errorf("the engine has got %d requests, want all 5", sent)
+		}
+		for _, done := range pending {
+			f.want(<-done, 200)
+		}
+	}, withQueue(router.AutoMaxActive), withRoster(tenant.Tenant{Name: "job"}, tenant.Tenant{Name: "other"}))
 }
