@@ -8,82 +8,80 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
 	"kvca/proxy/tenant"
 )
 
 func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
-	longtest.SkipIfShort(t)
-	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\n" +
-		"group_share: [next=10]\nnode_name: %s\nkeys_file: %s\njoin: [%s]\n"
-	keys := "tenants:\n  - name: team\n    weight: 3\n    keys: [{sha256: " + strings.Repeat("a", 64) + "}]\n"
-	start := func(name, join string) (c *configured, changeConfig, changeKeys func()) {
-		keysFile := simtest.WriteFile(t, "keys.yaml", keys)
-		text := fmt.Sprintf(settings, name, keysFile, join)
-		c = runFile(t, text)
-		changeConfig = func() { c.write(t, strings.Replace(text, "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n") }
-		changeKeys = func() { overwrite(t, keysFile, strings.Replace(keys, "weight: 3", "weight: 1", 1)) }
-		return c, changeConfig, changeKeys
-	}
-	a, changeConfigA, changeKeysA := start("a", "")
-	b, changeConfigB, _ := start("b", a.GossipAddress())
-	a.awaitDifference(t, "")
+	inVirtualCluster(t, func(t *testing.T, cluster virtualCluster) {
+		keys := "tenants:\n  - name: team\n    weight: 3\n    keys: [{sha256: " + strings.Repeat("a", 64) + "}]\n"
+		start := func(name string) (c *configured, changeConfig, changeKeys func()) {
+			keysFile := simtest.WriteFile(t, "keys.yaml", keys)
+			text := "group_share: [next=10]\nkeys_file: " + keysFile + "\n"
+			c = cluster.run(t, name, text)
+			changeConfig = func() {
+				c.write(t, strings.Replace(cluster.file(name, text), "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n")
+			}
+			changeKeys = func() { overwrite(t, keysFile, strings.Replace(keys, "weight: 3", "weight: 1", 1)) }
+			return c, changeConfig, changeKeys
+		}
+		a, changeConfigA, changeKeysA := start("a")
+		b, changeConfigB, _ := start("b")
+		a.awaitDifference(t, "")
 
-	changeConfigA()
-	a.awaitDifference(t, `group-share next=10, here next=0; max-active unset.*, here 8; policy cost, here p2c`)
-	b.awaitDifference(t, `group-share next=0, here next=10; max-active 8, here unset; policy p2c, here cost`)
+		changeConfigA()
+		a.awaitDifference(t, `group-share next=10, here next=0; max-active unset.*, here 8; policy cost, here p2c`)
+		b.awaitDifference(t, `group-share next=0, here next=10; max-active 8, here unset; policy p2c, here cost`)
 
-	changeConfigB()
-	a.awaitDifference(t, "")
+		changeConfigB()
+		a.awaitDifference(t, "")
 
-	changeKeysA()
-	b.awaitDifference(t, `keys-file \w{8}, here \w{8}`)
+		changeKeysA()
+		b.awaitDifference(t, `keys-file \w{8}, here \w{8}`)
+	})
 }
 
 func TestRevokedKeyThatOneNodeKeepsIsAFindingOnBoth(t *testing.T) {
-	longtest.SkipIfShort(t)
-	t.Parallel()
-	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\nnode_name: %s\nkeys_file: %s\njoin: [%s]\n"
-	keysWith := func(digit string) string {
-		return "tenants:\n  - name: team\n    keys: [{sha256: " + strings.Repeat(digit, 64) + ", note: key-" + digit + "}]\n"
-	}
-	keysA, keysB := simtest.WriteFile(t, "keys.yaml", keysWith("a")), simtest.WriteFile(t, "keys.yaml", keysWith("a"))
-	a := runFile(t, fmt.Sprintf(settings, "a", keysA, "")+"queue_wait: 60s\nalias: [x=m, y=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
-	b := runFile(t, fmt.Sprintf(settings, "b", keysB, a.GossipAddress())+"queue_wait: 1m\nalias: [y=m, x=m]\nlog_level: debug\n")
+	inVirtualCluster(t, func(t *testing.T, cluster virtualCluster) {
+		keysWith := func(digit string) string {
+			return "tenants:\n  - name: team\n    keys: [{sha256: " + strings.Repeat(digit, 64) + ", note: key-" + digit + "}]\n"
+		}
+		keysA, keysB := simtest.WriteFile(t, "keys.yaml", keysWith("a")), simtest.WriteFile(t, "keys.yaml", keysWith("a"))
+		a := cluster.run(t, "a", "keys_file: "+keysA+"\nqueue_wait: 60s\nalias: [x=m, y=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
+		b := cluster.run(t, "b", "keys_file: "+keysB+"\nqueue_wait: 1m\nalias: [y=m, x=m]\nlog_level: debug\n")
 
-	overwrite(t, keysA, keysWith("b"))
-	b.awaitDifference(t, "other keys")
-	time.Sleep(differenceGrace)
-	for n, want := range map[*configured]string{a: "b differs from a in: keys.", b: "a differs from b in: keys."} {
-		awaitCondition(t, want, func() bool { return strings.Contains(getAdmin(n.Node, "/cluster/status").Body.String(), want) })
-	}
-	if text := getAdmin(b.Node, "/config").Body.String(); !strings.Contains(text, `"note":"key-a"`) || strings.Contains(text, "aaaaaaaa") {
-		t.Errorf("b has %s in force, want the old key's note, and not its hash", text)
-	}
-	fingerprint := func(n *configured) string {
-		return regexp.MustCompile(`"fingerprint":"\w{8}"`).FindString(getAdmin(n.Node, "/config").Body.String())
-	}
-	if fingerprint(a) == fingerprint(b) {
-		t.Errorf("two different keys both show %q", fingerprint(a))
-	}
+		overwrite(t, keysA, keysWith("b"))
+		b.awaitDifference(t, "other keys")
+		time.Sleep(differenceGrace)
+		for n, want := range map[*configured]string{a: "b differs from a in: keys.", b: "a differs from b in: keys."} {
+			awaitCondition(t, want, func() bool { return strings.Contains(getAdmin(n.Node, "/cluster/status").Body.String(), want) })
+		}
+		if text := getAdmin(b.Node, "/config").Body.String(); !strings.Contains(text, `"note":"key-a"`) || strings.Contains(text, "aaaaaaaa") {
+			t.Errorf("b has %s in force, want the old key's note, and not its hash", text)
+		}
+		fingerprint := func(n *configured) string {
+			return regexp.MustCompile(`"fingerprint":"\w{8}"`).FindString(getAdmin(n.Node, "/config").Body.String())
+		}
+		if fingerprint(a) == fingerprint(b) {
+			t.Errorf("two different keys both show %q", fingerprint(a))
+		}
 
-	overwrite(t, keysB, keysWith("b"))
-	awaitCondition(t, "equal fingerprints", func() bool { return fingerprint(a) == fingerprint(b) })
-	awaitCondition(t, "the finding's end", func() bool {
-		return !strings.Contains(getAdmin(a.Node, "/cluster/status").Body.String(), "nodes_differ")
+		overwrite(t, keysB, keysWith("b"))
+		awaitCondition(t, "equal fingerprints", func() bool { return fingerprint(a) == fingerprint(b) })
+		awaitCondition(t, "the finding's end", func() bool {
+			return !strings.Contains(getAdmin(a.Node, "/cluster/status").Body.String(), "nodes_differ")
+		})
 	})
 }
 
 func TestStatusNamesOtherBackendsAndAliases(t *testing.T) {
-	longtest.SkipIfShort(t)
-	t.Parallel()
-	const settings = "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\ngossip: 127.0.0.1:0\nlink: 127.0.0.1:0\nnode_name: %s\njoin: [%s]\n"
-	listed := simtest.WriteFile(t, "backends.yaml", "- {id: gpu, url: 'http://127.0.0.1:1', slots: 4}\n")
-	a := runFile(t, fmt.Sprintf(settings, "a", "")+"alias: [best=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
-	runFile(t, fmt.Sprintf(settings, "b", a.GossipAddress())+"discover: ['file:"+listed+"']\n")
-	a.awaitDifference(t, "alias unset, here best=m; other backends")
-	overwrite(t, listed, "- {id: gpu, url: 'http://127.0.0.1:1'}\n")
-	a.awaitDifference(t, "alias unset, here best=m")
+	inVirtualCluster(t, func(t *testing.T, cluster virtualCluster) {
+		listed := simtest.WriteFile(t, "backends.yaml", "- {id: gpu, url: 'http://127.0.0.1:1', slots: 4}\n")
+		a := cluster.run(t, "a", "alias: [best=m]\nbackend: [gpu=http://127.0.0.1:1]\n")
+		cluster.run(t, "b", "discover: ['file:"+listed+"']\n")
+		a.awaitDifference(t, "alias unset, here best=m; other backends")
+		overwrite(t, listed, "- {id: gpu, url: 'http://127.0.0.1:1'}\n")
+		a.awaitDifference(t, "alias unset, here best=m")
+	})
 }
 
 func TestShortDifferenceIsNoFinding(t *testing.T) {

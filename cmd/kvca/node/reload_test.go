@@ -40,6 +40,11 @@ backend:
 // runFile starts a node whose configuration is a file with text.
 func runFile(t *testing.T, text string) *configured {
 	t.Helper()
+	return runFileWith(t, text, New, &http.Transport{})
+}
+
+func runFileWith(t *testing.T, text string, newNode func(*config.Settings, *slog.Logger) (*Node, error), transport *http.Transport) *configured {
+	t.Helper()
 	c := &configured{file: filepath.Join(t.TempDir(), "kvca.yaml"), log: new(lockedBuffer)}
 	c.write(t, text)
 	src := config.Sources{File: c.file}
@@ -48,12 +53,12 @@ func runFile(t *testing.T, text string) *configured {
 		t.Fatal(err)
 	}
 	level := new(slog.LevelVar)
-	n, err := New(s, config.NewLogger(c.log, "text", level))
+	n, err := newNode(s, config.NewLogger(c.log, "text", level))
 	if err != nil {
 		t.Fatal(err)
 	}
 	n.EnableReload(src, level)
-	c.running = startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
+	c.running = startUntilReady(t, n, &http.Client{Transport: transport, Timeout: waitLimit})
 	return c
 }
 

@@ -69,7 +69,7 @@ func (e *engineHost) start() {
 		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
 
 		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {
-			return hostNetwork{e.host}.Listen(address)
+			return simtest.NodeNetwork{Host: e.host}.Listen(address)
 		},
 	}
 	if e.sglang {

@@ -6,13 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/memberlist"
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/simenvoy"
@@ -148,7 +144,7 @@ func (w *world) startGateway(index int) *gateway {
 	settings.Router.Rand = simtest.NewSource(newDice(w.seed, g.name).Uint64()).Uint64
 	level := new(slog.LevelVar)
 	level.Set(settings.LogLevel)
-	n, err := node.NewOn(hostNetwork{host}, settings, slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level})))
+	n, err := node.NewOn(simtest.NodeNetwork{Host: host}, settings, slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level})))
 	w.must(err)
 	n.EnableReload(sources, level)
 	closeEnvoy := w.startEnvoy(g)
@@ -232,24 +228,4 @@ func (w *world) stopGateways() {
 	for _, g := range w.gateways {
 		<-g.done
 	}
-}
-
-// hostNetwork is a node.Network.
-type hostNetwork struct{ host *simtest.Host }
-
-func portOf(address string) int {
-	port, _ := strconv.Atoi(address[strings.LastIndexByte(address, ':')+1:])
-	return port
-}
-
-func (n hostNetwork) Listen(address string) (net.Listener, error) {
-	return n.host.Listen(portOf(address))
-}
-
-func (n hostNetwork) Gossip(address string) memberlist.Transport {
-	return n.host.Packet(portOf(address))
-}
-
-func (n hostNetwork) Dial(ctx context.Context, _, address string) (net.Conn, error) {
-	return n.host.Dial(ctx, address)
 }

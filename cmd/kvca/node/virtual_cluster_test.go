@@ -1,0 +1,41 @@
+package node
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/config"
+)
+
+// virtualCluster runs nodes in virtual time. All join the node "a".
+type virtualCluster struct{ network *simtest.Network }
+
+func inVirtualCluster(t *testing.T, test func(*testing.T, virtualCluster)) {
+	longtest.SkipIfShort(t)
+	simtest.Test(t, func(t *testing.T) {
+		network := simtest.NewNetwork(1)
+		network.SetStreams(time.Millisecond, 0)
+		t.Cleanup(func() {
+			network.Close()
+			time.Sleep(time.Hour)
+		})
+		test(t, virtualCluster{network})
+	})
+}
+
+// file returns a node's configuration with further settings.
+func (v virtualCluster) file(name, settings string) string {
+	const own = "listen: %[1]s:8080\nadmin: %[1]s:8081\ngossip: %[1]s:7946\nlink: %[1]s:7947\nnode_name: %s\njoin: ['%s:7946']\n"
+	return fmt.Sprintf(own, v.network.Host(name).IP(), name, v.network.Host("a").IP()) + settings
+}
+
+func (v virtualCluster) run(t *testing.T, name, settings string) *configured {
+	network := simtest.NodeNetwork{Host: v.network.Host(name)}
+	newNode := func(s *config.Settings, log *slog.Logger) (*Node, error) { return NewOn(network, s, log) }
+	return runFileWith(t, v.file(name, settings), newNode, &http.Transport{DialContext: network.Dial})
+}
