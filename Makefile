@@ -31,9 +31,10 @@ build: ## Build bin/kvca, one static binary.
 # CI replaces this by a command that also fails when a test skips.
 GOTEST ?= $(GO) test
 
+# make vet has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
 test: ## Run all Go tests of the product; needs only Go.
-	$(GOTEST) -timeout 20m ./...
+	$(GOTEST) -vet=off -timeout 20m ./...
 
 .PHONY: check
 check: format vet staticcheck lint deploy-check sdk-check race ## Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
@@ -44,14 +45,14 @@ UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
 
 .PHONY: race
 race:
-	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
-	CGO_ENABLED=1 $(GOTEST) -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
+	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
+	CGO_ENABLED=1 $(GOTEST) -vet=off -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
 SDK_TESTS := cmd/kvca/internal/clients
 
 .PHONY: sdk-check
 sdk-check: ## Test a node with the Go SDKs of OpenAI and Anthropic.
-	cd $(SDK_TESTS) && $(GOTEST) .
+	cd $(SDK_TESTS) && $(GOTEST) -vet=off .
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
