@@ -35,13 +35,19 @@ func (q *Queue) admitWaiters(pool string, hasRoom func(*entry) bool) {
 // goes to the first waiter whose room its own pool has not taken. Otherwise the waiters for one backend would be
 // passed whenever a request is on its way to another.
 func (q *Queue) nextWaiter(group string, now time.Time, hasRoom func(*entry) bool) *entry {
+	unbooked := q.unbooked.ofGroup.count(group, now)
+	if unbooked == 0 {
+		delete(q.unbooked.largest, group)
+	}
 	if !q.scheduled.HasWaiters(group) {
 		return nil
 	}
-	unbooked := q.unbooked.ofGroup.count(group, now)
 	var first *entry
 	for _, listed := range q.scheduled.CandidatesWithRoom(group, now, q.reservesBeside(unbooked), byOwner(hasRoom)) {
 		e := listed.Owner.(*entry)
+		if q.unbooked.largest[group].keepsBack(&e.Waiter) {
+			return nil
+		}
 		room := e.room()
 		if first == nil && room > q.unbooked.ofPool.count(e.pool, now) {
 			first = e
@@ -57,6 +63,7 @@ func (q *Queue) nextWaiter(group string, now time.Time, hasRoom func(*entry) boo
 func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
 	isUrgent := e.scheduled.IsUrgent()
 	q.scheduled.Admit(&e.scheduled, now)
+	q.unbooked.noteSize(group, &e.Waiter)
 	if e.Slot != nil {
 		q.unbooked.addEntered(e.pool, group, 1)
 	} else {

@@ -96,7 +96,11 @@ func (s *Slot) Release() {
 }
 
 // unbookedCounts counts the admitted requests that may not show in any load yet.
-type unbookedCounts struct{ ofPool, ofGroup admittedCounts }
+type unbookedCounts struct {
+	ofPool, ofGroup admittedCounts
+	// largest has, by group, the largest waiter that was admitted since the group last had no unbooked request.
+	largest map[string]largeRequest
+}
 
 func (u *unbookedCounts) addEntered(pool, group string, n int) {
 	u.ofPool.addEntered(pool, n)

@@ -52,3 +52,24 @@ func (l *Lease) Resize(slots int) {
 	defer l.queue.mu.Unlock()
 	l.add(slots-l.slots, time.Now())
 }
+
+// minLargeUnits is the share of an engine from which a request keeps smaller ones back until it is booked.
+const minLargeUnits = room.Units / 10
+
+// largeRequest is an admitted waiter that may still be on its way, perhaps on another node. The zero value is none.
+type largeRequest struct{ units, class int }
+
+// keepsBack reports whether a waiter must wait for that booking. Unbooked requests count as ones of the waiter's own size, so a
+// small one could else book first, and take the large one's room each time.
+func (l largeRequest) keepsBack(w *Waiter) bool { return 2*w.Units < l.units && w.Class >= l.class }
+
+// noteSize records an admitted waiter's size.
+func (u *unbookedCounts) noteSize(group string, w *Waiter) {
+	if w.Units < minLargeUnits || w.Units <= u.largest[group].units {
+		return
+	}
+	if u.largest == nil {
+		u.largest = make(map[string]largeRequest)
+	}
+	u.largest[group] = largeRequest{w.Units, w.Class}
+}
