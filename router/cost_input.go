@@ -50,6 +50,7 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 	}
 	q.readCandidates(c.Pressure)
 	q.readResidents(m)
+	q.readCacheSizes()
 	q.readSlotCaches(m)
 	q.readLoading(m)
 	in.Evicted = q.evictedPlaces(in.Evicted[:0])
@@ -123,5 +124,17 @@ func (q *selection) readResidents(m *model) {
 			others = q.residents[s]
 		}
 		in.Residents = append(in.Residents, others)
+	}
+}
+
+// readCacheSizes fills the input's CacheBytes, if its session needs them.
+func (q *selection) readCacheSizes() {
+	in := &q.input
+	in.CacheBytes = in.CacheBytes[:0]
+	if in.Lost() == 0 || q.slotted {
+		return
+	}
+	for _, b := range q.eligible {
+		in.CacheBytes = append(in.CacheBytes, float64(b.mirror.Load())*float64(q.router.cfg.BlockSize))
 	}
 }

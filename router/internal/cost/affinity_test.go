@@ -61,3 +61,33 @@ func TestConversationDoesNotStayWhereRunningRequestsOverwriteIt(t *testing.T) {
 		t.Errorf("staying costs %v, and leaving %v", terms[0][Sessions], terms[1][Sessions])
 	}
 }
+
+func TestOnlyACacheWithRoomDrawsASessionThatResidentsOverwrite(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Input)
+		draws  bool
+	}{
+		"an empty cache":            {func(*Input) {}, true},
+		"one of unknown size":       {func(in *Input) { in.CacheBytes[1] = 0 }, false},
+		"one full of sessions":      {func(in *Input) { in.Residents[1] = in.Residents[0] }, false},
+		"one full of questions":     {func(in *Input) { in.Candidates[1].ContextBytes = 60_000 }, false},
+		"only the end is missing":   {func(in *Input) { in.Candidates[0].Held = 58_000 }, false},
+		"the client cut the prompt": {func(in *Input) { in.Residents[0], in.Residents[1] = in.Residents[1], in.Residents[0] }, false},
+		"they share a document":     {func(in *Input) { in.Prefix.Shared = 40_000 }, false},
+	} {
+		in := Input{
+			Weights: Weights{NovelFactor: 4}, Model: estimate.Snapshot{ChatsGoOn: 0.9},
+			Request: Request{Bytes: 61_000, FollowUp: true}, Session: Session{Continues: true, LastBytes: 60_000},
+			Candidates: []Candidate{{Held: 40_000}, {}}, CacheBytes: []float64{100_000, 100_000},
+			Residents: []session.Residents{{Sessions: 1, Bytes: 60_000}, {}},
+		}
+		c.change(&in)
+		var p Prices
+		p.prepare(&in)
+		costs := make([]float64, 2)
+		priceVacant(&p, costs)
+		if costs[0] < costs[1] || (costs[0] > costs[1]) != c.draws {
+			t.Errorf("%s: staying costs %v, and leaving %v", name, costs[0], costs[1])
+		}
+	}
+}
