@@ -43,7 +43,7 @@ func (r *Router) readCaches(pool string, backends ...*Backend) *holding.Fleet {
 	f.PrefillRate = m.prefillSpeed().Value
 	f.Caches = f.Caches[:0]
 	for _, b := range backends {
-		c := holding.Cache{Size: r.cacheSize(b, m), Generation: r.locations.Generation(b.Slot)}
+		c := holding.Cache{Size: r.cacheSize(b, m), Generation: r.locations.Generation(b.Slot), InUse: r.memoryInUse(b) / int64(b.Ranks())}
 		for rank := range b.Ranks() {
 			c.Name = session.Cache{Slot: b.Slot, Rank: rank}
 			f.Caches = append(f.Caches, c)

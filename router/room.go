@@ -75,6 +75,16 @@ func (r *Router) readRoom(b *Backend) (e engineRoom) {
 	return e
 }
 
+// memoryInUse returns the bytes of CBR that running requests take of b's memory. It is 0 without AutoMaxActive, or if the
+// size of the memory is unknown.
+func (r *Router) memoryInUse(b *Backend) int64 {
+	if !r.isAuto() {
+		return 0
+	}
+	e := r.readRoom(b)
+	return int64(min(e.UsedMemory(), 1) * float64(e.Memory))
+}
+
 // memoryTokens is how many tokens b's running requests may have together; 0 is unknown.
 func (b *Backend) memoryTokens() int {
 	c := b.described()

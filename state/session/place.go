@@ -130,4 +130,6 @@ type CacheUsage struct {
 	// Running is how many of them have a turn under way. IdleSince is when the last of those ended.
 	Running   int
 	IdleSince time.Duration
+	// RunningBytes is the part of Bytes that the prompts of those turns take.
+	RunningBytes int64
 }

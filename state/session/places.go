@@ -58,6 +58,7 @@ type cachePlaces struct {
 	CacheUsage
 	residents []*placeEntry
 	prompts   promptUnion
+	running   promptUnion // the part of prompts with a turn under way
 }
 
 // count adds a resident to the sums, or with the sign -1 takes it away.
@@ -66,6 +67,7 @@ func (c *cachePlaces) count(p *Place, sign int) {
 	c.Bytes += c.prompts.add(p, sign)
 	if p.Stage == Running {
 		c.Running += sign
+		c.RunningBytes += c.running.add(p, sign)
 	}
 }
 

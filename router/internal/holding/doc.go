@@ -11,6 +11,10 @@
 // rest of its prompt, and must leave some for the residents' growth. Their share of a cache falls when they miss
 // it, and rises while they hit it and others wait.
 //
+// Under --max-active auto, the queue's account says how much memory all running requests use, and paused sessions come on
+// top. What has no place takes questionShare of the residents' share at most. Nothing holds such requests, so a batch of them
+// would otherwise keep out the sessions of an earlier class.
+//
 // # Saving
 //
 // A session that keeps its place through a pause need not compute its prompt again. For a place of a tenth of a

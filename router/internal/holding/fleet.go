@@ -46,6 +46,8 @@ type Cache struct {
 	Size session.Usage
 	// Generation changes when the cache is emptied.
 	Generation uint64
+	// InUse is the memory of all running requests in bytes of CBR, by the account of package kvca/internal/room. It is 0 without one.
+	InUse int64
 
 	limit session.Usage // the residents' share of Size
 	usage session.CacheUsage
@@ -108,8 +110,12 @@ func (f *Fleet) Read() {
 		c.usage = f.usages[i]
 		c.limit.Sessions = int(math.Round(f.state.Share * float64(c.Size.Sessions)))
 		c.limit.Bytes = int64(f.state.Share * float64(c.Size.Bytes))
+		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
 	}
 }
+
+// unplacedBytes is the memory in use that no place stands for: answers, short prompts and requests past the gateway.
+func (c *Cache) unplacedBytes() int64 { return max(c.InUse-c.usage.RunningBytes, 0) }
 
 func meanBytes(caches []Cache) (bytes float64) {
 	for i := range caches {
