@@ -85,13 +85,19 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue. It allows no
 // more than Fits to a request that has to leave headroom.
+//
+// Learned slots don't bind a lone tenant here. A queue for prefill can teach too few, and conversations would lose their caches.
 func (e *Engine) FitsQueued(n Need) int {
 	l := limitsOf[min(n.Rank, Last)]
 	if l.fill == 1 {
 		l = limitsOf[First]
 		l.queued = queuedMemory
 	}
-	requests, _ := e.fits(n, &l)
+	engine := *e
+	if n.Rank == Alone && e.SlotsAreLearned {
+		engine.Slots = 0
+	}
+	requests, _ := engine.fits(n, &l)
 	return requests
 }
 

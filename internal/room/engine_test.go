@@ -91,3 +91,15 @@ func TestLessPrefillHasMorePrecedence(t *testing.T) {
 		t.Errorf("got %v, %v and %v", none, some, much)
 	}
 }
+
+func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) {
+	for _, c := range []struct {
+		rank            Rank
+		learned, queues bool
+	}{{Alone, true, true}, {Alone, false, false}, {Equal, true, false}} {
+		e := Engine{Memory: 1000, Slots: 4, SlotsAreLearned: c.learned, Requests: 8, PrefillRate: 1000}
+		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.rank}); (got > 0) != c.queues {
+			t.Errorf("%+v: %d fit", c, got)
+		}
+	}
+}
