@@ -130,3 +130,10 @@ func TestCutPromptsKeepTheHitsThatTheEnginesHad(t *testing.T) {
 		wantWarnings(t, r, says)
 	}
 }
+
+func TestLongWaitsOfAnOverloadAreNoErrorOfTheClock(t *testing.T) {
+	r := mustRead(t, numbered(0, 400, func(i int) string { return timedLine(0.7*float64(i), 5*float64(i)+1, 5*float64(i)+3) }), Options{})
+	if last := r.Lines[399]; last.TTFT < 1_700_000 {
+		t.Errorf("the last first token took %v ms", last.TTFT)
+	}
+}

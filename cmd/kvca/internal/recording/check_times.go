@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"cmp"
 	"iter"
 	"math"
 	"math/rand/v2"
@@ -122,14 +123,17 @@ func (r *Recording) dropRoundedDurations(entries []*entry, step float64) {
 	r.warn(dropped, "the times of answers come in steps of %v, which is too coarse to show the engines' speeds", Millis(step))
 }
 
-// checkDurations forgets the times of answers that no engine can have had.
+// checkDurations forgets the times of answers that no engine can have had. A wrong clock makes the quickest answers
+// too slow as well, and the queue of an overload does not.
 func (r *Recording) checkDurations(entries []*entry) {
 	timed := slices.DeleteFunc(slices.Clone(entries), func(e *entry) bool { return e.Duration == 0 || e.Output < 2 })
 	if len(timed) < minJudged {
 		return
 	}
-	perToken := quantile(timed, 0.5, func(e *entry) float64 { return e.Duration / float64(e.Output) })
-	if perToken >= minTokenMillis && perToken <= maxTokenMillis {
+	slices.SortFunc(timed, func(a, b *entry) int { return cmp.Compare(a.Duration, b.Duration) })
+	tokenMillis := func(e *entry) float64 { return e.Duration / float64(e.Output) }
+	perToken, ofQuickest := quantile(timed, 0.5, tokenMillis), quantile(timed[:minJudged], 0.5, tokenMillis)
+	if perToken >= minTokenMillis && min(perToken, ofQuickest) <= maxTokenMillis {
 		return
 	}
 	for _, e := range entries {
