@@ -41,7 +41,7 @@ func planCommand() *cli.Command {
 			"--session-wait. Needs no engine and no GPU.\n\n" +
 			traceFormatsHelp + "\n" + profilesHelp + "\n\n" + rivalsHelp,
 		Flags: append([]cli.Flag{
-			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: 2 * time.Second},
+			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: defaultTTFTGoal},
 			&cli.DurationFlag{Name: "tpot-p90", Usage: "target: 90 % of answers take at most this `DURATION` for each further token", DefaultText: "none"},
 			&cli.Float64Flag{Name: "min-throughput", Usage: "target: the fleet serves this `SHARE` of the recorded requests a second, 0 to 1", Value: planThroughput},
 			&cli.StringSliceFlag{Name: "compare", Usage: "also size a fleet for the router or policy `NAME`, such as smg, llm-d or dynamo-events; kvca simulate --help lists all"},

@@ -12,6 +12,9 @@ import (
 	"kvca/cmd/kvca/internal/recording"
 )
 
+// defaultTTFTGoal is the default of --ttft-p90. kvca simulate judges a fit by it, so that it agrees with kvca plan.
+const defaultTTFTGoal = 2 * time.Second
+
 // What the help of plan and simulate says of their input.
 const (
 	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
@@ -69,7 +72,7 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 		},
 		engines: plan.Engines{
 			DefaultProfile: defaultProfile, CacheTokens: c.Int("cache-tokens"), PrefillSpeed: c.Float64("prefill-speed"), DecodeSpeed: c.Float64("decode-speed"),
-			MaxRequests: c.Int("max-num-seqs"),
+			MaxRequests: c.Int("max-num-seqs"), Goal: defaultTTFTGoal,
 		},
 	}
 	s.file.From, s.fromErr = recording.ParseMoment(c.String("from"))
