@@ -23,6 +23,7 @@ type figures struct {
 	lastTokens     []float64 // seconds from arrival to the last token
 	perToken       variation // of each answer's seconds between two tokens
 	held           variation // seconds of each wait for a place
+	overdue        int
 	samples        int
 
 	lastTokensOf map[string][]float64 // lastTokens by tenant, if there are tenants

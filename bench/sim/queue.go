@@ -178,6 +178,9 @@ func (q *queue) book(w *slotWaiter) bool {
 	t, err := q.node.router.Route(context.Background(), request, q.node.present)
 	full, waitsOn := errors.AsType[*router.FullError](err)
 	if !waitsOn {
+		if q.maxWait > 0 && q.now().Sub(w.entry.Since) > q.maxWait {
+			q.sim.figures.overdue++
+		}
 		w.leg++
 		backend := none
 		if err == nil {

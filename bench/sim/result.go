@@ -39,6 +39,8 @@ type Result struct {
 	// Held is how many turns waited for a place in a cache, and HeldS their mean wait.
 	Held  int     `json:"held"`
 	HeldS float64 `json:"held_s"`
+	// Overdue is how many requests waited in the queue for longer than Config.QueueWait. The product would refuse them.
+	Overdue int `json:"overdue,omitempty"`
 	// LoadCoV is the coefficient of variation of active requests over the
 	// backends, averaged over time.
 	LoadCoV float64 `json:"load_cov"`
@@ -94,7 +96,7 @@ func (s *simulation) result() *Result {
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
 		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), Split: f.split,
-		Held: int(f.held.n), HeldS: f.held.mean(),
+		Held: int(f.held.n), HeldS: f.held.mean(), Overdue: f.overdue,
 		LastToken: distributionOf(f.lastTokens), TPOTS: f.perToken.mean(),
 		RequestsPerS: ratio(float64(len(f.lastTokens)), s.loop.now.Seconds()),
 	}

@@ -74,3 +74,11 @@ func TestConversationsAreNamedByTenantAndFirstMessage(t *testing.T) {
 		t.Error("another beginning or another tenant has the same name")
 	}
 }
+
+func TestRequestsBeyondTheQueuesWaitCountAsOverdue(t *testing.T) {
+	for wait, want := range map[time.Duration]int{time.Millisecond: 72, time.Hour: 0} {
+		if _, r := play(t, Config{Policy: "cost", Backends: 1, Profile: engine.Profile70B, MaxActive: 8, QueueWait: wait}, burstOfTwo()); r.Overdue != want {
+			t.Errorf("%d requests are overdue after %v, want %d", r.Overdue, wait, want)
+		}
+	}
+}

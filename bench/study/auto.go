@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"kvca/bench/report"
+	"kvca/bench/sim"
 )
 
 const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run on one node with one seed,
-with it and without a queue. The ratio is that of their mean times to the last token. No request times out in the simulated queue, so
-"late" counts the draws in which the p99 of the first token exceeds the default --queue-wait only with auto. Waits in overload are
-longer than that default, so those rows have --queue-wait 10m.`
+with it and without a queue. The ratio is that of their mean times to the last token. A request is overdue if it waits in the queue
+for longer than the default --queue-wait: the product would refuse it. A draw is below capacity if the p99 of its first tokens is within
+that time without a queue. Waits in overload are longer than that default, so those rows have --queue-wait 10m.`
 
 const defaultQueueWait = 30 * time.Second
 
@@ -34,23 +35,34 @@ func (m autoMatch) ratio() float64 { return m.with.mean(meanLastToken) / m.witho
 
 func autoAlone(r *runner, out *report.Writer) {
 	var draws, overloads []autoMatch
-	late := 0
 	first, count := r.drawRange()
 	for number := first; number < first+count; number++ {
 		d := r.findLoad(drawSetup(number))
-		m := r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed), defaultQueueWait)
-		draws = append(draws, m)
-		if limit := defaultQueueWait.Seconds(); m.with.mean(p99TTFT) > limit && m.without.mean(p99TTFT) <= limit {
-			late++
-		}
+		draws = append(draws, r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed), defaultQueueWait))
 	}
 	for _, s := range []setup{conversations.at(1.1), conversations.at(1.3), busyAgents(24).with(limit(3000)), busyAgents(40).with(limit(3000)), place{"tenants-200", "70b"}.at(1.5)} {
 		overloads = append(overloads, r.playAuto(s.String(), s, 10*time.Minute))
 	}
 	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })
-	out.Printf("The worst of %d draws, of which %d are late:\n\n%s\nIn overload:\n\n%s\n", count, late, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))
+	out.Printf("The worst of %d draws:\n\n%s\nIn overload:\n\n%s\n", count, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))
+	reportOverdue(out, draws)
 	out.Check(meanRatio(draws) <= 1.01, "geometric mean of the draws' ratios %.3f, promised 1.01 at most", meanRatio(draws))
 	out.Goal(meanRatio(overloads), 0.9, "geometric mean in overload %.3f; at most 0.90", meanRatio(overloads))
+}
+
+func overdue(r *sim.Result) float64 { return float64(r.Overdue) }
+
+// reportOverdue lists the draws in which the product would refuse requests.
+func reportOverdue(out *report.Writer, draws []autoMatch) {
+	failing := slices.DeleteFunc(slices.Clone(draws), func(m autoMatch) bool { return m.with.mean(overdue) == 0 })
+	belowCapacity := 0
+	for _, m := range failing {
+		if m.without.mean(p99TTFT) <= defaultQueueWait.Seconds() {
+			belowCapacity++
+		}
+	}
+	out.Printf("The draws with overdue requests:\n\n%s\n", autoTable(failing))
+	out.Check(belowCapacity == 0, "%d draws below capacity have overdue requests, promised none", belowCapacity)
 }
 
 func meanRatio(matches []autoMatch) float64 {
@@ -62,10 +74,10 @@ func meanRatio(matches []autoMatch) float64 {
 }
 
 func autoTable(matches []autoMatch) *report.Table {
-	t := &report.Table{Header: []string{"traffic", "ratio", "mean last token, s: auto, no queue", "mean TTFT, s", "p99 TTFT, s", "hit rate"}}
+	t := &report.Table{Header: []string{"traffic", "ratio", "mean last token, s: auto, no queue", "mean TTFT, s", "p99 TTFT, s", "hit rate", "overdue"}}
 	for _, m := range matches {
 		both := func(of metric) string { return m.with.meanCell(of) + ", " + m.without.meanCell(of) }
-		t.Add(m.name, fmt.Sprintf("%.3f", m.ratio()), both(meanLastToken), both(meanTTFT), both(p99TTFT), both(hitRate))
+		t.Add(m.name, fmt.Sprintf("%.3f", m.ratio()), both(meanLastToken), both(meanTTFT), both(p99TTFT), both(hitRate), fmt.Sprintf("%.0f of %d", m.with.mean(overdue), m.with[0].Requests))
 	}
 	return t
 }
