@@ -119,12 +119,13 @@ class Clients:
             connection.request("POST", "/v1/chat/completions", body, headers)
             return read_answer(connection.getresponse(), start, tokens)
 
-    def play_session(self, number: int) -> list[Answer]:
+    def play_session(self, number: int, start: float) -> list[Answer]:
         """Return the answers. A failed request is printed, and the session goes on."""
         script = self.scripts[number]
         session = script.session
         chance = random.Random(number)
         answers = []
+        time.sleep(max(0, start + session.start_seconds - time.monotonic()))
         for turn, messages in zip(session.turns, script.prompts, strict=True):
             time.sleep(turn.pause_seconds)
             port = chance.choice(self.ports)
@@ -138,12 +139,11 @@ class Clients:
 
     def play(self, start: float) -> list[Answer]:
         """Return all answers. The sessions' times count from start."""
-        plays = []
         with ThreadPoolExecutor(self.concurrent or len(self.scripts)) as pool:
-            for number, script in enumerate(self.scripts):
-                due = start + script.session.start_seconds
-                time.sleep(max(0, due - time.monotonic()))
-                plays.append(pool.submit(self.play_session, number))
+            plays = [
+                pool.submit(self.play_session, number, start)
+                for number in range(len(self.scripts))
+            ]
         return [answer for play in plays for answer in play.result()]
 
 
@@ -164,7 +164,8 @@ def summarize(answers: list[Answer], start: float) -> dict[str, float]:
 
 def main(clients: Clients) -> None:
     """Play the sessions, and print the measured fields of MockRun."""
-    start = time.monotonic()
+    # Threads start milliseconds apart. With a second for that, sessions that begin together arrive together.
+    start = time.monotonic() + 1
     with ThreadPoolExecutor(1) as pool:
         play = pool.submit(clients.play, start)
         machine = watch_machine(play.done)

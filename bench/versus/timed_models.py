@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 from pathlib import Path
+from statistics import mean
 from typing import Any
 
 from gpu_timing import DECODE_SPEED, PREFILL_SPEED
@@ -15,6 +16,8 @@ from workloads import LEAST_REQUEST, LOAD_SECONDS
 POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request"}
 POLICIES |= {name: name for name in ("smg", "llm-d", "llm-d-affinity")}
 MODEL_TOLERANCE = 0.15  # of a model's mean answer
+# Routers break ties by chance. On the agents, smg's model takes from 4.4 to 6.9 s by its seed.
+MODEL_SEEDS = range(1, 9)
 SPEED_TOLERANCE = 0.25  # of a fitted speed
 TRUE_SPEEDS = {"prompt": PREFILL_SPEED, "output": DECODE_SPEED}
 SPEED_FLAGS = {"prompt": "--prefill-speed", "output": "--decode-speed"}
@@ -73,11 +76,14 @@ def check_models(
         for kind, (_, source) in speeds.items()
         if source != "fitted"
     ]
-    models = run_json(kvca, "simulate", "--trace", recording, *flags)
-    for run, model in zip(runs, models, strict=True):
-        seconds = model["last_token_s"]["mean"]
+    by_seed = [
+        run_json(kvca, "simulate", "--trace", recording, "--seed", seed, *flags)
+        for seed in MODEL_SEEDS
+    ]
+    for run, *models in zip(runs, *by_seed, strict=True):
+        seconds = mean(model["last_token_s"]["mean"] for model in models)
         off = seconds / run.answer_seconds - 1
-        text = f"the simulated {model['policy']} takes {seconds:.2f} s, and the real one {run.answer_seconds:.2f}"
+        text = f"the simulated {POLICIES[run.router]} takes {seconds:.2f} s, and the real one {run.answer_seconds:.2f}"
         yield abs(off) <= MODEL_TOLERANCE, f"{text} ({off:+.0%})"
 
 
