@@ -193,11 +193,11 @@ func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*requ
 		used := 0.0
 		for _, last := range served[i:] {
 			used += use(last)
-			burst := 1.05*rate*t.Limits.burst() + float64(w.nodes+1)*largest
+			burst := 1.05 * rate * t.Limits.burst()
 			if w.nodeChanged(span{first.from, last.from}) {
 				burst *= 2
 			}
-			limit := 1.05*rate*(last.from-first.from).Seconds() + burst
+			limit := 1.05*rate*(last.from-first.from).Seconds() + burst + float64(w.nodes+1)*largest
 			if used/limit > worstUse/worstLimit {
 				worstUse, worstLimit, worst = used, limit, span{first.from, last.from}
 			}
