@@ -10,19 +10,21 @@ import (
 	"kvca/bench/trace"
 )
 
-// commonSessions is how many sessions must have a prefix for it to count as one that lasts, as a system
-// prompt does. In a file without sessions, each turn of a conversation is one.
+// commonSessions is how many conversations must have a prefix for it to count as one that lasts, as a system
+// prompt does. In a file that links no turns, each turn is one.
 const commonSessions = 10
 
-// sessionCopy is a session with its entry of workload.cachedUnits.
+// sessionCopy is a session with its entries of workload.
 type sessionCopy struct {
 	trace.Session
-	cachedUnits int
+	cachedUnits  int
+	conversation conversation
 }
 
 // copyOf returns a session that starts later. Unless salt is 1, its units have other names, but for the kept ones.
 func (w workload) copyOf(session int, later time.Duration, salt uint64, kept map[uint64]bool) sessionCopy {
-	c := sessionCopy{w.Sessions[session], len(w.cachedNames(session))}
+	c := sessionCopy{w.Sessions[session], len(w.cachedNames(session)), w.conversationOf(session)}
+	c.conversation.salt *= salt
 	c.Start += later
 	if salt != 1 {
 		c.Requests = renamed(c.Requests, salt, kept)
@@ -36,22 +38,25 @@ func workloadOfCopies(copies []sessionCopy) workload {
 	for _, c := range copies {
 		w.Sessions = append(w.Sessions, c.Session)
 		w.cachedUnits = append(w.cachedUnits, c.cachedUnits)
+		w.conversations = append(w.conversations, c.conversation)
 	}
 	return w
 }
 
-// multiply returns the workload of factor times as many users. Added sessions have their own prompts,
+// multiply returns the workload of factor times as many users. Added conversations have their own prompts,
 // but for the shared units. Each starts up to spread after its original.
 func (w workload) multiply(factor float64, spread time.Duration, shared map[uint64]bool) workload {
 	random := rand.New(rand.NewPCG(1, 1))
 	var copies []sessionCopy
-	for i := range w.Sessions {
+	for i, sessions := range w.byConversation() {
 		for number := range uint64(math.Ceil(float64(i+1)*factor) - math.Ceil(float64(i)*factor)) {
 			var later time.Duration
 			if number > 0 {
 				later = time.Duration(random.Float64() * float64(spread))
 			}
-			copies = append(copies, w.copyOf(i, later, 2*number+1, shared))
+			for _, session := range sessions {
+				copies = append(copies, w.copyOf(session, later, 2*number+1, shared))
+			}
 		}
 	}
 	more := workloadOfCopies(copies)
@@ -79,21 +84,23 @@ func (w workload) repeat(rounds int, period time.Duration) workload {
 	return workloadOfCopies(copies)
 }
 
-// sharedNames returns the units that at least so many sessions have.
-func (w workload) sharedNames(sessions int) map[uint64]bool {
+// sharedNames returns the units that at least so many conversations have.
+func (w workload) sharedNames(conversations int) map[uint64]bool {
 	var all, own []uint64
-	for _, s := range w.Sessions {
+	for _, sessions := range w.byConversation() {
 		own = own[:0]
-		for _, r := range s.Requests {
-			own = append(own, r.Names...)
+		for _, session := range sessions {
+			for _, r := range w.Sessions[session].Requests {
+				own = append(own, r.Names...)
+			}
 		}
 		slices.Sort(own)
 		all = append(all, slices.Compact(own)...)
 	}
 	slices.Sort(all)
 	shared := make(map[uint64]bool)
-	for i := sessions - 1; i < len(all); i++ {
-		if all[i] == all[i+1-sessions] {
+	for i := conversations - 1; i < len(all); i++ {
+		if all[i] == all[i+1-conversations] {
 			shared[all[i]] = true
 		}
 	}

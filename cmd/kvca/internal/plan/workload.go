@@ -16,6 +16,35 @@ type workload struct {
 	*trace.Trace
 	// cachedUnits has, for each session, how many units of its first prompt were computed before the start.
 	cachedUnits []int
+	// conversations names each session's conversation. A turn that waits for no answer is a session of its own.
+	conversations []conversation
+}
+
+// conversation tells one from all others of its workload.
+type conversation struct {
+	firstSession int    // in the recording
+	salt         uint64 // of a copy, and 1 for the original
+}
+
+// byConversation returns the sessions of each conversation, in the order of their starts.
+func (w workload) byConversation() (sessions [][]int) {
+	index := make(map[conversation]int)
+	for i := range w.Sessions {
+		c := w.conversationOf(i)
+		if _, known := index[c]; !known {
+			index[c] = len(sessions)
+			sessions = append(sessions, nil)
+		}
+		sessions[index[c]] = append(sessions[index[c]], i)
+	}
+	return sessions
+}
+
+func (w workload) conversationOf(session int) conversation {
+	if w.conversations == nil {
+		return conversation{session, 1}
+	}
+	return w.conversations[session]
 }
 
 func span(lines []*recording.Line) time.Duration {
@@ -37,6 +66,7 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 	type place struct {
 		session, request int
 		end              float64 // ms
+		hasEnd           bool
 	}
 	w, places, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]place, len(lines)), make(origins)
 	var answers answerRounding
@@ -47,16 +77,21 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 			cached = origins.cachedBefore(r.Names, l.Cached/trace.UnitTokens)
 		}
 		before, continues := places[l.After]
-		if continues && l.After != 0 {
+		own := conversation{len(w.Sessions), 1}
+		if continues {
+			own = w.conversations[before.session]
+		}
+		if before.hasEnd {
 			r.After, r.Think = before.request, recording.Millis(max(start-before.end, 0)/speed)
 		} else {
 			before.session = len(w.Sessions)
 			w.Sessions = append(w.Sessions, trace.Session{Start: recording.Millis(start / speed)})
 			w.cachedUnits = append(w.cachedUnits, cached)
+			w.conversations = append(w.conversations, own)
 		}
 		s := &w.Sessions[before.session]
-		if l.Duration > 0 && l.Unanswered == "" {
-			places[l.ID] = place{before.session, len(s.Requests), start + l.Duration}
+		if l.ID != 0 {
+			places[l.ID] = place{before.session, len(s.Requests), start + l.Duration, l.Duration > 0 && l.Unanswered == ""}
 		}
 		s.Requests = append(s.Requests, r)
 	}
