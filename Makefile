@@ -242,7 +242,7 @@ versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engin
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-vllm
-versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes three hours, ARGS=--help for less.
+versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes four hours, ARGS=--help for less.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
@@ -252,8 +252,8 @@ versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timin
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-tenants
-versus-tenants: build ## Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes 90 minutes, ARGS=--help for less.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
+versus-tenants: build ## Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 # What is given to others.

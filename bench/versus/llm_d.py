@@ -51,17 +51,20 @@ def start_llm_d(
     bed: Testbed, name: str, engines: list[int], cache_tokens: int, port: int
 ) -> None:
     """Start a picker of PROFILES for the engines' ports, and Envoy on a port. Raise RuntimeError if that fails."""
-    endpoints, config = bed.scratch / "endpoints.json", bed.scratch / "picker.json"
+    folder, picker_port = bed.scratch / f"llm-d-{port}", next(PORTS)
+    folder.mkdir()
+    endpoints, config = folder / "endpoints.json", folder / "picker.json"
     pods = [{"name": f"e{p}", "address": HOST, "port": str(p)} for p in engines]
     endpoints.write_text(json.dumps({"endpoints": pods}))
     config.write_text(json.dumps(picker_config(name, endpoints, cache_tokens)))
     options = f"""--config-file {config} --pool-name engines --pool-namespace default
-        --grpc-port {PICKER_PORT} --grpc-health-port {next(PORTS)} --metrics-port {next(PORTS)}
+        --grpc-port {picker_port} --grpc-health-port {next(PORTS)} --metrics-port {next(PORTS)}
         --health-checking --secure-serving=false --metrics-endpoint-auth=false --tracing=false"""
     picker = bed.start(bed.tools / "llm-d/bin/epp", *options.split())
 
-    envoy = bed.scratch / "envoy.yaml"
-    envoy.write_text(ENVOY_CONFIG.read_text().replace(f" {ENVOY_PORT}}}", f" {port}}}"))
+    envoy = folder / "envoy.yaml"
+    text = ENVOY_CONFIG.read_text().replace(f" {ENVOY_PORT}}}", f" {port}}}")
+    envoy.write_text(text.replace(f" {PICKER_PORT}}}", f" {picker_port}}}"))
     options = f"--config-path {envoy} --concurrency 1 --disable-hot-restart -l warn"
     bed.start(bed.tools / "envoy/bin/envoy", *options.split())
     picker.wait_until(lambda: greet(port, bed.model))

@@ -24,10 +24,11 @@ class Setup:
     chunks: bool
     nodes: int
     seed: int
+    router: str = "kvca"  # any other has its defaults, and knows no tenants
 
     def __str__(self) -> str:
         chunks = ", chunks" if self.chunks else ""
-        return f"{self.traffic}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
+        return f"{self.traffic}, {self.router}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
 
 
 COLUMNS = {
@@ -38,6 +39,7 @@ COLUMNS = {
     "memory": "used memory",
     "status": "in status",
     "failed": "failed",
+    "busy_percent": "CPU busy, %",
     "lag_ms": "clients' lag, ms",
 }
 
@@ -61,6 +63,7 @@ class TenantResults:
             "chunks",
             "nodes",
             "seed",
+            "router",
             *COLUMNS.values(),
         ]
         yield "| " + " | ".join(header) + " |"

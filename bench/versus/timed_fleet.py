@@ -87,15 +87,16 @@ class TimedFleet:
         for engine in self.engines:
             self.launcher.wait_until(engine.empty_cache)
 
-    def start_router(self, bed: Testbed, name: str, port: int) -> int | None:
-        """Start a router with its defaults. Return its admin port if it is KVCA."""
-        ports = [engine.port for engine in self.engines]
-        urls = [f"http://{HOST}:{engine}" for engine in ports]
+    def start_router(self, bed: Testbed, name: str, ports: list[int]) -> int | None:
+        """Start a replica of a router with its defaults on each port. Return an admin port if it is KVCA."""
+        engines = [engine.port for engine in self.engines]
+        urls = [f"http://{HOST}:{engine}" for engine in engines]
         if name in PROFILES:
-            start_llm_d(bed, name, ports, CACHE_TOKENS, port)
+            for port in ports:
+                start_llm_d(bed, name, engines, CACHE_TOKENS, port)
             return None
         if not name.startswith("kvca"):
-            start_rival(bed, name, urls, [port])
+            start_rival(bed, name, urls, ports)
             return None
         flags = [f"--backend=e{i}={url}" for i, url in enumerate(urls)]
         if name == KV_EVENTS:
@@ -103,7 +104,7 @@ class TimedFleet:
                 f"--events=e{i}=tcp://{HOST}:{e.events},tcp://{HOST}:{e.replay}"
                 for i, e in enumerate(self.engines)
             ]
-        return start_kvca(bed, name, flags, [port])[0]
+        return start_kvca(bed, name, flags, ports)[0]
 
 
 def require_own_network(parser: argparse.ArgumentParser, target: str) -> None:

@@ -40,8 +40,10 @@ def run_json(kvca: Path, *arguments: object) -> list[dict[str, Any]]:
 
 
 def check_simulator(results: TimedResults, kvca: Path, folder: Path) -> Promises:
-    """Yield the promises of the models and of the plan, for each run behind KVCA."""
-    for name in TIMED_WORKLOADS:
+    """Yield the promises of the models and of the plan, for each run behind one node of KVCA."""
+    for name, workload in TIMED_WORKLOADS.items():
+        if workload.replicas > 1:
+            continue
         for seed in results.select(name, "kvca"):
             recording = recording_path(folder, name, seed)
             keys = [(name, router, seed) for router in POLICIES]

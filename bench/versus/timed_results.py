@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mock_results import MEANS, MOST_LAG_MS, MockRun, cells
-from timed_workloads import KV_EVENTS, RIVALS, TIMED_WORKLOADS
+from timed_workloads import KV_EVENTS, TIMED_WORKLOADS
 from workloads import KVCA_AUTO, LEAST_REQUEST
 
 MOST_TIME = 1.02  # of KVCA's mean answer, as a multiple of the best rival's
@@ -54,11 +54,11 @@ class TimedResults:
 
     def promises(self) -> Promises:
         """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""
-        for name in TIMED_WORKLOADS:
+        for name, workload in TIMED_WORKLOADS.items():
             runs = [run for run in self.runs.values() if run.workload == name]
             if runs:
                 yield from check_runs(name, runs)
-            yield from self.compare(name, "kvca", RIVALS, MOST_TIME)
+            yield from self.compare(name, "kvca", workload.rivals, MOST_TIME)
             yield from self.compare(name, KV_EVENTS, ("kvca",), MOST_TIME_WITH_EVENTS)
             yield from self.compare(name, KVCA_AUTO, ("kvca",), MOST_TIME_WITH_AUTO)
 

@@ -17,6 +17,7 @@ ENGINES = 4
 CACHE_TOKENS = 131_072  # of one engine
 ARRIVAL_SECONDS = 80  # for so long, people begin chats and ask about documents
 KV_EVENTS = "kvca-events"
+SMG_MESH = "smg-mesh"  # smg whose replicas share their state
 RIVALS = (LEAST_REQUEST, "smg", "vllm-router", "llm-d", "llm-d-affinity")
 
 
@@ -146,11 +147,23 @@ class TimedWorkload:
     routers: tuple[str, ...] = ("kvca", KV_EVENTS, KVCA_AUTO, *RIVALS)
     tools: bool = False  # the requests offer tools
     true_findings: tuple[str, ...] = ()  # any other is false
+    replicas: int = 1  # of the router; each request goes to a random one
+
+    @property
+    def rivals(self) -> tuple[str, ...]:
+        """The routers that KVCA's default policy is checked against."""
+        return tuple(name for name in self.routers if name in (*RIVALS, SMG_MESH))
 
 
 TIMED_WORKLOADS = {
     "chats": TimedWorkload(chats),
     "agents": TimedWorkload(partial(agents, count=20, turns=14), tools=True),
+    "replicas": TimedWorkload(
+        partial(agents, count=20, turns=14),
+        routers=("kvca", LEAST_REQUEST, SMG_MESH, "vllm-router", "llm-d-affinity"),
+        tools=True,
+        replicas=3,
+    ),
     "too-many-agents": TimedWorkload(
         partial(agents, count=72, turns=4),  # they need twice the caches
         routers=("kvca", KV_EVENTS, KVCA_AUTO, SESSION_WAIT, *RIVALS),

@@ -1,7 +1,7 @@
 """Plays chats beside batches, and batches with weights, on two real vLLM with a GPU's timing.
 
-`make versus-tenants` runs it in a network namespace. It compares --max-active auto with a number
-and with no queue. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
+`make versus-tenants` runs it in a network namespace. It compares --max-active auto with a number,
+with no queue and with other routers. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
 """
 
 import argparse
@@ -29,6 +29,7 @@ from tenant_meter import Use, read_meters
 from tenant_results import WEIGHTS, Setup, TenantResults
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
 from versus_dynamo import version_of
+from workloads import LEAST_REQUEST
 
 ENGINES = 2
 # A run's start does not count, nor do the chats that begin in its tail.
@@ -41,6 +42,8 @@ SETTINGS = {
     "auto": ("auto", False),
     "auto-chunks": ("auto", True),
 }
+# These are settings too. They run only beside the long batch.
+OTHER_ROUTERS = (LEAST_REQUEST, "smg", "vllm-router", "llm-d-affinity")
 
 
 def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
@@ -53,8 +56,11 @@ def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
 
 def start_gateway(
     bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]
-) -> int:
-    """Start the nodes, and return the admin port of one."""
+) -> int | None:
+    """Start the nodes, and return the admin port of one. Return None for one of OTHER_ROUTERS."""
+    if setup.router in OTHER_ROUTERS:
+        fleet.start_router(bed, setup.router, ports)
+        return None
     tenants = []
     for name, settings in tenants_of(setup).items():
         digest = hashlib.sha256(key_of(name).encode()).hexdigest()
@@ -70,13 +76,12 @@ def start_gateway(
     return start_kvca(bed, "kvca", flags, ports)[0]
 
 
-def watch_shares(admin: int, end: float) -> Counter[str]:
+def watch_shares(admin: int | None, end: float) -> Counter[str]:
     """Sum up what status shows as each tenant's, once a second."""
     held: Counter[str] = Counter()
     while time.monotonic() < end:
-        for share in json.loads(fetch(admin, "/cluster/status"))["queue"].get(
-            "shares", []
-        ):
+        queue = json.loads(fetch(admin, "/cluster/status"))["queue"] if admin else {}
+        for share in queue.get("shares", []):
             held[share["tenant"]] += share["held"]
         time.sleep(1)
     return held
@@ -142,7 +147,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--kvca", type=executable, default="bin/kvca")
     add("--out", type=Path, default="bench/results/versus-tenants.jsonl")
     add("--traffic", nargs="+", choices=TRAFFIC, default=TRAFFIC)
-    add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS)
+    settings = [*SETTINGS, *OTHER_ROUTERS]
+    add("--settings", nargs="+", choices=settings, default=settings)
     add(
         "--nodes",
         nargs="+",
@@ -161,6 +167,10 @@ def parse_arguments() -> argparse.Namespace:
 def list_setups(args: argparse.Namespace) -> Iterator[Setup]:
     """Yield the runs. Weights need a queue, and no chunks."""
     for seed, traffic, name in product(args.seeds, args.traffic, args.settings):
+        if name in OTHER_ROUTERS:
+            if traffic == "long":
+                yield Setup(traffic, "0", False, 1, seed, name)
+            continue
         max_active, chunks = SETTINGS[name]
         if traffic in BATCHES or (max_active != "0" and not chunks):
             for nodes in args.nodes if max_active == "auto" else [1]:

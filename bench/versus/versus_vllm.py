@@ -79,14 +79,14 @@ def measure(
     scripts = [write_script(session, words) for session in workload.sessions(seed)]
     fleet.empty_caches()
     with testbed(args.tools, args.kvca, MODEL) as bed:
-        port = next(PORTS)
-        admin = fleet.start_router(bed, router, port)
+        ports = [next(PORTS) for _ in range(workload.replicas)]
+        admin = fleet.start_router(bed, router, ports)
         recorder = None
-        if admin and router == "kvca":
+        if admin and router == "kvca" and workload.replicas == 1:
             path = recording_path(args.recordings, name, seed)
             recorder = start_recorder(bed, admin, path)
         time.sleep(SETTLE_SECONDS)
-        clients = TimedClients(router, [port], MODEL, scripts, 0, workload.tools)
+        clients = TimedClients(router, ports, MODEL, scripts, 0, workload.tools)
         play = clients.start(bed)
         figures = watch_run(fleet, admin, play)
         figures |= wait_for_figures(play)
