@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"kvca/bench/report"
-	"kvca/bench/sim"
 )
 
 const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run on one node with one seed,
@@ -21,6 +20,7 @@ const defaultQueueWait = 30 * time.Second
 // autoMatch is a setup with auto and without a queue.
 type autoMatch struct {
 	name          string
+	setup         setup
 	with, without sample
 }
 
@@ -28,7 +28,7 @@ func (r *runner) playAuto(name string, s setup, queueWait time.Duration) autoMat
 	s.Nodes = 1
 	queued := s.with(autoMaxActive)
 	queued.QueueWait = queueWait
-	return autoMatch{name, r.run(queued), r.run(s)}
+	return autoMatch{name, s, r.run(queued), r.run(s)}
 }
 
 func (m autoMatch) ratio() float64 { return m.with.mean(meanLastToken) / m.without.mean(meanLastToken) }
@@ -45,23 +45,28 @@ func autoAlone(r *runner, out *report.Writer) {
 	}
 	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })
 	out.Printf("The worst of %d draws:\n\n%s\nIn overload:\n\n%s\n", count, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))
-	reportOverdue(out, draws)
+	r.reportOverdue(out, draws)
 	out.Check(meanRatio(draws) <= 1.01, "geometric mean of the draws' ratios %.3f, promised 1.01 at most", meanRatio(draws))
 	out.Goal(meanRatio(overloads), 0.9, "geometric mean in overload %.3f; at most 0.90", meanRatio(overloads))
 }
 
-func overdue(r *sim.Result) float64 { return float64(r.Overdue) }
-
 // reportOverdue lists the draws in which the product would refuse requests.
-func reportOverdue(out *report.Writer, draws []autoMatch) {
-	failing := slices.DeleteFunc(slices.Clone(draws), func(m autoMatch) bool { return m.with.mean(overdue) == 0 })
+func (r *runner) reportOverdue(out *report.Writer, draws []autoMatch) {
+	t := &report.Table{Header: []string{"traffic", "overdue", "p99 TTFT of streams without a queue, s"}}
 	belowCapacity := 0
-	for _, m := range failing {
-		if m.without.mean(p99TTFT) <= defaultQueueWait.Seconds() {
+	for _, m := range draws {
+		result := m.with[0]
+		if result.Overdue == 0 {
+			continue
+		}
+		m.setup.Unstreamed = false // or a long answer would look like a long wait
+		streams := r.run(m.setup)
+		if streams.mean(p99TTFT) <= defaultQueueWait.Seconds() {
 			belowCapacity++
 		}
+		t.Add(m.name, fmt.Sprintf("%d of %d", result.Overdue, result.Requests), streams.meanCell(p99TTFT))
 	}
-	out.Printf("The draws with overdue requests:\n\n%s\n", autoTable(failing))
+	out.Printf("The draws with overdue requests:\n\n%s\n", t)
 	out.Check(belowCapacity == 0, "%d draws below capacity have overdue requests, promised none", belowCapacity)
 }
 
@@ -74,10 +79,10 @@ func meanRatio(matches []autoMatch) float64 {
 }
 
 func autoTable(matches []autoMatch) *report.Table {
-	t := &report.Table{Header: []string{"traffic", "ratio", "mean last token, s: auto, no queue", "mean TTFT, s", "p99 TTFT, s", "hit rate", "overdue"}}
+	t := &report.Table{Header: []string{"traffic", "ratio", "mean last token, s: auto, no queue", "mean TTFT, s", "p99 TTFT, s", "hit rate"}}
 	for _, m := range matches {
 		both := func(of metric) string { return m.with.meanCell(of) + ", " + m.without.meanCell(of) }
-		t.Add(m.name, fmt.Sprintf("%.3f", m.ratio()), both(meanLastToken), both(meanTTFT), both(p99TTFT), both(hitRate), fmt.Sprintf("%.0f of %d", m.with.mean(overdue), m.with[0].Requests))
+		t.Add(m.name, fmt.Sprintf("%.3f", m.ratio()), both(meanLastToken), both(meanTTFT), both(p99TTFT), both(hitRate))
 	}
 	return t
 }
