@@ -109,7 +109,7 @@ class TenantClients:
             pause = 1 if call.failed else 0
 
     def send(self, tenant: str, texts: list[tuple[str, Text]], tokens: int) -> Call:
-        """Send one request to a random node, and read its stream."""
+        """Send one request to a random node, and read its stream. A failure is printed."""
         messages = [{"role": r, "content": spell(t, self.words)} for r, t in texts]
         seed = TENANTS.index(tenant) * TENANT_SEED + tokens
         body = {"model": MODEL, "messages": messages, "seed": seed, "stream": True}
@@ -117,14 +117,16 @@ class TenantClients:
         call = Call(tenant)
         self.calls.append(call)
         try:
-            whole = self.post(call, json.dumps(body))
-        except (OSError, HTTPException):
-            whole = False
-        call.failed = not whole and not self.stopped.is_set()
+            self.post(call, json.dumps(body))
+        except (OSError, HTTPException, ValueError) as error:
+            call.failed = not self.stopped.is_set()
+            if call.failed:
+                seconds = time.monotonic() - call.start
+                print(f"{tenant}, after {seconds:.1f} s: {error!r}", flush=True)
         return call
 
-    def post(self, call: Call, body: str) -> bool:
-        """Report whether the answer was whole. Raise OSError or HTTPException."""
+    def post(self, call: Call, body: str) -> None:
+        """Raise OSError, HTTPException or ValueError unless the answer is whole."""
         headers = {
             "Content-Type": "application/json",
             "Authorization": f"Bearer {key_of(call.tenant)}",
@@ -137,4 +139,5 @@ class TenantClients:
                 tail = tail[-20:] + piece
                 if call.first_token == math.inf and TOKEN.search(tail):
                     call.first_token = time.monotonic()
-        return b"[DONE]" in tail
+        if b"[DONE]" not in tail:
+            raise ValueError(f"got {stream.status}, which ends in {tail[-300:]!r}")
