@@ -53,6 +53,9 @@ type class struct {
 type moment struct {
 	now       time.Time
 	usualHold float64 // seconds
+	// horizon is for how many seconds a rank counts the slots that are held. Below the time of an answer, shares swing. Above
+	// it, debts are only paid back more slowly.
+	horizon float64
 	// A tenant is at most maxLead slot-seconds ahead of the clock. One that waits for full backends while others are
 	// served falls at most maxLag behind.
 	maxLead, maxLag float64
@@ -79,7 +82,7 @@ func (a *account) settle(at moment) {
 
 // rerank moves the tenant to its place in each pool where it waits.
 func (a *account) rerank(at moment) {
-	a.rank = a.tag + float64(a.holding.slots)*at.usualHold/a.weight
+	a.rank = a.tag + float64(a.holding.slots)*at.horizon/a.weight
 	for _, f := range a.flows {
 		f.refile()
 	}

@@ -26,7 +26,7 @@
 // # Sizes
 //
 // Under --max-active auto a slot is a small part of an engine, and each waiter takes its Units of them. All rules above
-// hold in that unit.
+// hold in that unit. For the order of tenants, a usual answer then lasts minSizedHorizon at least.
 //
 // # Eviction
 //

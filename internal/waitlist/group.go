@@ -8,6 +8,9 @@ const (
 	firstHold      = 1.0
 	minHold        = 0.001
 	minHoldSamples = 32
+	// minSizedHorizon is the least moment.horizon of waiters with Units, in seconds. Their tenants also give slots back when
+	// an estimate shrinks or an admission finds no room. That looks like the end of an answer, so usualHold can be far too short.
+	minSizedHorizon = 30.0
 )
 
 // group is the pools that share backends, their slots, and the tenants' accounts. It lasts while it has waiters or
@@ -19,6 +22,7 @@ type group struct {
 	holdings map[string]holding // by tenant; only those that hold slots
 	held     int                // by all tenants
 	turns    uint64             // admissions so far
+	isSized  bool               // its latest waiter has Units
 	old      oldTurns
 	inUse    map[reserveKey]*reserveUse // at most maxReserveUses
 
@@ -90,7 +94,12 @@ func (l *List) Regroup(pool, group string, now time.Time) {
 // advance brings a group's sums up to now.
 func (l *List) advance(g *group, now time.Time) moment {
 	slots := float64(g.held + 1)
-	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds(), maxLag: slots * g.usualHold}
+	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}
+	at.horizon = g.usualHold
+	if g.isSized {
+		at.horizon = max(at.horizon, minSizedHorizon)
+	}
+	at.maxLag = slots * at.horizon
 	if now.After(g.seen) {
 		seconds := now.Sub(g.seen).Seconds()
 		g.heldTime += float64(g.held) * seconds

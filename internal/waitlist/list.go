@@ -155,6 +155,7 @@ func (l *List) insert(e *Entry, group string, now time.Time) {
 		p = l.groupNamed(group).addPool(e.Pool)
 		l.pools[e.Pool] = p
 	}
+	p.group.isSized = e.Units > 0
 	p.insert(e, l.advance(p.group, now))
 	l.deadlines.push(e)
 	if !e.old {
