@@ -46,12 +46,13 @@ var busyProfile = func() engine.Profile {
 	return p
 }()
 
-func (d *diagnosed) addVersion(c backend.Config, v version) {
+// addVersion adds two engines. They count requests together, so that routing does not decide which ones fail.
+func (d *diagnosed) addVersion(name, group string, v version) {
 	p := busyProfile
 	p.DecodeStep += time.Duration(v.slower * float64(p.DecodeStep))
 	p.PerSeq += time.Duration(v.slower * float64(p.PerSeq))
 	var requests atomic.Uint64
-	d.addSimulated(c, engine.ServerConfig{Profile: p}, func(e http.Handler) http.HandlerFunc {
+	serve := func(e http.Handler) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != chatPath {
 				e.ServeHTTP(w, r)
@@ -72,7 +73,10 @@ func (d *diagnosed) addVersion(c backend.Config, v version) {
 			r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(text)), int64(len(text))
 			e.ServeHTTP(w, r)
 		}
-	})
+	}
+	for i := range 2 {
+		d.addSimulated(backend.Config{ID: fmt.Sprint(name, "-", i), Group: group}, engine.ServerConfig{Profile: p}, serve)
+	}
 }
 
 // askAtRandom sends questions at random times, with answers of 8 tokens and more, until the trial has given that many answers.
@@ -106,10 +110,8 @@ func TestTrialGivesATrueVerdict(t *testing.T) {
 	} {
 		for seed := range uint64(*trialRuns) {
 			inDiagnosedFleet(t, fmt.Sprint(name, " ", seed), func(d *diagnosed) {
-				for i := range 2 {
-					d.addVersion(backend.Config{ID: fmt.Sprint("old-", i)}, version{})
-					d.addVersion(backend.Config{ID: fmt.Sprint("new-", i), Group: "next"}, c.version)
-				}
+				d.addVersion("old", "", version{})
+				d.addVersion("new", "next", c.version)
 				d.askAtRandom(seed, *trialAnswers)
 				s := d.status()
 				rest, next := s.Groups[0].Trial, s.Groups[1].Trial
