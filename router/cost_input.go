@@ -48,9 +48,11 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 		Agent: q.req.Session.Agent, Starts: q.hint.starts, Continues: q.continuesSession(),
 		Home: q.hint.backend, Expired: q.hint.expired, LastBytes: q.hint.lastBytes,
 	}
+	if s := &in.Session; s.Continues && s.Expired == 0 && !q.states[s.Home].slotted {
+		s.HomeBytes = int64(q.eligible[s.Home].mirror.Load()) * int64(q.router.cfg.BlockSize)
+	}
 	q.readCandidates(c.Pressure)
 	q.readResidents(m)
-	q.readCacheSizes()
 	q.readSlotCaches(m)
 	q.readLoading(m)
 	in.Evicted = q.evictedPlaces(in.Evicted[:0])
@@ -124,17 +126,5 @@ func (q *selection) readResidents(m *model) {
 			others = q.residents[s]
 		}
 		in.Residents = append(in.Residents, others)
-	}
-}
-
-// readCacheSizes fills the input's CacheBytes, if its session needs them.
-func (q *selection) readCacheSizes() {
-	in := &q.input
-	in.CacheBytes = in.CacheBytes[:0]
-	if in.Lost() == 0 || q.slotted {
-		return
-	}
-	for _, b := range q.eligible {
-		in.CacheBytes = append(in.CacheBytes, float64(b.mirror.Load())*float64(q.router.cfg.BlockSize))
 	}
 }

@@ -62,24 +62,25 @@ func TestConversationDoesNotStayWhereRunningRequestsOverwriteIt(t *testing.T) {
 	}
 }
 
-func TestOnlyACacheWithRoomDrawsASessionThatResidentsOverwrite(t *testing.T) {
+func TestOnlyAnUnusedBackendDrawsASessionThatResidentsOverwrite(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Input)
 		draws  bool
 	}{
 		"an empty cache":            {func(*Input) {}, true},
-		"one of unknown size":       {func(in *Input) { in.CacheBytes[1] = 0 }, false},
-		"one full of sessions":      {func(in *Input) { in.Residents[1] = in.Residents[0] }, false},
-		"one full of questions":     {func(in *Input) { in.Candidates[1].ContextBytes = 60_000 }, false},
+		"a home of unknown size":    {func(in *Input) { in.Session.HomeBytes = 0 }, false},
+		"one with a short chat":     {func(in *Input) { in.Residents[1].Sessions = 0.5 }, false},
+		"one with a question":       {func(in *Input) { in.Candidates[1].Active = 1 }, false},
 		"only the end is missing":   {func(in *Input) { in.Candidates[0].Held = 58_000 }, false},
-		"the client cut the prompt": {func(in *Input) { in.Residents[0], in.Residents[1] = in.Residents[1], in.Residents[0] }, false},
+		"the client cut the prompt": {func(in *Input) { in.Residents[0].Bytes = 20_000 }, false},
+		"it fills its cache alone":  {func(in *Input) { in.Residents[0], in.Session.HomeBytes = session.Residents{}, 61_000 }, false},
 		"they share a document":     {func(in *Input) { in.Prefix.Shared = 40_000 }, false},
 	} {
 		in := Input{
 			Weights: Weights{NovelFactor: 4}, Model: estimate.Snapshot{ChatsGoOn: 0.9},
-			Request: Request{Bytes: 61_000, FollowUp: true}, Session: Session{Continues: true, LastBytes: 60_000},
-			Candidates: []Candidate{{Held: 40_000}, {}}, CacheBytes: []float64{100_000, 100_000},
-			Residents: []session.Residents{{Sessions: 1, Bytes: 60_000}, {}},
+			Request: Request{Bytes: 61_000, FollowUp: true}, Session: Session{Continues: true, LastBytes: 60_000, HomeBytes: 100_000},
+			Candidates: []Candidate{{Held: 40_000}, {}},
+			Residents:  []session.Residents{{Sessions: 1, Bytes: 60_000}, {}},
 		}
 		c.change(&in)
 		var p Prices

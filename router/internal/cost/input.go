@@ -27,28 +27,12 @@ type Input struct {
 
 	// Residents are the other sessions. They are needed if Session.Starts or Session.Continues.
 	Residents []session.Residents
-	// CacheBytes is how much a candidate's cache holds, 0 if that is unknown. It is needed if Lost is above 0.
-	CacheBytes []float64
 	// Evicted is how much of other sessions' places the request would evict.
 	Evicted []float64
 	// Loads is needed if a candidate may lack the model or the adapter.
 	Loads []Load
 	// SlotCaches is needed if a candidate keeps one prompt in each slot.
 	SlotCaches []SlotCache
-}
-
-// Lost returns how much of its last prompt a session has lost on its backend, or 0. The end of a prompt may
-// be missing without an eviction, so a loss of under a sixteenth counts as none.
-func (in *Input) Lost() int64 {
-	s := &in.Session
-	if !s.Continues || s.Expired > 0 {
-		return 0
-	}
-	last := min(s.LastBytes, in.Request.Bytes)
-	if lost := last - in.Candidates[s.Home].Held; lost > last/16 {
-		return lost
-	}
-	return 0
 }
 
 // Request is the request to be priced.
@@ -86,6 +70,8 @@ type Session struct {
 	Expired int64
 	// LastBytes is the length of the last turn's prompt, if that is known.
 	LastBytes int64
+	// HomeBytes is how much Home's shared cache holds. It is 0 if that is unknown, and unless the session Continues without Expired.
+	HomeBytes int64
 	// LostSlot says that another prompt has probably overwritten the conversation in a slot of the candidate SlotHome.
 	LostSlot bool
 	SlotHome int

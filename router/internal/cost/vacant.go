@@ -1,12 +1,19 @@
 package cost
 
-// priceVacant sends a conversation that others overwrite to a backend that has room for it. Copying
+const (
+	// vacantBelow is how many resident sessions count as none: one that has been idle for a dozen turns.
+	vacantBelow = 0.2
+	// The end of a prompt may be missing without an eviction, so a loss of one part in minLostPart counts as none.
+	minLostPart = 16
+)
+
+// priceVacant sends a conversation that others overwrite to a backend that has no others. Copying
 // its prefix once is cheaper than computing its history in every turn. If there is none, it stays.
 func priceVacant(p *Prices, costs []float64) {
 	switch {
 	case p.Session.LostSlot:
 		p.priceVacantSlots(costs)
-	case len(p.CacheBytes) > 0:
+	case p.Session.HomeBytes > 0:
 		p.priceVacantMemory(costs)
 	}
 }
@@ -23,29 +30,29 @@ func (p *Prices) priceVacantSlots(costs []float64) {
 	}
 }
 
-// priceVacantMemory charges the backends whose caches have no room for the session beside their residents. There it would lose
-// as much before each later turn as before this one.
+// priceVacantMemory charges the backends in use with what the session has lost, for each later turn. Mere room in a cache is not
+// enough: the recorded agents took 2 % longer, since the sessions there grow and come back from pauses.
 func (p *Prices) priceVacantMemory(costs []float64) {
-	home := p.Session.Home
-	if p.fillWithSession(home) <= FullUsage { // its client has changed the prompt, or the others have left
+	repeated := p.perNovel * p.laterTurns() * p.lostToResidents()
+	if repeated == 0 || p.fleet.leastActive > 0 {
 		return
 	}
-	repeated := p.perNovel * p.laterTurns() * float64(p.Lost())
 	for i := range costs {
-		if p.CacheBytes[i] == 0 || p.fillWithSession(i) > FullUsage {
+		if i == p.Session.Home || p.Candidates[i].Active > 0 || p.Residents[i].Sessions > vacantBelow {
 			costs[i] += repeated
 		}
 	}
 }
 
-// fillWithSession is the part of candidate i's cache that the session would take together with the residents, or with the
-// running requests if those take more. It is 0 for a cache of unknown size.
-func (p *Prices) fillWithSession(i int) float64 {
-	if p.CacheBytes[i] == 0 {
+// lostToResidents is how much of its last prompt the session has lost, if it does not fit its cache beside the residents. Otherwise
+// its client has changed the prompt, or the others have left.
+func (p *Prices) lostToResidents() float64 {
+	s := &p.Session
+	held, r := p.Candidates[s.Home].Held, &p.Residents[s.Home]
+	last := min(s.LastBytes, p.Request.Bytes)
+	others := r.Bytes - r.Sessions*float64(min(held, p.Prefix.Shared))
+	if last-held <= last/minLostPart || r.Sessions <= vacantBelow || float64(p.Request.Bytes)+others <= FullUsage*float64(s.HomeBytes) {
 		return 0
 	}
-	c, r := &p.Candidates[i], &p.Residents[i]
-	shared := float64(min(c.Held, p.Prefix.Shared))
-	others := max(r.Bytes-r.Sessions*shared, float64(c.ContextBytes)-float64(c.KnownContexts)*shared, 0)
-	return (float64(p.Request.Bytes) + others) / p.CacheBytes[i]
+	return float64(last - held)
 }
