@@ -31,7 +31,7 @@ func (p *Prices) priceVacantSlots(costs []float64) {
 }
 
 // priceVacantMemory charges the backends in use with what the session has lost, for each later turn. Mere room in a cache is not
-// enough: the recorded agents took 2 % longer, since the sessions there grow and come back from pauses.
+// enough: the recorded agents would take 2 % longer, since the sessions there grow and come back from pauses.
 func (p *Prices) priceVacantMemory(costs []float64) {
 	repeated := p.perNovel * p.laterTurns() * p.lostToResidents()
 	if repeated == 0 || p.fleet.leastActive > 0 {
