@@ -204,7 +204,7 @@ func (q *Queue) Booked(pool string) {
 		return
 	}
 	q.mu.Lock()
-	q.unbooked.markBooked(pool, q.groupOf(pool))
+	q.unbooked.markBooked(pool, q.groupOf(pool), remoteID{})
 	q.mu.Unlock()
 	q.wakeWaiters(pool)
 }

@@ -67,7 +67,7 @@ func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
 	if e.Slot != nil {
 		q.unbooked.addEntered(e.pool, group, 1)
 	} else {
-		q.unbooked.addWaiter(e.pool, group, now)
+		q.unbooked.addWaiter(e.pool, group, remoteID{e.node, e.id}, now)
 	}
 	if e.node != "" {
 		q.admitRemote(e, group, isUrgent, now)

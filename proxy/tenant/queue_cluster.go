@@ -42,7 +42,7 @@ type remoteQueue struct {
 	schedulers map[string]*scheduler
 	localByID  map[uint64]*entry
 	lastID     uint64
-	// admittedBy has, for each pool, the peers that have admitted a local waiter that is not booked yet, at most
+	// admittedBy has, for each pool, the peers that have admitted a local waiter that has no Slot and is not booked yet, at most
 	// maxWaitingLimit. The pool's scheduler may have changed since.
 	admittedBy map[string][]string
 
@@ -233,8 +233,13 @@ func (q *Queue) bookedElsewhere(pool string) bool {
 	if last == 0 {
 		delete(q.remote.admittedBy, pool)
 	}
-	q.remote.peers.Send(nodes[last], &queuemsg.Message{Op: queuemsg.Started, Pool: pool}) // if this fails, the booking expires
+	q.reportBooking(nodes[last], pool, 0)
 	return true
+}
+
+// reportBooking tells a scheduler that the waiter with an id is booked, or for 0 any of this node. q.mu is held.
+func (q *Queue) reportBooking(scheduler, pool string, id uint64) {
+	q.remote.peers.Send(scheduler, &queuemsg.Message{Op: queuemsg.Started, Pool: pool, ID: id}) // if this fails, the admission expires
 }
 
 // notifyScheduler tells another node that a request has ended, if that schedules waiters of the pool's group.

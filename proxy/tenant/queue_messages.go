@@ -22,7 +22,7 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	case queuemsg.Leave:
 		look = q.handleLeave(node, m)
 	case queuemsg.Started:
-		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool))
+		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool), remoteID{node, m.ID})
 		look = true
 	case queuemsg.Finished:
 		look = true
@@ -84,7 +84,7 @@ func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
 	at := remoteID{node, m.ID}
 	e := q.remote.remoteWaiters[at]
 	if e == nil {
-		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool))
+		q.unbooked.markBooked(m.Pool, q.groupOf(m.Pool), at)
 		return true
 	}
 	delete(q.remote.remoteWaiters, at)
@@ -102,8 +102,10 @@ func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 		if e.Lease != nil {
 			q.scheduled.AddHeld(group, e.Tenant, e.slots(), now)
 		}
-		q.remote.noteAdmission(m.Pool, node)
-		q.admitLocal(e, Slot{group: group, fromPeer: true, isUrgent: m.Urgent})
+		if e.Slot == nil {
+			q.remote.noteAdmission(m.Pool, node)
+		}
+		q.admitLocal(e, Slot{group: group, scheduler: node, waiterID: e.id, isUrgent: m.Urgent})
 	}
 	if e == nil || e.Lease != nil {
 		q.reportLeases(node, group, m.Tenant)

@@ -57,7 +57,7 @@ type Message struct {
 	Op Op
 	// Pool names the pool of backends.
 	Pool string
-	// ID is the waiter's number on its node, for Wait, Leave and Admit.
+	// ID is the waiter's number on its node, for Wait, Leave, Admit and Started. Started may have 0 for any of them.
 	ID uint64
 
 	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left

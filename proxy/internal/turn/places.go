@@ -135,11 +135,10 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Deadline = h.began.Add(h.limit)
 	described.Changed = changed
 	described.Requeue = func() bool { return h.mustEnd(lowered) }
+	described.Slot = new(tenant.Slot)
+	defer described.Slot.Release()
 	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
 	h.waited += waited
-	if err == nil && waited > 0 {
-		defer h.cfg.SessionQueue.Booked(name)
-	}
 	if waited > 0 || err != nil {
 		reason = h.reasonOf(err)
 	}
