@@ -228,7 +228,8 @@ func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)
 	}
-	w.out.Printf("%6.1f s: %s: %s, healed %.1f s after its end\n",
+	// This is progress, and stays out of the result's file.
+	fmt.Printf("%6.1f s: %s: %s, healed %.1f s after its end\n",
 		e.Began.Sub(runBegan).Seconds(), e.Fault, strings.TrimSpace(e.Target+" "+e.Detail), max(time.Since(e.Ended), 0).Seconds())
 	return nil
 }
