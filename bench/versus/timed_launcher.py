@@ -6,6 +6,7 @@ the launcher's process group. The launcher fails as soon as one of them ends.
 
 import copy
 import json
+import math
 import os
 import sys
 from importlib import import_module
@@ -16,6 +17,7 @@ from scripted_launcher import fork_engine_cores
 # Only install.sh's environment has these; the type checker runs without them.
 detokenizer = import_module("vllm.v1.engine.detokenizer")
 platform = import_module("vllm.platforms.cpu").CpuPlatform
+prometheus = import_module("prometheus_client")
 server = import_module("vllm.entrypoints.launchers.api_server.entry")
 
 DETOKENIZED_TOKENS = 8
@@ -44,11 +46,26 @@ def detokenize_only_prompt_ends() -> None:
     detokenizer.FastIncrementalDetokenizer.__init__ = initialize_from_end
 
 
+def shorten_metrics() -> None:
+    """Leave out the histograms' buckets and the series' ages, which no router reads.
+
+    llm-d asks each engine for its metrics 20 times a second. Writing whole pages for it would take
+    most of a core, and so slow its runs alone.
+    """
+
+    def keep_one_bucket(self: Any, _bounds: Any) -> None:
+        self._upper_bounds = [math.inf]
+
+    prometheus.Histogram._prepare_buckets = keep_one_bucket
+    prometheus.disable_created_metrics()
+
+
 def main() -> None:
     """Start the engines, and wait."""
     fork_engine_cores()
     schedule_ahead()
     detokenize_only_prompt_ends()
+    shorten_metrics()
     for arguments in sys.argv[1:]:
         if os.fork() == 0:
             sys.argv[1:] = json.loads(arguments)
