@@ -118,10 +118,11 @@ def main() -> int:
     args = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     args.out.open("a" if args.append else "w").close()
+    # Every other seed reverses the routers' order, so that a drift of the machine favours none.
     runs = [
         (name, router, seed)
         for seed, name in product(args.seeds, args.workloads)
-        for router in TIMED_WORKLOADS[name].routers
+        for router in TIMED_WORKLOADS[name].routers[:: -1 if seed % 2 else 1]
         if router in args.routers
     ]
     if runs:
