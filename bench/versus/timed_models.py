@@ -16,7 +16,8 @@ from workloads import LEAST_REQUEST, LOAD_SECONDS
 POLICIES = {"kvca": "cost", LEAST_REQUEST: "least-request"}
 POLICIES |= {name: name for name in ("smg", "llm-d", "llm-d-affinity")}
 MODEL_TOLERANCE = 0.15  # of a model's mean answer
-# Routers break ties by chance. On the agents, smg's model takes from 4.4 to 6.9 s by its seed.
+# Routers break ties by chance, so a real run is one draw, and is compared with the range of these seeds.
+# Three runs of the same agents took 5.9, 6.9 and 7.9 s behind the real smg.
 MODEL_SEEDS = range(1, 9)
 SPEED_TOLERANCE = 0.25  # of a fitted speed
 TRUE_SPEEDS = {"prompt": PREFILL_SPEED, "output": DECODE_SPEED}
@@ -83,10 +84,18 @@ def check_models(
         for seed in MODEL_SEEDS
     ]
     for run, *models in zip(runs, *by_seed, strict=True):
-        seconds = mean(model["last_token_s"]["mean"] for model in models)
-        off = seconds / run.answer_seconds - 1
-        text = f"the simulated {POLICIES[run.router]} takes {seconds:.2f} s, and the real one {run.answer_seconds:.2f}"
-        yield abs(off) <= MODEL_TOLERANCE, f"{text} ({off:+.0%})"
+        yield check_model(run, [model["last_token_s"]["mean"] for model in models])
+
+
+def check_model(run: TimedRun, seconds: list[float]) -> tuple[bool, str]:
+    """Compare a real run with the mean answers of its model, one for each seed."""
+    real, least, most = run.answer_seconds, min(seconds), max(seconds)
+    off = min(max(real, least), most) / real - 1
+    text = (
+        f"the simulated {POLICIES[run.router]} takes {least:.2f} to {most:.2f} s, and the real one {real:.2f}"
+        f" ({off:+.0%}; the seeds' mean {mean(seconds) / real - 1:+.0%})"
+    )
+    return abs(off) <= MODEL_TOLERANCE, text
 
 
 def check_speeds(speeds: Speeds) -> Promises:
