@@ -64,7 +64,7 @@ func (f *Fit) whyUnfitted(r *recording.Recording) string {
 	case !r.HasCachedTokens:
 		return "the file does not say how many tokens were cached"
 	case f.Config.Backends == 0:
-		return "--backends does not say how many engines served this traffic"
+		return "a fit needs --backends, the number of engines that served this traffic"
 	case !f.timed():
 		return "too few answers were streamed"
 	case f.Sources.Prefill != assumed:

@@ -173,7 +173,7 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 	if r.Sessions == nil {
 		w.excerpt = newExcerpt(r, p.Engines, f.Config.Profile)
 		w.once = workloadOf(w.lines, 1)
-		w.want = recorded(w.lines).timing()
+		w.want = recorded(w.lines).demand()
 		p.Seconds = span(w.lines).Seconds()
 		p.From, p.To = r.Period(w.lines)
 	}

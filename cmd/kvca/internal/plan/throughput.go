@@ -26,6 +26,14 @@ func (all answers) timing() timing {
 	}
 }
 
+// demand is the timing that keeps up with the requests. If their own fleet fell behind, it is quicker than that fleet's.
+func (all answers) demand() timing {
+	t := all.timing()
+	arrival := func(a sim.Answer) float64 { return a.Arrived.Seconds() }
+	t.finish = min(t.finish, all.quantile(1-edgeShare, arrival)-all.quantile(edgeShare, arrival))
+	return t
+}
+
 // onSimulatedEngines returns how long the recorded fleet takes in the simulation, where it really took t. So the
 // fit's own error does not count against the fleets that are compared with it.
 func (f *Fit) onSimulatedEngines(t timing) timing {
