@@ -183,7 +183,8 @@ func (s *simulateSettings) check() error {
 	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
 	want(s.cpuTier >= 0 && s.cpuTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d", s.cpuTier, sim.MaxCPUTier)
 	want(s.slots >= 0 && s.slots <= sim.MaxSlots, "slots", "%d: want 0 to %d", s.slots, sim.MaxSlots)
-	want(s.sharedTier == 0 || s.sharedTier >= 0.001 && s.cpuTier > 0 && s.slots == 0, "shared-tier", "%v: want 0.001 or more, with --cpu-tier and without --slots", s.sharedTier)
+	want(s.sharedTier == 0 || s.sharedTier >= 0.001, "shared-tier", "%v: want 0.001 GB/s or more", s.sharedTier)
+	want(s.sharedTier == 0 || s.cpuTier > 0 && s.slots == 0, "shared-tier", "the store is made of the engines' CPU tiers: want it with --cpu-tier and without --slots")
 	want(!s.precise || s.slots == 0 && s.cpuTier == 0, "precise", "only the GPU's shared cache has simulated events: want it without --slots and --cpu-tier")
 	return wrong.Err()
 }
