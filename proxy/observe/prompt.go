@@ -12,7 +12,7 @@ type Prompt struct {
 	Chain     []uint64
 	BlockSize int
 	Bytes     int64
-	// Marks are the ends of the last messages.
+	// Marks are the ends of the last messages, also those that fall on a block's end.
 	Marks    []chain.Mark
 	FollowUp bool
 	Session  router.Session

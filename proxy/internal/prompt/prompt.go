@@ -115,8 +115,11 @@ func (p *Prompt) RecordHashes() {
 	q, e, wanted := &p.Request, p.Call.Client.Endpoint, p.Call.Env.WantsPrompt
 	if wanted != nil && wanted() && e.Computes && e.CBR != cbr.Other {
 		p.Call.Record.Prompt = &observe.Prompt{
-			Chain: slices.Clone(q.Chain), BlockSize: p.Call.Env.Router.BlockSize(), Bytes: q.Bytes, Marks: slices.Clone(q.Marks),
+			Chain: slices.Clone(q.Chain), BlockSize: p.Call.Env.Router.BlockSize(), Bytes: q.Bytes,
 			FollowUp: q.Phase == cbr.FollowUp, Session: q.Session,
+		}
+		if p.Hasher != nil {
+			p.Call.Record.Prompt.Marks = slices.Clone(p.Hasher.Ends())
 		}
 	}
 }

@@ -78,7 +78,7 @@ func (h *bodyHasher) hash(body object, endpoint cbr.Endpoint, model string) (*ta
 		return nil, err
 	}
 	return &tap.Request{Prompt: observe.Prompt{
-		Chain: slices.Clone(h.hasher.Hashes()), Marks: slices.Clone(h.hasher.Marks()), BlockSize: bodyBlockBytes,
+		Chain: slices.Clone(h.hasher.Hashes()), Marks: slices.Clone(h.hasher.Ends()), BlockSize: bodyBlockBytes,
 		Bytes: parsed.Bytes, FollowUp: parsed.Phase == cbr.FollowUp,
 	}}, nil
 }
