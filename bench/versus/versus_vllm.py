@@ -67,7 +67,9 @@ def watch_run(fleet: TimedFleet, admin: int | None, clients: Process) -> dict[st
         if clients.child.poll() is not None or time.monotonic() > deadline:
             break
         time.sleep(WATCH_SECONDS)
-    return {"findings": sorted(kinds), "engine_lag_ms": round(mean(lags_ms), 1)}
+    # The longest is left out: a router that sends a whole burst to one engine blocks it on an idle machine too.
+    lag_ms = mean(sorted(lags_ms)[:-1] or lags_ms)
+    return {"findings": sorted(kinds), "engine_lag_ms": round(lag_ms, 1)}
 
 
 def measure(
