@@ -19,6 +19,9 @@ const (
 	// minStall is by what factor prefills must slow some answers, for that to show their speed. Engines whose
 	// prefills stall no answer would seem infinitely fast.
 	minStall = 1.15
+	// minPrefillTimeShare is the least part of their time that engines must compute prompts for that. Below it, large batches are
+	// what slows the answers.
+	minPrefillTimeShare = 0.1
 )
 
 // fasterStep is the time per output token of the answers that were slowed least. It is not that of the very fastest,
@@ -64,8 +67,14 @@ func (f *Fit) showsPrefillSpeed() bool {
 	if !f.fittedToStalls {
 		return !f.recorded.largePrefillsQueued(f.Config.Backends)
 	}
-	stalled := f.Recorded.TPOTP90 > minStall*f.recorded.fasterStep()
+	stalled := f.Recorded.TPOTP90 > minStall*f.recorded.fasterStep() && f.prefillTimeShare() > minPrefillTimeShare
 	return stalled && f.Match != "poor" && f.missesTPOT() == nil
+}
+
+// prefillTimeShare returns the part of the recorded time in which the fitted engines compute prompts.
+func (f *Fit) prefillTimeShare() float64 {
+	prefill := float64(f.Recorded.ComputedTokens) * f.Config.Profile.PerPromptToken.Seconds()
+	return prefill / float64(f.Config.Backends) / (f.recorded.quantile(1, end) - f.recorded.quantile(0, arrival))
 }
 
 func isKnown(source string) bool { return source != assumed && source != unknown }

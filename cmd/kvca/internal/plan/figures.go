@@ -89,6 +89,7 @@ func (s *simulator) run(cfg sim.Config, w workload) answers {
 func computed(a sim.Answer) float64 { return float64(a.PromptTokens - a.CachedTokens) }
 func ttft(a sim.Answer) float64     { return a.TTFT.Seconds() }
 func duration(a sim.Answer) float64 { return a.Duration.Seconds() }
+func arrival(a sim.Answer) float64  { return a.Arrived.Seconds() }
 func end(a sim.Answer) float64      { return (a.Arrived + a.Duration).Seconds() }
 
 // tpot is for answers that were decoded.

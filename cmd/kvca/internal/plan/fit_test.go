@@ -83,6 +83,17 @@ func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	}
 }
 
+// The file is a recording of make versus-vllm, whose engines compute 8,684 tokens a second. Only its batches slow the answers.
+func TestEnginesThatHardlyPrefillShowNoSpeedByStalls(t *testing.T) {
+	r, err := recording.Open("testdata/rollouts.jsonl.gz", recording.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if f := mustFit(t, r, Engines{}); f.Sources.Prefill != unknown {
+		t.Errorf("want an unknown prefill speed, got %v", f)
+	}
+}
+
 func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T) {
 	longtest.SkipIfShort(t)
 	truth := engine.Profile70B

@@ -29,7 +29,6 @@ func (all answers) timing() timing {
 // demand is the timing that keeps up with the requests. If their own fleet fell behind, it is quicker than that fleet's.
 func (all answers) demand() timing {
 	t := all.timing()
-	arrival := func(a sim.Answer) float64 { return a.Arrived.Seconds() }
 	t.finish = min(t.finish, all.quantile(1-edgeShare, arrival)-all.quantile(edgeShare, arrival))
 	return t
 }
