@@ -136,6 +136,37 @@ func recordUnderLoad(t *testing.T, out io.Writer) (string, error) {
 	return notes.String(), err
 }
 
+func TestANodeRecordsThePromptsEndAtAnyLength(t *testing.T) {
+	longtest.SkipIfShort(t)
+	const blockBytes = 256
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		io.WriteString(w, `{"data":[{"id":"sim"}]}`)
+	}))
+	t.Cleanup(engine.Close)
+	n := run(t, map[string][]string{"backend": {engine.URL}, "block-size": {fmt.Sprint(blockBytes)}})
+	var trace bytes.Buffer
+	r := &recorder{admin: adminClient{base: n.AdminURL()}, notes: io.Discard, began: time.Now(), missed: make(map[string]int)}
+	r.trace = recording.NewWriter(&trace, r.fleetOf)
+	err := r.poll(true)
+	for length := range 2 * blockBytes {
+		body := fmt.Sprintf(`{"model":"sim","messages":[{"role":"system","content":"Be brief."},{"role":"user","content":"%03d%s"}]}`, length, strings.Repeat("?", length))
+		answer, err := n.Client.Post(n.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		io.Copy(io.Discard, answer.Body)
+		answer.Body.Close()
+	}
+	for limit := bounded(t); err == nil && r.trace.Recorded < 2*blockBytes; time.Sleep(10 * time.Millisecond) {
+		err = errors.Join(limit.Err(), r.poll(true))
+	}
+	err = errors.Join(err, r.trace.Flush())
+	if followUps := strings.Count(trace.String(), `"after"`); err != nil || followUps > 0 {
+		t.Errorf("error %v, and %d new chats are recorded as follow-ups", err, followUps)
+	}
+}
+
 func TestRefusedRequestsAreRecorded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	var trace bytes.Buffer
