@@ -50,8 +50,10 @@ class Call:
     """One request. Its times are those of time.monotonic."""
 
     tenant: str
+    answer_tokens: int
     start: float = field(default_factory=time.monotonic)
     first_token: float = math.inf
+    last_token: float = math.inf  # of a whole answer
     failed: bool = False
 
 
@@ -114,7 +116,7 @@ class TenantClients:
         seed = TENANTS.index(tenant) * TENANT_SEED + tokens
         body = {"model": MODEL, "messages": messages, "seed": seed, "stream": True}
         body["stream_options"] = {"include_usage": True}
-        call = Call(tenant)
+        call = Call(tenant, tokens)
         self.calls.append(call)
         try:
             self.post(call, json.dumps(body))
@@ -141,3 +143,4 @@ class TenantClients:
                     call.first_token = time.monotonic()
         if b"[DONE]" not in tail:
             raise ValueError(f"got {stream.status}, which ends in {tail[-300:]!r}")
+        call.last_token = time.monotonic()

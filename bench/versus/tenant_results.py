@@ -34,6 +34,7 @@ class Setup:
 COLUMNS = {
     "median": "chats' first token, s: median",
     "p90": "p90",
+    "token_ms": "each further token, ms",
     "throughput": "batch, tokens/s",
     "gpu": "short prompts' share: GPU time",
     "memory": "used memory",

@@ -96,16 +96,25 @@ def share_figures(use: Use, held: Counter[str]) -> dict[str, float]:
 
 
 def chat_figures(calls: list[Call], begin: float, end: float) -> dict[str, float]:
-    """Return the times to the chats' first tokens."""
+    """Return the times to the chats' first tokens, and the median time per token if any chat has ended."""
+    chats = [call for call in calls if call.tenant == "chat"]
     waits = [
         min(call.first_token, end) - call.start
-        for call in calls
-        if call.tenant == "chat" and begin <= call.start < end - TAIL_SECONDS
+        for call in chats
+        if begin <= call.start < end - TAIL_SECONDS
     ]
-    return {
+    figures = {
         "median": round(median(waits), 2),
         "p90": round(quantiles(waits, n=10)[-1], 2),
     }
+    token_seconds = [
+        (call.last_token - call.first_token) / (call.answer_tokens - 1)
+        for call in chats
+        if begin <= call.last_token < end
+    ]
+    if token_seconds:
+        figures["token_ms"] = round(1000 * median(token_seconds))
+    return figures
 
 
 def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]:
