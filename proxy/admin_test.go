@@ -163,7 +163,7 @@ func TestHealthReadinessAndTheOtherPaths(t *testing.T) {
 		t.Errorf("/nope: %d", code)
 	}
 	draining := NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Draining: func() bool { return true }})
-	s := start(t, draining, g.proxy.env.Logger)
+	s := g.startListener(draining, g.proxy.env.Logger)
 	if resp := mustGet(t, s.URL+"/readyz"); resp.StatusCode != 503 {
 		t.Errorf("draining: %d", resp.StatusCode)
 	} else {

@@ -63,7 +63,7 @@ func (p *pair) Status() state.ClusterStatus {
 func inPair(g *rig) *pair {
 	p := new(pair)
 	p.ready.Store(true)
-	g.admin = start(g.T, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Cluster: p}), g.proxy.env.Logger)
+	g.admin = g.startListener(NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Cluster: p}), g.proxy.env.Logger)
 	return p
 }
 

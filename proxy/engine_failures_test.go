@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/answer"
 )
@@ -52,21 +53,22 @@ func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
 }
 
 func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
-	longtest.SkipIfShort(t)
-	for _, event := range []string{`data: {"error":{"message":"busy","code":400}}` + "\n\n", `error: {"code":500}` + "\n\n"} {
-		g := newRig(t, 1)
-		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-			answers(200, "text/event-stream", event)(w, r)
-			select {
-			case <-r.Context().Done():
-			case <-time.After(10 * answer.ErrorGrace):
-				t.Error("the gateway holds the request")
+	simtest.Test(t, func(t *testing.T) {
+		for _, event := range []string{`data: {"error":{"message":"busy","code":400}}` + "\n\n", `error: {"code":500}` + "\n\n"} {
+			g := newRig(t, 1, inMemory(t))
+			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+				answers(200, "text/event-stream", event)(w, r)
+				select {
+				case <-r.Context().Done():
+				case <-time.After(10 * answer.ErrorGrace):
+					t.Error("the gateway holds the request")
+				}
+			})
+			if got := g.expect(200, "/v1/chat/completions", chat("hi")); got != event || g.metric("kvca_engine_error_events_total") != 1 {
+				t.Errorf("got %q, want only %q, counted as an error", got, event)
 			}
-		})
-		if got := g.expect(200, "/v1/chat/completions", chat("hi")); got != event || g.metric("kvca_engine_error_events_total") != 1 {
-			t.Errorf("got %q, want only %q, counted as an error", got, event)
 		}
-	}
+	})
 }
 
 func TestAnswersWithoutUsageAreCounted(t *testing.T) {

@@ -44,7 +44,7 @@ func (g *rig) secondNode() *httptest.Server {
 	if err != nil {
 		g.Fatal(err)
 	}
-	return start(g.T, p, services.Logger)
+	return g.startListener(p, services.Logger)
 }
 
 func postTo(t testing.TB, url, body string) *http.Response {

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/intake"
@@ -53,6 +54,7 @@ type rig struct {
 	admin    *httptest.Server
 	engines  []*testEngine
 	log      *syncBuffer
+	host     *simtest.Host // nil on loopback
 }
 
 // testEngine is an engine whose answers a test decides.
@@ -92,6 +94,7 @@ type rigConfig struct {
 	Config
 	Services
 	lookup *kvlookup.Config // nil for no KV index
+	host   *simtest.Host    // nil for loopback
 }
 
 type rigOption func(*rigConfig, *router.Config, *backend.PoolConfig)
@@ -107,6 +110,7 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	for _, o := range options {
 		o(&cfg, &rc, &pc)
 	}
+	g.host = cfg.host
 	var err error
 	if g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Minute}); err != nil {
 		t.Fatal(err)
@@ -133,8 +137,8 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	if err := g.proxy.RegisterState(g.registry, g.blocks, g.ledger); err != nil {
 		t.Fatal(err)
 	}
-	g.client = start(t, g.proxy, log)
-	g.admin = start(t, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, KVIndex: index}), log)
+	g.client = g.startListener(g.proxy, log)
+	g.admin = g.startListener(NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, KVIndex: index}), log)
 	for i := range engines {
 		g.addEngine(fmt.Sprintf("e%d", i), "m")
 	}
@@ -155,12 +159,13 @@ func seeded(t *testing.T) func() uint64 {
 	}
 }
 
-func start(t *testing.T, h http.Handler, log *slog.Logger) *httptest.Server {
-	s := httptest.NewUnstartedServer(h)
-	s.Config = NewHTTPServer(h, log)
-	s.Listener = listen.NewListener(s.Listener, listen.Config{Name: "listen"})
-	s.Start()
-	t.Cleanup(s.Close)
+// startListener serves h as a node's listener does, until the test ends.
+func (g *rig) startListener(h http.Handler, log *slog.Logger) *httptest.Server {
+	s := g.startServer(h, func(s *httptest.Server) {
+		s.Config = NewHTTPServer(h, log)
+		s.Listener = listen.NewListener(s.Listener, listen.Config{Name: "listen"})
+	})
+	g.Cleanup(s.Close)
 	return s
 }
 
@@ -173,7 +178,7 @@ func (g *rig) addEngine(id, model string) *testEngine {
 func (g *rig) startEngine(c backend.Config, e *testEngine) *testEngine {
 	g.Helper()
 	e.answer(chatAnswer)
-	e.Server = httptest.NewServer(e)
+	e.Server = g.startServer(e)
 	g.Cleanup(func() {
 		e.CloseClientConnections()
 		e.Close()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
@@ -52,22 +53,23 @@ func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
 }
 
 func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
-	longtest.SkipIfShort(t)
-	for _, stream := range []bool{false, true} {
-		g := newSplitRig(t, engine.NIXLPush, "p0 d0", func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
-			pc.HealthInterval = time.Second
-		})
-		g.order("p0", "lose-transfer")
-		g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
-			g.kill("p0")
-			defer time.AfterFunc(20*time.Second, func() { g.kill("d0") }).Stop() // ends a test that fails
-			e.ServeHTTP(w, r)
-		}})
-		text := g.expect(200, chatPath, splitChat(1, stream))
-		if calls := g.settle(); kinds(calls) != "P D plain" || !wroteIt(calls, text) {
-			t.Errorf("engines got %s, the client %s", kinds(calls), text)
+	simtest.Test(t, func(t *testing.T) {
+		for _, stream := range []bool{false, true} {
+			g := newSplitRig(t, engine.NIXLPush, "p0 d0", inMemory(t), func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
+				pc.HealthInterval = time.Second
+			})
+			g.order("p0", "lose-transfer")
+			g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+				g.kill("p0")
+				defer time.AfterFunc(20*time.Second, func() { g.kill("d0") }).Stop() // ends a test that fails
+				e.ServeHTTP(w, r)
+			}})
+			text := g.expect(200, chatPath, splitChat(1, stream))
+			if calls := g.settle(); kinds(calls) != "P D plain" || !wroteIt(calls, text) {
+				t.Errorf("engines got %s, the client %s", kinds(calls), text)
+			}
 		}
-	}
+	})
 }
 
 func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {

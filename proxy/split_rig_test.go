@@ -82,7 +82,7 @@ func newSplitRig(t *testing.T, protocol engine.Protocol, ids string, options ...
 		}
 		e := engine.NewServer(engine.ServerConfig{Model: "m", Speedup: 200, Transfer: transfer})
 		e.Start(t.Context())
-		g.servers[id] = httptest.NewServer(g.record(id, e))
+		g.servers[id] = g.startServer(g.record(id, e))
 		g.stop[id] = sync.OnceFunc(e.Close)
 		t.Cleanup(func() { g.kill(id); g.servers[id].Close() })
 		c.URL = g.servers[id].URL

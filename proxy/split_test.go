@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/prompt"
@@ -125,23 +126,24 @@ func TestALegIsNotSentAgainOnAFreshConnection(t *testing.T) {
 }
 
 func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
-	longtest.SkipIfShort(t)
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0", withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
-	busy, done := make(chan struct{}), make(chan struct{})
-	g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
-		close(busy)
-		slowBy(2*time.Second)(w, r, e) // an answer may take longer than the lease
-	}})
-	go func() { defer close(done); g.expect(200, chatPath, splitChat(1, false)) }()
-	<-busy
-	if load := g.ledger.Load(g.facts("p0").Slot); load.Active != 0 || g.ledger.Held() != 1 {
-		t.Errorf("during the decode leg the prefill engine has the load %+v", load)
-	}
-	g.expect(200, chatPath, splitChat(2, false))
-	<-done
-	if sent := kinds(g.settle()); sent != "P D P plain" {
-		t.Errorf("engines got %s", sent)
-	}
+	simtest.Test(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0", inMemory(t), withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
+		busy, done := make(chan struct{}), make(chan struct{})
+		g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+			close(busy)
+			slowBy(2*time.Second)(w, r, e) // an answer may take longer than the lease
+		}})
+		go func() { defer close(done); g.expect(200, chatPath, splitChat(1, false)) }()
+		<-busy
+		if load := g.ledger.Load(g.facts("p0").Slot); load.Active != 0 || g.ledger.Held() != 1 {
+			t.Errorf("during the decode leg the prefill engine has the load %+v", load)
+		}
+		g.expect(200, chatPath, splitChat(2, false))
+		<-done
+		if sent := kinds(g.settle()); sent != "P D P plain" {
+			t.Errorf("engines got %s", sent)
+		}
+	})
 }
 
 func TestAnSGLangPairIsSentAgainAsAWhole(t *testing.T) {

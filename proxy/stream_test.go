@@ -79,7 +79,11 @@ func TestEachChunkIsFlushedAtOnce(t *testing.T) {
 
 func (g *rig) metrics() string {
 	g.Helper()
-	return read(g, mustGet(g, g.admin.URL+"/metrics"))
+	resp, err := g.admin.Client().Get(g.admin.URL + "/metrics")
+	if err != nil {
+		g.Fatal(err)
+	}
+	return read(g, resp)
 }
 
 // A stream's headers come before anything is computed: load and locations must

@@ -16,7 +16,7 @@ import (
 // gatewayLimit bounds every wait for a gateway; none comes near it.
 const gatewayLimit = 20 * time.Second
 
-// Gateway is a whole kvca node on real sockets.
+// Gateway is a whole kvca node.
 type Gateway interface {
 	Run(context.Context) error
 	ClientURL() string
@@ -38,9 +38,9 @@ func StartGateway(t *testing.T, n Gateway, client *http.Client) *RunningGateway 
 	r := &RunningGateway{gateway: n, Stop: stop, Ended: make(chan error, 1), Client: client}
 	go func() { r.Ended <- n.Run(ctx); close(r.Ended) }()
 	t.Cleanup(func() {
+		r.Client.CloseIdleConnections() // a server gives an open HTTP/2 connection a second to close
 		stop()
 		Receive(t, r.Ended)
-		r.Client.CloseIdleConnections()
 	})
 	r.WaitForStatus(t, "/readyz", http.StatusOK)
 	return r
@@ -49,7 +49,7 @@ func StartGateway(t *testing.T, n Gateway, client *http.Client) *RunningGateway 
 // WaitForStatus waits for a status of the admin API.
 func (r *RunningGateway) WaitForStatus(t *testing.T, path string, status int) {
 	t.Helper()
-	for end := time.Now().Add(gatewayLimit); time.Now().Before(end); {
+	for end := time.Now().Add(gatewayLimit); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		answer, err := r.Client.Get(r.gateway.AdminURL() + path)
 		if err != nil {
 			t.Fatal(err)

@@ -123,34 +123,32 @@ func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader
 }
 
 func TestDrainDelayKeepsServing(t *testing.T) {
-	longtest.SkipIfShort(t)
-	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"1s"}})
-	r.Stop()
-	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
-	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK {
-		t.Errorf("%s: %s", answer.Status, text)
-	}
-	if err := r.WaitForEnd(t); err != nil {
-		t.Error(err)
-	}
+	inVirtualTime(t, map[string][]string{"drain-delay": {"1s"}}, func(t *testing.T, r *virtualNode) {
+		r.Stop()
+		r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
+		if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK {
+			t.Errorf("%s: %s", answer.Status, text)
+		}
+		if err := r.WaitForEnd(t); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestDrainDelayEndsKeptConnections(t *testing.T) {
-	longtest.SkipIfShort(t)
-	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"2s"}})
-	r.Client = &http.Client{Transport: new(http.Transport)}
-	defer r.Client.CloseIdleConnections()
-	if answer, _ := r.Chat(t, aChat); answer.Close {
-		t.Error("the connection is closed before the drain")
-	}
-	r.Stop()
-	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
-	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK || !answer.Close {
-		t.Errorf("%s, closed %t: %s; want an answer that closes its connection", answer.Status, answer.Close, text)
-	}
-	if err := r.WaitForEnd(t); err != nil {
-		t.Error(err)
-	}
+	inVirtualTime(t, map[string][]string{"drain-delay": {"2s"}}, func(t *testing.T, r *virtualNode) {
+		if answer, _ := r.Chat(t, aChat); answer.Close {
+			t.Error("the connection is closed before the drain")
+		}
+		r.Stop()
+		r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
+		if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK || !answer.Close {
+			t.Errorf("%s, closed %t: %s; want an answer that closes its connection", answer.Status, answer.Close, text)
+		}
+		if err := r.WaitForEnd(t); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestDrainAnswersAnAcceptedConnection(t *testing.T) {
