@@ -32,7 +32,7 @@ func testRig(t *testing.T) *rig {
 	t.Helper()
 	s := newSettings(t.Name(), "")
 	s.kvca = filepath.Join(t.TempDir(), "kvca")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", s.kvca, "kvca/cmd/kvca").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-ldflags", "-s -w", "-o", s.kvca, "kvca/cmd/kvca").CombinedOutput(); err != nil {
 		t.Fatalf("build kvca: %v\n%s", err, out)
 	}
 	r, err := newRig(t.Context(), s, load.FakeConfig{})

@@ -54,6 +54,7 @@ const agentToken = "a-token-of-more-than-16-bytes"
 
 func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	agents := simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0,sim-1\n")
 	engines := runMember(t, "engines", nil, map[string][]string{"simulate-events": {"true"}, "gossip": {config.Off}, "link": nil})
 	var nodes []*running

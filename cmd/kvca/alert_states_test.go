@@ -349,8 +349,12 @@ func stubEngine(t *testing.T, chat http.HandlerFunc) *httptest.Server {
 
 // answerAfter answers that almost nothing of a prompt of 1,000 tokens was cached.
 func answerAfter(delay time.Duration) http.HandlerFunc {
-	return func(w http.ResponseWriter, _ *http.Request) {
-		time.Sleep(delay)
+	return func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case <-time.After(delay):
+		case <-r.Context().Done():
+			return
+		}
 		io.WriteString(w, `{"choices":[],"usage":{"prompt_tokens":1000,"completion_tokens":1,"prompt_tokens_details":{"cached_tokens":16}}}`)
 	}
 }

@@ -149,6 +149,7 @@ func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 
 func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	nodes := runCluster(t, 2, nil)
 	for _, step := range []struct{ path, health string }{{"drain", "draining"}, {"undrain", "healthy"}} {
 		answer, err := nodes[0].Client.Post(nodes[0].AdminURL()+"/backends/sim-1/"+step.path, "", nil)
@@ -164,6 +165,7 @@ func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
 
 func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	giver := runCluster(t, 1, nil)[0]
 	learner := runMember(t, "gw-1", []*running{giver}, map[string][]string{"backend": nil})
 	learner.eventually(t, "told of the backends", func() bool {
@@ -190,6 +192,7 @@ func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
 
 func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	nodes := runCluster(t, 2, nil)
 	body := fmt.Sprintf(`{"id":"p","url":%q,"role":"prefill"}`, nodes[0].SimulatedBackends()[0].URL)
 	if _, err := (adminClient{base: nodes[0].AdminURL()}).call(t.Context(), http.MethodPost, "/backends", strings.NewReader(body)); err != nil {
@@ -208,6 +211,7 @@ func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
 
 func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	nodes := runCluster(t, 3, map[string][]string{
 		"cluster-secret-file": {simtest.WriteFile(t, "secret", strings.Repeat("s", 32)+"\n")},
 	})

@@ -84,6 +84,7 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 
 func TestAClearedCacheIsForgotten(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	nodes := clusterWithKVEvents(t, 1, true)
 	r, body := nodes[0], conversation(4000, false)
 	r.Chat(t, body)
