@@ -32,7 +32,9 @@ build: ## Build bin/kvca, one static binary.
 GOTEST ?= $(GO) test
 
 # make vet has all of go test's own checks, which would analyze each dependency once more.
+# The compiler, the linker and the tests collect less garbage with a higher GOGC.
 .PHONY: test
+test: export GOGC ?= 400
 test: ## Run all Go tests of the product; needs only Go.
 	$(GOTEST) -vet=off -timeout 20m ./...
 
