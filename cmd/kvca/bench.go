@@ -18,9 +18,6 @@ import (
 	"kvca/cmd/kvca/internal/recording"
 )
 
-// Bounds of --duration.
-const minBenchDuration, maxBenchDuration = 5 * time.Second, 24 * time.Hour
-
 // maxBenchTokens bounds --prompt-tokens and --answer-tokens.
 const maxBenchTokens = 1 << 20
 
@@ -90,7 +87,7 @@ func checkBenchFlags(c *cli.Context) error {
 	want(slices.Contains(benchmark.Workloads(), workload), "workload", "%q: want one of %s", workload, strings.Join(benchmark.Workloads(), ", "))
 	want(!c.IsSet("workload") || !c.IsSet("trace"), "trace", "takes the place of --workload: keep one")
 	want(!c.IsSet("sessions") || sessions >= 1 && sessions <= benchmark.MaxSessions, "sessions", "%d: want 1 to %d", sessions, benchmark.MaxSessions)
-	want(duration >= minBenchDuration && duration <= maxBenchDuration, "duration", "%v: want %v to 24h", duration, minBenchDuration)
+	want(duration >= benchmark.MinDuration && duration <= benchmark.MaxDuration, "duration", "%v: want %v to 24h", duration, benchmark.MinDuration)
 	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
 	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")

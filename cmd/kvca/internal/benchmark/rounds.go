@@ -10,6 +10,9 @@ import (
 	"kvca/proxy/timing"
 )
 
+// MinDuration and MaxDuration bound Benchmark.Duration.
+const MinDuration, MaxDuration = 5 * time.Second, 24 * time.Hour
+
 const (
 	// roundCount is a compromise: more rounds narrow the interval, and longer ones let conversations grow.
 	roundCount = 5
@@ -29,12 +32,18 @@ type schedule struct {
 }
 
 func (b *Benchmark) newSchedule(deadline time.Time) schedule {
+	total := time.Until(deadline)
+	each := total / (2 * roundCount)
+	return schedule{deadline, b.sendingTime(total), min(each/25, 5*time.Second)}
+}
+
+// sendingTime returns for how long a side begins requests in a round, if all rounds together have the time total.
+func (b *Benchmark) sendingTime(total time.Duration) time.Duration {
 	share := sendingShare
 	if b.Trace != nil {
 		share = traceSendingShare
 	}
-	each := time.Until(deadline) / (2 * roundCount)
-	return schedule{deadline, time.Duration(share * float64(each)).Truncate(100 * time.Millisecond), min(each/25, 5*time.Second)}
+	return time.Duration(share * float64(total) / (2 * roundCount)).Truncate(100 * time.Millisecond)
 }
 
 // grace returns how long each side's last requests may take in a round that begins now. Most rounds need little of

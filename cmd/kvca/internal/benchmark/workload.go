@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sort"
 	"time"
 
 	"kvca/bench/load"
@@ -66,10 +67,8 @@ func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, err
 		return traceWorkload(b.Trace, b.Sessions, f, sending)
 	}
 	full := shapes[b.Workload]
-	s := full.fit(f, sending)
+	s := b.fittedShape(f, sending)
 	shrunk := b.PromptTokens == 0 && 2*s.contextTokens < full.contextTokens || b.AnswerTokens == 0 && 2*s.answerTokens < full.answerTokens
-	s.contextTokens = cmp.Or(b.PromptTokens, s.contextTokens)
-	s.answerTokens = cmp.Or(b.AnswerTokens, s.answerTokens)
 	if most := f.longestRequest() * 2 / 3; s.contextTokens+s.answerTokens > most {
 		return nil, fmt.Errorf("--prompt-tokens and --answer-tokens are %d together: want at most %d, since lengths vary and the engines' context has %d",
 			s.contextTokens+s.answerTokens, most, f.contextTokens)
@@ -87,9 +86,35 @@ func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, err
 		w.lanes, s.noun, s.contextTokens, s.answerTokens, s.pause.Round(time.Millisecond))
 	if shrunk {
 		w.warnings = append(w.warnings, fmt.Sprintf("The load was shrunk to fit the engines and --duration. In full, prompts have %d tokens and answers %d. "+
-			"Shorter answers raise the gain from caches, and shorter prompts lower it.", full.contextTokens, full.answerTokens))
+			"Shorter answers raise the gain from caches, and shorter prompts lower it. %s", full.contextTokens, full.answerTokens, b.durationAdvice(f, s)))
 	}
 	return w, nil
+}
+
+// fittedShape returns the workload's shape on a fleet. Lengths that the user gave stay as they are.
+func (b *Benchmark) fittedShape(f fleet, sending time.Duration) shape {
+	s := shapes[b.Workload].fit(f, sending)
+	s.contextTokens = cmp.Or(b.PromptTokens, s.contextTokens)
+	s.answerTokens = cmp.Or(b.AnswerTokens, s.answerTokens)
+	return s
+}
+
+// durationAdvice says in a sentence which --duration gives the longest prompts and answers that the fleet allows.
+func (b *Benchmark) durationAdvice(f fleet, current shape) string {
+	const mostMinutes = int(MaxDuration / time.Minute)
+	shapeAt := func(minutes int) shape {
+		rounds := time.Duration(minutes-1) * time.Minute // one is for the checks
+		return b.fittedShape(f, b.sendingTime(rounds))
+	}
+	longest := shapeAt(mostMinutes)
+	isLongest := func(s shape) bool {
+		return s.contextTokens >= longest.contextTokens && s.answerTokens >= longest.answerTokens
+	}
+	if isLongest(current) {
+		return "The engines' context or caches allow no more."
+	}
+	minutes := sort.Search(mostMinutes, func(minutes int) bool { return isLongest(shapeAt(minutes)) })
+	return fmt.Sprintf("With --duration %dm, prompts get %d tokens and answers %d.", minutes, longest.contextTokens, longest.answerTokens)
 }
 
 // fit shortens what the fleet could not hold, or get through in time.
