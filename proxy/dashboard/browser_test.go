@@ -94,7 +94,8 @@ func open(t *testing.T, url string, v view) *tab {
 	if shared.absent != "" {
 		t.Skip(shared.absent)
 	}
-	ctx, cancel := chromedp.NewContext(shared.ctx)
+	// A new window costs more CPU than most tests. In the shared window, only the newest tab is visible.
+	ctx, cancel := chromedp.NewContext(shared.ctx, chromedp.WithNewWindow(false))
 	t.Cleanup(cancel)
 	b := &tab{T: t, ctx: ctx}
 	b.do() // opens the tab
