@@ -47,6 +47,22 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 	b.clean()
 }
 
+func TestOpeningTheFoldAsksForDecisionsAtOnce(t *testing.T) {
+	longtest.SkipIfShort(t)
+	b := openFake(t, newFake(t, 1, 4), desk)
+	b.await(isLive)
+	var asked string
+	b.js(`new Promise((resolve) => {
+		const fold = document.getElementById('internals'), realFetch = fetch, urls = [];
+		window.fetch = (url, options) => { urls.push(url); return realFetch(url, options); };
+		fold.addEventListener('toggle', () => resolve(urls.join(' ')));
+		fold.open = true;
+	})`, &asked)
+	if !strings.Contains(asked, "/decisions?") {
+		t.Errorf("the page asked for %q", asked)
+	}
+}
+
 func TestOnlyStreamsHaveAFirstToken(t *testing.T) {
 	var b bucket
 	b.add(&observe.Record{Status: 200, Streamed: true, FirstByte: 100 * time.Millisecond})

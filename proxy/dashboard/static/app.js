@@ -121,6 +121,9 @@ $('forget').addEventListener('click', () => {
   poller.now();
 });
 $('retry').addEventListener('click', () => poller.now());
+$('internals').addEventListener('toggle', () => {
+  if ($('internals').open && !document.hidden) poller.now(); // a closed fold has asked for no decisions
+});
 
 // Not every browser opens a fold for a link into it.
 function openFoldOf(hash) {
