@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 
 	core "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
@@ -178,8 +179,10 @@ func localReply(err error) *http.Response {
 
 // sendPieces ends a body with an empty piece, as Envoy does for HTTP/1.
 func sendPieces(stream pickerStream, body io.Reader, piece func(string, bool) *extproc.ProcessingRequest) {
-	for buf := make([]byte, 256<<10); ; {
-		n, err := body.Read(buf)
+	buf := pieceBuffers.Get().(*pieceBuffer)
+	defer pieceBuffers.Put(buf)
+	for {
+		n, err := body.Read(buf[:])
 		switch {
 		case n > 0 && stream.Send(piece(string(buf[:n]), false)) != nil:
 		case err == io.EOF:
@@ -241,3 +244,8 @@ func RequestPiece(text string, last bool) *extproc.ProcessingRequest {
 func ResponsePiece(text string, last bool) *extproc.ProcessingRequest {
 	return &extproc.ProcessingRequest{Request: &extproc.ProcessingRequest_ResponseBody{ResponseBody: &extproc.HttpBody{Body: []byte(text), EndOfStream: last}}}
 }
+
+// pieceBuffer holds the largest piece of a body.
+type pieceBuffer [256 << 10]byte
+
+var pieceBuffers = sync.Pool{New: func() any { return new(pieceBuffer) }}
