@@ -57,6 +57,7 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 
 func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	quotes := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { w.WriteHeader(400); io.Copy(w, r.Body) }
 	for name, c := range map[string]struct {
 		prefill, decode []fault
@@ -195,6 +196,7 @@ func randomFaults(r *rand.Rand) (list []fault, failures int) {
 
 func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	for name, protocol := range protocols {
 		for round := range 10 {
 			t.Run(fmt.Sprint(name, round), func(t *testing.T) {

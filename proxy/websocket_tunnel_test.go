@@ -336,6 +336,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 
 func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	over := make(chan struct{})
 	defer close(over)
@@ -393,6 +394,7 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 // of it, and no longer than a client may keep an answer waiting.
 func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	const most = 256 << 20 // far more than the buffers of all connections on the way
 	for _, c := range []struct {
 		name                 string
@@ -511,6 +513,7 @@ func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
 
 func TestAWebSocketEndsWithItsKey(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
 	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
 	g.engines[0].answer(socketEngine(echo))

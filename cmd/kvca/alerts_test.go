@@ -58,6 +58,7 @@ func TestEveryAlertHasAStateOrAReason(t *testing.T) {
 // The race detector would only make that slow, hence the build constraint.
 func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
 		t.Skip("promtool is not installed (Debian's package prometheus has it)")
@@ -84,7 +85,9 @@ func (s *alertState) check(t *testing.T, promtool string) {
 	}
 	promtoolTurn.Lock()
 	defer promtoolTurn.Unlock()
-	if out, err := exec.CommandContext(t.Context(), promtool, "test", "rules", s.writeRuleTest(t, series)).CombinedOutput(); err != nil {
+	evaluate := exec.CommandContext(t.Context(), promtool, "test", "rules", s.writeRuleTest(t, series))
+	evaluate.Env = append(os.Environ(), "GOMAXPROCS=1") // more threads only cost it CPU
+	if out, err := evaluate.CombinedOutput(); err != nil {
 		t.Errorf("promtool: %v\n%s\nseries: %v", err, out, series)
 	}
 }

@@ -68,6 +68,7 @@ func runScript(t *testing.T, script string) string {
 
 func TestTutorialPrintsWhatItShows(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	for _, tool := range []string{"bash", "curl"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("the tutorial needs %s", tool)

@@ -73,6 +73,7 @@ var simulated = map[string][]string{"simulate": {"2"}, "simulate-speed": {"100"}
 // The stream is so slow that it lasts until the drain has begun.
 func TestDrainLetsAStreamEnd(t *testing.T) {
 	longtest.SkipIfShort(t)
+	t.Parallel()
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"2"}})
 	answer, stream := openStream(t, r, 600)
 	defer answer.Body.Close()
