@@ -132,8 +132,13 @@ func TestWarningsOfAnUnfairComparison(t *testing.T) {
 		inWorld(t, func(t *testing.T, w *world) {
 			w.Sessions = 2
 			arrange(w)
-			if r := w.run(t); !warns(r, warning) {
+			r := w.run(t)
+			if !warns(r, warning) {
 				t.Errorf("want %q: %q", warning, r.Warnings)
+			}
+			differ := warning != "foreign traffic"
+			if (r.Change == nil) != differ || strings.Contains(r.Text(), "different engines") != differ {
+				t.Errorf("%s: want a comparison only on the same engines: %s", warning, r.Text())
 			}
 			foreign.Wait()
 		})

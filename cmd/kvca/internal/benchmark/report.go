@@ -17,6 +17,8 @@ type Report struct {
 	Warnings    []string  `json:"warnings"`
 	// Outage says which engine or side went out of service. That ends a run without a verdict.
 	Outage string `json:"outage,omitempty"`
+	// EnginesDiffer says that the other side did not use exactly the listed engines. There is no verdict then.
+	EnginesDiffer bool `json:"engines_differ,omitempty"`
 	// Sides begins with KVCA.
 	Sides [2]Side `json:"sides"`
 	// HitsFrom is counters or answers, or empty if neither has the hits.
@@ -81,8 +83,12 @@ func (r *Report) judge(rounds []round) {
 			r.Sides[i].HitRate = ratio(float64(seen.cached), float64(seen.prompt))
 		}
 	}
-	if r.Outage == "" {
-		r.Change = changeOf(r.RoundRatios)
+	switch change := changeOf(r.RoundRatios); {
+	case r.Outage != "" || change == nil: // a run that was cut short may leave any engine unused
+	case engineUseOf(sumOf(rounds, 1), countsOf(rounds, 1)).differsFromList():
+		r.EnginesDiffer = true
+	default:
+		r.Change = change
 	}
 	r.Verdict = verdictOf(r.Change, r.Sides[0], r.Sides[1])
 }

@@ -34,6 +34,9 @@ func (r *Report) verdictText() string {
 	if r.Outage != "" {
 		return "An outage ended the run, so the figures compare nothing. See the first warning, and run again."
 	}
+	if r.EnginesDiffer {
+		return "The sides had different engines, so the figures compare nothing. See the warnings, and run again."
+	}
 	if c == nil {
 		return "A verdict needs two whole rounds."
 	}

@@ -74,14 +74,12 @@ func (b *Benchmark) warnOfCounts(list *warningList, side string, s *sums, c engi
 	}
 	list.add(excess > countTolerance, "In the rounds of %s the engines had foreign traffic, and counted %.0f %% more tokens than this side's requests had. "+
 		"Take them out of production for the run.", side, 100*excess)
-	missing := 1 - c.total.Generated/float64(s.output)
-	list.add(missing > countTolerance, "%s reaches other engines: the listed ones did not write %.0f %% of its answers' tokens. "+
-		"List all of its engines with --backend.", side, 100*missing)
+	use := engineUseOf(s, c)
+	list.add(use.reachesOthers(), "%s reaches other engines: the listed ones did not write %.0f %% of its answers' tokens. "+
+		"List all of its engines with --backend.", side, 100*use.unlistedShare)
 	var unused []string
-	for i, e := range b.Engines {
-		if c.byEngine[i].Generated == 0 {
-			unused = append(unused, e.Name)
-		}
+	for _, i := range use.unused {
+		unused = append(unused, b.Engines[i].Name)
 	}
 	list.add(len(unused) > 0, "%s sent nothing to %s. A balancer may lack those engines, or choose by the client's address.", side, strings.Join(unused, ", "))
 }
