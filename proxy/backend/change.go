@@ -18,7 +18,7 @@ func (p *Pool) Change(c Config) error {
 	if err := p.applyChange(c); err != nil {
 		return fmt.Errorf("change backend %s: %w", c.ID, err)
 	}
-	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone, "group", c.Group, "role", c.Role)
+	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "slots", c.Slots, "zone", c.Zone, "group", c.Group, "role", c.Role)
 	p.config.OnChange()
 	return nil
 }

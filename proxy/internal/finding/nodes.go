@@ -39,7 +39,7 @@ func differingNodes(f *Fleet) (found []Finding) {
 func refusedFiles(f *Fleet) (found []Finding) {
 	nodesByFlags := make(map[string][]string)
 	if len(f.RefusedFiles) > 0 {
-		nodesByFlags[listSome(f.RefusedFiles)] = []string{"This node"}
+		nodesByFlags[listSome(f.RefusedFiles)] = []string{f.Node + " (this node)"}
 	}
 	for _, peer := range slices.Sorted(maps.Keys(f.RefusedByPeers)) {
 		flags := listSome(f.RefusedByPeers[peer])

@@ -25,3 +25,11 @@ func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 		t.Errorf("got %+v", found)
 	}
 }
+
+func TestRefusedFileTellsThisNodeFromItsPeers(t *testing.T) {
+	files := []string{"--keys-file"}
+	found := refusedFiles(&Fleet{Node: "a", RefusedFiles: files, RefusedByPeers: map[string][]string{"b": files}})
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have refused") {
+		t.Errorf("got %+v", found)
+	}
+}
