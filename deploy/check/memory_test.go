@@ -36,7 +36,7 @@ func TestLargeBodiesStayBelowTheChartsMemoryLimit(t *testing.T) {
 	}
 	container := All[*apps.StatefulSet](set)[0].Spec.Template.Spec.Containers[0]
 	limit := container.Resources.Limits.Memory().Value()
-	var environment []string
+	environment := []string{} // with nil, the node would inherit the test's GOGC
 	for _, e := range container.Env {
 		if e.Name == "GOMEMLIMIT" {
 			environment = append(environment, e.Name+"="+e.Value)
