@@ -118,8 +118,14 @@ func TestFailedAndUnfinishedRequestsCountAgainstTheirSide(t *testing.T) {
 func TestWarningsOfAnUnfairComparison(t *testing.T) {
 	var foreign sync.WaitGroup
 	for warning, arrange := range map[string]func(*world){
-		"other reaches other engines": func(w *world) { w.setSide(1, new(fakeEngine).serve) },
-		"other sent nothing to e1":    func(w *world) { w.setSide(1, w.fakes[0].serve) },
+		"other reaches other engines": func(w *world) {
+			engines := []*fakeEngine{&w.fakes[0], &w.fakes[1], new(fakeEngine)}
+			var requests atomic.Int64
+			w.setSide(1, func(ctx context.Context, c chat) (*http.Response, error) {
+				return engines[requests.Add(1)%3].serve(ctx, c)
+			})
+		},
+		"other sent nothing to e1": func(w *world) { w.setSide(1, w.fakes[0].serve) },
 		"foreign traffic": func(w *world) {
 			foreign.Go(func() {
 				time.Sleep(time.Minute)
