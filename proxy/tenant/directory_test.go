@@ -72,7 +72,7 @@ func TestReloadLogsTheDifferenceInNames(t *testing.T) {
 			t.Errorf("%s in %s", secret, got)
 		}
 	}
-	if err := d.Reload(); err != nil || !strings.Contains(log.take(), "nothing changed") {
+	if err := d.Reload(); err != nil || !strings.Contains(log.take(), "stay the same") {
 		t.Errorf("second reload: %v, %s", err, log.take())
 	}
 }

@@ -102,6 +102,9 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 			if strings.Contains(text, "level=ERROR") != faulty || !strings.Contains(strings.ReplaceAll(text, `\"`, `"`), c.fault) {
 				t.Errorf("want the fault %q in:\n%s", c.fault, text)
 			}
+			if faulty && strings.Contains(text, "nothing changed") {
+				t.Errorf("the log calls an edited file unchanged:\n%s", text)
+			}
 			for result, want := range map[string]bool{"ok": !faulty, "error": faulty, "failed": faulty} {
 				if got := testutil.ToFloat64(d.metrics.reloads.WithLabelValues(result)); (got == 1) != want {
 					t.Errorf("%s is counted %v times", result, got)

@@ -89,7 +89,7 @@ func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 func (d *Directory) logDifference(before, after *snapshot) {
 	diff := diffSnapshots(before, after)
 	if len(diff.added)+len(diff.removed)+len(diff.changed) == 0 {
-		d.log.Info("keys file read again, nothing changed", slog.String("file", d.path))
+		d.log.Info("keys file read again, the tenants and keys in force stay the same", slog.String("file", d.path))
 		return
 	}
 	d.log.Info("keys file changed", slog.String("file", d.path), slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
