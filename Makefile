@@ -31,12 +31,23 @@ build: ## Build bin/kvca, one static binary.
 # CI replaces this by a command that also fails when a test skips.
 GOTEST ?= $(GO) test
 
-# make vet has all of go test's own checks, which would analyze each dependency once more.
+# Go runs one compiler or test binary for each core, and a test that waits leaves its core idle.
+# A small machine therefore runs four.
+TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
+
 # The compiler, the linker and the tests collect less garbage with a higher GOGC.
+test race sdk-check deploy-check combinations: export GOGC ?= 400
+
+# The compiler needs half the time with these flags. They are for code that runs little or never.
+UNOPTIMIZED := -N -l -dwarf=false
+# Only the checks import these modules.
+LARGE_MODULES := github.com/anthropics github.com/openai helm.sh k8s.io sigs.k8s.io
+vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
+
+# make vet has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
-test: export GOGC ?= 400
 test: ## Run all Go tests of the product; needs only Go.
-	$(GOTEST) -vet=off -timeout 20m ./...
+	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m ./...
 
 .PHONY: check
 check: format vet staticcheck lint deploy-check sdk-check race ## Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
@@ -44,10 +55,14 @@ check: format vet staticcheck lint deploy-check sdk-check race ## Run the linter
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
 UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
+# The same holds for these long tests, whose packages have concurrent tests too.
+UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 
+# By default each of about 90 test binaries sleeps for a second before it exits.
 .PHONY: race
+race: export GORACE ?= atexit_sleep_ms=100
 race:
-	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
+	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^Test($(UNRACED_TESTS))' $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 	CGO_ENABLED=1 $(GOTEST) -vet=off -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
 SDK_TESTS := cmd/kvca/internal/clients
@@ -62,7 +77,7 @@ PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
 .PHONY: platforms
 platforms: ## Compile kvca for each released platform.
 	for p in $(PLATFORMS); do \
-	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -o /dev/null ./cmd/kvca || exit 1; done
+	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
 lint: ## Lint the Python, shell and JavaScript files; needs Python and npm.
