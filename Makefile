@@ -75,8 +75,8 @@ sdk-check: ## Test a node with the Go SDKs of OpenAI and Anthropic.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
 
 .PHONY: platforms
-platforms: ## Compile kvca for each released platform.
-	for p in $(PLATFORMS); do \
+platforms: ## Compile kvca for the released platforms that make build does not cover.
+	for p in $(filter-out $(shell $(GO) env GOOS)/$(shell $(GO) env GOARCH),$(PLATFORMS)); do \
 	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
@@ -94,8 +94,7 @@ format: tools
 
 .PHONY: vet
 vet:
-	$(GO) vet ./...
-	cd $(SDK_TESTS) && $(GO) vet .
+	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
 
 .PHONY: staticcheck
 staticcheck: tools
@@ -230,7 +229,7 @@ FROM ?= 0
 
 .PHONY: combinations
 combinations: ## Test whole gateways with random features, traffic and faults, for TIME=2m.
-	$(GO) test -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 FUZZTIME ?= 60s
 
@@ -303,8 +302,8 @@ grafana-check: ## Run every query of the Grafana dashboard on a real Prometheus,
 deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
-	cd deploy/release && $(GO) vet . && $(GOTEST) .
-	cd deploy/check && $(GO) vet ./... && $(GOTEST) -count=1 . # it reads files that the cache does not look at
+	cd deploy/release && $(GOTEST) -vet=off .
+	cd deploy/check && $(GOTEST) -vet=off -count=1 . # it reads files that the cache does not look at
 
 .PHONY: deploy-update
 deploy-update: ## Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
