@@ -55,7 +55,7 @@ check: format vet staticcheck lint deploy-check sdk-check race ## Run the linter
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
 UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
-# The same holds for these long tests, whose packages have concurrent tests too.
+# These long tests of other packages have a single goroutine too. make test runs them.
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
