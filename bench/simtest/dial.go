@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-const backlog = 128 // connections that wait to be accepted
+const backlog = 4096 // connections that wait to be accepted, as on Linux
 
 // listener accepts streams at a host's port.
 type listener struct {
