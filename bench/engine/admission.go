@@ -1,6 +1,9 @@
 package engine
 
-import "net/http"
+import (
+	"net/http"
+	"slices"
+)
 
 // scheduled wraps an endpoint whose requests go to a rank.
 func scheduled(h func(*call) error) func(*call) error {
@@ -25,9 +28,13 @@ func (c *call) run(jobs []*job, step func() error) error {
 	if err := c.pass(&c.s.asleep, &c.s.updating, &c.s.paused); err != nil {
 		return err
 	}
+	c.labelJobs(jobs)
 	unlessPaused := func() error {
 		if err := c.pass(&c.s.updating, &c.s.paused); err != nil {
 			return err
+		}
+		if c.s.cfg.LlamaCpp && slices.ContainsFunc(jobs, func(j *job) bool { return j.bad }) {
+			return errContextExceeded
 		}
 		return step()
 	}

@@ -58,9 +58,12 @@ func (s *Server) routes() *http.ServeMux {
 	}
 	mux.HandleFunc("POST /tokenize", s.inference(&s.textFaults, (*call).tokenize))
 	mux.HandleFunc("POST /detokenize", s.inference(&s.textFaults, (*call).detokenize))
-	if s.playsSGLang() {
+	switch {
+	case s.playsSGLang():
 		s.addSGLangRoutes(mux)
-	} else {
+	case s.cfg.LlamaCpp:
+		s.addLlamaCppRoutes(mux)
+	default:
 		s.addVLLMRoutes(mux)
 	}
 	s.addPlainRoutes(mux)

@@ -83,7 +83,7 @@ func (c *call) chatWish(q *chatRequest) (wish, error) {
 	if err != nil {
 		return w, err
 	}
-	w.prompt = conv.render(true)
+	w.prompt = conv.render(true).appendPicture(c.headerTokens(PictureTokensHeader))
 	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
 		return w, err
 	}

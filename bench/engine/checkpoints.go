@@ -10,6 +10,9 @@ type Checkpoints struct {
 	Groups int
 	// Blocks is how many blocks each of them needs to go on: 1 for a linear state, or the length of the window.
 	Blocks int
+	// ReleasePassed lets a request keep only its state or its last window once its prompt is computed, as in vLLM. Otherwise it holds
+	// all its checkpoints until it ends.
+	ReleasePassed bool
 }
 
 // UseCheckpoints gives the model such layers. It implies KeepCopies, since blocks that lack a checkpoint are computed again.
@@ -110,4 +113,22 @@ func (e *Engine) releaseStates(s *seq) {
 		e.pool.release([]int32{b.block})
 	}
 	s.states = s.states[:0]
+}
+
+func (c Checkpoints) isLinear() bool { return c.Blocks == 1 }
+
+// releasePassedStates gives up the blocks of the further groups that s does not need to decode.
+func (e *Engine) releasePassedStates(s *seq) {
+	if !e.checkpoints.ReleasePassed {
+		return
+	}
+	windowStart := (s.PromptTokens-1)/e.p.BlockTokens - e.checkpoints.Blocks
+	n := 0
+	for n < len(s.states) && s.states[n].at != int(none) && (e.checkpoints.isLinear() || s.states[n].at < windowStart) {
+		e.pool.release([]int32{s.states[n].block})
+		e.stuck = false
+		n++
+	}
+	s.states = slices.Delete(s.states, 0, n)
+	s.namedStates = max(s.namedStates-n, 0)
 }

@@ -22,6 +22,7 @@ type ticket struct {
 	produced, cached   int
 	started, done, bad bool
 	aborted            bool
+	tokensPerWrite     int // at least 1
 }
 
 // notify wakes the request's handler.
@@ -142,7 +143,9 @@ func (d *driver) deliver(ev Event) {
 	if t.done = t.bad || ev.Kind == Done; t.done {
 		delete(d.tickets, ev.ID)
 	}
-	t.notify()
+	if ev.Kind != Token || t.produced%t.tokensPerWrite < ev.Tokens {
+		t.notify()
+	}
 }
 
 // submit enters requests, all at once, and returns their tickets.
@@ -154,7 +157,7 @@ func (d *driver) submit(jobs []*job, note chan<- struct{}) []*ticket {
 	for i, j := range jobs {
 		d.lastID++
 		j.req.ID = d.lastID
-		list[i] = &ticket{note: note}
+		list[i] = &ticket{note: note, tokensPerWrite: max(j.tokensPerWrite, 1)}
 		d.tickets[j.req.ID] = list[i]
 		if d.core == coreServing {
 			d.engine.Submit(now, j.req)

@@ -29,7 +29,9 @@ type Engine struct {
 	loadRate  float64      // from that tier, in bytes a second; 0 takes no time
 	slots     *slotCache   // nil: requests share their blocks
 
-	checkpoints Checkpoints
+	checkpoints   Checkpoints
+	sharesContext bool
+	accounts      map[string]*Account // by owner
 }
 
 // New returns an idle engine with an empty cache.
@@ -37,6 +39,7 @@ func New(p Profile) *Engine {
 	p = p.withDefaults()
 	return &Engine{
 		p: p, pool: newPool(p.KVTokens / p.BlockTokens), live: make(map[uint64]*seq), maxRun: 1 << 20,
+		accounts: make(map[string]*Account),
 	}
 }
 
@@ -47,7 +50,7 @@ func (e *Engine) ReportTokens(on bool) { e.tokens = on }
 // Submit hands over a request that arrives at now. It joins the first step that begins after the front end is done with it.
 func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
-	s := &seq{Request: r, target: r.PromptTokens}
+	s := &seq{Request: r, target: r.PromptTokens, account: e.accountOf(r.Owner)}
 	s.ready = max(now, e.clock) + e.p.Overhead + e.loadTime(&r)
 	if e.p.blocksFor(r.PromptTokens+r.OutputTokens)+e.checkpoints.mostStateBlocks() > e.pool.size {
 		e.refused = append(e.refused, s)
@@ -151,8 +154,12 @@ func (e *Engine) KVUsage() float64 { return float64(e.shown.held) / float64(e.po
 
 // gauges are what the engine counts at the end of each step.
 type gauges struct {
-	queued int // requests
-	held   int // blocks
+	running, queued int // requests
+	held            int // blocks
+}
+
+func (e *Engine) updateGauges() {
+	e.shown = gauges{running: len(e.running), queued: len(e.waiting), held: e.pool.held}
 }
 
 // Blocks is the size of the cache in blocks.

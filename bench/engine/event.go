@@ -12,7 +12,7 @@ const (
 	Token
 	// Done is the end of a request; the tokens not yet reported are in Tokens.
 	Done
-	// Rejected is the end of a request that can never fit in the cache.
+	// Rejected is the end of a request that can never fit in the cache, or that ran when a shared context overflowed.
 	Rejected
 )
 
@@ -37,4 +37,17 @@ type Stats struct {
 	Steps         uint64
 	ComputedBusy  time.Duration // the time in which a step was running
 	PrefillTokens uint64        // prompt tokens computed, those of preempted requests again
+	Started       Totals        // of the requests that have a first token, without their output
+	Ended         Totals        // of the finished requests
+}
+
+// Totals adds up the tokens of some requests. Cached is a part of Prompt.
+type Totals struct {
+	Prompt, Cached, Output uint64
+}
+
+func (t *Totals) add(s *seq) {
+	t.Prompt += uint64(s.PromptTokens)
+	t.Cached += uint64(s.cached)
+	t.Output += uint64(s.generated)
 }

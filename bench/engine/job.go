@@ -19,6 +19,8 @@ type job struct {
 	req    Request
 	digest uint64 // of the prompt, the model and the cache salt
 
+	tokensPerWrite int // see TokensPerWriteHeader
+
 	// Of a leg of a split request.
 	transferParams json.RawMessage // the answer's kv_transfer_params
 	prefillCached  *int            // the prefill engine's cached tokens, which the usage names in place of this engine's
@@ -33,14 +35,15 @@ type job struct {
 
 // wish is what an endpoint decides about an answer.
 type wish struct {
-	model, salt string
-	prompt      tokens
-	prefix      string // for completions: the text whose last token the answer completes
-	maxTokens   int    // 0: the model decides
-	tool        *tool
-	arguments   string // of its call, "" for invented ones
-	nocache     bool   // embeddings and the like neither hit nor fill the cache
-	anew        bool   // what asks for the prompt's own probabilities only fills it
+	model, salt  string
+	prompt       tokens
+	prefix       string // for completions: the text whose last token the answer completes
+	maxTokens    int    // 0: the model decides
+	answerTokens int    // see AnswerTokensHeader; 0 for none
+	tool         *tool
+	arguments    string // of its call, "" for invented ones
+	nocache      bool   // embeddings and the like neither hit nor fill the cache
+	anew         bool   // what asks for the prompt's own probabilities only fills it
 }
 
 // newJob decides the whole answer before the first step: it depends on the prompt only, and the cache must know which blocks it
@@ -56,6 +59,10 @@ func (s *Server) newJob(index int, w wish) *job {
 	}
 	if w.maxTokens > 0 {
 		j.length, j.finish = w.maxTokens, "length"
+	}
+	if w.answerTokens > 0 && (w.maxTokens == 0 || w.answerTokens < w.maxTokens) {
+		j.length = w.answerTokens
+		j.finish = "stop"
 	}
 	j.length = min(j.length, s.cfg.MaxModelLen-len(w.prompt))
 	if part := len(w.prefix) % tokenBytes; part > 0 {

@@ -73,11 +73,14 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	}
 	_, _ = fmt.Fprintf(w, "# HELP process_start_time_seconds Start time of the process since unix epoch in seconds.\n"+
 		"# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds %d\n", s.born.Unix())
-	p := s.cfg.Profile
+	caching := "True"
+	if s.cfg.NoKVCache {
+		caching = "False"
+	}
 	_, _ = fmt.Fprintf(w, "# HELP vllm:cache_config_info Information of the LLMEngine CacheConfig\n# TYPE vllm:cache_config_info gauge\n")
 	for i := range s.ranks {
-		_, _ = fmt.Fprintf(w, "vllm:cache_config_info{block_size=\"%d\",cache_dtype=\"auto\",enable_prefix_caching=\"True\",engine=\"%d\","+
-			"kv_cache_size_tokens=\"%d\",num_gpu_blocks=\"%d\"} 1\n", p.BlockTokens, s.cfg.Events.Rank+i, p.KVTokens, p.KVTokens/p.BlockTokens)
+		_, _ = fmt.Fprintf(w, "vllm:cache_config_info{block_size=\"%d\",cache_dtype=\"auto\",enable_prefix_caching=%q,engine=\"%d\",%s} 1\n",
+			s.cfg.Profile.BlockTokens, caching, s.cfg.Events.Rank+i, s.cfg.cacheLabels())
 	}
 }
 
@@ -90,16 +93,20 @@ func (s *Server) families(r *rank) []family {
 	if s.asleep.isShut() {
 		awake = 0
 	}
+	if s.cfg.NoKVCache {
+		st.KVUsage = 0
+	}
+	stats, shown := r.exported()
 	return []family{
 		{"vllm:engine_sleep_state", "gauge", "1 for the state that the engine is in.", []sample{
 			{`,sleep_state="awake"`, awake}, {`,sleep_state="weights_offloaded"`, 1 - awake},
 		}},
-		one("vllm:num_requests_running", "gauge", "Number of requests in model execution batches.", float64(st.Running)),
+		one("vllm:num_requests_running", "gauge", "Number of requests in model execution batches.", float64(shown.running)),
 		one("vllm:num_requests_waiting", "gauge", "Number of requests waiting to be processed.", float64(st.Queued)),
 		one("vllm:kv_cache_usage_perc", "gauge", "KV-cache usage. 1 means 100 percent usage.", st.KVUsage),
 		one("vllm:prefix_cache_queries_total", "counter", "Prefix cache queries, in tokens.", float64(st.PromptTokens)),
 		one("vllm:prefix_cache_hits_total", "counter", "Prefix cache hits, in tokens.", float64(st.CachedTokens)),
-		one("vllm:prompt_tokens_total", "counter", "Number of prefill tokens processed.", float64(st.PromptTokens)),
+		one("vllm:prompt_tokens_total", "counter", "Number of prefill tokens processed.", float64(stats.Started.Prompt)),
 		one("vllm:generation_tokens_total", "counter", "Number of generation tokens processed.", float64(st.OutputTokens)),
 		one("vllm:num_preemptions_total", "counter", "Cumulative number of preemptions.", float64(st.Preemptions)),
 		{"vllm:request_success_total", "counter", "Count of successfully processed requests.", []sample{

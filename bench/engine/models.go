@@ -70,6 +70,9 @@ func (s *Server) modelCards() []modelCard {
 	if s.playsSGLang() {
 		owner = "sglang"
 	}
+	if s.cfg.LlamaCpp {
+		owner = "llamacpp"
+	}
 	for _, name := range s.models.names() {
 		created := s.born.Unix()
 		cards = append(cards, modelCard{

@@ -23,6 +23,11 @@ func newRanks(cfg ServerConfig) []*rank {
 		if cfg.OffloadBlocks > 0 {
 			d.engine.Offload(cfg.OffloadBlocks)
 		}
+		d.engine.UseCheckpoints(cfg.Checkpoints)
+		if cfg.LlamaCpp {
+			d.engine.UseSlots(cfg.Profile.MaxSeqs, d.engine.Blocks())
+			d.engine.ShareContext()
+		}
 		ranks[i] = &rank{driver: d, announcer: newAnnouncer(cfg, i, d.engine)}
 	}
 	return ranks
@@ -49,6 +54,15 @@ func (s *Server) chooseRank(named string) (*rank, error) {
 func (r *rank) state() (st State) {
 	r.addState(&st)
 	return st
+}
+
+// exported returns what the rank's metrics are made of.
+func (r *rank) exported() (stats Stats, shown gauges) {
+	r.driver.inspect(func(e *Engine) {
+		stats = e.stats
+		shown = e.shown
+	})
+	return stats, shown
 }
 
 func (r *rank) addState(st *State) {

@@ -89,6 +89,7 @@ func (e *Engine) progress(now time.Duration, emit func(Event)) {
 	}
 	e.account(k - e.run.done)
 	e.run.done = k
+	e.updateGauges()
 	e.journal.flush(e.run.end(k))
 	for _, s := range e.running {
 		e.report(s, e.run.end(k), emit)
@@ -99,7 +100,6 @@ func (e *Engine) progress(now time.Duration, emit func(Event)) {
 func (e *Engine) finish(end time.Duration, emit func(Event)) {
 	e.account(e.run.steps - e.run.done)
 	e.journal.flush(end)
-	e.stats.Steps += uint64(e.run.steps)
 	e.stats.ComputedBusy += end - e.run.start
 	stay := e.running[:0]
 	for _, s := range e.running {
@@ -112,12 +112,13 @@ func (e *Engine) finish(end time.Duration, emit func(Event)) {
 		delete(e.live, s.ID)
 		if !s.cancelled {
 			e.stats.Finished++
+			e.stats.Ended.add(s)
 		}
 	}
 	clear(e.running[len(stay):])
 	e.running = stay
 	e.run = run{}
-	e.shown = gauges{queued: len(e.waiting), held: e.pool.held}
+	e.updateGauges()
 }
 
 // report emits what has happened to s since it was last reported.
@@ -142,6 +143,7 @@ func (e *Engine) report(s *seq, at time.Duration, emit func(Event)) {
 
 // account books k steps: prompt chunks (then k is 1) and decoded tokens with the blocks they need and fill.
 func (e *Engine) account(k int) {
+	e.stats.Steps += uint64(k)
 	for i, s := range e.running {
 		switch {
 		case s.chunk == 0:
@@ -154,6 +156,7 @@ func (e *Engine) account(k int) {
 			e.stats.PrefillTokens += uint64(s.chunk)
 			if s.decoding() {
 				e.sampled(s, 1)
+				e.releasePassedStates(s)
 			}
 		}
 	}
@@ -161,7 +164,11 @@ func (e *Engine) account(k int) {
 }
 
 func (e *Engine) sampled(s *seq, k int) {
+	if s.generated == 0 {
+		e.countFirstToken(s)
+	}
 	s.generated += k
+	s.account.OutputTokens += k
 	e.stats.OutputTokens += uint64(k)
 }
 

@@ -34,7 +34,9 @@ func (e *Engine) prefill(b *batch, s *seq) {
 	s.chunk = min(s.target-s.computed, b.budget, cmp.Or(e.p.MaxChunkTokens, b.budget))
 	b.budget -= s.chunk
 	b.chunks++
-	b.prompts += e.p.promptCost(s.chunk, s.computed)
+	cost := e.p.promptCost(s.chunk, s.computed)
+	b.prompts += cost
+	s.account.PrefillTime += cost
 	unit := e.p.BlockTokens
 	for i := s.computed / unit; i < (s.computed+s.chunk)/unit; i++ {
 		e.name(s, i)
@@ -80,6 +82,10 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 			e.prefill(b, s)
 		default:
 			for !e.grow(s) {
+				if e.sharesContext {
+					e.overflow(b)
+					return false
+				}
 				preempted = true
 				e.preemptLast()
 				if len(e.running) <= i {
@@ -133,11 +139,17 @@ func (e *Engine) admit(b *batch) {
 	n := 0
 	for n < len(e.waiting) && b.budget > 0 && len(e.running) < e.p.MaxSeqs && !e.stuck {
 		s := e.waiting[n]
-		if !e.reserve(s) {
+		fits := e.reserve(s)
+		if !fits && !e.sharesContext {
 			e.stuck = true
 			break
 		}
 		n++
+		if !fits {
+			e.overflow(b)
+			e.failOverflowed(s)
+			continue
+		}
 		e.running = append(e.running, s)
 		e.prefill(b, s)
 	}

@@ -18,6 +18,8 @@ type Request struct {
 	Anew bool
 	// Fetched is how many leading prompt tokens have arrived from another engine, and need not be computed.
 	Fetched int
+	// Owner names the Account in which it counts. The engine keeps each owner for good.
+	Owner string
 	// Ref is the caller's: the engine hands it back with what the request changes in the cache (see Watch).
 	Ref any
 }
@@ -25,6 +27,7 @@ type Request struct {
 // seq is a request inside the engine.
 type seq struct {
 	Request
+	account   *Account
 	ready     time.Duration // when the front end hands it to the scheduler
 	held      []int32       // its blocks, in order of the prompt
 	target    int           // tokens to compute before the next one can be sampled

@@ -44,6 +44,16 @@ type ServerConfig struct {
 	Transfer Transfer
 	// SGLang makes it play that engine in place of vLLM. A fabric of SGLangRooms implies it.
 	SGLang *SGLang
+	// LlamaCpp makes it play that engine, with Profile.MaxSeqs slots that share one context. Answers keep vLLM's members.
+	// It does not go with SGLang, Ranks, OffloadBlocks, Checkpoints or Events.
+	LlamaCpp bool
+	// Checkpoints gives the model linear attention or sliding windows. Of the metrics, only vLLM's tell of them.
+	Checkpoints Checkpoints
+	// NoKVCache gives it vLLM's metrics for a model such as BERT: one block, which is never in use. Profile.KVTokens should hold
+	// a few steps' tokens.
+	NoKVCache bool
+	// Owners are the names that OwnerHeader may give.
+	Owners []string
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {

@@ -14,6 +14,8 @@ import (
 type SGLang struct {
 	// APIKey is --api-key, and AdminKey is --admin-api-key. "": none.
 	APIKey, AdminKey string
+	// TellsSlots puts Profile.MaxSeqs into /server_info, as the real engine does.
+	TellsSlots bool
 }
 
 const (
@@ -76,6 +78,9 @@ func (c *call) serverInfo() (any, error) {
 		"version": sglangVersion, "dp_size": cfg.Ranks, "page_size": cfg.Profile.BlockTokens, "kv_events": nil,
 		"disaggregation_bootstrap_port": cmp.Or(portOf(cfg.Transfer.Bootstrap), defaultBootstrapPort),
 	}
+	if cfg.SGLang.TellsSlots {
+		info["internal_states"] = []map[string]int{{"effective_max_running_requests_per_dp": cfg.Profile.MaxSeqs}}
+	}
 	if endpoint, replay := c.s.EventSockets(); endpoint != "" {
 		events := map[string]any{
 			"publisher": "zmq", "endpoint_host": "*", "endpoint_port_base": portOf(endpoint), "topic": "",
@@ -109,7 +114,7 @@ func (c *call) loads() (any, error) {
 	return map[string]any{"version": sglangVersion, "process_start_time": c.s.born.Unix(), "loads": loads}, nil
 }
 
-// sglangMetrics writes gauges for each rank, and counters for the whole server.
+// sglangMetrics writes gauges for each rank, and counters for the whole server. The counters move when a request ends.
 func (s *Server) sglangMetrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	gauge := func(name string, value func(State) any) {
@@ -126,10 +131,16 @@ func (s *Server) sglangMetrics(w http.ResponseWriter, _ *http.Request) {
 	gauge("token_usage", func(st State) any { return st.KVUsage })
 	gauge("max_total_num_tokens", func(State) any { return s.cfg.Profile.KVTokens })
 	gauge("page_size", func(State) any { return s.cfg.Profile.BlockTokens })
-	total := s.state()
-	counter("prompt_tokens_total", total.PromptTokens)
-	counter("cached_tokens_total", total.CachedTokens)
-	counter("generation_tokens_total", total.OutputTokens)
+	var ended Totals
+	for _, r := range s.ranks {
+		stats, _ := r.exported()
+		ended.Prompt += stats.Ended.Prompt
+		ended.Cached += stats.Ended.Cached
+		ended.Output += stats.Ended.Output
+	}
+	counter("prompt_tokens_total", ended.Prompt)
+	counter("cached_tokens_total", ended.Cached)
+	counter("generation_tokens_total", ended.Output)
 }
 
 // shareCachedTokens gives each choice the hits of the last one. SGLang caches a prompt before it runs several choices, so even a
