@@ -54,7 +54,7 @@ check: format vet staticcheck lint deploy-check sdk-check race ## Run the linter
 
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
-UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
+UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest)
 # These long tests of other packages have a single goroutine too. make test runs them.
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 
@@ -224,12 +224,18 @@ properties: ## Run each property test on CASES random cases, where make test run
 	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
 
 TIME ?= 2m
-# The first seed of make combinations; 0 for a random one.
+# The first seed of make combinations and make admission; 0 for a random one.
 FROM ?= 0
 
 .PHONY: combinations
 combinations: ## Test whole gateways with random features, traffic and faults, for TIME=2m.
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
+
+SEEDS ?= 100
+
+.PHONY: admission
+admission: ## Judge --max-active auto on SEEDS=100 random fleets and workloads.
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 FUZZTIME ?= 60s
 

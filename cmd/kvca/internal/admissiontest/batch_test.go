@@ -1,0 +1,118 @@
+package admissiontest
+
+import (
+	"fmt"
+	"math"
+)
+
+// The kinds of batches.
+const (
+	classify  = "classify"
+	extract   = "extract"
+	reason    = "reason"
+	documents = "documents"
+	pictures  = "pictures"
+	choices   = "choices"
+	embed     = "embed"
+)
+
+// The ways of setting max_tokens.
+const (
+	noLimit    = "no-limit"
+	exactLimit = "exact-limit" // each answer reaches its own
+	looseLimit = "loose-limit" // three times the mean answer
+)
+
+// shape is a mean request. Its lengths are in tokens.
+type shape struct {
+	prompt, picture, answer int
+	choices                 int
+	// One of so many documents, each of the length document, precedes the prompt.
+	documents, document int
+}
+
+// batch is a tenant whose clients each send one request after another. They are enough to fill the fleet by themselves.
+type batch struct {
+	shape
+	tenant, kind, limit string
+	weight              int
+	streams             bool
+	clients             int
+	rampSeconds         int // within which all clients start
+}
+
+func drawBatchKind(d dice, engineKind string) string {
+	if engineKind == embedder {
+		return embed
+	}
+	return oneOf(d, classify, extract, reason, documents, pictures, choices)
+}
+
+func drawBatch(d dice, f fleet, tenant, kind string) batch {
+	b := batch{shape: drawShape(d, f, kind), tenant: tenant, kind: kind, weight: 1, limit: noLimit, rampSeconds: oneOf(d, 1, 1, 5)}
+	if kind != embed {
+		b.streams = oneOf(d, true, false)
+		b.limit = oneOf(d, noLimit, exactLimit, looseLimit)
+	}
+	full := estimateFull(f, b.shape)
+	backlog := min(float64(d.between(3, 10))/full.requestSeconds, 100)
+	b.clients = int(math.Ceil(f.allRanks() * (1.5*full.sequences/float64(b.choices) + backlog)))
+	return b
+}
+
+// drawShape keeps a mean prompt within a second of prefill, since no gateway can get a chat past a prompt that has begun.
+func drawShape(d dice, f fleet, kind string) shape {
+	longest := min(f.speed(), f.MaxModelLen*2/5)
+	switch kind {
+	case classify:
+		return shape{prompt: d.between(500, longest), answer: d.between(2, 8), choices: 1}
+	case extract:
+		return shape{prompt: d.between(1000, longest), answer: d.between(40, 400), choices: 1}
+	case reason:
+		return shape{prompt: d.between(150, 1000), answer: d.between(800, 2000), choices: 1}
+	case documents:
+		count := d.between(1, 3) * f.engines
+		return shape{prompt: d.between(100, 500), answer: d.between(40, 400), choices: 1, documents: count, document: d.between(2500, longest)}
+	case pictures:
+		return shape{prompt: d.between(50, 300), picture: d.between(256, min(longest, 4000)), answer: d.between(40, 400), choices: 1}
+	case choices:
+		return shape{prompt: d.between(200, 2000), answer: d.between(100, 600), choices: min(oneOf(d, 2, 4, 8), f.Profile.MaxSeqs/2)}
+	default:
+		return shape{prompt: d.between(100, 2000), answer: 1, choices: 1}
+	}
+}
+
+// next draws one request.
+func (b batch) next(d dice) request {
+	r := request{tenant: b.tenant, embeds: b.kind == embed, streams: b.streams, choices: b.choices}
+	r.answerTokens = d.around(b.answer)
+	r.text = d.text(d.around(b.prompt))
+	r.pictureTokens = d.around(b.picture)
+	if b.documents > 0 {
+		r.history = message("system", newDice(uint64(b.document), uint64(d.IntN(b.documents))).text(b.document))
+	}
+	switch b.limit {
+	case exactLimit:
+		r.maxTokens = r.answerTokens
+	case looseLimit:
+		r.maxTokens = 3 * b.answer
+	}
+	return r
+}
+
+func (b batch) String() string {
+	delivery := "unstreamed"
+	if b.streams {
+		delivery = "streamed"
+	}
+	text := fmt.Sprintf("%s %s %s clients=%d in=%d out=%d", b.kind, delivery, b.limit, b.clients, b.prompt, b.answer)
+	switch b.kind {
+	case documents:
+		text += fmt.Sprintf(" shared=%dx%d", b.documents, b.document)
+	case pictures:
+		text += fmt.Sprint(" picture=", b.picture)
+	case choices:
+		text += fmt.Sprint(" n=", b.choices)
+	}
+	return text
+}

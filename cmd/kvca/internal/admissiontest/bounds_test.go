@@ -1,0 +1,109 @@
+package admissiontest
+
+import (
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"text/tabwriter"
+)
+
+// The bounds that auto must keep.
+const (
+	// Throughput against no queue: the geometric mean and the worst of the batches beside chats, and the worst lone tenant.
+	leastBatchMean = 0.88
+	leastBatch     = 0.6
+	leastLone      = 0.9
+	// The p90 of the chats' first token may exceed theirs alone by mostDelaySeconds, and by more in one of drawsPerLate draws.
+	mostDelaySeconds = 2
+	drawsPerLate     = 20
+	// A team's share may be mostSharePoints from its weight's, and further in one of drawsPerUnfair draws.
+	mostSharePoints = 10
+	drawsPerUnfair  = 10
+)
+
+// results are judged together.
+type results []result
+
+func (rs results) where(keep func(result) bool) results {
+	return slices.DeleteFunc(slices.Clone(rs), func(r result) bool { return !keep(r) })
+}
+
+func (rs results) of(scenario string) results {
+	return rs.where(func(r result) bool { return r.scenario == scenario })
+}
+
+// throughput returns the geometric mean, which is NaN without a draw, and the least.
+func (rs results) throughput() (mean, worst float64) {
+	logs := 0.0
+	worst = 1
+	for _, r := range rs {
+		logs += math.Log(r.throughput())
+		worst = min(worst, r.throughput())
+	}
+	return math.Exp(logs / float64(len(rs))), worst
+}
+
+// brokenBounds has a sentence for each.
+func (rs results) brokenBounds() (broken []string) {
+	check := func(what string, missed results, allowed int) {
+		if len(missed) > allowed {
+			broken = append(broken, fmt.Sprintf("%s in %d draws, want at most %d: -draws %s", what, len(missed), allowed, missed.seeds()))
+		}
+	}
+	chats := rs.of(withChats)
+	if mean, _ := chats.throughput(); mean < leastBatchMean {
+		broken = append(broken, fmt.Sprintf("the batches' mean throughput is %.3f, want at least %g", mean, leastBatchMean))
+	}
+	check("the batch is slow", chats.where(result.isSlow), 0)
+	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)
+	check("the shares miss the weights", rs.where(result.isUnfair), len(rs.of(twoTeams))/drawsPerUnfair)
+	check("the lone tenant is slow", rs.of(lone).where(result.isSlow), 0)
+	check("an engine was overfilled", rs.where(result.isOverfilled), 0)
+	return broken
+}
+
+func (rs results) seeds() string {
+	var seeds []string
+	for _, r := range rs {
+		seeds = append(seeds, fmt.Sprint(r.seed))
+	}
+	return strings.Join(seeds, ",")
+}
+
+func (rs results) printTable() {
+	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "\nENGINE\tBATCH MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED")
+	for _, kind := range engineKinds {
+		if some := rs.where(func(r result) bool { return r.fleet.kind == kind }); len(some) > 0 {
+			fmt.Fprintln(table, kind+"\t"+some.row())
+		}
+	}
+	fmt.Fprintln(table, "all\t"+rs.row())
+	table.Flush()
+}
+
+func (rs results) row() string {
+	chats := rs.of(withChats)
+	teams := rs.of(twoTeams)
+	return strings.Join([]string{
+		chats.throughputCell(), chats.countCell(result.isLate), teams.countCell(result.isUnfair), teams.throughputCell(),
+		rs.of(lone).throughputCell(), rs.countCell(result.isOverfilled),
+	}, "\t")
+}
+
+func (rs results) throughputCell() string {
+	if len(rs) == 0 {
+		return "-"
+	}
+	mean, worst := rs.throughput()
+	return fmt.Sprintf("%.2f/%.2f", mean, worst)
+}
+
+func (rs results) countCell(missed func(result) bool) string {
+	if len(rs) == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%d of %d", len(rs.where(missed)), len(rs))
+}

@@ -1,0 +1,143 @@
+package admissiontest
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"kvca/bench/engine"
+)
+
+// tokensPerWrite is how many tokens a stream's later events have.
+const tokensPerWrite = 32
+
+// request is what a client asks for. Its texts need no escaping in JSON.
+type request struct {
+	tenant          string
+	history         string // messages, each followed by a comma
+	text            string
+	embeds, streams bool
+	choices         int
+	maxTokens       int // 0 for none
+	// Only the engine learns these.
+	answerTokens, pictureTokens int
+}
+
+func message(role, text string) string { return `{"role":"` + role + `","content":"` + text + `"},` }
+
+func (r request) encode(d dice) (path, body string) {
+	if r.embeds {
+		return "/v1/embeddings", fmt.Sprintf(`{"model":%q,"dimensions":1,"input":"%s"}`, model, r.text)
+	}
+	options := fmt.Sprintf(`"model":%q,"stream":%t`, model, r.streams)
+	if r.maxTokens > 0 {
+		options += fmt.Sprint(`,"max_tokens":`, r.maxTokens)
+	}
+	if r.choices > 1 {
+		options += fmt.Sprint(`,"n":`, r.choices)
+	}
+	content := `"` + r.text + `"`
+	if r.pictureTokens > 0 {
+		content = `[{"type":"text","text":` + content + `},{"type":"image_url","image_url":{"url":"data:image/png;base64,` + d.text(8) + `"}}]`
+	}
+	return "/v1/chat/completions", `{` + options + `,"messages":[` + r.history + `{"role":"user","content":` + content + `}]}`
+}
+
+// exchange is what a client has seen of a request. Its times are seconds from the batches' start. Guarded by world.mu.
+type exchange struct {
+	tenant            string
+	sent, first, last float64 // first and last are of its tokens, if it has any
+	tokens            int
+	ended             bool
+	failure           error
+}
+
+// runBatch starts a batch's clients. After a failure a client pauses for a second.
+func (w *world) runBatch(d dice, b batch) {
+	for range b.clients {
+		own := d.fork()
+		go func() {
+			w.sleepUntil(own.Float64() * float64(b.rampSeconds))
+			for {
+				_, ok := w.send(own, b.next(own))
+				if !ok {
+					time.Sleep(time.Second)
+				}
+			}
+		}()
+	}
+}
+
+// send asks a random node, and returns the answer's text.
+func (w *world) send(d dice, r request) (answer string, ok bool) {
+	x := &exchange{tenant: r.tenant, sent: w.now()}
+	w.mu.Lock()
+	w.exchanges = append(w.exchanges, x)
+	w.mu.Unlock()
+	resp, err := w.post(d, r)
+	if err == nil {
+		answer, err = w.readAnswer(resp, x)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	x.ended = true
+	x.failure = err
+	return answer, err == nil
+}
+
+func (w *world) post(d dice, r request) (*http.Response, error) {
+	path, body := r.encode(d)
+	req, err := http.NewRequest(http.MethodPost, "http://"+oneOf(d, w.addresses...)+path, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Authorization", "Bearer "+keyOf(r.tenant))
+	req.Header.Set(engine.OwnerHeader, r.tenant)
+	req.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(r.answerTokens))
+	req.Header.Set(engine.PictureTokensHeader, strconv.Itoa(r.pictureTokens))
+	req.Header.Set(engine.TokensPerWriteHeader, strconv.Itoa(tokensPerWrite))
+	return w.client.Do(req)
+}
+
+// readAnswer notes the tokens as they come. An embedding counts as one token.
+func (w *world) readAnswer(resp *http.Response, x *exchange) (string, error) {
+	defer resp.Body.Close()
+	var answer strings.Builder
+	lines := bufio.NewReaderSize(resp.Body, 1024)
+	for {
+		line, err := lines.ReadBytes('\n')
+		if resp.StatusCode != http.StatusOK || bytes.Contains(line, []byte(`error":`)) {
+			return "", fmt.Errorf("status %d: %.100s", resp.StatusCode, bytes.TrimSpace(line))
+		}
+		_, text, _ := bytes.Cut(line, []byte(`content":"`))
+		text, _, _ = bytes.Cut(text, []byte(`"`))
+		answer.Write(text)
+		w.noteTokens(x, len(text)/4+bytes.Count(line, []byte(`"embedding":`)))
+		if errors.Is(err, io.EOF) {
+			return answer.String(), nil
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+}
+
+func (w *world) noteTokens(x *exchange, n int) {
+	if n == 0 {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	x.last = w.now()
+	if x.tokens == 0 {
+		x.first = x.last
+	}
+	x.tokens += n
+}

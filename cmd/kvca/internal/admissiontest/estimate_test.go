@@ -1,0 +1,67 @@
+package admissiontest
+
+import "slices"
+
+// resource is something of which an engine can run out.
+type resource int
+
+const (
+	memory resource = iota
+	slots
+	prefill
+	resources // their number
+)
+
+func (r resource) String() string { return [...]string{"memory", "slots", "prefill"}[r] }
+
+// fullRank estimates a rank that is full of equal requests. It sizes a draw, and weighs prompt tokens against output tokens.
+type fullRank struct {
+	sequences float64 // that run at once
+	scarce    resource
+	margin    float64 // how many times as many sequences the next resource allows
+
+	// The rank's time that one prompt, one output token and a whole request take.
+	promptSeconds, tokenSeconds, requestSeconds float64
+	answerSeconds                               float64 // for how long a request runs
+}
+
+func estimateFull(f fleet, s shape) fullRank {
+	limits := sequenceLimits(f, s)
+	sorted := slices.Sorted(slices.Values(limits))
+	r := fullRank{sequences: max(sorted[0], 1), scarce: resource(slices.Index(limits, sorted[0])), margin: sorted[1] / sorted[0]}
+	p := f.Profile
+	own := float64(s.prompt + s.picture)
+	context := own + float64(s.document+s.answer/2)
+	r.promptSeconds = own * (p.PerPromptToken.Seconds() + (own/2+float64(s.document))*float64(p.PairPicos)/1e12)
+	r.tokenSeconds = p.DecodeStep.Seconds()/r.sequences + p.PerSeq.Seconds() + context*p.PerKVToken.Seconds()
+	r.requestSeconds = r.promptSeconds + float64(s.choices*s.answer)*r.tokenSeconds
+	r.answerSeconds = r.requestSeconds * r.sequences / float64(s.choices)
+	return r
+}
+
+// sequenceLimits returns how many sequences each resource of a rank allows. The limit of prefill is a step's budget of tokens.
+func sequenceLimits(f fleet, s shape) []float64 {
+	p := f.Profile
+	own := (s.prompt + s.picture) / s.choices
+	free := p.KVTokens - s.document*s.documents/f.engines
+	held := own + s.answer/2 + p.BlockTokens/2 + f.Checkpoints.Groups*p.BlockTokens
+	switch f.kind {
+	case windows:
+		held += f.Checkpoints.Groups * min(own, f.Checkpoints.Blocks*p.BlockTokens)
+	case llamaCpp: // slots share no blocks
+		free = p.KVTokens
+		held = s.document + s.prompt + s.picture + s.answer/2
+	}
+	return []float64{
+		memory:  float64(free) / float64(held),
+		slots:   float64(p.MaxSeqs),
+		prefill: float64(p.MaxBatchedTokens*s.answer) / float64(own+s.answer),
+	}
+}
+
+// estimateCPU returns roughly the seconds of CPU that a second of such requests on the full fleet takes to play.
+func estimateCPU(f fleet, s shape) float64 {
+	const perRequest, perPromptToken, perOutputToken = 500e-6, 0.12e-6, 0.8e-6
+	request := perRequest + perPromptToken*float64(s.document+s.prompt+s.picture) + perOutputToken*float64(s.choices*s.answer)
+	return f.allRanks() * request / estimateFull(f, s).requestSeconds
+}

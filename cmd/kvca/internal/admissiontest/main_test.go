@@ -1,0 +1,118 @@
+package admissiontest
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"kvca/bench/simtest/longtest"
+)
+
+var (
+	firstSeed = flag.Uint64("seed", 1, "the first of -seeds; 0 for a random one")
+	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row; 0 for the fixed ones")
+	seedList  = flag.String("draws", "", "play these seeds, separated by commas, whatever -seeds says")
+	match     = flag.String("match", "", "keep the draws whose description has all these words, separated by commas; a/b is either word")
+	describe  = flag.Bool("describe", false, "print the draws, and play none")
+	workers   = flag.Int("workers", 1, "how many draws are played at a time")
+	keptFile  = flag.String("baselines", "", "a file that keeps the figures of the runs without auto")
+	timeline  = flag.Duration("timeline", 0, "print the engines and the chats of each run with auto at this interval")
+	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, no-queue or chats-alone")
+)
+
+// fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds.
+var fixedSeeds = []uint64{2, 4, 8, 9, 33}
+
+func TestAutoKeepsItsBounds(t *testing.T) {
+	longtest.SkipIfShort(t)
+	draws := chooseDraws(t)
+	switch {
+	case len(draws) == 0:
+		t.Fatalf("no draw has the words %q", *match)
+	case *describe:
+		for _, d := range draws {
+			fmt.Printf("%4d %v\n", d.seed, d)
+		}
+	case slices.Contains([]string{withAuto, noQueue, chatsAlone}, *onlyMode):
+		runHere(t, draws[0], *onlyMode)
+	case *onlyMode != "":
+		t.Fatalf("-mode %s: want auto, no-queue or chats-alone", *onlyMode)
+	default:
+		all := playDraws(t, draws)
+		all.printTable()
+		for _, broken := range all.brokenBounds() {
+			t.Error(broken)
+		}
+	}
+}
+
+func chooseSeeds(t *testing.T) (seeds []uint64) {
+	switch {
+	case *seedList != "":
+		for word := range strings.SplitSeq(*seedList, ",") {
+			seed, err := strconv.ParseUint(word, 10, 64)
+			if err != nil {
+				t.Fatalf("read -draws: %v", err)
+			}
+			seeds = append(seeds, seed)
+		}
+	case *seedCount > 0:
+		first := cmp.Or(*firstSeed, rand.Uint64N(1e9))
+		for i := range *seedCount {
+			seeds = append(seeds, first+i)
+		}
+	default:
+		return fixedSeeds
+	}
+	return seeds
+}
+
+func chooseDraws(t *testing.T) (draws []draw) {
+	for _, seed := range chooseSeeds(t) {
+		if d := newDraw(seed); *match == "" || hasWords(d.String(), *match) {
+			draws = append(draws, d)
+		}
+	}
+	return draws
+}
+
+// hasWords reads the pattern as -match describes it.
+func hasWords(description, pattern string) bool {
+	words := strings.Fields(description)
+	for term := range strings.SplitSeq(pattern, ",") {
+		if !slices.ContainsFunc(strings.Split(term, "/"), func(word string) bool { return slices.Contains(words, word) }) {
+			return false
+		}
+	}
+	return true
+}
+
+// playDraws prints each draw's line as it ends. A draw that crashes fails the test, and has no result.
+func playDraws(t *testing.T, draws []draw) (all results) {
+	var mu sync.Mutex
+	var running sync.WaitGroup
+	busy := make(chan struct{}, max(*workers, 1))
+	for _, d := range draws {
+		busy <- struct{}{}
+		running.Go(func() {
+			defer func() { <-busy }()
+			r, err := playDraw(t.Context(), d, baselines(*keptFile))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			fmt.Println(r.auto.output + r.String())
+			all = append(all, r)
+		})
+	}
+	running.Wait()
+	return all
+}

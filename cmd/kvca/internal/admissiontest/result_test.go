@@ -1,0 +1,99 @@
+package admissiontest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+)
+
+// result is a draw with the figures of its runs.
+type result struct {
+	draw
+	noQueue, alone figures
+	auto           run
+}
+
+func playDraw(ctx context.Context, d draw, kept baselines) (r result, err error) {
+	r.draw = d
+	r.noQueue, err = kept.get(ctx, d, noQueue)
+	if err == nil && d.scenario == withChats {
+		r.alone, err = kept.get(ctx, d, chatsAlone)
+	}
+	if err == nil {
+		r.auto, err = runChild(ctx, d, withAuto)
+	}
+	return r, err
+}
+
+// throughput is the batches' work against that without a queue. It is at most 1, so that an engine which collapses without a
+// queue makes up for no other draw.
+func (r result) throughput() float64 {
+	const nothing = 0.001
+	return min(max(r.auto.Work, nothing*nothing)/max(r.noQueue.Work, nothing), 1)
+}
+
+// share returns the first team's percentage of what both hold of the scarce resource, and the percentage of its weight.
+func (r result) share() (got, want float64) {
+	first := r.auto.Held[0][r.scarce()]
+	second := r.auto.Held[1][r.scarce()]
+	return 100 * first / (first + second), 100 * float64(r.batches[0].weight) / float64(r.batches[0].weight+r.batches[1].weight)
+}
+
+func (r result) isSlow() bool {
+	return r.scenario == withChats && r.throughput() < leastBatch || r.scenario == lone && r.throughput() < leastLone
+}
+
+func (r result) isLate() bool {
+	return r.scenario == withChats && r.auto.FirstP90 > r.alone.FirstP90+mostDelaySeconds
+}
+
+func (r result) isUnfair() bool {
+	if r.scenario != twoTeams {
+		return false
+	}
+	got, want := r.share()
+	return math.IsNaN(got) || math.Abs(got-want) > mostSharePoints
+}
+
+// isOverfilled excuses a batch without max_tokens. Chats have it on every engine that can overflow.
+func (r result) isOverfilled() bool {
+	return r.auto.Overflowed > 0 && !slices.ContainsFunc(r.batches, func(b batch) bool { return b.limit == noLimit })
+}
+
+// verdict has a word for each bound that the draw misses.
+func (r result) verdict() string {
+	var words []string
+	for word, missed := range map[string]bool{"SLOW": r.isSlow(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled()} {
+		if missed {
+			words = append(words, word)
+		}
+	}
+	slices.Sort(words)
+	return cmp.Or(strings.Join(words, ","), "ok")
+}
+
+func (r result) String() string {
+	a := r.auto
+	text := fmt.Sprintf("%4d %-9s throughput=%.2f (%.2f/%.2f)", r.seed, r.verdict(), r.throughput(), a.Work, r.noQueue.Work)
+	switch r.scenario {
+	case withChats:
+		text += fmt.Sprintf(" first=%.2f/%.2fs of %d (p90 alone %.2f, no queue %.1f) token=%.0fms (alone %.0f)",
+			a.FirstMedian, a.FirstP90, a.Chats, r.alone.FirstP90, r.noQueue.FirstP90, 1000*a.SecondsPerToken, 1000*r.alone.SecondsPerToken)
+	case twoTeams:
+		got, want := r.share()
+		text += fmt.Sprintf(" share=%.0f%% (want %.0f)", got, want)
+	}
+	for _, held := range a.Held {
+		text += fmt.Sprintf(" held=%.0f/%.0f/%.0f%%", 100*held[memory], 100*held[slots], 100*held[prefill])
+	}
+	if a.Preempted > 0 {
+		text += fmt.Sprint(" preempted=", a.Preempted)
+	}
+	if a.Overflowed+a.Failed > 0 {
+		text += fmt.Sprintf(" overflowed=%d failed=%d (%s)", a.Overflowed, a.Failed, a.Failure)
+	}
+	return fmt.Sprintf("%s cpu=%.1fs | %v", text, a.cpu.Seconds(), r.draw)
+}

@@ -1,0 +1,72 @@
+package admissiontest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/internal/random"
+)
+
+// The modes in which a draw is run.
+const (
+	noQueue    = "no-queue"
+	chatsAlone = "chats-alone"
+	withAuto   = "auto"
+)
+
+const (
+	// figuresPrefix begins the last line of a run's output.
+	figuresPrefix = "figures: "
+	// runTimeout is in real time. It ends a run whose virtual time stands still.
+	runTimeout = 5 * time.Minute
+)
+
+// runHere plays one run, prints its figures, and ends the process. That saves the time of draining the backlog.
+func runHere(t *testing.T, d draw, mode string) {
+	// The first call starts goroutines that never end, which must not belong to a bubble.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+	random.Replace(simtest.MomentSource(d.seed))
+	simtest.Test(t, func(*testing.T) {
+		w := newWorld(d, mode)
+		if *timeline > 0 {
+			go w.printTimeline(*timeline)
+		}
+		fmt.Println(figuresPrefix + asJSON(w.play()))
+		syscall.Exit(0)
+	})
+}
+
+// run is what a process of its own has played.
+type run struct {
+	figures
+	output string // before the figures
+	cpu    time.Duration
+}
+
+func runChild(ctx context.Context, d draw, mode string) (r run, err error) {
+	ctx, cancel := context.WithTimeout(ctx, runTimeout)
+	defer cancel()
+	child := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestAutoKeepsItsBounds$",
+		"-draws", fmt.Sprint(d.seed), "-mode", mode, "-timeline", timeline.String())
+	child.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
+	text, err := child.CombinedOutput()
+	output, last, _ := strings.Cut(string(text), figuresPrefix)
+	if err == nil {
+		err = json.NewDecoder(strings.NewReader(last)).Decode(&r.figures)
+	}
+	if err != nil {
+		return r, fmt.Errorf("run -draws %d -mode %s: %w\n%.6000s", d.seed, mode, err, text)
+	}
+	r.output = output
+	r.cpu = child.ProcessState.UserTime() + child.ProcessState.SystemTime()
+	return r, nil
+}
