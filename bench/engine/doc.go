@@ -27,7 +27,8 @@
 //   - If the same content is computed twice at once, only the first copy has a name, unless KeepCopies says otherwise.
 //   - There is no swapping and no speculative decoding, and a sequence costs what its context costs, whatever the kernel's tiles.
 //   - With linear attention or a sliding window (checkpoints.go), a request holds the checkpoints that it hits and leaves until it
-//     ends, and no room for the chunks of its prompt. Steps cost what Profile says.
+//     ends, unless ReleasePassed is set, and no room for the chunks of its prompt. A window that is not full does not grow with the
+//     answer. Steps cost what Profile says.
 //
 // While everything that runs only decodes, steps differ in nothing but the length of the contexts. Such a run of steps is taken
 // as one, whose end has a closed form in whole nanoseconds, and cut short when a request arrives or leaves. A test holds that this
@@ -67,8 +68,13 @@
 // requests (abort.go). Server.Stop ends it as vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like those of whole
 // answers: with ServerConfig.MarkEnds, IsWhole tells them apart by the text.
 //
-// With ServerConfig.SGLang it plays that engine: its routes, metrics and keys (sglang.go), /generate (sglang_generate.go), and the
-// forms of its errors on each API (sglang_errors.go).
+// With ServerConfig.SGLang it plays that engine: its routes and keys (sglang.go), its metrics (sglang_metrics.go), /generate
+// (sglang_generate.go), and the forms of its errors on each API (sglang_errors.go). The scheduler stays vLLM's.
+//
+// With ServerConfig.LlamaCpp it has that engine's slots and metrics (llamacpp.go), and a context that fails all running requests
+// when it overflows (overflow.go).
+//
+// A request's headers can set its answer's length and its pictures' tokens (headers.go), and name the owner in whose Account it counts.
 //
 // With ServerConfig.Turns a user's text can order what the model does (script.go): so agents run through sessions of several turns.
 //

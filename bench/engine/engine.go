@@ -23,6 +23,7 @@ type Engine struct {
 	marks   []mark        // scratch space of fill
 	journal *journal      // nil without Watch
 	shown   gauges
+	logged  loggedGauges
 	stats   Stats
 
 	offloaded *offloadTier // nil: no CPU tier
@@ -160,6 +161,22 @@ type gauges struct {
 
 func (e *Engine) updateGauges() {
 	e.shown = gauges{running: len(e.running), queued: len(e.waiting), held: e.pool.held}
+	e.logged.update(e.shown, &e.stats)
+}
+
+// decodeLogSteps is SGLang's --decode-log-interval.
+const decodeLogSteps = 40
+
+// loggedGauges are the gauges as SGLang exports them: of the last step that computed a prompt, ended a log interval, or left it idle.
+type loggedGauges struct {
+	gauges
+	steps, prefillTokens uint64 // the engine's counters then
+}
+
+func (l *loggedGauges) update(now gauges, stats *Stats) {
+	if now.running == 0 || stats.PrefillTokens > l.prefillTokens || stats.Steps/decodeLogSteps > l.steps/decodeLogSteps {
+		*l = loggedGauges{now, stats.Steps, stats.PrefillTokens}
+	}
 }
 
 // Blocks is the size of the cache in blocks.

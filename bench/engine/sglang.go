@@ -2,7 +2,6 @@ package engine
 
 import (
 	"cmp"
-	"fmt"
 	"net"
 	"net/http"
 	"strconv"
@@ -112,35 +111,6 @@ func (c *call) loads() (any, error) {
 		})
 	}
 	return map[string]any{"version": sglangVersion, "process_start_time": c.s.born.Unix(), "loads": loads}, nil
-}
-
-// sglangMetrics writes gauges for each rank, and counters for the whole server. The counters move when a request ends.
-func (s *Server) sglangMetrics(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	gauge := func(name string, value func(State) any) {
-		_, _ = fmt.Fprintf(w, "# TYPE sglang:%s gauge\n", name)
-		for i, r := range s.ranks {
-			_, _ = fmt.Fprintf(w, "sglang:%s{dp_rank=\"%d\",model_name=%q} %v\n", name, i, s.cfg.Model, value(r.state()))
-		}
-	}
-	counter := func(name string, value uint64) {
-		_, _ = fmt.Fprintf(w, "# TYPE sglang:%s counter\nsglang:%[1]s{model_name=%q} %d\n", name, s.cfg.Model, value)
-	}
-	gauge("num_running_reqs", func(st State) any { return st.Running })
-	gauge("num_queue_reqs", func(st State) any { return st.Queued })
-	gauge("token_usage", func(st State) any { return st.KVUsage })
-	gauge("max_total_num_tokens", func(State) any { return s.cfg.Profile.KVTokens })
-	gauge("page_size", func(State) any { return s.cfg.Profile.BlockTokens })
-	var ended Totals
-	for _, r := range s.ranks {
-		stats, _ := r.exported()
-		ended.Prompt += stats.Ended.Prompt
-		ended.Cached += stats.Ended.Cached
-		ended.Output += stats.Ended.Output
-	}
-	counter("prompt_tokens_total", ended.Prompt)
-	counter("cached_tokens_total", ended.Cached)
-	counter("generation_tokens_total", ended.Output)
 }
 
 // shareCachedTokens gives each choice the hits of the last one. SGLang caches a prompt before it runs several choices, so even a
