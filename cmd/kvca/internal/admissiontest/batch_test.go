@@ -63,11 +63,15 @@ func drawBatch(d dice, f fleet, tenant, kind string) batch {
 // drawShape keeps a mean prompt within a second of prefill, since no gateway can get a chat past a prompt that has begun.
 func drawShape(d dice, f fleet, kind string) shape {
 	longest := min(f.speed(), f.MaxModelLen*2/5)
+	shortest := 0
+	if f.kind == llamaCpp { // so that its context often runs out before its slots
+		shortest = longest / 2
+	}
 	switch kind {
 	case classify:
-		return shape{prompt: d.between(500, longest), answer: d.between(2, 8), choices: 1}
+		return shape{prompt: d.between(max(500, shortest), longest), answer: d.between(2, 8), choices: 1}
 	case extract:
-		return shape{prompt: d.between(1000, longest), answer: d.between(40, 400), choices: 1}
+		return shape{prompt: d.between(max(1000, shortest), longest), answer: d.between(40, 400), choices: 1}
 	case reason:
 		return shape{prompt: d.between(150, 1000), answer: d.between(800, 2000), choices: 1}
 	case documents:

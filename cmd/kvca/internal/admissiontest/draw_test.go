@@ -18,6 +18,8 @@ var scenarios = []string{withChats, twoTeams, withChats, lone, withChats}
 const (
 	// cpuSeconds is what a run should take at most, by estimateCPU. It keeps fast fleets small.
 	cpuSeconds = 1.2
+	// longSeconds is how long a cheap draw goes on, so that slow cycles of learning and forgetting show.
+	longSeconds = 120
 	// leastChats is how many chats a p90 is to rest on.
 	leastChats = 40
 )
@@ -48,6 +50,7 @@ func newDraw(seed uint64) draw {
 		w.drawTraffic(d, batchKind)
 		w.setWindow()
 		if w.hasOneScarceResource() && w.estimateCPU() <= budget {
+			w.end = max(w.end, min(math.Floor(w.end*cpuSeconds/w.estimateCPU()), longSeconds))
 			return w
 		}
 	}

@@ -31,7 +31,7 @@ type fleet struct {
 	engine.ServerConfig
 }
 
-// drawSpeed returns an engine of 5,000 to 100,000 prompt tokens a second. The others' costs follow the nearest profile.
+// drawSpeed returns an engine of 3,000 to 100,000 prompt tokens a second. Its other costs follow the nearest profile.
 func drawSpeed(d dice, kind string) engine.Profile {
 	speed := oneOf(d, 5_000, 10_000, 15_000, 25_000, 50_000, 100_000)
 	if kind == llamaCpp {

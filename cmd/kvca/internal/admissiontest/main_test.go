@@ -27,7 +27,7 @@ var (
 )
 
 // fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds.
-var fixedSeeds = []uint64{2, 4, 8, 9, 33}
+var fixedSeeds = []uint64{8, 13, 15, 29, 31, 32}
 
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
