@@ -218,7 +218,7 @@ func (a *chatReply) delta(st *stream, prefix string, j *job) {
 		delta = `"content":` + encode(delta)
 	}
 	st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{`, delta, `},"logprobs":null,`, finish, `,"token_ids":`,
-		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), `}`)
+		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), st.c.s.llamaCppTimings(j), `}`)
 }
 
 // running is the usage so far, in streams that want it with every chunk.

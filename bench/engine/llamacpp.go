@@ -28,3 +28,12 @@ func (s *Server) llamaCppMetrics(w http.ResponseWriter, _ *http.Request) {
 	write("requests_processing", "gauge", shown.running)
 	write("requests_deferred", "gauge", shown.queued)
 }
+
+// llamaCppTimings returns the member with which llama.cpp ends each choice of a stream, without its times. It is empty for other
+// chunks and other engines.
+func (s *Server) llamaCppTimings(j *job) string {
+	if !s.cfg.LlamaCpp || !j.done {
+		return ""
+	}
+	return fmt.Sprintf(`,"timings":{"cache_n":%d,"prompt_n":%d,"predicted_n":%d}`, j.cached, len(j.prompt)-j.cached, j.produced)
+}
