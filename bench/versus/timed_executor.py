@@ -3,6 +3,8 @@
 A request's seed is the number of tokens in its answer. No router reads that, as none knows the
 length of a real answer. The text follows from the length, so clients know it in advance.
 Without a seed, a request with ignore_eos gets text up to its max_tokens, as from a real model.
+
+vLLM's --additional-config may name a "speedup" of all steps, and a "layout" of timed_layouts.py.
 """
 
 import time
@@ -15,6 +17,7 @@ from answers import read_vocabulary
 from gpu_timing import step_seconds
 from mock_clients import spell
 from scripted_executor import Answer, ScriptedExecutor
+from timed_layouts import LAYOUTS
 from timed_workloads import answer_text
 
 # A GPU does not wait for a busy CPU as this process does. Later steps make up for so much delay.
@@ -41,6 +44,15 @@ class TimedExecutor(ScriptedExecutor):
         super()._init_executor()
         self.words = read_vocabulary(Path(self.model_config.model))
         self.busy_until = 0.0
+        self.speedup = self.vllm_config.additional_config.get("speedup", 1)
+
+    def get_kv_cache_specs(self) -> list[dict[str, Any]]:
+        """Return the layers of the only worker."""
+        (layers,) = super().get_kv_cache_specs()
+        if layout := self.vllm_config.additional_config.get("layout"):
+            others = LAYOUTS[layout](*layers.values())
+            layers |= {f"{layout}.{i}": layer for i, layer in enumerate(others)}
+        return [layers]
 
     @classmethod
     def supports_async_scheduling(cls) -> bool:
@@ -62,7 +74,7 @@ class TimedExecutor(ScriptedExecutor):
         # No step begins before one of its requests has come.
         delay = 0 if batch.scheduled_new_reqs else MOST_DELAY_SECONDS
         start = max(self.busy_until, time.monotonic() - delay)
-        self.busy_until = start + step_seconds(work)
+        self.busy_until = start + step_seconds(work) / self.speedup
 
     def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
         step = RunningStep(self.output, self.busy_until)

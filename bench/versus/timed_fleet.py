@@ -129,6 +129,7 @@ def start_timed_fleet(
         PYTHONPYCACHEPREFIX=str(bed.tools / "vllm/bytecode"),
         RAYON_NUM_THREADS="1",
         SCRIPTED_FLAGS=str(bed.scratch),
+        VLLM_CACHE_ROOT=str(bed.tools / "vllm/cache"),
         VLLM_USE_FASTOKENS="1",
     )
     for engine in engines:
