@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
+from itertools import count
 from threading import Event, Thread
 
 from mock_clients import SILENCE_SECONDS, TOKEN, spell
@@ -17,8 +18,16 @@ from tenant_meter import TENANT_SEED, TENANTS
 from timed_fleet import MODEL
 from timed_workloads import Chance, answer_text
 
-RAMP_SECONDS = 8  # in which a batch starts its workers
-CONVERSATIONS, MOST_MESSAGES = 20, 12
+CONVERSATIONS = 20
+
+
+@dataclass(frozen=True)
+class Chats:
+    """Conversations with a common system prompt, whose answers are streamed."""
+
+    system_tokens: int = 1000
+    most_messages: int = 12  # then a conversation begins anew
+    answers: tuple[int, int] = (60, 180)  # tokens
 
 
 @dataclass(frozen=True)
@@ -30,6 +39,8 @@ class Batch:
     answers: tuple[int, int]
     work: str  # the tokens that measure its throughput: "prompt" or "output"
     documents: tuple[Text, ...] = ()  # each prompt begins with one
+    requests: float = math.inf  # after which a worker ends
+    ramp_seconds: float = 8  # in which the workers start
 
 
 DOCUMENTS = tuple(Text(f"document {i}", 16_000) for i in range(4))
@@ -50,9 +61,11 @@ class Call:
     """One request. Its times are those of time.monotonic."""
 
     tenant: str
-    answer_tokens: int
+    prompt_tokens: int  # without the chat template
+    answer_tokens: int  # 0 for an embedding
+    streamed: bool
     start: float = field(default_factory=time.monotonic)
-    first_token: float = math.inf
+    first_token: float = math.inf  # or the arrival of an unstreamed answer
     last_token: float = math.inf  # of a whole answer
     failed: bool = False
 
@@ -64,17 +77,21 @@ class TenantClients:
     ports: list[int]
     words: list[str]
     seed: int
+    batches_stream: bool = True
+    limits_answers: bool = (
+        False  # by max_tokens, for models whose random weights never stop
+    )
     stopped: Event = field(default_factory=Event)
     calls: list[Call] = field(default_factory=list)
     threads: list[Thread] = field(default_factory=list)
 
-    def start(self, tenant: str) -> None:
-        """Start the chats, or one of BATCHES."""
-        if tenant not in BATCHES:
-            self.spawn(self.chat)
+    def start(self, tenant: str, traffic: Chats | Batch) -> None:
+        """Start the traffic of one of TENANTS."""
+        if isinstance(traffic, Chats):
+            self.spawn(self.chat, tenant, traffic)
             return
-        for number in range(BATCHES[tenant].workers):
-            self.spawn(self.work, tenant, number)
+        for number in range(traffic.workers):
+            self.spawn(self.work, tenant, traffic, number)
 
     def spawn(self, run: Callable[..., object], *arguments: object) -> None:
         """Run a function in a thread."""
@@ -87,39 +104,66 @@ class TenantClients:
         for thread in self.threads:
             thread.join(SILENCE_SECONDS)
 
-    def chat(self) -> None:
+    def ended(self) -> bool:
+        """Report whether no client is left."""
+        return not any(thread.is_alive() for thread in self.threads)
+
+    def chat(self, tenant: str, chats: Chats) -> None:
         """Send about one turn a second, however long the answers take."""
         chance = Chance(self.seed)
-        conversations = [[("system", Text("chat", 1000))] for _ in range(CONVERSATIONS)]
+        system = Text("chat", chats.system_tokens)
+        conversations = [[("system", system)] for _ in range(CONVERSATIONS)]
         while not self.stopped.wait(chance.expovariate(1)):
-            messages, tokens = chance.choice(conversations), chance.randint(60, 180)
-            if len(messages) >= MOST_MESSAGES:
+            messages = chance.choice(conversations)
+            tokens = chance.randint(*chats.answers)
+            if len(messages) >= chats.most_messages:
                 del messages[1:]
             messages.append(("user", chance.text(chance.randint(30, 300))))
-            self.spawn(self.send, "chat", messages.copy(), tokens)
+            self.spawn(self.send, tenant, messages.copy(), tokens)
             messages.append(("assistant", answer_text(tokens)))
 
-    def work(self, tenant: str, number: int) -> None:
+    def work(self, tenant: str, batch: Batch, number: int) -> None:
         """Be one worker of a batch."""
-        batch, chance = BATCHES[tenant], Chance(f"{tenant} {number} {self.seed}")
-        pause = RAMP_SECONDS * number / batch.workers
-        while not self.stopped.wait(pause):
+        chance = Chance(f"{tenant} {number} {self.seed}")
+        pause = batch.ramp_seconds * number / batch.workers
+        for sent in count():
+            if sent >= batch.requests or self.stopped.wait(pause):
+                return
             messages = [("user", chance.text(chance.randint(*batch.prompts)))]
             if batch.documents:
                 messages.insert(0, ("system", chance.choice(batch.documents)))
             call = self.send(tenant, messages, chance.randint(*batch.answers))
             pause = 1 if call.failed else 0
 
-    def send(self, tenant: str, texts: list[tuple[str, Text]], tokens: int) -> Call:
-        """Send one request to a random node, and read its stream. A failure is printed."""
+    def write_request(
+        self, call: Call, texts: list[tuple[str, Text]]
+    ) -> tuple[str, str]:
+        """Return the path and the body of a call."""
         messages = [{"role": r, "content": spell(t, self.words)} for r, t in texts]
-        seed = TENANTS.index(tenant) * TENANT_SEED + tokens
-        body = {"model": MODEL, "messages": messages, "seed": seed, "stream": True}
-        body["stream_options"] = {"include_usage": True}
-        call = Call(tenant, tokens)
+        body: dict[str, object] = {"model": MODEL}
+        if call.answer_tokens == 0:
+            body |= {"input": messages[-1]["content"], "encoding_format": "base64"}
+            return "/v1/embeddings", json.dumps(body)
+        body["messages"] = messages
+        if self.limits_answers:
+            body |= {
+                "max_tokens": call.answer_tokens,
+                "ignore_eos": True,
+                "temperature": 0,
+            }
+        else:
+            body["seed"] = TENANTS.index(call.tenant) * TENANT_SEED + call.answer_tokens
+        if call.streamed:
+            body |= {"stream": True, "stream_options": {"include_usage": True}}
+        return "/v1/chat/completions", json.dumps(body)
+
+    def send(self, tenant: str, texts: list[tuple[str, Text]], tokens: int) -> Call:
+        """Send one request to a random node, and read its answer. A failure is printed."""
+        streamed = tokens > 0 and (tenant == "chat" or self.batches_stream)
+        call = Call(tenant, sum(text.tokens for _, text in texts), tokens, streamed)
         self.calls.append(call)
         try:
-            self.post(call, json.dumps(body))
+            self.post(call, *self.write_request(call, texts))
         except (OSError, HTTPException, ValueError) as error:
             call.failed = not self.stopped.is_set()
             if call.failed:
@@ -127,7 +171,7 @@ class TenantClients:
                 print(f"{tenant}, after {seconds:.1f} s: {error!r}", flush=True)
         return call
 
-    def post(self, call: Call, body: str) -> None:
+    def post(self, call: Call, path: str, body: str) -> None:
         """Raise OSError, HTTPException or ValueError unless the answer is whole."""
         headers = {
             "Content-Type": "application/json",
@@ -135,12 +179,13 @@ class TenantClients:
         }
         port, tail = random.choice(self.ports), b""
         with closing(HTTPConnection(HOST, port, SILENCE_SECONDS)) as connection:
-            connection.request("POST", "/v1/chat/completions", body, headers)
+            connection.request("POST", path, body, headers)
             stream = connection.getresponse()
-            while piece := stream.read1():
+            read = stream.read1 if call.streamed else stream.read
+            while piece := read():
                 tail = tail[-20:] + piece
                 if call.first_token == math.inf and TOKEN.search(tail):
                     call.first_token = time.monotonic()
-        if b"[DONE]" not in tail:
+        if (b"[DONE]" if call.streamed else b'"usage"') not in tail:
             raise ValueError(f"got {stream.status}, which ends in {tail[-300:]!r}")
         call.last_token = time.monotonic()

@@ -25,10 +25,12 @@ class Setup:
     nodes: int
     seed: int
     router: str = "kvca"  # any other has its defaults, and knows no tenants
+    streamed: bool = True  # the batches; chats always are
 
     def __str__(self) -> str:
         chunks = ", chunks" if self.chunks else ""
-        return f"{self.traffic}, {self.router}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
+        unstreamed = "" if self.streamed else ", unstreamed"
+        return f"{self.traffic}{unstreamed}, {self.router}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
 
 
 COLUMNS = {
@@ -65,6 +67,7 @@ class TenantResults:
             "nodes",
             "seed",
             "router",
+            "streamed",
             *COLUMNS.values(),
         ]
         yield "| " + " | ".join(header) + " |"

@@ -24,8 +24,8 @@ from machine_load import watch_machine
 from processes import HOST, PORTS, Testbed, executable, fetch, testbed
 from results import append_run, write_report
 from routers import SETTLE_SECONDS, start_kvca
-from tenant_clients import BATCHES, Call, TenantClients, key_of
-from tenant_meter import Use, read_meters
+from tenant_clients import BATCHES, Call, Chats, TenantClients, key_of
+from tenant_meter import METER_FLAG, Use, read_meters
 from tenant_results import WEIGHTS, Setup, TenantResults
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
 from versus_dynamo import version_of
@@ -54,6 +54,23 @@ def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
     return {"chat": {"class": 1, **reserve}, setup.traffic: {"class": 9}}
 
 
+def write_keys(bed: Testbed, settings: dict[str, dict[str, int]]) -> str:
+    """Write a keys file with each tenant's settings, and return the flag that names it."""
+    tenants = []
+    for name, own in settings.items():
+        digest = hashlib.sha256(key_of(name).encode()).hexdigest()
+        tenants.append({"name": name, "keys": [f"sha256:{digest}"], **own})
+    keys = bed.scratch / "keys.yaml"
+    keys.write_text(json.dumps({"tenants": tenants}))
+    return f"--keys-file={keys}"
+
+
+def queue_flags(engines: list[int], max_active: str) -> list[str]:
+    """Return the flags of a gateway before the engines' ports, whose queue outlasts a run."""
+    backends = [f"--backend=http://{HOST}:{port}" for port in engines]
+    return [*backends, f"--max-active={max_active}", "--queue-wait=10m"]
+
+
 def start_gateway(
     bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]
 ) -> int | None:
@@ -61,18 +78,8 @@ def start_gateway(
     if setup.router in OTHER_ROUTERS:
         fleet.start_router(bed, setup.router, ports)
         return None
-    tenants = []
-    for name, settings in tenants_of(setup).items():
-        digest = hashlib.sha256(key_of(name).encode()).hexdigest()
-        tenants.append({"name": name, "keys": [f"sha256:{digest}"], **settings})
-    keys = bed.scratch / "keys.yaml"
-    keys.write_text(json.dumps({"tenants": tenants}))
-    flags = [f"--backend=http://{HOST}:{engine.port}" for engine in fleet.engines]
-    flags += [
-        f"--keys-file={keys}",
-        f"--max-active={setup.max_active}",
-        "--queue-wait=10m",
-    ]
+    flags = queue_flags([engine.port for engine in fleet.engines], setup.max_active)
+    flags.append(write_keys(bed, tenants_of(setup)))
     return start_kvca(bed, "kvca", flags, ports)[0]
 
 
@@ -122,7 +129,7 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
     fleet.empty_caches()
     ports = [next(PORTS) for _ in range(setup.nodes)]
     clients = TenantClients(
-        ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed
+        ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed, setup.streamed
     )
     with (
         testbed(engines.tools, engines.kvca, MODEL) as bed,
@@ -132,7 +139,7 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
         bed.cleanup.callback(clients.stopped.set)
         time.sleep(SETTLE_SECONDS)
         for tenant in tenants_of(setup):
-            clients.start(tenant)
+            clients.start(tenant, BATCHES.get(tenant) or Chats())
         time.sleep(WARM_SECONDS)
         begin = time.monotonic()
         end = begin + MEASURED_SECONDS
@@ -167,6 +174,12 @@ def parse_arguments() -> argparse.Namespace:
         help="with auto",
     )
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
+    add(
+        "--unstreamed",
+        dest="streamed",
+        action="store_false",
+        help="the batches ask for whole answers",
+    )
     add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
     require_own_network(parser, "versus-tenants")
@@ -178,12 +191,14 @@ def list_setups(args: argparse.Namespace) -> Iterator[Setup]:
     for seed, traffic, name in product(args.seeds, args.traffic, args.settings):
         if name in OTHER_ROUTERS:
             if traffic == "long":
-                yield Setup(traffic, "0", False, 1, seed, name)
+                yield Setup(traffic, "0", False, 1, seed, name, args.streamed)
             continue
         max_active, chunks = SETTINGS[name]
         if traffic in BATCHES or (max_active != "0" and not chunks):
             for nodes in args.nodes if max_active == "auto" else [1]:
-                yield Setup(traffic, max_active, chunks, nodes, seed)
+                yield Setup(
+                    traffic, max_active, chunks, nodes, seed, streamed=args.streamed
+                )
 
 
 def main() -> int:
@@ -193,7 +208,7 @@ def main() -> int:
     args.out.open("a" if args.append else "w").close()
     setups = list(list_setups(args))
     for chunks in sorted({setup.chunks for setup in setups}):
-        flags = ["--distributed-executor-backend=tenant_executor.TenantExecutor"]
+        flags = [METER_FLAG]
         if chunks:
             flags.append("--long-prefill-token-threshold=512")
         with testbed(args.tools, args.kvca) as bed:
