@@ -278,6 +278,11 @@ versus-tenants: build ## Chats beside batches under --max-active auto, on real v
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-admission
+versus-admission: build ## Unstreamed batches under --max-active auto and without a queue, on real vLLM, SGLang and llama.cpp; takes 20 minutes, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release

@@ -36,12 +36,12 @@ def total(pattern: str, text: str) -> int:
 def start_llama(bed: Testbed, cores: str, flags: str) -> Engine:
     """Start llama-server with two slots, and 12,000 tokens of saved prompts."""
     port = next(PORTS)
-    options = f"""--host {HOST} --port {port} --alias {MODEL} --offline --metrics
+    options = f"""--host {HOST} --port {port} --alias {bed.model} --offline --metrics
         --threads 1 --threads-http 64 --parallel 2 --ctx-size 8192 --cache-ram 3 {flags}"""
     program = ["taskset", "-c", cores, bed.tools / "llama/bin/llama-server"]
     model = bed.tools / "model/model.gguf"
     server = bed.start(*program, "--model", model, *options.split())
-    server.wait_until(lambda: greet(port))
+    server.wait_until(lambda: greet(port, bed.model))
     counter = r"^llamacpp:prompt_tokens_total (\S+)"
     return Engine(port, lambda: total(counter, fetch(port, "/metrics")))
 

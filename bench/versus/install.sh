@@ -57,6 +57,16 @@ vllm() {
   fi
 }
 
+# A real embedding model for vLLM.
+embedder() {
+  if [[ ! -d $tools/vllm/embedder ]]; then
+    vllm
+    "$tools/vllm/bin/hf" download sentence-transformers/all-MiniLM-L6-v2 --quiet --local-dir "$tools/vllm/partial-embedder" \
+      model.safetensors {config,modules,sentence_bert_config,tokenizer,tokenizer_config,1_Pooling/config}.json
+    mv "$tools/vllm/partial-embedder" "$tools/vllm/embedder"
+  fi
+}
+
 # llm-d's endpoint picker. It needs a newer Go than KVCA, which the go command downloads.
 llm_d() {
   if [[ ! -x $tools/llm-d/bin/epp ]]; then
@@ -80,6 +90,7 @@ for tool; do
     sglang) sglang_on_cpu ;;
     dynamo) dynamo ;;
     vllm) vllm ;;
+    embedder) embedder ;;
     llm-d) llm_d ;;
     *) echo "no tool $tool: want one that $0 lists" >&2 && exit 2 ;;
   esac

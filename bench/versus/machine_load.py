@@ -1,5 +1,8 @@
 """Measures how busy the machine is during a run."""
 
+import os
+import platform
+import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,6 +18,14 @@ class MachineLoad:
 
     busy_percent: float  # of all cores' time
     lag_ms: float  # the 99th percentile of how late this process's timers fired
+
+
+def describe_machine() -> str:
+    """Return the processor, the cores, the memory and the kernel."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    processor = model[1] if model else platform.machine()
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    return f"{processor}, {os.cpu_count()} cores, {memory:.0f} GB memory, Linux {platform.release()}"
 
 
 def cpu_ticks() -> tuple[int, int]:

@@ -1,0 +1,135 @@
+"""The results of admission on each kind of engine: their table, and the promises of --max-active auto."""
+
+import json
+import math
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from admission_setups import SETUPS
+from mock_results import MOST_LAG_MS
+from timed_results import Promises
+
+# Without a queue a timed engine always has work, so it pauses only if it lacks CPU.
+LEAST_GPU_PERCENT = 90
+COLUMNS = {
+    "setup": "set-up",
+    "queue": "queue",
+    "nodes": "nodes",
+    "streamed": "batch streamed",
+    "throughput": "batch, tokens/s",
+    "ratio": "of no queue",
+    "answered": "answered",
+    "failed": "failed",
+    "median": "chats' first token, s: median",
+    "p90": "p90",
+    "max": "max",
+    "token_ms": "each further token, ms",
+    "running": "in engines: running",
+    "waiting": "waiting",
+    "usage_percent": "KV usage, %",
+    "peak_percent": "peak",
+    "preempted": "preempted",
+    "gpu_percent": "GPU busy, %",
+    "busy_percent": "CPU busy, %",
+    "lag_ms": "clients' lag, ms",
+}
+
+Run = dict[str, Any]
+
+
+class AdmissionResults:
+    """The latest run of each kind in a file of JSON lines."""
+
+    def __init__(self, path: Path) -> None:
+        lines = [json.loads(line) for line in path.read_text().splitlines()]
+        runs = {(r["setup"], r["streamed"], r["queue"], r["nodes"]): r for r in lines}
+        self.runs = [r for name in SETUPS for r in runs.values() if r["setup"] == name]
+        for run in self.runs:
+            plain = runs.get((run["setup"], run["streamed"], "none", 1))
+            if (
+                plain
+                and plain is not run
+                and plain["throughput"]
+                and not plain["failed"]
+            ):
+                run["ratio"] = round(run["throughput"] / plain["throughput"], 3)
+
+    def distinct(self, field: str) -> list[str]:
+        """Return each value that a field has in the runs."""
+        return list(dict.fromkeys(run[field] for run in self.runs))
+
+    def table(self) -> Iterator[str]:
+        """Yield what was measured and where, and a Markdown table."""
+        dates, versions, machines = (
+            "; ".join(self.distinct(field)) for field in ("date", "version", "machine")
+        )
+        yield f"{dates}: `make versus-admission` with KVCA at {versions}, on {machines}."
+        yield ""
+        for name in self.distinct("setup"):
+            yield describe_setup(name)
+        yield ""
+        yield "The counts, max and peak include a run's start; the other figures don't."
+        yield "A chat without a first token counts with its wait until the run's end."
+        yield ""
+        yield "| " + " | ".join(COLUMNS.values()) + " |"
+        yield "|---" * len(COLUMNS) + "|"
+        for run in self.runs:
+            yield "| " + " | ".join(str(run.get(name, "")) for name in COLUMNS) + " |"
+
+    def promises(self) -> Promises:
+        """Yield whether each promise is kept, and its figures."""
+        for run in self.runs:
+            name = f"{run['setup']}, {run['queue']}, nodes: {run['nodes']}"
+            if lacked_cpu(run):
+                yield (
+                    False,
+                    f"{name}: clients or engines lacked CPU: repeat it on an idler machine",
+                )
+            if run["queue"] == "auto":
+                yield from ((kept, f"{name}: {text}") for kept, text in check_auto(run))
+
+
+def describe_setup(name: str) -> str:
+    """Return a list item with a set-up's engines and batch."""
+    setup = SETUPS[name]
+    prompts, answers = (
+        sum(span) // 2 for span in (setup.batch.prompts, setup.batch.answers)
+    )
+    text = f"* {name}: {setup.description}. {setup.batch.workers} workers send about {prompts:,} tokens"
+    text += f" and get {answers}" if answers else ""
+    return f"{text}; their {setup.batch.work} tokens count."
+
+
+def lacked_cpu(run: Run) -> bool:
+    """Report whether a busy machine has made a run's times unsound."""
+    paused = run["queue"] == "none" and run.get("gpu_percent", 100) < LEAST_GPU_PERCENT
+    return bool(paused or run["lag_ms"] > MOST_LAG_MS)
+
+
+def check_auto(run: Run) -> Promises:
+    """Check a run against the bounds of its set-up."""
+    setup = SETUPS[run["setup"]]
+    if run["failed"]:
+        yield False, f"{run['failed']} requests failed"
+    if (requests := setup.batch.workers * setup.batch.requests) < math.inf:
+        yield (
+            run["answered"] == requests,
+            f"{run['answered']} of {requests} requests were answered",
+        )
+    if most := setup.most_median_seconds:
+        yield (
+            run["median"] < most,
+            f"the chats' median first token takes {run['median']} s, want under {most}",
+        )
+    if least := setup.least_throughput:
+        if "ratio" in run:
+            yield (
+                run["ratio"] >= least,
+                f"{run['ratio']} of the throughput without a queue, want {least}",
+            )
+        else:
+            yield (
+                False,
+                "want a run without a queue and without failures, to compare the throughput",
+            )

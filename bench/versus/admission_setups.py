@@ -1,0 +1,94 @@
+"""The engines and the traffic on which admission is measured, and what --max-active auto must achieve on each."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from admission_fleets import (
+    Fleet,
+    TimedVLLM,
+    start_embedder,
+    start_one_sglang,
+    start_shared_context,
+)
+from processes import Testbed
+from tenant_clients import BATCHES, Batch, Chats
+
+# Single questions of about 200 tokens. Their first tokens say little about an engine's speed.
+SHORT_CHATS = Chats(system_tokens=30, most_messages=1)
+# Each batch has more workers than its engines have room for.
+DOCUMENTS = Batch(32, (4000, 12_000), (50, 150), "prompt")
+# The shorter a request, the more a hybrid model's blocks exceed its tokens.
+QUESTIONS = Batch(240, (40, 160), (200, 500), "output")
+# Both hybrid engines hold about 160 such questions.
+LINEAR_FLAGS = "--num-gpu-blocks-override 640 --block-size 544 --mamba-block-size 544 --mamba-cache-mode align"
+WINDOW_FLAGS = "--num-gpu-blocks-override 17000"
+
+
+@dataclass(frozen=True)
+class AdmissionSetup:
+    """Engines and their traffic. A bound of None is not checked."""
+
+    description: str
+    start: Callable[[Testbed], Fleet]
+    batch: Batch
+    chats: Chats | None = SHORT_CHATS  # without them the gateway has no tenants
+    warm_seconds: int = 15  # which don't count
+    seconds: int = 50  # or until the batch ends
+    least_throughput: float | None = 0.8  # of that without a queue
+    most_median_seconds: float | None = 1  # to a chat's first token
+
+
+SETUPS = {
+    "dense": AdmissionSetup(
+        "two vLLM with a GPU's timing",
+        TimedVLLM(engines=2).start,
+        replace(BATCHES["long"], workers=32),
+    ),
+    "fast": AdmissionSetup(
+        "one vLLM that is six times as fast", TimedVLLM(speedup=6).start, DOCUMENTS
+    ),
+    "ranks": AdmissionSetup(
+        "one vLLM with four data-parallel ranks",
+        TimedVLLM(ranks=4).start,
+        replace(DOCUMENTS, workers=80),
+    ),
+    "linear": AdmissionSetup(
+        "one vLLM with Qwen3.5's layout of linear attention",
+        TimedVLLM(layout="linear", flags=LINEAR_FLAGS).start,
+        QUESTIONS,
+    ),
+    "windows": AdmissionSetup(
+        "one vLLM with Gemma 3's layout of sliding windows",
+        TimedVLLM(layout="windows", flags=WINDOW_FLAGS).start,
+        QUESTIONS,
+    ),
+    "sglang": AdmissionSetup(
+        "SGLang with a tiny model on one core",
+        start_one_sglang,
+        Batch(48, (500, 1500), (20, 60), "prompt"),
+        replace(SHORT_CHATS, answers=(20, 60)),
+        seconds=40,
+        least_throughput=None,
+        most_median_seconds=None,
+    ),
+    "embeddings": AdmissionSetup(
+        "vLLM with all-MiniLM-L6-v2 on one core",
+        start_embedder,
+        Batch(32, (16, 48), (0, 0), "prompt"),
+        chats=None,
+        warm_seconds=5,
+        seconds=20,
+        least_throughput=0.9,
+        most_median_seconds=None,
+    ),
+    "llama": AdmissionSetup(
+        "llama.cpp with four slots, whose shared context holds two requests",
+        start_shared_context,
+        Batch(4, (3000, 3000), (100, 100), "prompt", requests=9),
+        chats=None,
+        warm_seconds=0,
+        seconds=180,
+        least_throughput=None,
+        most_median_seconds=None,
+    ),
+}

@@ -1,0 +1,240 @@
+"""Plays an unstreamed batch on each kind of real engine, without a queue and under --max-active auto.
+
+`make versus-admission` runs it in a network namespace. Each run has a new gateway, which has
+learned nothing. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
+"""
+
+import argparse
+import math
+import shutil
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, replace
+from datetime import date
+from pathlib import Path
+from typing import Any
+
+from admission_fleets import Fleet
+from admission_results import AdmissionResults
+from admission_setups import SETUPS, AdmissionSetup
+from answers import read_vocabulary
+from engine_gauges import Reading, await_idle, gauge_figures, read_gauges
+from machine_load import describe_machine, watch_machine
+from processes import PORTS, Testbed, executable, fetch, testbed
+from results import append_run, write_report
+from routers import SETTLE_SECONDS, start_kvca
+from tenant_clients import Call, TenantClients
+from tenant_meter import read_meters
+from timed_fleet import MODEL, require_own_network
+from versus_dynamo import version_of
+from versus_tenants import TAIL_SECONDS, chat_figures, queue_flags, write_keys
+
+QUEUES = ["none", "auto"]
+CLASSES = {"chat": {"class": 1}, "batch": {"class": 9}}
+RAMP_SECONDS = 0.5  # a script starts all its workers before any gauge shows them
+LEAST_SECONDS = TAIL_SECONDS + 5  # in which some chats count
+
+
+def longest_chat_wait(calls: list[Call], begin: float, end: float) -> float:
+    """Return the most seconds that a chat had waited for its first token between two times."""
+    chats = [c for c in calls if c.tenant == "chat" and c.first_token >= begin]
+    return round(max([0, *(min(c.first_token, end) - c.start for c in chats)]), 2)
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """The runs of one set-up, on the same engines."""
+
+    args: argparse.Namespace
+    name: str
+    engines: Testbed
+    fleet: Fleet
+
+    @property
+    def setup(self) -> AdmissionSetup:
+        """The engines and their traffic."""
+        return SETUPS[self.name]
+
+    def measure(self, queue: str, nodes: int) -> dict[str, Any]:
+        """Make one run, and return its figures. Raise RuntimeError or OSError if a program fails."""
+        args = self.args
+        await_idle(self.fleet.ports)
+        self.fleet.empty_caches()
+        clients = TenantClients(
+            [next(PORTS) for _ in range(nodes)],
+            read_vocabulary(args.tools / "vllm/model"),
+            args.seed,
+            batches_stream=args.streamed,
+            limits_answers=not self.fleet.gpu_rate,
+        )
+        with ThreadPoolExecutor(1) as pool, testbed(args.tools, args.kvca) as bed:
+            admin = self.start_traffic(bed, queue, clients)
+            begin = time.monotonic() + self.setup.warm_seconds
+            watch = pool.submit(self.watch_engines, clients, begin)
+            figures = asdict(watch_machine(watch.done))
+            readings = watch.result()
+            if args.keep:
+                folder = args.keep / f"{self.name}-{queue}-{nodes}"
+                keep_logs(bed, folder)
+                (folder / "status.json").write_text(fetch(admin, "/cluster/status"))
+                (folder / "metrics.txt").write_text(readings[len(readings) // 2].pages)
+        clients.join()
+        figures |= self.traffic_figures(clients.calls, begin, readings[-1].at)
+        return figures | gauge_figures(readings, begin)
+
+    def start_traffic(self, bed: Testbed, queue: str, clients: TenantClients) -> int:
+        """Start the nodes and their clients, which all end with bed. Return an admin port."""
+        flags = queue_flags(self.fleet.ports, "0" if queue == "none" else queue)
+        if self.setup.chats:
+            flags.append(write_keys(bed, CLASSES))
+        admins = start_kvca(bed, "kvca", flags, clients.ports)
+        bed.cleanup.callback(clients.stopped.set)
+        time.sleep(SETTLE_SECONDS)
+        if self.setup.chats:
+            clients.start("chat", self.setup.chats)
+            # In service, a gateway has seen chats before a batch begins.
+            time.sleep(SETTLE_SECONDS)
+        clients.start("batch", replace(self.setup.batch, ramp_seconds=RAMP_SECONDS))
+        return admins[0]
+
+    def watch_engines(self, clients: TenantClients, begin: float) -> list[Reading]:
+        """Read the gauges once a second, until the measured time or the clients end."""
+        end = begin + (self.args.seconds or self.setup.seconds)
+        readings = [read_gauges(self.fleet.ports)]
+        while readings[-1].at < end and not clients.ended():
+            time.sleep(max(0, readings[-1].at + 1 - time.monotonic()))
+            readings.append(read_gauges(self.fleet.ports))
+            if self.args.timeline:
+                before, now = readings[-2:]
+                wait = longest_chat_wait(clients.calls, before.at, now.at)
+                seconds = now.at - readings[0].at
+                print(
+                    f"{seconds:3.0f} s | {now.describe(before)} | chat waits {wait} s",
+                    flush=True,
+                )
+        return readings
+
+    def traffic_figures(
+        self, calls: list[Call], begin: float, end: float
+    ) -> dict[str, float]:
+        """Return what the batch and the chats got.
+
+        Timed engines meter each step. On others a request's tokens count when its answer arrives.
+        """
+        figures: dict[str, float] = {
+            "answered": sum(call.last_token < math.inf for call in calls),
+            "failed": sum(call.failed for call in calls),
+        }
+        work, seconds = self.setup.batch.work, end - begin
+        if self.fleet.gpu_rate:
+            use = read_meters(self.engines.scratch, begin, end)
+            tokens = use["batch"][work]
+            busy = sum(sums["gpu"] for sums in use.values()) / self.fleet.gpu_rate
+            figures["gpu_percent"] = round(100 * busy / seconds)
+        else:
+            tokens = sum(
+                call.prompt_tokens if work == "prompt" else call.answer_tokens
+                for call in calls
+                if call.tenant == "batch" and begin <= call.last_token < end
+            )
+        figures["throughput"] = round(tokens / seconds)
+        if self.setup.chats:
+            figures |= chat_figures(calls, begin, end)
+            figures["max"] = longest_chat_wait(calls, 0, end)
+        return figures
+
+
+def compare(args: argparse.Namespace, name: str) -> None:
+    """Start a set-up's engines, and add each of its runs to the file."""
+    common = {
+        "date": date.today().isoformat(),
+        "version": version_of(args.kvca),
+        "machine": describe_machine(),
+        "seed": args.seed,
+        "streamed": args.streamed,
+    }
+    start = time.monotonic()
+    with testbed(args.tools, args.kvca, MODEL) as bed:
+        if args.keep:
+            folder = args.keep / f"{name}-engines"
+            bed.cleanup.callback(keep_logs, bed, folder)
+        comparison = Comparison(args, name, bed, SETUPS[name].start(bed))
+        print(
+            f"{name}: the engines started in {time.monotonic() - start:.0f} s",
+            flush=True,
+        )
+        for queue in args.queues:
+            for nodes in args.nodes if queue == "auto" else [1]:
+                run = {"setup": name, "queue": queue, "nodes": nodes}
+                append_run(args.out, run | comparison.measure(queue, nodes) | common)
+
+
+def keep_logs(bed: Testbed, folder: Path) -> None:
+    """Copy the output of a testbed's processes, numbered in the order of their starts."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for number, log in enumerate(sorted(bed.scratch.glob("*.log"))):
+        shutil.copy(log, folder / f"{number}.log")
+
+
+def queue_name(word: str) -> str:
+    """Read an argument of --queues."""
+    if word not in QUEUES and not word.isdecimal():
+        raise argparse.ArgumentTypeError(f"{word}: want none, auto or a number")
+    return word
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--tools", type=Path, required=True, help="the folder of install.sh")
+    add("--kvca", type=executable, default="bin/kvca")
+    add("--out", type=Path, default="bench/results/versus-admission.jsonl")
+    add("--append", action="store_true", help="keep the other runs that --out has")
+    add("--setups", nargs="*", choices=SETUPS, default=list(SETUPS))
+    add(
+        "--queues",
+        nargs="+",
+        type=queue_name,
+        default=QUEUES,
+        help="none, auto, or a number for --max-active",
+    )
+    add(
+        "--nodes",
+        nargs="+",
+        type=int,
+        choices=range(1, 9),
+        default=[1],
+        help="with auto",
+    )
+    add("--seed", type=int, default=0)
+    add("--seconds", type=int, help="measured in each run, in place of the set-up's")
+    add("--streamed", action="store_true", help="the batches stream too")
+    add("--timeline", action="store_true", help="print the engines' gauges each second")
+    add(
+        "--keep",
+        type=Path,
+        help="a folder for logs, KVCA's status and the engines' metrics",
+    )
+    args = parser.parse_args()
+    if args.seconds is not None and args.seconds < LEAST_SECONDS:
+        parser.error(f"--seconds is {args.seconds}: want at least {LEAST_SECONDS}")
+    require_own_network(parser, "versus-admission")
+    return args
+
+
+def main() -> int:
+    """Make the runs, write the report beside their file, and return the exit code."""
+    args = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    args.out.open("a" if args.append else "w").close()
+    for name in args.setups:
+        compare(args, name)
+    results = AdmissionResults(args.out)
+    return write_report(args.out, results.table(), results.promises())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
