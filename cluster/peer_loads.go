@@ -30,7 +30,7 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 }
 
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
-	var figures, batches, memories []byte
+	var figures, batches, memories, prefills []byte
 	n := 0
 	hasMemory := slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot) != ledger.Memory{} })
 	for _, s := range list {
@@ -38,12 +38,14 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
 			batches = wire.AppendBatch(batches, l.cfg.Ledger.SentBatch(s.Slot))
 			if hasMemory {
-				memories = wire.AppendMemory(memories, l.cfg.Ledger.SentMemory(s.Slot))
+				memory := l.cfg.Ledger.SentMemory(s.Slot)
+				memories = wire.AppendMemory(memories, memory)
+				prefills = wire.AppendPrefills(prefills, memory)
 			}
 			n++
 		}
 	}
-	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories)
+	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills)
 }
 
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
@@ -73,7 +75,7 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	}
 }
 
-// applySubtotals applies n figures and the batches and memories behind them. It returns false if they are malformed.
+// applySubtotals applies n figures and the batches, memories and prefills behind them. It returns false if they are malformed.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
 	batches := *figures
 	for range n {
@@ -85,6 +87,11 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
 		memories.Batch()
 	}
 	hasMemories := memories.Rest() > 0
+	prefills := memories
+	for i := 0; hasMemories && i < n; i++ {
+		prefills.Memory()
+	}
+	hasPrefills := prefills.Rest() > 0
 	for range n {
 		f := figures.Figure()
 		var batch ledger.Batch
@@ -95,11 +102,14 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
 		if hasMemories {
 			memory = memories.Memory()
 		}
-		if e := l.backends.withKey(f.Key); e != nil && !memories.Bad() {
+		if hasPrefills {
+			prefills.Prefills(&memory)
+		}
+		if e := l.backends.withKey(f.Key); e != nil && !prefills.Bad() {
 			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
 		}
 	}
-	return !memories.Bad()
+	return !prefills.Bad()
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.

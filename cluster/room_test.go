@@ -48,3 +48,31 @@ func TestNodesThatRouteAtOnceDoNotOverfillAnEnginesMemory(t *testing.T) {
 		w.eventually("an empty memory", 100*time.Millisecond, allSee(0))
 	})
 }
+
+func TestPeersSeePendingSequencesAndTheirRank(t *testing.T) {
+	inBubble(t, 133, func(w *world) {
+		fronts := w.startFronts(2, 1, 100*time.Microsecond)
+		f, req := fronts[0], w.newPrompt(64)
+		f.router.SetMaxActive(router.AutoMaxActive)
+		f.members[0].SetRanks(0, []int64{9, 9, 0})
+		req.Sequences = 3
+		ticket, err := f.router.Route(context.Background(), req, f.members)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer ticket.Close()
+		ticket.ChooseRank(req)
+		peerSees := func(sequences int64, ranks uint64) func() string {
+			return func() string {
+				if o := fronts[1].c.Loads().Occupancy(0); o.PendingSequences != sequences || o.PrefillingRanks != ranks {
+					return fmt.Sprintf("the peer sees %+v", o)
+				}
+				return ""
+			}
+		}
+		w.eventually("a pending prompt", 100*time.Millisecond, peerSees(3, 0b100))
+		ticket.Begin()
+		w.eventually("its end", 100*time.Millisecond, peerSees(0, 0))
+	})
+}

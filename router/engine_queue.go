@@ -12,7 +12,8 @@ import (
 // An engine runs a limited number of requests at once: its slots. Further ones wait in
 // its own queue, however little they have to compute. This file learns the slots from the
 // engine's metrics where they are not described. A learned number expires unless a queue confirms it,
-// because routing by a number that is too low would never show that more can run.
+// because routing by a number that is too low would never show that more can run. Only the cost goes by that number:
+// AutoMaxActive probes for its own, in package kvca/internal/room.
 
 const (
 	// slotReadings is how many readings in a row must show a queue behind the most

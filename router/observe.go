@@ -59,6 +59,9 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	if prompt <= 0 || t.work == WorkNone {
 		return
 	}
+	if t.context != nil {
+		t.context.promptTokens.Store(prompt)
+	}
 	if t.knowsLength() {
 		t.model.AddPrompt(t.bytes, prompt)
 	}

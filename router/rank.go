@@ -34,6 +34,9 @@ const (
 	requestShare = 0.25
 	placedWeight = 0.5
 	maxFillCost  = 1.25
+	// Under AutoMaxActive, new work pays prefillingWeight times its least prefill on a rank that computes a prompt of any node. An
+	// engine has about one pending prompt for each rank, so a second on one rank leaves another idle.
+	prefillingWeight = 4
 	// evictionWeight lets the room under --session-wait, which all nodes know exactly, outweigh those estimates.
 	evictionWeight = 8
 	// storedHistoryBytes is the length that is assumed of what a stored response adds to a prompt.
@@ -112,6 +115,9 @@ func (t *Ticket) ChooseRank(req *Request) (Rank, bool) {
 	t.ranks.chosen = true
 	t.Decision.Rank = &t.ranks.rank.Local
 	t.recordRank(best)
+	if t.context != nil {
+		t.changeAccount(func(a *roomAccount) { a.prefills.setRank(t.context.prefill, best) })
+	}
 	t.expectOfRank(c, best)
 	if c.place != nil {
 		c.place.settleRank(best)
@@ -153,10 +159,11 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 
 // rankChoice is one choice among the ranks of a backend. The slices are by rank, and lengths are bytes of CBR.
 type rankChoice struct {
-	bytes float64   // of the prompt
-	agent bool      // the session is expected to grow
-	first int       // see rankLoads
-	held  []float64 // what need not be computed
+	bytes     float64   // of the prompt
+	sequences int64     // of the request, each of which the engine counts
+	agent     bool      // the session is expected to grow
+	first     int       // see rankLoads
+	held      []float64 // what need not be computed
 	// tokens is what the KV index says that each rank holds, and indexed whether it follows them all.
 	tokens  []int
 	indexed bool
@@ -166,12 +173,15 @@ type rankChoice struct {
 	place   *Place
 	// continues says that a rank holds more of the prompt than what many conversations share.
 	continues bool
+	// prefilling is ledger.Memory.PrefillingRanks, and prefillingCost what new work pays on those ranks.
+	prefilling     uint64
+	prefillingCost float64
 }
 
 func (t *Ticket) newRankChoice(req *Request) *rankChoice {
 	v, loads := &t.ranks, &t.Backend.capacity.ranks
 	matches, count := t.indexedRanks(req), t.Backend.Ranks()
-	c := &rankChoice{bytes: float64(req.Bytes), agent: req.Session.Agent}
+	c := &rankChoice{bytes: float64(req.Bytes), sequences: t.extraSequences + 1, agent: req.Session.Agent}
 	if req.PreviousResponse != 0 {
 		c.bytes += storedHistoryBytes
 	}
@@ -196,6 +206,10 @@ func (t *Ticket) newRankChoice(req *Request) *rankChoice {
 		held := max(float64(min(computed, limit)), float64(c.tokens[rank])*v.bytesPerToken)
 		c.continues = c.continues || req.Phase == cbr.FollowUp && held > float64(v.shared)
 		c.held = append(c.held, held+lostWeight*max(float64(computed)-held, 0))
+	}
+	if t.context != nil {
+		c.prefilling = t.router.occupancy(t.Backend).PrefillingRanks
+		c.prefillingCost = prefillingWeight * max(c.bytes-slices.Max(c.held), 0)
 	}
 	if req.Place != nil && req.Place.ticket == t {
 		c.place = req.Place
@@ -226,7 +240,7 @@ func (c *rankChoice) reserve(l *rankLoads, r *Router) (best int) {
 			least = price
 		}
 	}
-	l.ranks[best].active++
+	l.ranks[best].active += c.sequences
 	l.ranks[best].placed += c.novel(best)
 	if !c.continues && c.agent {
 		l.ranks[best].placed += cost.SessionGrowth
@@ -245,6 +259,9 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 	if c.continues {
 		overload := max(requests-max(leastRequests+rankMarginRequests, leastRequests*rankMarginRatio), 0)
 		return cost + overloadBytes*overload + requests // the last term orders equal holders
+	}
+	if c.prefilling&rankBit(rank) != 0 {
+		cost += c.prefillingCost
 	}
 	return cost + requestShare*c.bytes*requests + min(placedWeight*fuller, maxFillCost*c.bytes)
 }

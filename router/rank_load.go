@@ -27,7 +27,7 @@ type rankLoads struct {
 }
 
 type rankLoad struct {
-	active int64 // requests of this node's
+	active int64 // sequences of this node's
 	// others is how many more the engine had when it last reported: those of peers, and those without a rank.
 	others int64
 	// placed is the novel work that this node has sent there, in bytes of CBR. It fades.
@@ -90,8 +90,8 @@ func (l *rankLoads) fade(now time.Duration) {
 	}
 }
 
-func (l *rankLoads) release(rank int) {
+func (l *rankLoads) release(rank int, sequences int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ranks[rank].active--
+	l.ranks[rank].active -= sequences
 }

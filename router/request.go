@@ -104,6 +104,8 @@ type Request struct {
 	OthersWait bool
 	// Rank decides how much headroom it leaves under AutoMaxActive.
 	Rank room.Rank
+	// Tenant names whose answers tell the length of this one under AutoMaxActive. It may be empty.
+	Tenant string
 
 	prefillLeg bool // it stands for the prefill leg of another one
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/internal/room"
@@ -23,26 +24,34 @@ type roomAccount struct {
 	mu       sync.Mutex
 	contexts room.Contexts
 	prefixes runningPrefixes
-	model    *model // of the last request, or nil
-	gauge    room.Gauge
-	waiting  int64 // in the engine, at its last metrics
+	prefills bookedPrefills
+	learner  room.Learner
 	// extraSequences is as in ledger.Memory, for this node.
 	extraSequences int64
+
+	model     atomic.Pointer[model] // of the last request, or nil
+	hasGauges atomic.Bool           // by the last scrape
 }
+
+func (a *roomAccount) lastModel() *model { return cmp.Or(a.model.Load(), &unknownModel) }
 
 func (r *Router) isAuto() bool { return r.maxActive.Load() == AutoMaxActive }
 
 // engineRoom is a backend's state at one moment.
 type engineRoom struct {
 	room.Engine
+	// requests is what the backend's owner compares with a limit: those of all nodes, and those that bypass the gateway.
+	requests int64
 	// unsized are requests that have just been booked, whose memory is not known yet.
 	unsized int64
+	late    int64 // as in ledger.Memory
 }
 
 // assumeUnsized counts the unsized requests as ones with that need.
 func (e *engineRoom) assumeUnsized(n room.Need) {
 	e.Prompts += e.unsized * n.Prompt
 	e.Answers += e.unsized * n.Answer
+	e.Sequences += e.unsized * max(n.Sequences-1, 0)
 	e.unsized = 0
 }
 
@@ -53,25 +62,39 @@ func (r *Router) occupancy(b *Backend) ledger.Occupancy {
 	return r.memory.Occupancy(b.Slot)
 }
 
-func (r *Router) readRoom(b *Backend) (e engineRoom) {
+// readRoom returns b's state, with what its engine has taught.
+func (r *Router) readRoom(b *Backend) engineRoom {
+	e, now := r.bookedRoom(b), r.now()
 	a := &b.capacity.account
 	a.mu.Lock()
-	m := cmp.Or(a.model, &unknownModel)
-	e.Gauge = a.gauge
-	e.Waiting = a.waiting
-	a.mu.Unlock()
+	defer a.mu.Unlock()
+	a.learner.Complete(&e.Engine, now)
+	return e
+}
+
+// bookedRoom returns b's state by its description and the ledger alone.
+func (r *Router) bookedRoom(b *Backend) (e engineRoom) {
+	m, c := b.capacity.account.lastModel(), b.described()
+	e.Memory = int64(float64(c.memoryTokens()) * m.BytesPerToken())
+	e.FailsWhenFull = b.roomLayout().FailsWhenFull
+	if c.Slots.From == FromConfig || c.Slots.From == FromEngine {
+		e.Slots = int64(min(c.Slots.Value, maxRunning))
+	}
+	e.HasWindows = c.Layout.Checkpoints && c.Layout.CheckpointTokens == 0
+	e.Replicas = b.Ranks()
+	e.PrefillRate = m.prefillSpeed().Value * b.Speed() * float64(e.Replicas)
 
 	o := r.occupancy(b)
-	e.Memory = int64(float64(b.memoryTokens()) * m.BytesPerToken())
 	e.Prompts = o.Prompts
 	e.Answers = o.Answers
 	e.Shared = o.Shared
 	e.Prefill = o.Novel
-	e.PrefillRate = m.prefillSpeed().Value * b.Speed()
-	e.StepSeconds = m.StepSeconds()
-	e.Requests = o.Active + b.Bypass()
-	e.Slots, e.SlotsAreLearned = b.bindingSlots()
+	e.PendingSequences = o.PendingSequences
+	e.Sequences = o.Active + o.ExtraSequences
+	e.Foreign = b.Bypass()
+	e.requests = o.Active + e.Foreign
 	e.unsized = o.Unsized
+	e.late = o.LateRequests
 	return e
 }
 
@@ -85,45 +108,23 @@ func (r *Router) memoryInUse(b *Backend) int64 {
 	return int64(min(e.UsedMemory(), 1) * float64(e.Memory))
 }
 
-// memoryTokens is how many tokens b's running requests may have together; 0 is unknown.
-func (b *Backend) memoryTokens() int {
-	c := b.described()
+// memoryTokens is how many tokens the running requests may have together, their states included; 0 is unknown.
+func (c *Capacity) memoryTokens() int {
 	switch {
 	case c.Kind.Value == CacheSlots:
 		return c.SharedContext.Value
 	case c.GPUTokens == 0 && c.Tokens.From == FromConfig:
 		return c.Tokens.Value
 	}
-	return b.gpuTokens()
+	return c.poolTokens()
 }
 
-// bindingSlots returns how many requests b runs at once, or 0. In a crowded cache, the queue that has taught a number may
-// have been one for memory.
-func (b *Backend) bindingSlots() (slots int64, isLearned bool) {
-	told, known := b.described().Slots, int64(b.slots.Load())
-	switch {
-	case told.From == FromConfig || told.From == FromEngine:
-		return known, false
-	case known == int64(told.Value) || b.room.Load() > 0:
-		return 0, false
+func (b *Backend) roomLayout() room.Layout {
+	c := b.described()
+	return room.Layout{
+		BlockTokens: c.Layout.BlockTokens, StateTokens: c.Layout.CheckpointTokens,
+		FailsWhenFull: c.Kind.Value == CacheSlots && c.SharedContext.Value > 0,
 	}
-	return known, true
-}
-
-// CorrectRoom compares what is booked on b with its engine's metrics, in which so many requests wait. Call it after
-// SetUsage and SetBypass. It does nothing without AutoMaxActive.
-func (r *Router) CorrectRoom(b *Backend, waiting int64) {
-	if !r.isAuto() {
-		return
-	}
-	e := r.readRoom(b)
-	e.Waiting = max(waiting, 0)
-	gauge := e.ReadGauge(math.Float64frombits(b.usage.Load()), b.Bypass() > 0)
-	a := &b.capacity.account
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.gauge = gauge
-	a.waiting = e.Waiting
 }
 
 // RoomForNeed is RoomFor under AutoMaxActive: how many requests with that need the best of members have room for.
@@ -131,12 +132,39 @@ func (r *Router) RoomForNeed(req *Request, members []*Backend, n room.Need) int 
 	if r.prefills.count.Load() > 0 {
 		r.releaseUnseenPrefills(r.now())
 	}
+	borrower := r.slotBorrower(members, n)
 	return sumSlots(req, members, func(b *Backend) (slots, free int) {
 		e := r.readRoom(b)
 		e.assumeUnsized(n)
+		e.BorrowsSlots = b == borrower
 		free, _ = e.Fits(n)
 		return 0, free
 	}).room()
+}
+
+// slotBorrower returns the one backend on which a request with several sequences may take slots of the headroom, or nil. Such
+// requests leave a remainder on each engine, which would else idle up to half of the slots. All nodes choose alike.
+func (r *Router) slotBorrower(members []*Backend, n room.Need) (borrower *Backend) {
+	if n.Sequences <= 1 || !n.Rank.LeavesHeadroom() {
+		return nil
+	}
+	var all int64
+	for _, b := range members {
+		if b.Standing() != Available || isPrefillEngine(b) {
+			continue
+		}
+		e := r.readRoom(b)
+		e.assumeUnsized(n)
+		spare, couldBorrow := e.SpareSlots(n)
+		all += spare
+		if couldBorrow && (borrower == nil || b.ID < borrower.ID) {
+			borrower = b
+		}
+	}
+	if all < n.Sequences {
+		return nil
+	}
+	return borrower
 }
 
 // RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.
@@ -159,15 +187,11 @@ func (r *Router) RoomStatus(b *Backend, rank room.Rank) *RoomStatus {
 		return nil
 	}
 	e := r.readRoom(b)
-	requests := max(e.Requests, 1)
+	requests := max(e.requests, 1)
 	fits, scarcest := e.Fits(room.Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Prefill: e.Prefill / requests, Rank: rank})
-	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.prefillTime(e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.Slots}
+	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
 	if e.Memory > 0 {
 		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)
 	}
 	return s
-}
-
-func (e *engineRoom) prefillTime(bytes int64) time.Duration {
-	return time.Duration(min(float64(bytes)/e.PrefillRate, time.Hour.Seconds()) * float64(time.Second))
 }

@@ -2,6 +2,8 @@ package router
 
 import (
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"kvca/internal/room"
 	"kvca/state/ledger"
@@ -11,6 +13,13 @@ import (
 type bookedContext struct {
 	room.Context
 	prefix []uint64 // the part of Chain that other conversations begin with too
+	// held is what its tenant pays for, for about so many seconds.
+	held    room.Need
+	seconds float64
+	entry   historyEntry
+	// promptTokens is the engine's count, 0 until it has told one.
+	promptTokens atomic.Int64
+	prefill      *bookedPrefill
 }
 
 // bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
@@ -19,15 +28,27 @@ func (q *selection) bookContext(t *Ticket, i int) {
 	if !r.isAuto() || q.req.Work == WorkNone {
 		return
 	}
-	n := q.wholeNeed(t.model)
-	c := &bookedContext{Context: room.Context{Chain: slices.Clone(q.sharedChain(i)), Prompt: n.Prompt, Answer: n.Answer}}
+	t.Backend.capacity.account.model.Store(t.model)
+	d := q.newDemand(t.model)
+	n := d.NeedOn(t.Backend.roomLayout())
+	n.Prefill = q.novel(q.held[i])
+	prefill, prefillEnds := q.newPrefill(t, n, d.Forecast.MostTokens)
+	c := &bookedContext{
+		Context: room.Context{Chain: slices.Clone(q.sharedChain(i, n)), Prompt: n.Prompt, Answer: n.Answer},
+		held:    d.HeldOn(t.Backend.roomLayout()), seconds: d.Forecast.Seconds, entry: r.histories.begin(t.model, q.req, q.now), prefill: prefill,
+	}
+	c.held.Prefill = d.TruePrefill(n.Prefill)
 	c.prefix = q.sharedPrefixOf(c.Chain)
 	t.context = c
 	t.changeAccount(func(a *roomAccount) {
-		a.model = t.model
 		a.prefixes.add(c.prefix, 1)
 		a.contexts.Add(&c.Context)
+		a.prefills.add(prefill)
+		a.learner.AddBooking(&d, n.Prefill, prefill.isUnseen)
 	})
+	if prefill.isUnseen {
+		r.prefills.add(prefillEnd{at: prefillEnds, id: t.id, booked: prefill})
+	}
 }
 
 // paidPrompt is the part of the ticket's prompt that no other running request pays for. Each node's requests pay an equal
@@ -39,7 +60,7 @@ func (t *Ticket) paidPrompt() int64 {
 	a.mu.Unlock()
 	peers := float64(t.router.peersWithPrefix(t.Backend, c.prefix))
 	byOthers += max(float64(len(c.prefix))-byOthers, 0) * peers / (peers + 1)
-	return c.Prompt - int64(byOthers*float64(t.router.cfg.BlockSize))
+	return c.held.Prompt - int64(byOthers*float64(t.router.cfg.BlockSize))
 }
 
 // Units is UnitsAt for an answer that has not begun.
@@ -52,10 +73,24 @@ func (t *Ticket) UnitsAt(answerBytes int64) int {
 		return 0
 	}
 	e := t.router.readRoom(t.Backend)
-	return e.Share(t.paidPrompt() + max(answerBytes, t.context.Answer/2))
+	held := t.context.held
+	held.Prompt = t.paidPrompt()
+	held.Answer = max(held.Answer, answerBytes)
+	return e.Share(held, t.context.seconds)
 }
 
-// releaseContext undoes bookContext.
+// releasePrefill records the request's first output. The caller holds the ticket's lock.
+func (t *Ticket) releasePrefill(now time.Duration) {
+	if t.context == nil {
+		return
+	}
+	t.changeAccount(func(a *roomAccount) {
+		a.prefills.remove(t.context.prefill)
+		a.learner.AddOutput(now - t.timing.routed)
+	})
+}
+
+// releaseContext undoes bookContext. The caller holds the ticket's lock.
 func (t *Ticket) releaseContext() {
 	if t.context == nil {
 		return
@@ -63,17 +98,45 @@ func (t *Ticket) releaseContext() {
 	t.changeAccount(func(a *roomAccount) {
 		a.prefixes.add(t.context.prefix, -1)
 		a.contexts.Remove(&t.context.Context)
+		a.prefills.remove(t.context.prefill)
 	})
+	now := t.router.now()
+	t.router.histories.end(t.context.entry, t.outcome(now), now)
 }
 
-// changeAccount changes the account of the ticket's backend, and passes its sums on to the ledger.
+// outcome is what the request has taken by its end. The caller holds the ticket's lock.
+func (t *Ticket) outcome(now time.Duration) room.Outcome {
+	o := room.Outcome{AnswerTokens: t.timing.outputTokens}
+	if t.begun {
+		o.Seconds = (now - t.timing.routed).Seconds()
+	}
+	if !t.partial {
+		o.TokensPerByte = float64(t.context.promptTokens.Load()) / float64(max(t.bytes, 1))
+	}
+	return o
+}
+
 func (t *Ticket) changeAccount(change func(*roomAccount)) {
-	r, a := t.router, &t.Backend.capacity.account
+	t.router.changeAccount(t.Backend, t.id, change)
+}
+
+// changeAccount changes b's account for one of its reservations, and publishes it.
+func (r *Router) changeAccount(b *Backend, id ledger.ID, change func(*roomAccount)) {
+	a := &b.capacity.account
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	change(a)
-	if r.memory != nil {
-		prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
-		r.memory.SetMemory(t.id, ledger.Memory{Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(r.cfg.BlockSize)})
+	r.publishAccount(a, id)
+}
+
+// publishAccount passes the sums of an account on to the ledger, by one of its reservations. The caller holds the account's lock.
+func (r *Router) publishAccount(a *roomAccount, id ledger.ID) {
+	if r.memory == nil {
+		return
 	}
+	prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
+	r.memory.SetMemory(id, ledger.Memory{
+		Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(r.cfg.BlockSize),
+		PendingSequences: a.prefills.pending, LateRequests: a.prefills.late, PrefillingRanks: a.prefills.ranks(),
+	})
 }

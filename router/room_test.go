@@ -22,6 +22,7 @@ func newAutoRig(t *testing.T, backends int) *rig {
 func ofRank(rank room.Rank, prompt string) *Request {
 	req := needingSlot(prompt)
 	req.Rank = rank
+	req.MaxOutputTokens = 300
 	return req
 }
 
@@ -86,10 +87,14 @@ func TestAutoFollowsTheGauge(t *testing.T) {
 	b.SetUsage(0.85, 3)
 	b.SetBypass(3)
 	g.CorrectRoom(b, 0)
-	if g.fullError(t, ofRank(room.Last, "a")) == nil || g.fullError(t, ofRank(room.First, "b")) != nil {
+	if g.fullError(t, ofRank(room.Last, text(1, 90_000))) != nil {
+		t.Error("foreign requests shut the gateway out")
+	}
+	g.decoding(ofRank(room.Last, text(2, 30_000)))
+	if g.fullError(t, ofRank(room.Last, text(3, 10_000))) == nil || g.fullError(t, ofRank(room.First, "b")) != nil {
 		t.Error("want room only for the first class beside foreign requests")
 	}
-	if s := g.RoomStatus(b, room.Last); s.Limit != "memory" || !s.Full || *s.Memory != 0.85 {
+	if s := g.RoomStatus(b, room.Last); s.Limit != "memory" || !s.Full || *s.Memory != 1.15 {
 		t.Errorf("status is %+v", s)
 	}
 }

@@ -118,6 +118,7 @@ type Router struct {
 	memory      ledger.MemoryBooks // the same as loads, or nil
 	placements  placements
 	prefills    unseenPrefills
+	histories   histories
 	registry    registry
 	maxActive   atomic.Int64
 	policyNames atomic.Pointer[policyNames]
@@ -297,14 +298,20 @@ func (r *Router) CachedShare(req *Request, members []*Backend) float64 {
 	return float64(q.longest) / float64(max(req.Bytes, 1))
 }
 
-// Run vacuums expired locations until ctx ends.
+// Run vacuums expired locations, and follows the engines without metrics, until ctx ends.
 func (r *Router) Run(ctx context.Context) {
 	tick := time.NewTicker(vacuumInterval)
 	defer tick.Stop()
+	late := time.NewTicker(lateInterval)
+	defer late.Stop()
+	counts := 0
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-late.C:
+			counts++
+			r.learnFromAnswers(counts%countsPerReading == 0)
 		case <-tick.C:
 			r.releaseUnseenPrefills(r.now())
 			r.vacuum(ctx)

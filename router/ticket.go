@@ -104,6 +104,7 @@ func (t *Ticket) endPrefill(now time.Duration) {
 	}
 	t.prefilled = true
 	t.measureBegin(now)
+	t.releasePrefill(now)
 	t.router.loads.Prefilled(t.id)
 }
 
@@ -175,7 +176,7 @@ func (t *Ticket) Close() {
 	t.measureEnd()
 	t.countRepeat()
 	if t.ranks.chosen {
-		t.Backend.capacity.ranks.release(t.ranks.rank.Local)
+		t.Backend.capacity.ranks.release(t.ranks.rank.Local, t.extraSequences+1)
 	}
 	t.releaseContext()
 	t.releaseSequences()

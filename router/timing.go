@@ -73,7 +73,7 @@ func (q *selection) startTiming(i int, m *model) timing {
 	}
 	startsAtOnce := t.departures <= int64(f.slots) && (f.room == 0 || active <= f.room)
 	t.steps = startsAtOnce && !req.PartialPrompt
-	if t.beginsLate && (startsAtOnce || q.router.isAuto()) && t.novel > 0 {
+	if t.beginsLate && startsAtOnce && !q.router.isAuto() && t.novel > 0 {
 		q.expectPrefillEnd(i, m, load.Novel)
 	}
 

@@ -156,7 +156,7 @@ func (n *node) scrape(servers []*server) {
 			// Queued is of the last step, so it may count requests that run by now.
 			reported := min(v.Running()+v.Queued(), v.active())
 			b.SetBypass(int64(reported) - n.router.Active(b))
-			n.router.CorrectRoom(b, int64(reported-v.Running()))
+			n.router.LearnRoom(b, router.EngineMetrics{Known: true, Running: int64(v.Running()), Waiting: int64(reported - v.Running())})
 		}
 	}
 }

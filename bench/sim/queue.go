@@ -114,7 +114,10 @@ func (q *queue) isAuto() bool { return q.sim.cfg.MaxActive == router.AutoMaxActi
 
 // estimate gives a waiter and its entry their size.
 func (q *queue) estimate(w *slotWaiter, e *waitlist.Entry) {
-	estimate := q.node.router.Estimate(q.node.routerRequest(w.job), q.backendsOf(w))
+	request := q.node.routerRequest(w.job)
+	request.Tenant = e.Tenant
+	request.Rank = q.classes.RankOf(e.Class)
+	estimate := q.node.router.Estimate(request, q.backendsOf(w))
 	e.Units = estimate.Units
 	e.HeadStart = waitlist.HeadStart(room.Precedence(estimate.Prefill, q.maxWait), q.maxWait)
 	w.need = estimate.Least
@@ -172,6 +175,7 @@ func (q *queue) book(w *slotWaiter) bool {
 	w.stopAwaiting()
 	request := q.node.routerRequest(w.job)
 	request.NeedsSlot = true
+	request.Tenant = w.entry.Tenant
 	request.Rank = w.need.Rank
 	request.MayWait = !w.hasAwaited
 	request.OthersWait = q.othersWait(w)

@@ -58,6 +58,20 @@ func (r *Reader) Memory() ledger.Memory {
 	return m
 }
 
+// AppendPrefills appends the fields of a memory that AppendMemory leaves out. A Subtotals frame may have them for each of its
+// figures behind the memories. Releases up to 0.7.0 send none, and skip them.
+func AppendPrefills(b []byte, m ledger.Memory) []byte {
+	b = appendAmount(appendAmount(b, m.PendingSequences), m.LateRequests)
+	return binary.AppendUvarint(b, m.PrefillingRanks)
+}
+
+// Prefills reads those fields into m.
+func (r *Reader) Prefills(m *ledger.Memory) {
+	m.PendingSequences = r.Amount()
+	m.LateRequests = r.Amount()
+	m.PrefillingRanks = r.Uvarint()
+}
+
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of
 // the location that the backend's mirror would evict next, or 0 if the mirror is not full.
 func AppendAge(b []byte, key uint64, age uint64) []byte {

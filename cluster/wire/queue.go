@@ -31,11 +31,16 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 
 func appendNeed(b []byte, n *queuemsg.Need) []byte {
 	b = appendAmount(append(b, n.Rank), int64(n.Units))
-	return appendAmount(appendAmount(appendAmount(b, n.Prompt), n.Answer), n.Prefill)
+	b = appendAmount(appendAmount(appendAmount(b, n.Prompt), n.Answer), n.Prefill)
+	return appendAmount(b, n.Sequences)
 }
 
 func (r *Reader) need() queuemsg.Need {
-	return queuemsg.Need{Rank: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
+	n := queuemsg.Need{Rank: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
+	if r.Rest() > 0 {
+		n.Sequences = int64(r.bounded(queuemsg.MaxRequests))
+	}
+	return n
 }
 
 func appendUsage(b []byte, u *queuemsg.Usage) []byte {

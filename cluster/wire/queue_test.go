@@ -63,11 +63,14 @@ func TestNeedOfAWaiterFollowsWhatEarlierReleasesRead(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Leased: true, Urgent: true}
 	released := len(AppendQueueMessage(nil, &want))
 	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Rank: 3}
+	withoutSequences := want // as 0.7.0 sends it, one byte shorter
+	want.Need.Sequences = 8
 	whole := AppendQueueMessage(nil, &want)
+	byLength := map[int]queuemsg.Message{len(whole): want, len(whole) - 1: withoutSequences}
 	for n := released; n <= len(whole); n++ {
 		r := NewReader(whole[:n])
 		got := r.QueueMessage()
-		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && got != want {
+		if want, isWhole := byLength[n]; r.Bad() == isWhole || isWhole && got != want {
 			t.Errorf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
 		}
 	}

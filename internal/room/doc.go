@@ -5,15 +5,29 @@
 // three allow. The queue and the backends' owners use that number as they use a count of free slots. A resource that is
 // unknown allows any number.
 //
+// # The engine has the last word
+//
+// A request's Need is an estimate. Its tenant's History forecasts it, and its Demand is priced by the engine's Layout. A Learner
+// compares the sum of those estimates with each Reading of the engine, and corrects each resource in both directions:
+//
+//	memory    gauge.go     the ratio of the memory in use to the booked one
+//	prefill   prefill.go   the speed, which rises until the engine falls behind
+//	slots     slots.go     the running sequences, which rise until the engine has a lasting queue
+//
+// Each node has its own Learner for each engine. They read the same metrics and the same bookings, so they differ little. A request
+// needs room by the node that schedules it and by its own, so the more careful of the two decides.
+//
+// make admission judges these rules and their constants on random fleets.
+//
 // # Headroom
 //
 // A request of a lone tenant or of the first class enters while any memory is left, even if it does not fit. The engine then
 // starts it at the first moment, as it would without a queue, and no large request is passed by small ones for good.
 //
-// Any other request must fit. One of a later class also leaves a part of each resource to the earlier classes. See Rank.
+// Any other request must fit, and so must every request on an engine that FailsWhenFull. One of a later class also leaves a
+// part of each resource to the earlier classes. See Rank.
 //
 // # Units
 //
-// Sizes are in bytes of CBR. Weights and reserves count Units, of which a request holds its Engine.Share. Prefill needs no
-// price of its own: while it is scarce, each prompt holds its memory for the same wait, and so pays by its length.
+// Sizes are in bytes of CBR. Weights and reserves count Units, of which a request holds its Engine.Share.
 package room

@@ -3,6 +3,7 @@ package room
 import (
 	"cmp"
 	"math"
+	"time"
 )
 
 // Resource is one of the things that an engine can run out of. Its values appear in status.
@@ -16,86 +17,96 @@ const (
 )
 
 const (
-	// Units is the Share of a request that takes a whole engine.
-	Units = 10_000
 	// maxFits bounds Fits, and so the requests that are on their way to one engine at a time.
 	maxFits = 256
-	// nearlyEmpty is the part of its memory up to which an engine takes a request of any size. Earlier classes may never
-	// leave it quite empty.
+	// nearlyEmpty is the part of its memory or its slots up to which an engine takes a request of any size. Earlier classes
+	// may never leave it quite empty.
 	nearlyEmpty = 0.2
+	// maxForeign is the part of the memory or the slots that requests past the gateway count as at most. They wait for no
+	// turn, so the gateway's own requests would else never get one.
+	maxForeign = 0.5
+	// safeFill is how far an engine that FailsWhenFull is filled. Tokens are estimated from bytes.
+	safeFill = 0.97
 	// queuedMemory is limits.queued for FitsQueued.
 	queuedMemory = 0.5
-	// usualMemory stands for an unknown one in a Share: 128,000 tokens.
-	usualMemory = 512_000
 )
 
 // limits is how far the requests of one rank may fill an engine.
 type limits struct {
 	// fill is the part of the memory and of the slots.
 	fill float64
-	// mustFit keeps a request out until there is memory for all of it.
+	// mustFit keeps a request out until there is room for all of it, with the answers that will grow.
 	mustFit bool
 	// queued is how much may wait inside the engine beyond that, as a part of the memory.
 	queued float64
-	// answers is the part of the expected answers for which memory is kept. They are half written on average, and more
-	// when many have begun together.
-	answers float64
-	// prefillSeconds is the outstanding prefill from which they wait.
+	// prefillSeconds is the pending prefill from which they wait.
 	prefillSeconds float64
 }
 
 var limitsOf = [...]limits{
-	Alone:  {fill: 1, answers: 0, prefillSeconds: 4},
-	Equal:  {fill: 1, mustFit: true, answers: 0.5, prefillSeconds: 1}, // a tenant also pays for a wait inside the engine
-	First:  {fill: 1, answers: 0, prefillSeconds: 30},                 // one long prompt of a later class must not stop it
-	Middle: {fill: 0.9, mustFit: true, answers: 0.75, prefillSeconds: 5},
-	Last:   {fill: 0.8, mustFit: true, answers: 0.75, prefillSeconds: 0.2},
+	Alone:  {fill: 1, prefillSeconds: 4},
+	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.5}, // a tenant also pays for a wait inside the engine
+	First:  {fill: 1, prefillSeconds: 30},                 // one long prompt of a later class must not stop it
+	Middle: {fill: 0.9, mustFit: true, prefillSeconds: 2},
+	Last:   {fill: 0.85, mustFit: true, prefillSeconds: 0.2},
 }
 
-// Engine is the state of one engine, with the requests of all nodes and those that bypass the gateway.
+func (r Rank) limits() *limits { return &limitsOf[min(r, Last)] }
+
+// LeavesHeadroom reports whether there are higher priorities, for which requests of that rank keep room free.
+func (r Rank) LeavesHeadroom() bool { return r.limits().fill < 1 }
+
+// Engine is the state of one engine, with the requests of all nodes.
 type Engine struct {
 	// Memory is the size of its KV memory, 0 if that is unknown.
 	Memory int64
-	// Prompts is the memory of its requests' prompts, and Answers that of their whole expected answers.
-	Prompts, Answers int64
-	// Gauge corrects those two.
-	Gauge Gauge
-	// Shared is the part of Prompts that many conversations begin with.
-	Shared int64
+	// FailsWhenFull says that requests which outgrow the memory fail, where other engines keep them waiting.
+	FailsWhenFull bool
+	// Slots is how many sequences it says that it runs at once, 0 if it does not say.
+	Slots int64
+	// BorrowsSlots lets one request take slots of the headroom, since other engines leave as many free. See SpareSlots.
+	BorrowsSlots bool
+	// HasWindows says that some layers keep only the end of each sequence, and that needs leave their memory out.
+	HasWindows bool
+	// Replicas is the number of its data-parallel ranks, each of which computes prompts of its own. 0 stands for one.
+	Replicas int
 
-	// Prefill is what it has yet to compute. PrefillRate is how much that is a second, above 0.
-	Prefill     int64
+	// Prompts and Answers are the sums of its requests' needs. Shared is the part of Prompts that many conversations begin with.
+	Prompts, Answers, Shared int64
+	// Prefill is what it has yet to compute, of so many PendingSequences.
+	Prefill, PendingSequences int64
+	// Sequences counts those of the gateway's requests, and Foreign those of requests that bypass the gateway.
+	Sequences, Foreign int64
+
+	// Learner.Complete sets the rest.
+
+	// PrefillRate is how much prefill it is believed to compute in a second, above 0.
 	PrefillRate float64
-	// StepSeconds is the time of one of its steps, 0 if that is unknown.
-	StepSeconds float64
-	// Waiting is how many requests its last metrics have shown in its own queue.
-	Waiting int64
-
-	// Requests is how many it has, and Slots how many it runs at once, 0 if that is unknown.
-	Requests, Slots int64
-	// SlotsAreLearned says that only its queue has shown that number, which may be too low.
-	SlotsAreLearned bool
+	gauge       gauge
+	untold      slotBounds
+	scarcity    scarcity
+	quickest    time.Duration // as in Learner
+	hasQueue    bool          // at its last reading
 }
 
 // Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
-// empty engine has room for one at least.
-func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
-	return e.fits(n, &limitsOf[min(n.Rank, Last)])
-}
+// engine without a request of the gateway has room for one at least, whatever its metrics say.
+func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(n, n.Rank.limits()) }
 
-// FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue. It allows no
-// more than Fits to a request that has to leave headroom.
+// FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
+// so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
 //
 // Learned slots don't bind a lone tenant here. A queue for prefill can teach too few, and conversations would lose their caches.
-func (e *Engine) FitsQueued(n Need) int {
-	l := limitsOf[min(n.Rank, Last)]
+func (e *Engine) FitsQueued(n Need, saved int64) int {
+	l := *n.Rank.limits()
 	if l.fill == 1 {
 		l = limitsOf[First]
 		l.queued = queuedMemory
 	}
+	l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
 	engine := *e
-	if n.Rank == Alone && e.SlotsAreLearned {
-		engine.Slots = 0
+	if n.Rank == Alone {
+		engine.untold = slotBounds{}
 	}
 	requests, _ := engine.fits(n, &l)
 	return requests
@@ -106,10 +117,10 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 	if fits := e.fitsMemory(n, l); fits <= least && e.Memory > 0 {
 		least, scarcest = fits, Memory
 	}
-	if fits := e.fitsSlots(l); fits <= least && e.Slots > 0 {
+	if fits := e.fitsSlots(n, l); fits <= least && !math.IsInf(fits, 1) {
 		least, scarcest = fits, Slots
 	}
-	if e.Requests == 0 {
+	if e.Sequences == 0 {
 		least = max(least, 1)
 	}
 	return int(min(max(least, 0), maxFits)), scarcest
@@ -118,66 +129,102 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 // fitsMemory leaves a part of the memory beside the shared prefixes as headroom, since those stay while requests come and go.
 // Behind long documents, a part of the whole memory would take half of the room for a batch's requests.
 func (e *Engine) fitsMemory(n Need, l *limits) float64 {
+	memory := float64(e.Memory)
+	if e.FailsWhenFull {
+		// One at a time: the backend's owner counts requests, and another node's may be larger than this one.
+		free := min(l.fill, safeFill)*memory - float64(e.Prompts+e.Answers)
+		return min(math.Floor(free/float64(max(n.Prompt+n.Answer, 1))), 1)
+	}
 	shared := float64(min(e.Shared, e.Memory/2))
-	free := (l.fill+l.queued)*float64(e.Memory) + (1-l.fill)*shared - e.usedMemory(l.answers)
-	size := max(float64(n.Prompt)+l.answers*float64(n.Answer), 1)
+	free := (l.fill+l.queued)*memory + (1-l.fill)*shared - e.foreignMemory()
 	if !l.mustFit {
-		return math.Ceil(free / size)
+		return math.Ceil((free - e.gauge.inUse(e.Prompts)) / max(e.gauge.scale(n.Prompt), 1))
 	}
-	return math.Floor(free / min(size, (l.fill-nearlyEmpty)*float64(e.Memory)))
+	size := max(e.gauge.scale(n.Prompt+n.Answer), 1)
+	return math.Floor((free - e.bookedMemory()) / min(size, (l.fill-nearlyEmpty)*memory))
 }
 
-// usedMemory is the memory in use once that part of the expected answers is written, or now if that is more.
-func (e *Engine) usedMemory(answers float64) float64 {
-	beyond := e.Gauge.beyond(e.Prompts)
-	if beyond < 0 {
-		return float64(e.Prompts) + answers*float64(e.Answers) + beyond
-	}
-	return float64(e.Prompts) + max(answers*float64(e.Answers), beyond)
+// bookedMemory is what the gateway's requests will take as their answers grow.
+func (e *Engine) bookedMemory() float64 {
+	return max(e.gauge.scale(e.Prompts+e.Answers), e.gauge.inUse(e.Prompts))
 }
 
-// fitsPrefill allows work for two steps at least, since a prompt counts until its first token has come back. The speed may
-// be learned too low. So where no headroom is at stake, the engine must confirm that it is behind.
+// fitsPrefill allows one prompt for each data-parallel rank, however long. Where no other tenant's turn is at stake, the
+// engine must confirm that it is behind.
 func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
-	if l.fill == 1 && e.Waiting == 0 {
+	if !l.mustFit && !e.hasQueue {
 		return math.Inf(1)
 	}
-	free := max(l.prefillSeconds, 2*e.StepSeconds)*e.PrefillRate - float64(e.Prefill)
-	return math.Ceil(free / float64(max(n.Prefill, 1)))
+	size := float64(max(n.Prefill, 1))
+	free := l.prefillSeconds*e.PrefillRate + float64(max(e.Replicas-1, 0))*size - float64(e.Prefill)
+	return math.Ceil(free / size)
 }
 
-// fitsSlots exceeds a learned number a little, so that the engine's queue confirms it or more requests run.
-func (e *Engine) fitsSlots(l *limits) float64 {
-	slots := math.Floor(l.fill * float64(e.Slots))
-	if l.fill == 1 && e.SlotsAreLearned {
-		slots += max(math.Floor(slots/4), 2)
+// PrefillTime returns how long the engine takes for a prompt with so much prefill, behind so much in all. The result is an
+// hour at most.
+func (e *Engine) PrefillTime(own, all int64) time.Duration {
+	return duration(float64(max(own*int64(max(e.Replicas, 1)), all)) / e.PrefillRate)
+}
+
+// Deadline returns when a request is Reading.Late, if its prefill should end at a time and its first output has so many
+// tokens. ok is false if it never is, since the time of a long answer says little of its prefill.
+func (e *Engine) Deadline(prefillEnd time.Duration, tokens float64) (at time.Duration, ok bool) {
+	const (
+		margin     = 500 * time.Millisecond
+		slowStep   = 200 * time.Millisecond
+		mostTokens = 64
+	)
+	return prefillEnd + e.quickest + margin + time.Duration(tokens*float64(slowStep)), tokens <= mostTokens
+}
+
+// fitsSlots is infinite if nothing bounds the sequences.
+func (e *Engine) fitsSlots(n Need, l *limits) float64 {
+	slots, taken, size := e.allowedSlots(l), e.takenSlots(), float64(max(n.Sequences, 1))
+	if l.fill == 1 {
+		return math.Ceil((slots - taken) / size)
 	}
-	return slots - float64(e.Requests)
+	fits := math.Floor((slots - taken) / max(min(size, (1-nearlyEmpty)*slots), 1))
+	if e.BorrowsSlots {
+		fits = max(fits, 1)
+	}
+	if e.untold.next > 0 {
+		return min(fits, math.Ceil((e.untold.next-taken)/size))
+	}
+	return fits
 }
 
-// Share returns what a request with a context of that size takes of the memory or of the slots, whichever is more: 1 to Units.
-func (e *Engine) Share(context int64) int {
-	return max(e.units(float64(context), 1), 1)
+func (e *Engine) allowedSlots(l *limits) float64 {
+	if e.Slots > 0 {
+		return min(e.untold.allowed(l), math.Floor(l.fill*float64(e.Slots)))
+	}
+	return e.untold.allowed(l)
 }
 
-// Used returns the same for all of the engine's requests together: 0 to Units.
-func (e *Engine) Used() int { return e.units(e.usedMemory(0.5), e.Requests) }
+func (e *Engine) takenSlots() float64 { return float64(e.Sequences + e.foreignSequences()) }
 
-// UsedMemory returns the part of the memory that is in use or booked, which may exceed 1. It is 0 if the size is unknown.
+// SpareSlots returns how many slots are left for the need's rank, which is negative if its headroom is in use, and 0 if the slots
+// are unknown. couldBorrow says that the request fits only with a part of that headroom.
+func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
+	if e.KnownSlots() == 0 {
+		return 0, false
+	}
+	spare = int64(e.allowedSlots(n.Rank.limits()) - e.takenSlots())
+	return spare, 0 < spare && spare < n.Sequences && int64(e.takenSlots())+n.Sequences <= e.KnownSlots()
+}
+
+// KnownSlots returns how many sequences the engine runs at once, as it says or as its queue has shown. 0 is unknown.
+func (e *Engine) KnownSlots() int64 { return cmp.Or(e.Slots, e.untold.ceiling) }
+
+func (e *Engine) foreignSequences() int64 {
+	return min(e.Foreign, int64(maxForeign*float64(e.KnownSlots())))
+}
+
+func (e *Engine) foreignMemory() float64 { return min(e.gauge.foreign, maxForeign*float64(e.Memory)) }
+
+// UsedMemory returns the part of the memory that is in use or booked for prompts, which may exceed 1. It is 0 if the size is unknown.
 func (e *Engine) UsedMemory() float64 {
 	if e.Memory == 0 {
 		return 0
 	}
-	return max(e.usedMemory(0), 0) / float64(e.Memory)
-}
-
-func (e *Engine) units(memory float64, requests int64) int {
-	part := 0.0
-	if e.Slots > 0 {
-		part = float64(requests) / float64(e.Slots)
-	}
-	if e.Memory > 0 || e.Slots == 0 {
-		part = max(part, memory/float64(cmp.Or(e.Memory, usualMemory)))
-	}
-	return int(math.Round(Units * min(part, 1)))
+	return (e.gauge.inUse(e.Prompts) + e.gauge.foreign) / float64(e.Memory)
 }

@@ -12,25 +12,31 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		want   int
 		by     Resource
 	}{
-		"the last one need not fit":        {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100}, 3, Memory},
-		"among equals it must":             {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Equal}, 2, Memory},
-		"full":                             {Engine{Memory: 1000, Prompts: 1000, Requests: 1}, Need{Prompt: 1}, 0, Memory},
-		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Last}, 0, Memory},
-		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 750, Requests: 1}, Need{Prompt: 100, Rank: Middle}, 1, Memory},
-		"less beside shared prefixes":      {Engine{Memory: 1000, Prompts: 750, Shared: 400, Requests: 9}, Need{Prompt: 100, Rank: Last}, 1, Memory},
-		"but half of it at least":          {Engine{Memory: 1000, Prompts: 820, Shared: 800, Requests: 9}, Need{Prompt: 100, Rank: Last}, 0, Memory},
-		"answers will grow":                {Engine{Memory: 1000, Prompts: 100, Answers: 800, Requests: 1}, Need{Prompt: 50, Answer: 100, Rank: Last}, 0, Memory},
-		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Requests: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
+		"the last one need not fit":        {Engine{Memory: 1000, Prompts: 750, Sequences: 1}, Need{Prompt: 100}, 3, Memory},
+		"among equals it must":             {Engine{Memory: 1000, Prompts: 750, Sequences: 1}, Need{Prompt: 100, Rank: Equal}, 2, Memory},
+		"full":                             {Engine{Memory: 1000, Prompts: 1000, Sequences: 1}, Need{Prompt: 1}, 0, Memory},
+		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Rank: Last}, 0, Memory},
+		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Rank: Middle}, 1, Memory},
+		"less beside shared prefixes":      {Engine{Memory: 1000, Prompts: 790, Shared: 400, Sequences: 9}, Need{Prompt: 100, Rank: Last}, 1, Memory},
+		"but half of it at least":          {Engine{Memory: 1000, Prompts: 850, Shared: 800, Sequences: 9}, Need{Prompt: 100, Rank: Last}, 0, Memory},
+		"answers will grow":                {Engine{Memory: 1000, Prompts: 100, Answers: 800, Sequences: 1}, Need{Prompt: 50, Answer: 100, Rank: Last}, 0, Memory},
+		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Sequences: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
 		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},
-		"prefill holds the last class":     {Engine{Prefill: 300, Requests: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
-		"slow steps need more of it":       {Engine{Prefill: 300, StepSeconds: 0.25, Requests: 1}, Need{Prefill: 100, Rank: Last}, 2, Prefill},
-		"the first class passes a prefill": {Engine{Prefill: 10_000, Waiting: 1, Requests: 2}, Need{Prefill: 10_000, Rank: First}, 2, Prefill},
-		"a backlog of prefill":             {Engine{Prefill: 10_000, Waiting: 1, Requests: 2}, Need{Prefill: 10}, 0, Prefill},
-		"one that the engine denies":       {Engine{Prefill: 10_000, Requests: 2}, Need{Prefill: 10}, maxFits, Prefill},
-		"slots":                            {Engine{Memory: 1000, Slots: 4, Requests: 3}, Need{Prompt: 1}, 1, Slots},
-		"slots with headroom":              {Engine{Slots: 4, Requests: 3}, Need{Rank: Last}, 0, Slots},
-		"learned slots may be too few":     {Engine{Slots: 4, SlotsAreLearned: true, Requests: 4}, Need{}, 2, Slots},
-		"a later release's rank":           {Engine{Slots: 4, Requests: 3}, Need{Rank: 200}, 0, Slots},
+		"prefill holds the last class":     {Engine{Prefill: 300, Sequences: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
+		"each rank gets a prompt":          {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
+		"each choice takes a slot":         {Engine{Slots: 48, Sequences: 24}, Need{Sequences: 8, Rank: Last}, 2, Slots},
+		"more choices than slots":          {Engine{Slots: 48, Sequences: 2}, Need{Sequences: 99, Rank: Last}, 1, Slots},
+		"foreign load counts as half":      {Engine{Slots: 8, Sequences: 1, Foreign: 50}, Need{}, 3, Slots},
+		"foreign memory too":               {Engine{Memory: 1000, Sequences: 1, gauge: gauge{foreign: 990}}, Need{Prompt: 100}, 5, Memory},
+		"all must fit or all fail":         {Engine{Memory: 1000, FailsWhenFull: true, Prompts: 50, Answers: 50, Sequences: 1}, Need{Prompt: 800, Answer: 90}, 0, Memory},
+		"they enter one by one":            {Engine{Memory: 1000, FailsWhenFull: true, Sequences: 1}, Need{Prompt: 10}, 1, Memory},
+		"the first class passes a prefill": {Engine{Prefill: 10_000, hasQueue: true, Sequences: 2}, Need{Prefill: 10_000, Rank: First}, 2, Prefill},
+		"a backlog of prefill":             {Engine{Prefill: 10_000, hasQueue: true, Sequences: 2}, Need{Prefill: 10}, 0, Prefill},
+		"one that the engine denies":       {Engine{Prefill: 10_000, Sequences: 2}, Need{Prefill: 10}, maxFits, Prefill},
+		"slots":                            {Engine{Memory: 1000, Slots: 4, Sequences: 3}, Need{Prompt: 1}, 1, Slots},
+		"slots with headroom":              {Engine{Slots: 4, Sequences: 3}, Need{Rank: Last}, 0, Slots},
+		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{}, 2, Slots},
+		"a later release's rank":           {Engine{Slots: 4, Sequences: 3}, Need{Rank: 200}, 0, Slots},
 	} {
 		c.engine.PrefillRate = 1000
 		if got, by := c.engine.Fits(c.need); got != c.want || by != c.by {
@@ -39,39 +45,11 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 	}
 }
 
-func TestGaugeCorrectsTheBookedMemory(t *testing.T) {
-	for name, c := range map[string]struct {
-		engine     Engine
-		usage      float64
-		hasForeign bool
-		// want is the used memory with prompts of 400 as at the reading, and wantLater with those of 200.
-		want, wantLater float64
-	}{
-		"no gauge":                          {want: 0.4, wantLater: 0.2},
-		"pictures":                          {usage: 0.8, want: 0.8, wantLater: 0.4},
-		"foreign requests":                  {usage: 0.8, hasForeign: true, want: 0.8, wantLater: 0.6},
-		"sliding windows":                   {usage: 0.1, want: 0.1, wantLater: 0.05},
-		"a prompt in prefill":               {engine: Engine{Prefill: 350}, usage: 0.1, want: 0.4, wantLater: 0.2},
-		"cached prompts wait":               {engine: Engine{Waiting: 3, Requests: 4}, usage: 0.1, want: 0.4, wantLater: 0.2},
-		"a prompt waits for answers to end": {engine: Engine{Waiting: 1, Requests: 40, Prefill: 300}, usage: 0.9, want: 1.2, wantLater: 0.6},
-	} {
-		e := c.engine
-		e.Memory = 1000
-		e.Prompts = 400
-		e.Gauge = e.ReadGauge(c.usage, c.hasForeign)
-		got := e.UsedMemory()
-		e.Prompts = 200
-		if later := e.UsedMemory(); got != c.want || later != c.wantLater {
-			t.Errorf("%s: %v and later %v are used, want %v and %v", name, got, later, c.want, c.wantLater)
-		}
-	}
-}
-
 func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
 	for want, e := range map[int]Engine{
 		Units / 5: {Memory: 25_600, Slots: 10}, Units / 2: {Memory: 25_600, Slots: 2}, Units / 200: {Slots: 200}, Units / 100: {}, Units: {Memory: 1},
 	} {
-		if got := e.Share(5120); got != want {
+		if got := e.Share(Need{Prompt: 5120}, 0); got != want {
 			t.Errorf("%+v: a share of %d, want %d", e, got, want)
 		}
 	}
@@ -97,8 +75,12 @@ func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) 
 		rank            Rank
 		learned, queues bool
 	}{{Alone, true, true}, {Alone, false, false}, {Equal, true, false}} {
-		e := Engine{Memory: 1000, Slots: 4, SlotsAreLearned: c.learned, Requests: 8, PrefillRate: 1000}
-		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.rank}); (got > 0) != c.queues {
+		e := Engine{Memory: 1000, Slots: 4, Sequences: 8, PrefillRate: 1000}
+		if c.learned {
+			e.Slots = 0
+			e.untold.ceiling = 4
+		}
+		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.rank}, 0); (got > 0) != c.queues {
 			t.Errorf("%+v: %d fit", c, got)
 		}
 	}

@@ -48,12 +48,14 @@ func (c Classes) LastRank() Rank { return c.RankOf(max(bits.Len16(c.bits)-1, 0))
 
 // Need is what a request would take of an engine.
 type Need struct {
-	// Prompt is the memory for its prompt, without what it shares with running requests. Answer is that for its whole
-	// expected answer.
+	// Prompt is the memory for its prompt, without what it shares with running requests. Answer is what is kept free
+	// for its answers to grow into.
 	Prompt, Answer int64
 	// Prefill is the part of its prompt that is not cached.
 	Prefill int64
-	Rank    Rank
+	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
+	Sequences int64
+	Rank      Rank
 }
 
 // Urgent returns the need of a request that may use the headroom of all classes.

@@ -182,6 +182,7 @@ func (w *watcher) detectRestart(load dialect.Load) (p process) {
 func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Lock()
 	waitingForSlot := load.WaitingForSlot(&w.engine.load)
+	metrics := load.RoomSince(&w.engine.load)
 	w.engine.load = load
 	w.engine.kvUsage.add(load.KVUsage, time.Now())
 	w.mu.Unlock()
@@ -195,14 +196,14 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.publishRanks()
 	w.facts.SetBypass(reported - max(activeBefore, w.ownSequences()))
 	if books, ok := w.pool.slots.(roomBooks); ok {
-		books.CorrectRoom(w.facts, int64(min(load.Waiting, most)))
+		books.LearnRoom(w.facts, metrics)
 	}
 }
 
 // roomBooks is implemented by Slots that have a router.Router's account of the backends' room.
 type roomBooks interface {
 	Sequences(b *router.Backend) int64
-	CorrectRoom(b *router.Backend, waiting int64)
+	LearnRoom(b *router.Backend, m router.EngineMetrics)
 }
 
 // ownSequences is how many requests the engine counts for those of the gateway.

@@ -32,12 +32,12 @@ func (q *Queue) sizeRoom(e *entry) {
 func (w *Waiter) slots() int { return max(w.Units, 1) }
 
 func (w *Waiter) needMessage() queuemsg.Need {
-	return queuemsg.Need{Units: w.Units, Prompt: w.Need.Prompt, Answer: w.Need.Answer, Prefill: w.Need.Prefill, Rank: uint8(w.Need.Rank)}
+	return queuemsg.Need{Units: w.Units, Prompt: w.Need.Prompt, Answer: w.Need.Answer, Prefill: w.Need.Prefill, Sequences: w.Need.Sequences, Rank: uint8(w.Need.Rank)}
 }
 
 func (w *Waiter) setNeed(m queuemsg.Need) {
 	w.Units = m.Units
-	w.Need = room.Need{Prompt: m.Prompt, Answer: m.Answer, Prefill: m.Prefill, Rank: room.Rank(m.Rank)}
+	w.Need = room.Need{Prompt: m.Prompt, Answer: m.Answer, Prefill: m.Prefill, Sequences: m.Sequences, Rank: room.Rank(m.Rank)}
 }
 
 // IsUrgent reports whether the request was admitted with room.Need.Urgent, and must be booked so.

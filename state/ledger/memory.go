@@ -8,13 +8,18 @@ import (
 
 // Memory is what requests take of a backend's KV memory.
 type Memory struct {
-	// Prompts counts a prefix once, however many requests share it. Answers are the whole expected ones. Both
+	// Prompts counts a prefix once, however many requests share it. Answers is what is kept free for those. Both
 	// are in bytes of CBR, and only nodes with --max-active auto book them.
 	Prompts, Answers int64
 	// ExtraSequences is how many more sequences than requests they have, by several inputs or choices.
 	ExtraSequences int64
 	// Prefixes lets the ledger count once what the requests of several nodes share. It is nil in a sum over nodes.
 	Prefixes *Prefixes
+	// PendingSequences is how many sequences Load.Novel is of. LateRequests have had no output long after that was due, on an
+	// engine without metrics. Releases up to 0.7.0 tell neither.
+	PendingSequences, LateRequests int64
+	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence. Those releases don't tell it either.
+	PrefillingRanks uint64
 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -87,6 +92,8 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	m.Prompts = min(max(m.Prompts, 0), maxContextBytes)
 	m.Answers = min(max(m.Answers, 0), maxContextBytes)
 	m.ExtraSequences = min(max(m.ExtraSequences, 0), maxContextBytes)
+	m.PendingSequences = min(max(m.PendingSequences, 0), maxContextBytes)
+	m.LateRequests = min(max(m.LateRequests, 0), maxContextBytes)
 	was := at(t.memory, s)
 	if m == was {
 		return
@@ -97,7 +104,21 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers
 	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
+	sum.PendingSequences += m.PendingSequences - was.PendingSequences
+	sum.LateRequests += m.LateRequests - was.LateRequests
+	if m.PrefillingRanks != was.PrefillingRanks {
+		sum.PrefillingRanks = l.prefillingRanks(s)
+	}
 	if !slices.Equal(m.Prefixes.All(), was.Prefixes.All()) {
 		l.row(s).prefixes = l.sumPrefixes(s)
 	}
+}
+
+func (l *Ledger) prefillingRanks(s state.Slot) (ranks uint64) {
+	for _, t := range &l.holders {
+		if t != nil {
+			ranks |= at(t.memory, s).PrefillingRanks
+		}
+	}
+	return ranks
 }

@@ -90,6 +90,8 @@ type Need struct {
 	Units                   int
 	Prompt, Answer, Prefill int64
 	Rank                    uint8
+	// Sequences is 0 from releases up to 0.7.0, which stands for one.
+	Sequences int64
 }
 
 // MaxRequests bounds the counts of a TenantUsage.

@@ -39,7 +39,7 @@ type Load struct {
 	Layout router.Layout
 	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
 	PrefixCachingOff bool
-	// Scheduler tells why requests wait. Only vLLM fills it in.
+	// Scheduler tells why requests wait.
 	Scheduler Scheduler
 	// Counters are its totals of tokens.
 	Counters Counters
@@ -113,6 +113,7 @@ type scraper struct {
 	awake      bool    // one scheduler says so
 
 	running, waiting, tokens RankValues // for engines whose processes repeat a rank's figures
+	stepPrefill, stepDecode  RankValues
 	hostTokens               RankValues
 	blocks                   RankValues // the size of the cache, where it is not told in tokens
 
@@ -162,6 +163,8 @@ func (s *scraper) finish() Load {
 		s.load.HostTokens += int(tokens)
 	}
 	s.load.Layout = cmp.Or(s.pool.layout(s.load.BlockTokens), s.pools.layout())
+	s.load.Scheduler.StepPrefill = s.stepPrefill.sum()
+	s.load.Scheduler.StepDecode = s.stepDecode.sum()
 	s.load.Counters = s.counts.total()
 	return s.load
 }

@@ -1,5 +1,7 @@
 package dialect
 
+import "kvca/router"
+
 // Scheduler holds the figures that tell a wait for a slot from other waits.
 type Scheduler struct {
 	// Deferred is the part of Load.Waiting that waits for a KV transfer, an adapter or a grammar.
@@ -8,6 +10,8 @@ type Scheduler struct {
 	GeneratedTokens float64
 	// HitTokens is the part of Load.Work that came from the prefix cache.
 	HitTokens float64
+	// StepPrefill and StepDecode are the tokens that the steps have computed. Only SGLang tells them.
+	StepPrefill, StepDecode float64
 }
 
 // busyStepTokens is the mean prefill of a step from which its token budget may be what requests wait
@@ -21,6 +25,28 @@ func (l *Load) WaitingForSlot(previous *Load) float64 {
 		return 0
 	}
 	return max(l.Waiting-l.Scheduler.Deferred, 0)
+}
+
+// RoomSince returns what the router learns of an engine's room, given the previous reading. vLLM's Counters have a prompt at its
+// first token. SGLang's have it only at the end of the answer.
+func (l *Load) RoomSince(previous *Load) router.EngineMetrics {
+	const most = 1 << 20                              // sequences
+	waiting := max(l.Waiting-l.Scheduler.Deferred, 0) // others pass a deferred request
+	m := router.EngineMetrics{Known: l.Known, Running: int64(min(l.Running, most)), Waiting: int64(min(waiting, most))}
+	counted, ok := l.Counters.Since(previous.Counters)
+	switch {
+	case !ok:
+	case l.CountsSteps && previous.CountsSteps:
+		m.CountsPrefill = l.Counters.Prompt > 0
+		m.ComputedTokens = counted.Prompt - counted.Hits
+		m.PromptsFillSteps = l.hasBusySteps(previous)
+	case l.Scheduler.StepPrefill > 0 && previous.Scheduler.StepPrefill > 0:
+		m.CountsPrefill = true
+		m.ComputedTokens = l.Scheduler.StepPrefill - previous.Scheduler.StepPrefill
+		m.PromptsFillSteps = m.ComputedTokens*max(l.Running, 1) > busyStepTokens*(l.Scheduler.StepDecode-previous.Scheduler.StepDecode)
+	}
+	m.ComputedTokens = min(max(m.ComputedTokens, 0), MaxCacheTokens)
+	return m
 }
 
 // hasBusySteps reports whether the steps since the previous reading had more than busyStepTokens of

@@ -3,6 +3,8 @@ package dialect
 import (
 	"fmt"
 	"testing"
+
+	"kvca/router"
 )
 
 func TestOnlyWaitsForASlotCount(t *testing.T) {
@@ -34,5 +36,36 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 		if got := load.WaitingForSlot(&previous); got != c.want {
 			t.Errorf("%s: %v wait for a slot, want %v", name, got, c.want)
 		}
+	}
+}
+
+func TestRoomHasTheUncachedPrefillOfVLLMAndSGLang(t *testing.T) {
+	want := router.EngineMetrics{Known: true, Running: 4, Waiting: 2, PromptsFillSteps: true, ComputedTokens: 8000, CountsPrefill: true}
+	for _, page := range []string{
+		`vllm:num_requests_running 4
+vllm:num_requests_waiting 5
+vllm:num_requests_waiting_by_reason{reason="deferred"} 3
+vllm:prompt_tokens_total %[1]d
+vllm:prefix_cache_hits_total %[2]d
+vllm:generation_tokens_total %[4]d`,
+		`sglang:num_running_reqs 4
+sglang:num_queue_reqs 2
+sglang:realtime_tokens_total{mode="prefill_cache",tp_rank="0"} %[2]d
+sglang:realtime_tokens_total{mode="prefill_compute",tp_rank="0"} %[3]d
+sglang:realtime_tokens_total{mode="prefill_compute",tp_rank="1"} %[3]d
+sglang:realtime_tokens_total{mode="decode",tp_rank="0"} %[4]d`,
+	} {
+		previous := ParseMetrics(fmt.Appendf(nil, page, 1000, 0, 1000, 0))
+		load := ParseMetrics(fmt.Appendf(nil, page, 11_000, 2000, 9000, 20))
+		if got := load.RoomSince(&previous); got != want {
+			t.Errorf("%s: got %+v", load.Dialect.Name, got)
+		}
+	}
+}
+
+func TestSingleBlockIsNoCache(t *testing.T) {
+	load := ParseMetrics([]byte(`vllm:cache_config_info{block_size="16",num_gpu_blocks="1",kv_cache_size_tokens="None"} 1`))
+	if load.CacheTokens != 0 {
+		t.Errorf("the cache has %d tokens", load.CacheTokens)
 	}
 }

@@ -42,6 +42,7 @@ var sglang = &Dialect{
 		"sglang:token_usage":               (*scraper).addUsage,
 		"sglang:prompt_tokens_total":       (*scraper).addWork,
 		"sglang:generation_tokens_total":   (*scraper).addWork,
+		"sglang:realtime_tokens_total":     readSGLangStepTokens,
 		"sglang:page_size":                 (*scraper).readBlockTokens,
 		"sglang:lora_pool_slots_total":     readSGLangAdapterSlots,
 		"sglang:mamba_available_tokens":    func(s *scraper, rest []byte) { s.pools.freeStates.add(rest) },
@@ -181,4 +182,17 @@ func nameSGLangAdapter(c *ModelCard) {
 	if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {
 		c.ID = c.Parent + ":" + c.ID
 	}
+}
+
+// readSGLangStepTokens reads a counter that moves with every step of the scheduler.
+func readSGLangStepTokens(s *scraper, rest []byte) {
+	eachLabel(rest, func(name, value []byte) {
+		switch {
+		case string(name) != "mode":
+		case string(value) == "prefill_compute":
+			s.stepPrefill.add(rest)
+		case string(value) == "decode":
+			s.stepDecode.add(rest)
+		}
+	})
 }

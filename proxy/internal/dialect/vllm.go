@@ -163,6 +163,7 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 		return
 	}
 	switch {
+	case blocks == 1: // a model without a KV cache, such as BERT
 	case tokens > 0 && tokens < MaxCacheTokens: // of one rank
 		s.load.CacheTokens += tokens
 	case tokens == 0 && block > 0 && blocks < MaxCacheTokens/block: // each rank repeats the sum over all

@@ -59,6 +59,7 @@ func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
 		class = t.Class
 	}
 	q.Rank = w.ClassesOf(q.Model).RankOf(class)
+	q.Tenant = described.Tenant
 	estimate := w.cfg.Router.Estimate(q, w.Backends(pool))
 	described.Units = estimate.Units
 	described.Need = w.needOf(estimate)

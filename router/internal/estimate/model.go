@@ -94,6 +94,9 @@ func promptWeight(bytes float64) float64 {
 // BytesPerToken is how many bytes stand for one of the model's tokens.
 func (m *Model) BytesPerToken() float64 { return m.bytesPerToken.Or(DefaultBytesPerToken) }
 
+// KnowsBytesPerToken reports whether an answer has taught BytesPerToken.
+func (m *Model) KnowsBytesPerToken() bool { return m.bytesPerToken.Known() }
+
 // AddPrompt learns from a prompt of so many bytes and tokens.
 func (m *Model) AddPrompt(bytes, tokens int64) {
 	m.bytesPerToken.AddRatio(bytesPerToken, float64(bytes), float64(tokens), promptWeight(float64(bytes)))

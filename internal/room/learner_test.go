@@ -1,0 +1,225 @@
+package room
+
+import (
+	"math"
+	"testing"
+	"time"
+)
+
+// watched is an engine that is read once a second.
+type watched struct {
+	Learner
+	Engine
+	now    time.Duration
+	booked int64
+}
+
+func (w *watched) read(r Reading) (isPrefillOver bool) {
+	w.now += time.Second
+	r.At = w.now
+	r.Booked = w.booked
+	return w.Read(&w.Engine, &r)
+}
+
+func (w *watched) complete() *Engine {
+	e := w.Engine
+	w.Complete(&e, w.now)
+	return &e
+}
+
+func (w *watched) room(n Need) int64 {
+	requests, _ := w.complete().Fits(n)
+	return int64(requests)
+}
+
+const promptSize = 1000
+
+// sendUnstreamed books what the timers let through in a second.
+func (w *watched) sendUnstreamed() int64 {
+	e := w.complete()
+	sent := max(int64(e.PrefillRate)-e.Prefill, 0)
+	w.booked += sent
+	w.AddBooking(&Demand{Prompt: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
+	return sent
+}
+
+func TestSpeedFollowsTheEngineWhateverItShows(t *testing.T) {
+	for name, show := range map[string]func(backlog, computed, speed int64) Reading{
+		"a queue": func(backlog, _, _ int64) Reading { return Reading{HasGauges: true, Waiting: backlog / promptSize} },
+		"a counter": func(backlog, computed, speed int64) Reading {
+			waiting := max(backlog-speed, 0) / promptSize // a step takes a second of prompts
+			return Reading{HasGauges: true, Waiting: waiting, HasCounter: true, Computed: computed, PromptsFillSteps: backlog > 0}
+		},
+		"late answers": func(backlog, _, speed int64) Reading { return Reading{Late: backlog / speed} },
+	} {
+		for _, speed := range []int64{10_000, 400_000} {
+			w := watched{Engine: Engine{PrefillRate: 40_000}}
+			w.read(show(0, 0, speed))
+			var backlog, work, worst int64
+			for second := range 90 {
+				backlog += w.sendUnstreamed()
+				computed := min(backlog, speed)
+				backlog -= computed
+				w.read(show(backlog, computed, speed))
+				if second >= 30 {
+					work += computed
+					worst = max(worst, backlog)
+				}
+			}
+			if work < 51*speed || worst > 3*speed/2 {
+				t.Errorf("by %s at %d a second: busy for %d of 60 s, and up to %d behind", name, speed, work/speed, worst)
+			}
+		}
+	}
+}
+
+func TestQueueCutsNoSpeedIfItHasAnotherCause(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine Engine
+		usage  float64
+		isCut  bool
+	}{
+		"none":                       {isCut: true},
+		"chats behind a long prompt": {engine: Engine{PendingSequences: 21}},
+		"foreign requests":           {engine: Engine{Foreign: 20}},
+		"slots":                      {engine: Engine{Slots: 8, Sequences: 28}},
+		"memory":                     {usage: 0.99},
+	} {
+		w := watched{Engine: c.engine}
+		w.PrefillRate = 40_000
+		w.sendUnstreamed()
+		w.read(Reading{HasGauges: true, Running: 8, Waiting: 20, Usage: c.usage})
+		if rate := w.complete().PrefillRate; (rate < 40_000) != c.isCut {
+			t.Errorf("%s: the speed is %v", name, rate)
+		}
+	}
+}
+
+func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: promptSize}}
+	// A prompt has its first token after two seconds, up to so many a second.
+	promptsAfter := func(r Reading, most int64) int64 {
+		for range 25 {
+			w.Prefill = 0
+			w.Prefill = promptSize * w.room(Need{Prefill: promptSize, Rank: Equal})
+			w.booked += min(w.Prefill/2, most*promptSize)
+			w.read(r)
+		}
+		return w.Prefill / promptSize
+	}
+	idle := promptsAfter(Reading{HasGauges: true}, 1000)
+	if busy := promptsAfter(Reading{HasGauges: true, PromptsFillSteps: true}, 10); idle < 100 || busy > idle/2 {
+		t.Errorf("%d prompts are pending on an idle engine, and %d on a busy one", idle, busy)
+	}
+}
+
+func TestLowerPrioritiesFindUntoldSlotsAndStayBelowThem(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1e6}}
+	w.AddBooking(&Demand{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
+	w.read(Reading{HasGauges: true})
+	for _, slots := range []int64{64, 200, 48} { // the engine is set up anew
+		var full, used int64
+		for second := range 600 {
+			w.Sequences -= min(w.Sequences, slots) / 20
+			w.Sequences += w.room(Need{Rank: Last})
+			running := min(w.Sequences, slots)
+			w.read(Reading{HasGauges: true, Running: running, Waiting: w.Sequences - running})
+			if second >= 100 {
+				used += running
+				full += running / slots
+			}
+		}
+		if full > 50 || used < 400*slots {
+			t.Errorf("%d slots: %d are in use on average, and all for %d of 500 s", slots, used/500, full)
+		}
+	}
+}
+
+func TestLastingQueueStopsOnlyLowerPriorities(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1e6, Slots: 1000, Sequences: 12}}
+	w.read(Reading{HasGauges: true, Running: 100})
+	for _, want := range []bool{true, false} {
+		w.read(Reading{HasGauges: true, Running: 10, Waiting: 2})
+		if last, first := w.room(Need{Rank: Last}), w.room(Need{Rank: First}); (last > 0) != want || first == 0 {
+			t.Errorf("after %v, %d of the last class fit, and %d of the first", w.now, last, first)
+		}
+	}
+}
+
+func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
+	for seconds, want := range map[float64]int64{0: 5, 10: 21, 0.5: 101} {
+		w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 100}}
+		w.AddBooking(&Demand{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
+		w.read(Reading{HasGauges: true, Running: 100})
+		if got := w.room(Need{Rank: Last}); got != want {
+			t.Errorf("requests of %v s: %d more fit, want %d", seconds, got, want)
+		}
+	}
+}
+
+func TestQueueOfEmbeddingsTeachesNoSlots(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 50}}
+	for range 5 {
+		w.read(Reading{HasGauges: true, Running: 1, Waiting: 30})
+	}
+	if slots := w.complete().KnownSlots(); slots != 0 {
+		t.Errorf("it has %d slots", slots)
+	}
+}
+
+func TestGaugeCorrectsTheBookedMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine  Engine
+		usage   float64
+		waiting int64
+		// want is the used memory with prompts of 400 as at the reading, and wantLater with those of 600.
+		want, wantLater float64
+	}{
+		"no gauge":            {want: 0.4, wantLater: 0.6},
+		"pictures":            {usage: 0.8, want: 0.8, wantLater: 1.2},
+		"expected answers":    {engine: Engine{Answers: 500}, usage: 0.8, want: 0.8, wantLater: 1},
+		"foreign requests":    {engine: Engine{Foreign: 4}, usage: 0.8, want: 0.8, wantLater: 1},
+		"a prefix in common":  {usage: 0.2, want: 0.2, wantLater: 0.3},
+		"a prompt in prefill": {engine: Engine{Prefill: 350}, usage: 0.1, want: 0.4, wantLater: 0.6},
+		"cached prompts wait": {waiting: 3, usage: 0.1, want: 0.4, wantLater: 0.6},
+	} {
+		w := watched{Engine: c.engine}
+		w.PrefillRate = 1000
+		w.Memory = 1000
+		w.Prompts = 400
+		w.Sequences = 4
+		w.read(Reading{HasGauges: true, Usage: c.usage, Running: 4 + w.Foreign - c.waiting, Waiting: c.waiting})
+		got := w.complete().UsedMemory()
+		w.Prompts = 600
+		if later := w.complete().UsedMemory(); math.Abs(got-c.want) > 0.02 || math.Abs(later-c.wantLater) > 0.02 {
+			t.Errorf("%s: %v and later %v are used, want %v and %v", name, got, later, c.want, c.wantLater)
+		}
+	}
+}
+
+func TestShareIsOfTheScarceResource(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine Engine
+		usage  float64
+		// want is how many times as much a request with ten times the prompt and twice the time pays.
+		want float64
+	}{
+		"slots":   {engine: Engine{Sequences: 50}, want: 1},
+		"memory":  {engine: Engine{Prompts: 900_000}, want: 10},
+		"prefill": {engine: Engine{Prefill: 900_000}, want: 5},
+		"windows": {engine: Engine{HasWindows: true, Sequences: 30, Prompts: 300_000}, usage: 0.95, want: 2.8},
+	} {
+		w := watched{Engine: c.engine}
+		w.PrefillRate = 100_000
+		w.Memory = 1_000_000
+		w.Slots = 50
+		for range 5 {
+			w.read(Reading{HasGauges: true, Running: w.Sequences, Usage: c.usage})
+		}
+		short := w.complete().Share(Need{Prompt: 5000, Prefill: 5000}, 1)
+		long := w.complete().Share(Need{Prompt: 50_000, Prefill: 50_000}, 2)
+		if math.Abs(float64(long)/float64(short)-c.want) > 0.1 {
+			t.Errorf("%s: the shares are %d and %d", name, short, long)
+		}
+	}
+}

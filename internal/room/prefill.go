@@ -1,0 +1,206 @@
+package room
+
+import (
+	"cmp"
+	"time"
+)
+
+const (
+	// The speed rises by firstRise of itself with each reading until the engine has fallen behind once. From then on it rises
+	// by leastRise, and by riseGrowth times as much with each further reading.
+	firstRise  = 0.75
+	leastRise  = 0.01
+	riseGrowth = 1.25
+	// Without gauges a queue shows seconds later, so these two take the place of firstRise and riseGrowth.
+	blindFirstRise  = 0.25
+	blindRiseGrowth = 1.1
+	// maxLead is how many times the booked prefill the speed may be, unless it holds requests back from an engine with room.
+	maxLead = 2.5
+
+	// toleratedLag is by how many seconds an engine may be behind the timers.
+	toleratedLag = 0.15
+	// speedCut is the factor on the speed for each reading at which it is further behind. The first of them starts from cutLead
+	// times the booked prefill at most, which is what timers that hold requests back let through.
+	speedCut = 0.8
+	cutLead  = 1.4
+	// Cuts in a row leave leastAfterCuts of that speed, and keptThroughput of what the engine has taken of late.
+	leastAfterCuts = 0.25
+	keptThroughput = 0.9
+	// minPrefillRate is in bytes a second: 25 tokens.
+	minPrefillRate = 100
+
+	// counterDrift is the part of a difference between the counter and the timers that each reading forgets. Bytes are not quite tokens.
+	counterDrift = 0.25
+)
+
+// prefillSpeed searches for the speed at which an engine computes prompts, as TCP does for a link. That speed sizes the bound
+// on pending prefill, and times the prefills of unstreamed answers, whose end nothing shows. It rises while it is in use and the
+// engine keeps up. It falls when the engine still has prompts to compute that the timers have ended.
+type prefillSpeed struct {
+	rate float64 // in bytes a second; 0 until a reading has moved it
+	rise float64 // its next step, as a part of it; 0 until the engine has fallen behind
+	// beforeCuts is the rate from which the last cuts have started, and 0 once the engine keeps up.
+	beforeCuts float64
+	// busyUntil is when the backlog of the last reading will be computed.
+	busyUntil time.Duration
+	// uncounted is the booked prefill that the engine's counter has not shown.
+	uncounted float64
+
+	booked bookedPrefill
+	mix    promptMix
+}
+
+// read is Learner.Read for the prefill. isFull says that the engine lacks slots or memory, so that a queue tells no speed.
+func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
+	s.booked.read(r)
+	isOver = s.followCounter(e, r)
+	rate := cmp.Or(s.rate, e.PrefillRate)
+	inQueue, byCounter := s.lagInQueue(e, r, rate), s.lagByCounter(e, r)
+	lag := max(inQueue, byCounter)
+	s.busyUntil = 0
+	if lag > 0 {
+		s.busyUntil = r.At + duration((float64(e.Prefill)+lag)/rate)
+	}
+
+	// The counter lacks the whole of a prompt that is nearly done.
+	tolerated := toleratedLag * min(rate, maxLead*s.booked.rate)
+	if !isFull && max(inQueue, byCounter-s.mix.unseenSize()) > tolerated {
+		s.cut(rate)
+		return false
+	}
+	s.beforeCuts = 0
+	if lag <= tolerated && (!r.HasCounter || r.Computed > 0) {
+		s.probe(e, r, rate, isFull)
+	}
+	return isOver
+}
+
+// followCounter reports whether the engine's counter has passed all booked prefill, as far as bytes can tell.
+func (s *prefillSpeed) followCounter(e *Engine, r *Reading) bool {
+	pending := float64(e.Prefill)
+	if !r.HasCounter || e.Foreign > 0 {
+		s.uncounted = pending
+		return false
+	}
+	s.uncounted = max(s.uncounted+s.booked.last-s.mix.asBooked(r.Computed), 0)
+	if s.uncounted < pending/8 && r.Waiting == 0 && r.Running >= e.Sequences {
+		return true
+	}
+	s.uncounted += counterDrift * (pending - s.uncounted)
+	return false
+}
+
+// lagInQueue returns the prefill that waits in the engine although its timers have ended it. Pending sequences may wait, except
+// the first. A late request stands for a second of prefill, which lasts until the next reading.
+func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
+	if !r.HasGauges {
+		return rate * float64(min(r.Late, 1))
+	}
+	unexpected := r.ownWaiting(e) - max(e.PendingSequences-1, 0)
+	return s.mix.unseenSize() * float64(max(unexpected, 0))
+}
+
+// lagByCounter returns the same by the counter, which shows it before a queue forms. The engine's steps must confirm it, or prompts
+// with fewer tokens than expected would slow the timers for good.
+func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
+	if !r.PromptsFillSteps {
+		return 0
+	}
+	return s.mix.unseenPart() * max(s.uncounted-float64(e.Prefill), 0)
+}
+
+func (s *prefillSpeed) cut(rate float64) {
+	if s.beforeCuts == 0 {
+		rate = min(rate, max(cutLead*s.booked.rate, rate/maxLead))
+		s.beforeCuts = rate
+	}
+	s.rate = max(speedCut*rate, min(keptThroughput*s.booked.lastingRate, rate), leastAfterCuts*s.beforeCuts, minPrefillRate)
+	s.rise = leastRise
+}
+
+// probe raises the speed of an engine that keeps up. It goes beyond maxLead where prompts are pending for long on an engine that
+// is not busy with them, as behind a slow network, and takes that back once the engine is.
+func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
+	most, growth := firstRise, riseGrowth
+	if !r.HasGauges {
+		most, growth = blindFirstRise, blindRiseGrowth
+	}
+	raised, lead := rate*(1+cmp.Or(s.rise, most)), maxLead*s.booked.rate
+	isAtBound := func(rate float64) bool {
+		return s.booked.last > 0 && float64(e.Prefill) >= Last.limits().prefillSeconds*rate
+	}
+	isBusy := r.ownWaiting(e) > 0 || r.PromptsFillSteps
+	switch {
+	case rate < lead:
+		s.rate = min(raised, lead)
+	case isFull:
+		return
+	case isBusy && isAtBound(lead):
+		s.rate = max(speedCut*rate, lead, minPrefillRate)
+		return
+	case isAtBound(rate):
+		s.rate = raised
+	default:
+		return
+	}
+	s.rise = min(s.rise*growth, most)
+}
+
+// bookedPrefill measures what all nodes book on an engine.
+type bookedPrefill struct {
+	last float64 // between the last two readings
+	// These are in bytes a second, over about one second and ten.
+	rate, lastingRate float64
+
+	hasRead bool
+	readAt  time.Duration
+	total   int64 // Reading.Booked at that time
+}
+
+func (b *bookedPrefill) read(r *Reading) {
+	if b.hasRead {
+		seconds := max(r.At-b.readAt, 0).Seconds()
+		b.last = float64(max(r.Booked-b.total, 0))
+		b.rate = (b.rate + b.last) / (1 + seconds)
+		b.lastingRate = (10*b.lastingRate + b.last) / (10 + seconds)
+	}
+	b.hasRead = true
+	b.readAt = r.At
+	b.total = r.Booked
+}
+
+// promptMix has fading sums over the last prompts that this node has booked on an engine. It stands for those of all nodes.
+type promptMix struct {
+	// booked is their prefill, and counted what the engine will count for it.
+	booked, counted float64
+	// These are of the unstreamed answers.
+	unseen, unseenSequences float64
+}
+
+func (m *promptMix) add(d *Demand, prefill int64, isUnseen bool) {
+	const keep = 1 - 1.0/16
+	m.booked = keep*m.booked + float64(prefill)
+	m.counted = keep*m.counted + float64(d.TruePrefill(prefill))
+	m.unseen *= keep
+	m.unseenSequences *= keep
+	if isUnseen {
+		m.unseen += float64(prefill)
+		m.unseenSequences += float64(d.Sequences)
+	}
+}
+
+// asBooked returns the prefill that was booked for what the engine has counted.
+func (m *promptMix) asBooked(counted int64) float64 {
+	return float64(counted) * max(m.booked, 1) / max(m.counted, 1)
+}
+
+// unseenSize is the mean prefill of an unstreamed sequence. It fades to 0 without any.
+func (m *promptMix) unseenSize() float64 { return m.unseen / max(m.unseenSequences, 0.25) }
+
+// unseenPart is their part of all prefill, 0 to 1.
+func (m *promptMix) unseenPart() float64 { return m.unseen / max(m.booked, 1) }
+
+// duration is an hour at most.
+func duration(seconds float64) time.Duration {
+	return time.Duration(min(seconds, time.Hour.Seconds()) * float64(time.Second))
+}

@@ -1,0 +1,137 @@
+package room
+
+import (
+	"cmp"
+	"math"
+)
+
+const (
+	// On an engine whose slots are unknown, lower priorities begin with firstSequences for each data-parallel rank. With each
+	// reading they go beyond the most that it has run by as many as end in entrySeconds. One step too many then keeps higher
+	// priorities out for that long. The step is leastEntry to mostEntry of those sequences, and one for each rank.
+	firstSequences = 13
+	entrySeconds   = 2
+	leastEntry     = 0.04
+	mostEntry      = 1.0
+	// peakFade is the part of the most running sequences that a reading keeps.
+	peakFade = 0.99
+	// A queue shows a ceiling only behind nearPeak of that number, and of the sequences that don't wait. Fewer run behind long prompts.
+	nearPeak = 0.8
+	// A queue has lasted from lastingReadings on.
+	lastingReadings = 2
+	// restReadings is for how many readings no probe follows, for each reading that the last queue lasted. So probes delay
+	// higher priorities for a small part of the time. maxRestReadings bounds that.
+	restReadings    = 10
+	maxRestReadings = 120
+	// probeStep is the part of the ceiling that a probe adds with each reading.
+	probeStep = 0.04
+)
+
+// slotBounds is what readings say of the sequences that an engine can run. The zero value bounds nothing.
+type slotBounds struct {
+	// ceiling is how many it ran beside its last lasting queue, and 0 if it has run clearly more since.
+	ceiling int64
+	// probe is by how many lower priorities may exceed their part of the ceiling.
+	probe float64
+	// next is how many it may have for a request of a lower priority to enter before the next reading. 0 is any number.
+	next float64
+}
+
+// allowed returns the sequences up to which requests with those limits enter, or infinity. Those that leave no headroom
+// exceed the ceiling a little, so that the engine's queue confirms it or more sequences run.
+func (b *slotBounds) allowed(l *limits) float64 {
+	ceiling := float64(b.ceiling)
+	switch {
+	case ceiling == 0:
+		return math.Inf(1)
+	case l.fill == 1:
+		return ceiling + max(math.Floor(ceiling/4), 2)
+	}
+	return math.Floor(l.fill*ceiling + b.probe)
+}
+
+// slotSearch finds an engine's slotBounds. It does not ask what the engine lacks: slots, adapters, or room for states.
+type slotSearch struct {
+	slotBounds
+	peak               float64 // the most running sequences of late
+	entry              float64 // the step beyond it, as a part of it; 0 stands for mostEntry
+	running, sequences int64   // at the last reading
+	queued             int     // readings in a row with a queue
+	rest               int     // readings until the next probe
+	wholeRest          int     // the same at the last queue
+}
+
+// setRequestTime records for how many seconds a request of a lower priority runs, 0 if none has ended.
+func (s *slotSearch) setRequestTime(seconds float64) {
+	s.entry = leastEntry
+	if seconds > 0 {
+		s.entry = min(max(entrySeconds/seconds, leastEntry), mostEntry)
+	}
+}
+
+// read is Learner.Read for the slots.
+func (s *slotSearch) read(e *Engine, r *Reading) {
+	if !r.HasGauges {
+		*s = slotSearch{}
+		return
+	}
+	s.peak = max(peakFade*s.peak, float64(r.Running))
+	if isClearlyMore(r.Running, s.ceiling) || s.probe > float64(s.ceiling) {
+		s.slotBounds = slotBounds{}
+		s.wholeRest = 0
+	}
+	// The gauge lacks the sequences that end in their first step, such as embeddings.
+	taken := float64(max(r.Running, min(e.Sequences, s.sequences)-r.Waiting))
+	s.next = 0
+	if replicas := float64(max(e.Replicas, 1)); e.Slots == 0 {
+		s.next = max(math.Round((1+cmp.Or(s.entry, mostEntry))*max(s.peak, taken))+replicas, firstSequences*replicas)
+	}
+	if r.Waiting >= int64(max(e.Replicas, 1)) && !r.PromptsFillSteps {
+		s.readQueue(e, r, taken)
+	} else {
+		s.readRoom(e)
+	}
+	s.running = r.Running
+	s.sequences = e.Sequences
+}
+
+// readQueue takes a reading at which sequences wait, while the engine works on so many.
+func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
+	if isClearlyMore(r.Running, s.running) { // it still takes more
+		s.queued = 0
+	}
+	s.queued++
+	if s.queued < lastingReadings {
+		return
+	}
+	s.next = max(taken, 1)
+	running := float64(r.Running)
+	// The gauge bounds a full memory better, since later requests may be smaller.
+	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemory() {
+		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(s.peak)))
+		s.planProbe()
+	}
+}
+
+// planProbe puts the next probe off after a queue at the ceiling, for twice as long as before if a probe has caused it.
+func (s *slotSearch) planProbe() {
+	if s.probe > 0 {
+		s.wholeRest *= 2
+	}
+	s.probe = 0
+	s.wholeRest = min(max(s.wholeRest, restReadings*s.queued), maxRestReadings)
+	s.rest = s.wholeRest
+}
+
+// readRoom takes a reading at which no sequence waits for a slot.
+func (s *slotSearch) readRoom(e *Engine) {
+	s.queued = 0
+	s.rest = max(s.rest-1, 0)
+	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last.limits())/2
+	if s.ceiling > 0 && s.rest == 0 && isInUse {
+		s.probe += probeStep * float64(s.ceiling)
+	}
+}
+
+// isClearlyMore compares two counts of running sequences. Each lacks those that have just ended.
+func isClearlyMore(running, than int64) bool { return running > than+than/16 }
