@@ -187,8 +187,8 @@ restarts: build ## Grow a cluster with a full block map, and restart every node 
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
-# those of this version: 0.6.0 and 0.5.0.
-EARLIER ?= 4e2830e e29d50d
+# those of this version: 0.7.0 and 0.6.0.
+EARLIER ?= c8e19d6 4e2830e
 NODES ?= 8
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
@@ -196,7 +196,7 @@ $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.6.0 and 0.5.0, or the commits of EARLIER, and run clusters with each.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.7.0 and 0.6.0, or the commits of EARLIER, and run clusters with each.
 	set -eo pipefail; for commit in $(EARLIER); do \
 	  rm -rf bin/earlier; mkdir -p bin/earlier; \
 	  git archive $$commit | tar -x -C bin/earlier; \
