@@ -37,7 +37,7 @@ func (d *httpDoor) prepare(p *prompt.Prompt) error {
 	if err := p.Call.AcquireSocketSlot(); err != nil {
 		return err
 	}
-	d.out.KeepStreamAlive(p)
+	d.out.KeepStreamAlive(p, &d.request.wait)
 	return nil
 }
 

@@ -10,42 +10,37 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/relay"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
 const message = `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`
 
-// quick makes comments come every few milliseconds.
+// quick makes keep-alives come every few milliseconds.
 var quick = with(func(c *rigConfig) { c.StreamKeepalive = 5 * time.Millisecond })
 
-// readComments reads the given number of comments, and fails for anything else.
-func readComments(t testing.TB, lines *bufio.Reader, n int) {
+// readKeepalives reads the given number of keep-alives, and fails for anything else.
+func readKeepalives(t testing.TB, lines *bufio.Reader, n int) {
 	t.Helper()
 	for range n {
 		line, err := lines.ReadString('\n')
-		if err != nil || !strings.HasPrefix(line, ":") {
-			t.Fatalf("%q, %v: want a comment", line, err)
+		if err != nil || line != "\n" {
+			t.Fatalf("%q, %v: want a keep-alive", line, err)
 		}
 		if empty, _ := lines.ReadString('\n'); empty != "\n" {
-			t.Fatalf("a comment is followed by %q", empty)
+			t.Fatalf("a keep-alive is followed by %q", empty)
 		}
 	}
 }
 
-// afterComments is the rest of a stream behind its comments.
-func afterComments(t testing.TB, lines *bufio.Reader) string {
+// afterKeepalives is the rest of a stream behind its keep-alives.
+func afterKeepalives(t testing.TB, lines *bufio.Reader) string {
 	t.Helper()
 	rest, err := io.ReadAll(lines)
 	if err != nil {
 		t.Fatalf("%v behind %q", err, rest)
 	}
-	text := string(rest)
-	for strings.HasPrefix(text, ":") {
-		_, text, _ = strings.Cut(text, "\n\n")
-	}
-	return text
+	return strings.TrimLeft(string(rest), "\n")
 }
 
 func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
@@ -81,10 +76,10 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 				t.Errorf("status %d, type %q", resp.StatusCode, kind)
 			}
 			lines := bufio.NewReader(resp.Body)
-			readComments(t, lines, 3)
+			readKeepalives(t, lines, 3)
 			close(goOn)
-			if rest := afterComments(t, lines); rest != opening("resp_kept")+delta+completed {
-				t.Errorf("behind the comments came %q", rest)
+			if rest := afterKeepalives(t, lines); rest != opening("resp_kept")+delta+completed {
+				t.Errorf("behind the keep-alives came %q", rest)
 			}
 		})
 	}
@@ -106,19 +101,19 @@ func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 	resp := g.post("/v1/chat/completions", streamed(chat("second")))
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
-	readComments(t, lines, 2)
+	readKeepalives(t, lines, 2)
 	if len(busy) != 0 {
 		t.Error("the second request did not wait")
 	}
 	close(goOn)
-	if rest := afterComments(t, lines); rest != chunk+lastOnes {
-		t.Errorf("behind the comments came %q", rest)
+	if rest := afterKeepalives(t, lines); rest != chunk+lastOnes {
+		t.Errorf("behind the keep-alives came %q", rest)
 	}
 	simtest.Receive(t, done)
 }
 
 // What would have been an answer of its own is an event of the stream that has begun.
-func TestErrorsBehindAComment(t *testing.T) {
+func TestErrorsBehindAKeepalive(t *testing.T) {
 	longtest.SkipIfShort(t)
 	refusals := map[string]struct {
 		status int
@@ -151,11 +146,11 @@ func TestErrorsBehindAComment(t *testing.T) {
 				resp := g.post(path, c.body)
 				defer resp.Body.Close()
 				lines := bufio.NewReader(resp.Body)
-				readComments(t, lines, 1)
+				readKeepalives(t, lines, 1)
 				close(goOn)
-				rest := afterComments(t, lines)
+				rest := afterKeepalives(t, lines)
 				if !strings.HasPrefix(rest, c.prefix) || !strings.HasSuffix(rest, "\n\n") || strings.Count(rest, "\n\n") != 1 {
-					t.Errorf("behind the comment came %q", rest)
+					t.Errorf("behind the keep-alive came %q", rest)
 				}
 				for _, want := range r.want {
 					if !strings.Contains(rest, want) {
@@ -170,7 +165,7 @@ func TestErrorsBehindAComment(t *testing.T) {
 	}
 }
 
-func TestTheGatewaysOwnErrorBehindAComment(t *testing.T) {
+func TestTheGatewaysOwnErrorBehindAKeepalive(t *testing.T) {
 	g := newRig(t, 1, quick)
 	goOn := make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -180,16 +175,16 @@ func TestTheGatewaysOwnErrorBehindAComment(t *testing.T) {
 	resp := g.post("/v1/messages", message)
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
-	readComments(t, lines, 1)
+	readKeepalives(t, lines, 1)
 	close(goOn)
-	if rest := afterComments(t, lines); !strings.HasPrefix(rest, "event: error\ndata: {") || !strings.Contains(rest, "backend_failed") {
-		t.Errorf("behind the comment came %q", rest)
+	if rest := afterKeepalives(t, lines); !strings.HasPrefix(rest, "event: error\ndata: {") || !strings.Contains(rest, "backend_failed") {
+		t.Errorf("behind the keep-alive came %q", rest)
 	}
 }
 
-// Some engines are silent while they write a long call of a tool. A comment in the middle of
+// Some engines are silent while they write a long call of a tool. A keep-alive in the middle of
 // an event would break it.
-func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
+func TestAStreamThatPausesHasKeepalivesBetweenItsEvents(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, quick)
 	step := make(chan struct{})
@@ -198,33 +193,33 @@ func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
 		for _, part := range []string{chunk[:40], chunk[40:]} {
 			io.WriteString(w, part)
 			http.NewResponseController(w).Flush()
-			time.Sleep(50 * time.Millisecond) // ten comments' time
+			time.Sleep(50 * time.Millisecond) // ten keep-alives' time
 		}
 		io.WriteString(w, lastOnes)
 	}))
 	resp := g.post("/v1/chat/completions", streamed(chat("hi")))
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
-	for line := ""; line+"\n" != chunk; { // a comment may come before it
+	for line := ""; line+"\n" != chunk; { // a keep-alive may come before it
 		var err error
 		if line, err = lines.ReadString('\n'); err != nil {
 			t.Fatal(err)
 		}
 	}
 	lines.ReadString('\n')
-	readComments(t, lines, 3)
+	readKeepalives(t, lines, 3)
 	close(step)
 	rest, err := io.ReadAll(lines)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if events := strings.ReplaceAll(string(rest), string(relay.WaitingComment), ""); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
-		t.Errorf("behind the comments came %q", rest)
+	if events := simtest.WithoutKeepalives(string(rest)); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
+		t.Errorf("behind the keep-alives came %q", rest)
 	}
 }
 
-// Comments are for event streams only, and for who wants them.
-func TestOtherAnswersHaveNoComments(t *testing.T) {
+// Keepalives are for event streams only, and for who wants them.
+func TestOtherAnswersHaveNoKeepalives(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		path, body string
@@ -238,7 +233,7 @@ func TestOtherAnswersHaveNoComments(t *testing.T) {
 			g := newRig(t, 1, c.option)
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				io.Copy(io.Discard, r.Body)
-				time.Sleep(50 * time.Millisecond) // ten comments' time
+				time.Sleep(50 * time.Millisecond) // ten keep-alives' time
 				w.WriteHeader(418)
 			})
 			g.expect(418, c.path, c.body)
@@ -332,7 +327,42 @@ func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if text := strings.ReplaceAll(read(t, resp), string(relay.WaitingComment), ""); text != chunk+lastOnes {
+	if text := simtest.WithoutKeepalives(read(t, resp)); text != chunk+lastOnes {
 		t.Errorf("the stream was %q", text)
+	}
+}
+
+func TestStreamIsSilentOnlyWhileTheQueueMaySoonRefuseIt(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct {
+		waitsForQueue      bool
+		queueWait, busyFor time.Duration
+		status             int
+		headerAfter        time.Duration
+	}{
+		"refused":                 {true, 30 * s, 90 * s, 429, 30 * s},
+		"a fixed interval":        {false, 30 * s, 90 * s, 200, 15 * s},
+		"a distant deadline":      {true, 55 * s, 90 * s, 200, 15 * s},
+		"admitted at once":        {true, 30 * s, 0, 200, 15 * s},
+		"admitted early":          {true, 30 * s, 5 * s, 200, 15 * s},
+		"admitted when it is due": {true, 30 * s, 20 * s, 200, 20 * s},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			api := streamAPIs["chat"]
+			e := f.add("a", delayed(c.busyFor, chatAnswer))
+			first := f.begin(chatPath, chat("first"))
+			e.answer(delayed(time.Minute, api.sends(api.whole(), nil)))
+			began := time.Now()
+			resp, err := f.http.Post("http://gateway"+chatPath, "application/json", strings.NewReader(api.body("second")))
+			f.must(err)
+			if took := time.Since(began); resp.StatusCode != c.status || (took-c.headerAfter).Abs() > s {
+				f.Errorf("status %d after %v, want %d after %v", resp.StatusCode, took, c.status, c.headerAfter)
+			}
+			read(f, resp)
+			<-first
+		}, withQueue(1), with(func(cfg *rigConfig) {
+			cfg.KeepaliveWaitsForQueue = c.waitsForQueue
+			cfg.Queue.SetMaxWait(c.queueWait)
+		}))
 	}
 }

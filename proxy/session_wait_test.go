@@ -11,7 +11,6 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/relay"
 )
 
 const (
@@ -197,7 +196,7 @@ func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
 	})
 }
 
-func TestHeldStreamGetsComments(t *testing.T) {
+func TestHeldStreamGetsKeepalives(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		if strings.Contains(c.Name(), "picker") {
@@ -208,7 +207,7 @@ func TestHeldStreamGetsComments(t *testing.T) {
 		time.AfterFunc(time.Minute+time.Second, c.proxy.ReleaseSessions)
 		resp, err := c.http.Do(req)
 		c.must(err)
-		if got, want := read(c, resp), strings.Repeat(string(relay.WaitingComment), 4)+answerWithoutUsage; got != want {
+		if got, want := read(c, resp), strings.Repeat("\n\n", 4)+answerWithoutUsage; got != want {
 			c.Errorf("got %q", got)
 		}
 	})

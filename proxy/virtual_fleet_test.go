@@ -19,7 +19,6 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/relay"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -196,7 +195,7 @@ func (f *virtualFleet) addListing(id, cards string, answer http.HandlerFunc) *vi
 	return e
 }
 
-// reply is what a client got. text lacks the keep-alive comments.
+// reply is what a client got. text lacks the keep-alives.
 type reply struct {
 	status        int
 	backend, text string
@@ -233,7 +232,7 @@ func (f *virtualFleet) request(method, url, body string, header ...string) reply
 	text, err := io.ReadAll(resp.Body)
 	return reply{
 		status: resp.StatusCode, backend: resp.Header.Get("X-Kvca-Backend"), header: resp.Header, err: err, took: time.Since(began),
-		text: strings.ReplaceAll(string(text), string(relay.WaitingComment), ""),
+		text: simtest.WithoutKeepalives(string(text)),
 	}
 }
 

@@ -128,7 +128,7 @@ def chat(messages, **more):
 
 def ask(base, body):
     text, error, headers = "", "the answer has no end", {}
-    deadline = time.monotonic() + 60  # the gateway's keep-alive comments would put off a read timeout for ever
+    deadline = time.monotonic() + 60  # the gateway's keep-alives would put off a read timeout for ever
     try:
         with client.stream("POST", base + CHAT, json=body) as response:
             headers = response.headers

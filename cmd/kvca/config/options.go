@@ -163,8 +163,8 @@ func (s *Settings) requestOptions() []*Option {
 			duration(&s.Proxy.UploadIdle, time.Millisecond, time.Hour).withDefault("10s").reloadable(),
 		newOption("write-idle", "how long a client may stop reading its answer").
 			duration(&s.Proxy.WriteIdle, time.Millisecond, day).withDefault("1m").reloadable(),
-		newOption("stream-keepalive", "interval of keep-alive comments in a silent stream; 0 for none").
-			duration(&s.Proxy.StreamKeepalive, 0, day).withDefault("15s").reloadable(),
+		newOption("stream-keepalive", "interval of the empty lines that keep a silent stream alive; auto: 15s, but not while the queue may soon refuse the request; 0 for none").
+			streamKeepalive(&s.Proxy).withDefault("auto").reloadable(),
 		newOption("stream-idle", "longest pause in a backend's answer after its first output; 0 for no limit").
 			duration(&s.Proxy.StreamIdle, 0, day).withDefault("10m").reloadable(),
 		newOption("first-output-timeout", "timeout from a stream's headers to its first output, after which the request is retried elsewhere; 0 for none").

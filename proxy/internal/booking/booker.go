@@ -2,6 +2,7 @@ package booking
 
 import (
 	"context"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/intake"
@@ -34,6 +35,9 @@ type Wait struct {
 	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
 	hasAsked bool
 }
+
+// SlotDeadline is that of turn.Wait. Any goroutine may call it.
+func (w *Wait) SlotDeadline() (deadline time.Time, waits bool) { return w.current.SlotDeadline() }
 
 // Open begins a booker in a zero value, which must not be copied afterwards. Until the booker is closed, the request
 // counts for autoscalers. A request at a fallback model also counts for its own model, which would otherwise stay at zero.
@@ -79,7 +83,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
 	if err != nil {
 		return nil, b.queueError(ctx, err)
 	}
-	w.current = turn.Wait{}
+	w.current.Reset()
 	t.Charge(b.grant.Ticket.Units()) // in place of the estimate with which the request has waited
 	b.grant.turn = t
 	return &b.grant, nil

@@ -48,7 +48,7 @@ func (t *Try) releaseBody(resp *http.Response) {
 	}
 }
 
-// sendHeader sends the status and the headers, unless keep-alive comments have sent theirs.
+// sendHeader sends the status and the headers, unless keep-alives have sent theirs.
 func (c *Responder) sendHeader(t *Try) {
 	a := t.Outcome.Answer
 	c.call.Record.Status, c.started = a.Response.StatusCode, true
@@ -94,7 +94,7 @@ func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	return c.sendPiece(a, out)
 }
 
-// sendPiece sends what the client may have. Keep-alive comments may come between a stream's events.
+// sendPiece sends what the client may have. Keep-alives may come between a stream's events.
 func (c *Responder) sendPiece(a *answer.Reader, out *clientWriter) error {
 	piece := a.Take()
 	if len(piece) == 0 {

@@ -5,22 +5,34 @@ import (
 	"sync"
 	"time"
 
-	"kvca/proxy/internal/setup"
+	"kvca/proxy/internal/booking"
+	"kvca/proxy/internal/intake"
 )
 
-// WaitingComment is a line that readers of event streams skip, and the empty line that
-// simple readers want behind it.
-var WaitingComment = []byte(": waiting\n\n")
+// emptyLines is one keep-alive. A comment would break readers that trim each piece which they receive, as vLLM's load tool
+// does. With two lines, readers that split a stream at empty lines stay in step.
+var emptyLines = []byte("\n\n")
 
-// keepalive sends comments to the client of a streamed request that has had no output for a
-// while, so that a load balancer in between does not take the connection for dead. Comments
+const (
+	// maxQueueSilence bounds the time for which a stream stays silent so that the queue can refuse it with a status. Load
+	// balancers commonly cut a connection after 60 s of silence.
+	maxQueueSilence = 50 * time.Second
+	// queueCheckGap is how soon such a stream gets its first keep-alive once it has left the queue.
+	queueCheckGap = time.Second
+)
+
+// keepalive sends keep-alives to the client of a streamed request that has had no output for a
+// while, so that a load balancer in between does not take the connection for dead. Keep-alives
 // commit to no backend: a request whose answer has not begun can still move on.
 //
 // It writes from a goroutine of its own. While it runs, write the response only through write, or
 // after pause or stop.
 type keepalive struct {
 	out      clientWriter
-	interval time.Duration // without output, until a comment comes
+	interval time.Duration // without output, until a keep-alive comes
+	// The first keep-alive fixes the status, so it waits while queued has a deadline before silenceEnds.
+	queued      *booking.Wait
+	silenceEnds time.Time
 
 	// busy is set while one goroutine writes or changes what is below. It is no plain mutex
 	// since writes wait for the client, which tests in virtual time have to see.
@@ -31,17 +43,20 @@ type keepalive struct {
 	timer   *time.Timer
 	wrote   time.Time // when the client was last sent something
 	sent    bool      // the status and headers of an event stream have gone ahead of the answer
-	paused  bool      // no comment may come now: the answer's own headers or the rest of an event do
+	paused  bool      // no keep-alive may come now: the answer's own headers or the rest of an event do
 	stopped bool
 }
 
-// startKeepalive begins the comments.
-func startKeepalive(out *clientWriter, interval time.Duration, node *setup.Env) *keepalive {
-	k := &keepalive{out: *out, interval: interval}
+// startKeepalive begins the keep-alives.
+func startKeepalive(out *clientWriter, call *intake.Call, queued *booking.Wait) *keepalive {
+	k := &keepalive{out: *out, interval: call.Config.StreamKeepalive, queued: queued}
+	if call.Config.KeepaliveWaitsForQueue {
+		k.silenceEnds = call.Record.Began.Add(maxQueueSilence)
+	}
 	k.released.L = &k.busyMu
 	k.lock()
 	defer k.unlock()
-	k.timer = time.AfterFunc(interval, func() { node.Guard("", k.tick) })
+	k.timer = time.AfterFunc(k.interval, func() { call.Env.Guard("", k.tick) })
 	return k
 }
 
@@ -61,7 +76,7 @@ func (k *keepalive) unlock() {
 	k.released.Signal()
 }
 
-// tick sends a comment if one is due, and comes back when the next may be. A client that does
+// tick sends a keep-alive if one is due, and comes back when the next may be. A client that does
 // not take it has left; the request's context ends with it.
 func (k *keepalive) tick() {
 	k.lock()
@@ -75,14 +90,22 @@ func (k *keepalive) tick() {
 		k.timer.Reset(k.interval)
 	case quiet < k.interval:
 		k.timer.Reset(k.interval - quiet)
-	case k.comment() == nil:
+	case k.waitsForQueue():
+		k.timer.Reset(queueCheckGap)
+	case k.send() == nil:
 		k.timer.Reset(k.interval)
 	}
 }
 
-// comment sends one comment, behind the headers of a stream where none have gone. The lock is
+// waitsForQueue reports whether the queue may still refuse the request with a status of its own. The lock is held.
+func (k *keepalive) waitsForQueue() bool {
+	deadline, waits := k.queued.SlotDeadline()
+	return waits && !k.sent && deadline.Before(k.silenceEnds) && time.Now().Before(k.silenceEnds)
+}
+
+// send sends one keep-alive, behind the headers of a stream where none have gone. The lock is
 // held.
-func (k *keepalive) comment() error {
+func (k *keepalive) send() error {
 	if !k.sent && k.wrote.IsZero() {
 		k.sent = true
 		h := k.out.w.Header()
@@ -92,11 +115,11 @@ func (k *keepalive) comment() error {
 		k.out.w.WriteHeader(http.StatusOK)
 	}
 	k.wrote = time.Now()
-	return k.out.write(WaitingComment)
+	return k.out.write(emptyLines)
 }
 
 // write sends a part of the answer. whole is whether it ends with the end of an event, behind
-// which a comment may come.
+// which a keep-alive may come.
 func (k *keepalive) write(b []byte, whole bool) error {
 	k.lock()
 	defer k.unlock()
@@ -104,9 +127,9 @@ func (k *keepalive) write(b []byte, whole bool) error {
 	return k.out.write(b)
 }
 
-// pause keeps comments back until the next write, and reports whether the client has had any
+// pause keeps keep-alives back until the next write, and reports whether the client has had any
 // ahead of the answer: that is then an event stream with the status 200, whatever comes. It
-// waits for a comment that is being written. It may be called on nil.
+// waits for a keep-alive that is being written. It may be called on nil.
 func (k *keepalive) pause() (sent bool) {
 	if k == nil {
 		return false
@@ -117,7 +140,7 @@ func (k *keepalive) pause() (sent bool) {
 	return k.sent
 }
 
-// stop ends the comments, and reports what pause does. It may be called again, and on nil.
+// stop ends the keep-alives, and reports what pause does. It may be called again, and on nil.
 func (k *keepalive) stop() (sent bool) {
 	if k == nil {
 		return false

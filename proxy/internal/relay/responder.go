@@ -8,6 +8,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/booking"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 )
@@ -29,10 +30,10 @@ func (c *Responder) Open(to *intake.Call, w http.ResponseWriter) intake.ReadDead
 	return &c.rc
 }
 
-// KeepStreamAlive sends comments to the client of a streamed request while the request has no output.
-func (c *Responder) KeepStreamAlive(p *prompt.Prompt) {
-	if interval := c.call.Config.StreamKeepalive; interval > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
-		c.keepalive = startKeepalive(c.newWriter(true), interval, c.call.Env)
+// KeepStreamAlive sends keep-alives to the client of a streamed request while the request has no output.
+func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
+	if c.call.Config.StreamKeepalive > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
+		c.keepalive = startKeepalive(c.newWriter(true), c.call, queued)
 	}
 }
 

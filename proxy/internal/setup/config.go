@@ -36,10 +36,13 @@ type Config struct {
 	// Default 60 s.
 	WriteIdle time.Duration
 	// StreamKeepalive is how long a streamed request may have no output, at its beginning or
-	// between events, before its client is sent a comment, and how long after that the next.
+	// between events, before its client is sent empty lines, and how long after that the next.
 	// More than the shortest idle timeout of the load balancers in between lets them cut
 	// clients that wait for a long prefill. 0 sends none. Default 15 s.
 	StreamKeepalive time.Duration
+	// KeepaliveWaitsForQueue holds the first keep-alive back while a stream waits for a slot, if that wait ends within 50 s of
+	// its arrival. The queue's refusal then has the status 429, which SDKs retry. "--stream-keepalive auto" sets it.
+	KeepaliveWaitsForQueue bool
 	// StreamIdle is the longest pause of an answer after its first output. Too short cuts engines that
 	// hold back a long tool call, or preempt a request. 0 is no limit. Default 10 min.
 	StreamIdle time.Duration

@@ -127,6 +127,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described tenant.Waiter, r
 		stop := w.awaited.begin(changed)
 		defer stop()
 	}
+	w.queuedUntil.Store(new(w.deadline))
 	described.Deadline = w.deadline
 	described.Changed = changed
 	w.overdue = w.watchOverdue(&described, changed)

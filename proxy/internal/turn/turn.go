@@ -3,6 +3,7 @@ package turn
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/tenant"
@@ -64,6 +65,24 @@ func (t Turn) Release(unbook func()) {
 type Wait struct {
 	deadline time.Time
 	waited   time.Duration
+	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for a slot.
+	queuedUntil atomic.Pointer[time.Time]
+}
+
+// SlotDeadline returns when the queue refuses the request. waits is true from the request's first wait for a slot until Reset.
+// Any goroutine may call it.
+func (w *Wait) SlotDeadline() (deadline time.Time, waits bool) {
+	if until := w.queuedUntil.Load(); until != nil {
+		return *until, true
+	}
+	return time.Time{}, false
+}
+
+// Reset makes the wait one that has not begun.
+func (w *Wait) Reset() {
+	w.deadline = time.Time{}
+	w.waited = 0
+	w.queuedUntil.Store(nil)
 }
 
 // Waited is how long the request has waited so far.

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 type door string
@@ -56,7 +58,7 @@ type request struct {
 
 	span
 	status    int
-	answer    []byte // without keep-alive comments
+	answer    []byte // without keep-alives
 	err       error
 	succeeded bool // see hasWholeAnswer
 	visits    []*visit
@@ -154,8 +156,6 @@ func (g *gateway) isReplacedBy(w *world) func(*gateway) bool {
 	}
 }
 
-var waitingComment = []byte(": waiting\n\n")
-
 func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 	url := "http://" + w.address(g.name) + clientPort
 	if r.door == pickerDoor {
@@ -193,7 +193,7 @@ func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 	}
 	w.locked(func() {
 		r.gateway, r.to = g, w.now()
-		r.status, r.answer, r.err = status, bytes.ReplaceAll(answer, waitingComment, nil), err
+		r.status, r.answer, r.err = status, []byte(simtest.WithoutKeepalives(string(answer))), err
 		r.succeeded = r.hasWholeAnswer()
 	})
 }
