@@ -51,3 +51,6 @@ func (p *Proxy) engineStateCollector() prometheus.Collector {
 		})
 	return table
 }
+
+// HandleCrashReport takes a report of another node's Services.ReportCrash. It does not wait.
+func (p *Proxy) HandleCrashReport(report []byte) { p.retries.Crashes.HandleReport(report) }

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"net/http"
 	"strconv"
 	"strings"
@@ -28,8 +29,8 @@ func (f *virtualFleet) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 
 // callAsSDK tries three times, unless an answer forbids that.
 func (f *virtualFleet) callAsSDK(body string) (r reply) {
-	for try := range 3 {
-		r = f.ask(chatPath, body, "X-Stainless-Retry-Count", strconv.Itoa(try), "Authorization", "lab")
+	for range 3 {
+		r = f.ask(chatPath, body, "Authorization", "lab")
 		if r.status < 500 || r.header.Get("X-Should-Retry") == "false" {
 			break
 		}
@@ -78,5 +79,100 @@ func TestCrashingRequestIsNamedWithItsTenant(t *testing.T) {
 		d.add("b", status(500))
 		d.callAsSDK(chat("odd"))
 		d.wantNone(time.Minute)
+	})
+}
+
+func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
+	atBothDoors(t, "500", func(f *virtualFleet) {
+		exited := f.addFragile(status(500))
+		for i, refusal := range []time.Duration{time.Minute, 10 * time.Minute} {
+			var r reply
+			for range 7 { // as LangChain does
+				r = f.ask(chatPath, streamed(chat("fatal")))
+			}
+			f.want(r, 400, "request_crashed_engines")
+			seconds, _ := strconv.Atoi(r.header.Get("Retry-After"))
+			if exited.Load() != int64(2+i) || seconds != int(refusal.Seconds()) {
+				f.Errorf("%d engines exited and the refusal lasts %d s, want %d and %v", exited.Load(), seconds, 2+i, refusal)
+			}
+			time.Sleep(refusal)
+		}
+	})
+}
+
+func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
+	inVirtualFleet(t, "500", func(f *virtualFleet) {
+		const fatal = `{"model":"m","prompt_logprobs":1,"messages":[{"role":"user","content":"hi"}]}`
+		for _, id := range []string{"a", "b"} {
+			f.addCrashing(id)
+		}
+		f.ask(chatPath, fatal, "Authorization", "lab")
+		c := f.add("c", chatAnswer)
+		f.want(f.ask(chatPath, fatal, "Authorization", "lab"), 400)
+		f.want(f.ask(chatPath, fatal, "Authorization", "shop"), 200)
+		f.want(f.ask(chatPath, strings.Replace(fatal, "1", "0", 1), "Authorization", "lab"), 200)
+
+		time.Sleep(time.Minute)
+		f.want(f.ask(chatPath, fatal, "Authorization", "lab"), 200) // it only ran beside the request at fault
+		c.answer(status(500))
+		if r := f.ask(chatPath, fatal, "Authorization", "lab"); r.header.Get("X-Should-Retry") != "" {
+			f.Errorf("a whole answer has not cleared the request: %v", r)
+		}
+	}, with(func(c *rigConfig) { c.Tenants = people{"lab": {Name: "lab"}, "shop": {Name: "shop"}} }))
+}
+
+// addCrashing adds an engine whose first request gets 500, as its health check does from then on.
+func (f *virtualFleet) addCrashing(id string) *virtualEngine {
+	e := f.add(id, chatAnswer)
+	e.answer(func(w http.ResponseWriter, r *http.Request) {
+		e.route("/health", status(500))
+		status(500)(w, r)
+	})
+	return e
+}
+
+func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
+	inVirtualFleet(t, "500", func(f *virtualFleet) {
+		e := f.addCrashing("a")
+		for range 3 {
+			f.want(f.ask(chatPath, chat("fatal")), 500)
+		}
+		time.Sleep(30 * time.Second)
+		f.proxy.currentFindings(f.blocks) // as a node does every few seconds
+		e.routes.Delete("/health")
+		time.Sleep(time.Minute)
+		f.want(f.ask(chatPath, chat("fatal")), 500)
+		f.want(f.ask(chatPath, chat("fatal")), 400, "request_crashed_engines")
+	})
+}
+
+func TestOrdinary500RefusesNothing(t *testing.T) {
+	atBothDoors(t, "500", func(f *virtualFleet) {
+		f.add("a", status(500))
+		f.add("b", status(500))
+		for range 8 {
+			f.want(f.ask(chatPath, chat("odd")), 500)
+		}
+	})
+}
+
+func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
+	var report []byte
+	inVirtualFleet(t, "the first node", func(f *virtualFleet) {
+		f.addCrashing("a")
+		f.addCrashing("b")
+		f.ask(chatPath, chat("fatal"))
+	}, with(func(c *rigConfig) { c.ReportCrash = func(_ context.Context, sent []byte) { report = sent } }))
+	inVirtualFleet(t, "its peer", func(f *virtualFleet) {
+		for _, id := range []string{"a", "b"} {
+			f.add(id, status(500)).route("/health", status(500))
+		}
+		f.proxy.HandleCrashReport(report)
+		f.want(f.ask(chatPath, chat("fatal")), 400, "request_crashed_engines")
+	})
+	inVirtualFleet(t, "a peer with other engines", func(f *virtualFleet) {
+		f.add("c", chatAnswer)
+		f.proxy.HandleCrashReport(report)
+		f.want(f.ask(chatPath, chat("fatal")), 200)
 	})
 }

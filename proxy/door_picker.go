@@ -87,6 +87,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	if d.plane.Forward(to) != nil {
 		return intake.ErrClientGone
 	}
+	t.Call.Body.Checksum() // names the request if its engine crashes
 	t.Call.Body.Release()
 	d.awaitResponse(t.WithWork(ctx), t, offered)
 	t.NoteEnd()

@@ -139,6 +139,9 @@ func (r *request) admit() (*intake.Reply, error) {
 	if local.UnloadsModel(&r.call) {
 		return r.stages.local.UnloadModel(&r.model.prompt)
 	}
+	if err := r.past.Recall(&r.call); err != nil {
+		return nil, err
+	}
 	r.call.Accept()
 	return nil, nil
 }
@@ -196,6 +199,7 @@ func (r *request) close() {
 	r.guard(r.call.Close)
 	if !r.call.DryRun {
 		r.guard(func() { r.stages.feedback.Publish(&r.call.Record, r.call.Span) })
+		r.guard(func() { r.past.Close(&r.call) })
 	}
 }
 

@@ -1,5 +1,5 @@
 // Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends' figures and recordings.
-// It also carries aborts and the state that commands have set, which need an answer from each peer in the same way.
+// It also carries aborts, crashes and the state that commands have set, which need an answer from each peer in the same way.
 // It sends nothing unless it is asked, and does not read the reports that it carries.
 package trafficquery
 

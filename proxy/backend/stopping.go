@@ -59,6 +59,14 @@ func (b *Backend) IsStopping(ctx context.Context, sentAt time.Time) bool {
 	}
 }
 
+// HasStopped reports whether the engine is shutting down, has lost its core, or is gone, by one check that is at most
+// stopCheckGap old. It waits up to stopGrace and that check.
+func (b *Backend) HasStopped(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, stopGrace)
+	defer cancel()
+	return b.awaitStopSign(ctx, time.Now().Add(-stopCheckGap)) == signOfStop
+}
+
 // awaitStopSign returns the result of a check that has ended after a time, and makes one if there is none.
 func (b *Backend) awaitStopSign(ctx context.Context, since time.Time) stopSign {
 	c := &b.stopCheck

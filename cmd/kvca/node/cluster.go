@@ -77,6 +77,7 @@ func (n *Node) openPeers() error {
 		WithBackends(func() []byte { return n.proxy.BackendReport() }).
 		WithUsage(func() []byte { return n.proxy.UsageReport() }).
 		WithEngineState(func(digest []byte) []byte { return n.proxy.EngineStateReport(digest) }).
+		WithCrashReports(func(report []byte) { n.proxy.HandleCrashReport(report) }).
 		WithAborts(func(abort []byte) bool { return n.proxy.HandleAbort(abort) })
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)

@@ -169,6 +169,7 @@ func (n *Node) assemble() (err error) {
 	if n.peers != nil {
 		n.services.PeerBackends = n.peers.peerBackends
 		n.services.AbortAtPeers = n.peers.traffic.Abort
+		n.services.ReportCrash = n.peers.traffic.ReportCrash
 	}
 	if n.proxy, err = proxy.New(s.Proxy, n.services); err != nil {
 		return err

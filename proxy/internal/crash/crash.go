@@ -1,15 +1,17 @@
 // Package crash stops a request that may crash engines, and names it to the operator.
 //
-// A valid request can run an engine out of memory. The gateway would then send it to the next engine, and the client's SDK
-// would send it twice more. So the engines that fail under a request are counted over all tries of one SDK call. At two
-// engines the request is a suspect: no further engine gets it, and its error tells the SDK not to retry.
+// A valid request can run an engine out of memory. The gateway would then send it to the next engine, and the client would
+// send it again, perhaps to another node. So the engines that fail under a request are counted over all of its repeats, and
+// nodes tell each other of them. At two engines the request is a suspect: the gateway does not retry it, and its error tells
+// SDKs not to. If two of those engines have gone down, its repeats are refused for a while.
 package crash
 
 import (
+	"context"
 	"log/slog"
-	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
@@ -24,11 +26,8 @@ const (
 	// maxCalls bounds the calls whose victims are remembered, and maxSuspects each list of suspects. The oldest entry goes first.
 	maxCalls    = 4096
 	maxSuspects = 256
-	// retryWindow is how long a call's victims count for the SDK's next try, which may wait in the queue.
-	retryWindow = 10 * time.Minute
-	// confirmWindow is how soon all victims must be seen down or restarted for a suspect to be listed, which lasts for listTime.
-	confirmWindow = time.Minute
-	listTime      = 10 * time.Minute
+	// listTime is for how long a suspect is listed once all of its victims have crashed.
+	listTime = 10 * time.Minute
 	// The log takes logBurst suspects at once, and then one each logGap.
 	logBurst = 20
 	logGap   = 10 * time.Second
@@ -38,35 +37,19 @@ const (
 type Request struct {
 	// ID is the X-Request-Id. Tenant is "" without a keys file.
 	ID, Tenant string
-	Origin     backend.Origin
-	// Header is the client's. The vendors' SDKs mark their retries in it.
-	Header http.Header
+	Model      string
+	Key        Key
 }
 
-func (r *Request) isSDKRetry() bool {
-	count := r.Header.Get("X-Stainless-Retry-Count")
-	return count != "" && count != "0"
+// Trail is what is known of one request and its earlier tries. The zero value has no victims.
+type Trail struct {
+	key       Key
+	victims   victims
+	hasFailed bool // an engine has failed under this try
 }
-
-// victim is an engine that has failed under a request.
-type victim struct {
-	backend  *backend.Backend
-	restarts uint64 // of the engine, before the failure
-	failedAt time.Time
-}
-
-// Victims are the engines that have failed under one call. The zero value has none.
-type Victims []victim
 
 // AtLimit reports whether the request is a suspect, which no further engine may get.
-func (v Victims) AtLimit() bool { return len(v) >= maxVictims }
-
-func (v Victims) backendIDs() (ids []string) {
-	for _, one := range v {
-		ids = append(ids, one.backend.ID())
-	}
-	return ids
-}
+func (t *Trail) AtLimit() bool { return t.hasFailed && len(t.victims) >= maxVictims }
 
 // Suspect is a request whose engines have failed under it.
 type Suspect struct {
@@ -75,52 +58,44 @@ type Suspect struct {
 	Backends []string
 
 	stoppedAt time.Time
-	stillUp   Victims // not seen down or restarted so far
+	stillUp   victims // not seen down or restarted so far
 }
 
-// callKey is what all tries of one SDK call have in common.
-type callKey struct {
-	client string
-	prompt uint64
-}
-
-// Detector counts the victims of the requests of one node. It is safe for concurrent use.
+// Detector counts the victims of requests. It is safe for concurrent use.
 type Detector struct {
-	pool  *backend.Pool
-	log   *slog.Logger
-	lines *rate.Limiter
+	pool           *backend.Pool
+	log            *slog.Logger
+	tellPeers      func(ctx context.Context, report []byte)
+	lines, reports *rate.Limiter
+	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have such a key.
+	knownUntil [maxCalls]atomic.Int64
 
 	mu                     sync.Mutex
-	calls                  *simplelru.LRU[callKey, Victims]
+	calls                  *simplelru.LRU[Key, victims]
 	unconfirmed, confirmed []Suspect // the oldest first
 }
 
-// NewDetector returns a detector that knows no request yet.
-func NewDetector(pool *backend.Pool, log *slog.Logger) *Detector {
-	calls, _ := simplelru.NewLRU[callKey, Victims](maxCalls, nil) // fails only for a size below one
-	return &Detector{pool: pool, log: log, lines: rate.NewLimiter(rate.Every(logGap), logBurst), calls: calls}
+// NewDetector returns a detector that knows no request yet. tellPeers passes a report to HandleReport on the other nodes, and
+// is nil on a single node.
+func NewDetector(pool *backend.Pool, log *slog.Logger, tellPeers func(ctx context.Context, report []byte)) *Detector {
+	calls, _ := simplelru.NewLRU[Key, victims](maxCalls, nil) // fails only for a size below one
+	return &Detector{
+		pool: pool, log: log, tellPeers: tellPeers, calls: calls,
+		lines: rate.NewLimiter(rate.Every(logGap), logBurst), reports: rate.NewLimiter(reportsPerSecond, reportBurst),
+	}
 }
 
-// AddVictim returns the request's victims with b among them. An SDK's retry inherits the victims of its earlier tries at this
-// node. A request that reaches the limit is logged.
-func (d *Detector) AddVictim(victims Victims, r *Request, b *backend.Backend) Victims {
-	if victims.AtLimit() {
-		return victims
+// AddVictim adds b to the request's trail. A request that reaches the limit is logged.
+func (d *Detector) AddVictim(t *Trail, r *Request, b *backend.Backend) {
+	if t.AtLimit() {
+		return
 	}
-	restarts, _ := b.Liveness()
-	key, now := callKey{r.Origin.Client, r.Origin.Prompt}, time.Now()
-	d.mu.Lock()
-	if len(victims) == 0 && r.isSDKRetry() {
-		earlier, _ := d.calls.Get(key)
-		victims = slices.DeleteFunc(slices.Clone(earlier), func(v victim) bool { return v.backend == b || now.Sub(v.failedAt) > retryWindow })
+	now := time.Now()
+	*t = Trail{key: r.Key, victims: t.victims.with(newVictim(b.ID(), b, now)), hasFailed: true}
+	if t.AtLimit() {
+		latest := t.victims[len(t.victims)-maxVictims:]
+		d.addSuspect(Suspect{ID: r.ID, Tenant: r.Tenant, Model: r.Model, Backends: latest.backendIDs(), stoppedAt: now, stillUp: slices.Clone(latest)})
 	}
-	victims = append(slices.Clip(victims), victim{backend: b, restarts: restarts, failedAt: now})
-	d.calls.Add(key, victims[len(victims)-1:])
-	d.mu.Unlock()
-	if victims.AtLimit() {
-		d.addSuspect(Suspect{ID: r.ID, Tenant: r.Tenant, Model: r.Origin.Model, Backends: victims.backendIDs(), stoppedAt: now, stillUp: slices.Clone(victims)})
-	}
-	return victims
 }
 
 func (d *Detector) addSuspect(s Suspect) {
@@ -142,6 +117,9 @@ func appendBounded(list []Suspect, s Suspect) []Suspect {
 func (d *Detector) Confirmed() []Suspect {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	for _, key := range d.calls.Keys() {
+		d.refresh(key)
+	}
 	var unconfirmed []Suspect
 	for _, s := range d.unconfirmed {
 		s.stillUp = slices.DeleteFunc(s.stillUp, d.wentDown)
@@ -160,6 +138,9 @@ func (d *Detector) Confirmed() []Suspect {
 
 // wentDown also counts an engine that has left the pool: discovery removes a pod that is not ready.
 func (d *Detector) wentDown(v victim) bool {
+	if v.crashed || v.backend == nil {
+		return v.crashed
+	}
 	restarts, down := v.backend.Liveness()
 	return down || restarts != v.restarts || d.pool.Of(v.backend.Facts()) != v.backend
 }

@@ -23,7 +23,7 @@ func crashingRequests(suspects []crash.Suspect) (found []Finding) {
 			Kind:    CrashingRequest,
 			Model:   model,
 			Problem: fmt.Sprintf("A request may crash the engines of %s. Two engines in a row went down under the request %s.", model, listSome(requests[model])),
-			Cost:    "Each time that a client sends such a request, two more engines may go down.",
+			Cost:    "The same request is refused for a while, but each similar one may take two more engines down.",
 			Advice:  "Search the engines' logs for the request's id, and ask its sender to stop, or revoke the key.",
 		})
 	}

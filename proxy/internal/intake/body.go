@@ -61,7 +61,8 @@ type Body struct {
 	// clientModel is the model's name as the client wrote it, if Data has another one at modelSpan.
 	clientModel []byte
 	modelSpan   [2]int
-	usage       usageEdit
+	usage       bodyEdit
+	checksum    uint32 // 0 until Checksum; it outlasts Release
 
 	buf     *[]byte
 	Booked  int64 // bytes of the budget for Data
@@ -80,7 +81,7 @@ func (u *Body) Release() {
 	}
 	u.ReleaseCopies()
 	u.budget.release(u.Booked + u.variant)
-	*u = Body{budget: u.budget}
+	*u = Body{budget: u.budget, checksum: u.checksum}
 }
 
 // BookCopies books n bytes for working copies, until ReleaseCopies or the next book. It returns 503 if

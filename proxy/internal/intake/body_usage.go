@@ -14,8 +14,8 @@ var usageMember = []byte(`,"stream_options":{"include_usage":true}`)
 // maxStreamOptions bounds a client's own stream_options that are rewritten, in bytes.
 const maxStreamOptions = 1 << 10
 
-// usageEdit is what AskForUsage has changed. The zero value is no change.
-type usageEdit struct {
+// bodyEdit is one change of a body. The zero value is no change.
+type bodyEdit struct {
 	span     [2]int // of the gateway's text
 	replaced []byte // the client's text in that place
 }
@@ -35,7 +35,7 @@ func (u *Body) AskForUsage(hasOptions, wasSent bool) bool {
 	if text == nil {
 		return false
 	}
-	edit := usageEdit{span: [2]int{span[0], span[0] + len(text)}, replaced: bytes.Clone(u.Data[span[0]:span[1]])}
+	edit := bodyEdit{span: [2]int{span[0], span[0] + len(text)}, replaced: bytes.Clone(u.Data[span[0]:span[1]])}
 	if wasSent {
 		u.buf = nil // it must not return to the pool
 	}
@@ -57,7 +57,7 @@ func (u *Body) RestoreStreamOptions() error {
 	if err := u.splice(u.usage.span, u.usage.replaced); err != nil {
 		return err
 	}
-	u.usage = usageEdit{}
+	u.usage = bodyEdit{}
 	return nil
 }
 

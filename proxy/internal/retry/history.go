@@ -20,7 +20,7 @@ type Service struct {
 
 // NewService returns a service with an unused retry budget.
 func NewService(e *setup.Env) *Service {
-	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger)}
+	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger, e.ReportCrash)}
 }
 
 // CountRequest adds a request that the gateway sends itself to the traffic of which retries may be a fifth.
@@ -34,7 +34,7 @@ func (s *Service) NewHistory() History { return History{service: s} }
 type History struct {
 	service  *Service
 	failures []failedAttempt
-	victims  crash.Victims
+	trail    crash.Trail
 }
 
 // verdict says what a failed attempt has shown.
@@ -152,7 +152,7 @@ func (h *History) LastRefusal() *EarlierRefusal {
 }
 
 // MayCrashEngines reports whether so many engines have failed under the request that its client must not retry.
-func (h *History) MayCrashEngines() bool { return h.victims.AtLimit() }
+func (h *History) MayCrashEngines() bool { return h.trail.AtLimit() }
 
 // LeaveModel notes that a waiter leaves the queue of the prompt's model. If the call has tried all backends of that model,
 // the call does not come back to it.

@@ -115,8 +115,8 @@ func (d *decision) countVictim() {
 }
 
 func (d *decision) addVictim() {
-	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Origin: d.Prompt.Origin(), Header: d.call.Client.Request.Header}
-	d.past.victims = d.past.service.Crashes.AddVictim(d.past.victims, &request, d.Outcome.Source)
+	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Model: d.Prompt.Parsed.Model, Key: crashKey(d.call)}
+	d.past.service.Crashes.AddVictim(&d.past.trail, &request, d.Outcome.Source)
 }
 
 // sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a

@@ -35,6 +35,8 @@ type Services struct {
 	// AbortAtPeers passes a message to Proxy.HandleAbort on the other nodes, and returns the names of those
 	// that have not confirmed it in time.
 	AbortAtPeers func(ctx context.Context, message []byte) (silent []string)
+	// ReportCrash passes a report to Proxy.HandleCrashReport on the other nodes, and waits up to half a second for them.
+	ReportCrash func(ctx context.Context, report []byte)
 	// RefusedFiles returns the flags, such as --keys-file, whose files have changes that are not in force.
 	RefusedFiles func() []string
 	// Differences returns, for each peer that has differed from this node for a while, the names of the parts that differ.
