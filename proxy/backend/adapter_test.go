@@ -182,3 +182,19 @@ func TestSGLangsAdaptersAreAskedForBesideTheirBase(t *testing.T) {
 		}
 	})
 }
+
+func TestModelsBeyondTheBoundsAreLoggedOnce(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		f.engines["a"].set(func(e *engine) {
+			e.models = append(e.models, strings.Repeat("x", maxModelBytes+1))
+			for i := range maxModels {
+				e.models = append(e.models, fmt.Sprint("adapter-", i))
+			}
+		})
+		time.Sleep(4 * modelsInterval)
+		synctest.Wait()
+		if lines := strings.Count(f.log.String(), "ignored=2"); lines != 1 {
+			t.Errorf("%d lines name two ignored models, want 1:\n%.2000s", lines, f.log)
+		}
+	})
+}

@@ -51,6 +51,7 @@ type watcher struct {
 	modelsAt   time.Time // of the last reading
 	listedAt   time.Time // of the last reading that had models
 
+	listWasCut   bool          // at its last reading
 	listTimedOut bool          // at its last reading
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration

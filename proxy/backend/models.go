@@ -17,9 +17,9 @@ import (
 
 // fetchCards reads the engine's model list. One that has none answers an empty
 // list: its models are configured.
-func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
+func (w *watcher) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	var list struct{ Data []json.RawMessage }
-	status, err := b.get(ctx, dialect.ModelsPath, func(body []byte) error {
+	status, err := w.get(ctx, dialect.ModelsPath, func(body []byte) error {
 		if err := json.Unmarshal(body, &list); err != nil {
 			return notAList(body, err)
 		}
@@ -33,13 +33,27 @@ func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	case status != http.StatusOK && !isMissingPath(status):
 		return nil, fmt.Errorf("read /v1/models: status %d", status)
 	}
-	var cards []ModelCard
-	for _, raw := range list.Data {
-		if c := dialect.ReadCard(raw); c.ID != "" && len(c.ID) <= maxModelBytes && len(cards) < maxModels {
+	return w.readCards(list.Data), nil
+}
+
+// readCards returns the models of a list that are within the bounds. It logs when the list begins to exceed them.
+func (w *watcher) readCards(list []json.RawMessage) (cards []ModelCard) {
+	ignored := 0
+	for _, raw := range list {
+		switch c := dialect.ReadCard(raw); {
+		case c.ID == "":
+		case len(c.ID) > maxModelBytes || len(cards) == maxModels:
+			ignored++
+		default:
 			cards = append(cards, c)
 		}
 	}
-	return cards, nil
+	if ignored > 0 && !w.listWasCut {
+		w.pool.log.Warn("backend lists too many models, or names that are too long: those are ignored",
+			"backend", w.config.ID, "ignored", ignored, "max_models", maxModels, "max_name_bytes", maxModelBytes)
+	}
+	w.listWasCut = ignored > 0
+	return cards
 }
 
 // notAList says what an answer is that holds no list of models.
