@@ -33,6 +33,7 @@ type fakeAPI struct {
 
 	pods     string // the list of labelled pods; "" forbids it
 	podLists atomic.Int32
+	podsFail atomic.Bool            // lists of pods get 500
 	pool     atomic.Pointer[string] // the spec of the InferencePool llama, "" once it is deleted; items are its pods then
 
 	mu       sync.Mutex
@@ -184,6 +185,8 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else if r.URL.Path == "/api/v1/namespaces/models/pods" {
 		if a.podLists.Add(1); a.pods == "" {
 			fault(w, 403, "Forbidden", "pods is forbidden")
+		} else if a.podsFail.Load() {
+			fault(w, 500, "InternalError", "etcd is busy")
 		}
 		io.WriteString(w, a.pods)
 		return

@@ -39,6 +39,9 @@ type kubeSource struct {
 
 	podRoles   map[objectRef]string // of the pods in slices, as far as they were read
 	podsDenied bool                 // the API refused the last list of pods
+	// podsRetryAt is when a list of pods that has failed is tried again, podsBackoff later at most. Both are zero otherwise.
+	podsRetryAt time.Time
+	podsBackoff time.Duration
 }
 
 // newKubeSource reads [NAMESPACE/]NAME, and leaves NAME unchecked.
@@ -81,9 +84,14 @@ func (s *kubeSource) Run(ctx context.Context, found func([]backend.Config)) {
 		} else {
 			s.recordFailure(err)
 		}
-		s.backoff = min(max(2*s.backoff, backoffFirst), backoffMax)
-		timing.Sleep(ctx, s.backoff/2+rand.N(s.backoff/2))
+		timing.Sleep(ctx, backOff(&s.backoff))
 	}
+}
+
+// backOff doubles a backoff within its bounds, and returns a pause of at least half of it.
+func backOff(backoff *time.Duration) time.Duration {
+	*backoff = min(max(*backoff*2, backoffFirst), backoffMax)
+	return *backoff/2 + rand.N(*backoff/2)
 }
 
 // step lists, or watches from where the last step has ended.
@@ -100,7 +108,7 @@ func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) err
 			return err
 		}
 	}
-	if s.version != "" && time.Since(s.listed) < relistEvery {
+	if s.version != "" && time.Since(s.listed) < relistEvery && !s.isPodRetryDue() {
 		return s.watch(ctx, found)
 	}
 	return s.list(ctx, found)
@@ -131,15 +139,23 @@ func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) err
 
 func (s *kubeSource) watch(ctx context.Context, found func([]backend.Config)) error {
 	began, gotEvent := time.Now(), false
-	err := s.api.watch(ctx, s.collection(), s.version, func(e *event) error {
+	watching, endWatch := context.WithCancel(ctx)
+	defer endWatch()
+	podRetry := time.AfterFunc(s.untilPodRetry(), endWatch)
+	defer podRetry.Stop()
+	err := s.api.watch(watching, s.collection(), s.version, func(e *event) error {
 		if err := s.applyEvent(e); err != nil {
 			return err
 		}
 		s.backoff, gotEvent = 0, true
 		s.readPodRoles(ctx, false)
+		podRetry.Reset(s.untilPodRetry())
 		s.reportBackends(found)
 		return nil
 	})
+	if watching.Err() != nil {
+		return nil
+	}
 	if err == nil && !gotEvent && time.Since(began) < briefWatch {
 		return errors.New("the watch ended immediately")
 	}

@@ -3,8 +3,10 @@ package discovery
 import (
 	"context"
 	"maps"
+	"math"
 	"net/url"
 	"strconv"
+	"time"
 )
 
 // roleLabel is llm-d's label for an engine's role. Slices have it from their service. They do not
@@ -36,7 +38,7 @@ func (s *kubeSource) readPodRoles(ctx context.Context, relisted bool) {
 		present[*e.TargetRef], unknown = true, unknown || !known
 	})
 	maps.DeleteFunc(s.podRoles, func(pod objectRef, _ string) bool { return !present[pod] })
-	if len(present) > 0 && (relisted || unknown && !s.podsDenied) {
+	if len(present) > 0 && (relisted || unknown && !s.podsDenied) || s.isPodRetryDue() {
 		byName, err := s.api.listPodRoles(ctx, s.namespace)
 		if s.notePodList(ctx, err); err == nil {
 			s.podRoles = make(map[objectRef]string, len(present))
@@ -48,7 +50,7 @@ func (s *kubeSource) readPodRoles(ctx context.Context, relisted bool) {
 	s.eachPod(func(e *endpoint) { e.role = s.podRoles[*e.TargetRef] })
 }
 
-// notePodList logs why pods were not listed. A denial is usual in a fleet without roles.
+// notePodList logs why pods were not listed, and plans the next try after a failure. A denial is usual in a fleet without roles.
 func (s *kubeSource) notePodList(ctx context.Context, err error) {
 	_, denied := err.(deniedError)
 	switch {
@@ -58,7 +60,22 @@ func (s *kubeSource) notePodList(ctx context.Context, err error) {
 		s.log.Warn("cannot read the label llm-d.ai/role of pods: known roles stay", "namespace", s.namespace, "error", err)
 	}
 	s.podsDenied = denied
+	if err == nil || denied {
+		s.podsRetryAt, s.podsBackoff = time.Time{}, 0
+	} else {
+		s.podsRetryAt = time.Now().Add(backOff(&s.podsBackoff))
+	}
 }
+
+// untilPodRetry is the time until a failed list of pods is tried again, and endless without one.
+func (s *kubeSource) untilPodRetry() time.Duration {
+	if s.podsRetryAt.IsZero() {
+		return math.MaxInt64
+	}
+	return time.Until(s.podsRetryAt)
+}
+
+func (s *kubeSource) isPodRetryDue() bool { return s.untilPodRetry() <= 0 }
 
 func (s *kubeSource) eachPod(visit func(*endpoint)) {
 	for _, slice := range s.slices {
