@@ -184,3 +184,44 @@ func TestEngineThatRefusesTheQuestionForUsageGetsTheClientsBody(t *testing.T) {
 		}
 	})
 }
+
+func TestLlamaCppsChoicesAreAddedUp(t *testing.T) {
+	timings := func(prompt, output int) string {
+		return fmt.Sprintf(`,"timings":{"cache_n":2,"prompt_n":%d,"predicted_n":%d}`, prompt-2, output)
+	}
+	usage := func(prompt, output int) string {
+		return fmt.Sprintf(`,"usage":{"completion_tokens":%d,"prompt_tokens":%d}`, output, prompt) + timings(prompt, output)
+	}
+	event := func(index int, reason, counts string) string {
+		return fmt.Sprintf(`data: {"choices":[{"finish_reason":%s,"index":%d,"text":"x"}]%s}`+"\n\n", reason, index, counts)
+	}
+	end := func(index int, counts string) string { return event(index, `"length"`, counts) }
+	endThenUsage := func(index int, counts string) string {
+		return end(index, "") + `data: {"choices":[]` + counts + "}\n\n"
+	}
+	const twoChoices = `"prompt":"a","n":2`
+	for name, c := range map[string]struct {
+		request, answer string
+		prompt, output  int64
+		estimated       bool
+	}{
+		"timings":            {twoChoices, end(1, timings(30, 5)) + end(0, timings(30, 7)), 30, 12, false},
+		"timings each token": {twoChoices, event(0, "null", timings(30, 6)) + end(1, timings(30, 5)) + end(0, timings(30, 7)), 30, 12, false},
+		"usage events":       {twoChoices, endThenUsage(1, usage(30, 5)) + endThenUsage(0, usage(30, 7)), 30, 12, false},
+		"two prompts":        {`"prompt":["a","b"]`, end(0, usage(30, 5)) + end(1, usage(40, 7)), 70, 12, false},
+		"unstreamed":         {twoChoices, `{"choices":[{"text":"x"},{"text":"y"}]` + usage(30, 5) + "}", 30, 10, true},
+	} {
+		var last lastRecord
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			answer, streams := answers(200, "application/json", c.answer), strings.HasPrefix(c.answer, "data:")
+			if streams {
+				answer = streamAPIs["chat"].sends(c.answer+"data: [DONE]\n\n", nil)
+			}
+			f.addListing("a", cardOwnedBy("llamacpp"), answer)
+			f.want(f.ask("/v1/completions", fmt.Sprintf(`{"model":"m","stream":%t,%s}`, streams, c.request)), 200)
+			if r := last.Load(); r.PromptTokens != c.prompt || r.OutputTokens != c.output || r.OutputEstimated != c.estimated || r.PromptEstimated {
+				f.Errorf("%d + %d tokens, estimated: %t and %t", r.PromptTokens, r.OutputTokens, r.PromptEstimated, r.OutputEstimated)
+			}
+		}, last.option())
+	}
+}

@@ -20,6 +20,9 @@ func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 		req.multiplyChoices(countOf(value))
 	case "prompt":
 		req.multiplyChoices(e.prompts)
+		if e.prompts > 1 {
+			req.Prompts = e.prompts
+		}
 	case "input", "documents", "text_2":
 		if e.endpoint == Other && value[0] == tagArray && value[1] != tagNumber { // numbers are the tokens of one text
 			req.Inputs = countElements(value)

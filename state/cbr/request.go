@@ -27,6 +27,8 @@ type Request struct {
 	MaxOutputTokens int64
 	// Choices is how many answers the request asks for, over all its prompts; 0 for a single one.
 	Choices int64
+	// Prompts is how many prompts a completion lists; 0 for a single one.
+	Prompts int64
 	// Inputs is how many texts a request at Other has for embedding, scoring or reranking; 0 if it has no such list.
 	Inputs int64
 	// PartialPrompt says that the engine counts tokens whose text the body lacks: those of a stored

@@ -69,6 +69,7 @@ type Scanner struct {
 	ending      bool   // the event that is being read is the last one
 	scan        usageScanner
 	nativeUsage nativeUsage
+	choices     ChoiceUsage
 	output      outputEstimate // of a stream
 	body        textWalker     // of an answer that is not streamed
 	usageText   []byte         // what usage is read from

@@ -64,10 +64,31 @@ func (w *Scanner) feedUsage(b []byte) {
 // readTimings reads llama.cpp's timings where only the engine can have written them. Answers of the other APIs repeat a
 // client's tools, or have a tool's arguments as JSON.
 func (w *Scanner) readTimings(b []byte) {
-	if w.style == apierror.OpenAI {
-		w.nativeUsage.readTimings(b)
+	if w.style != apierror.OpenAI || !w.nativeUsage.readTimings(b) {
+		return
+	}
+	if !w.Events || !hasMember(b, `"finish_reason"`, "null") { // a client may ask for the timings of each token
+		w.choices.add(w.nativeUsage.current())
 	}
 }
+
+// ChoiceUsage adds up the counts of an engine that reports each choice apart, as llama.cpp does.
+type ChoiceUsage struct {
+	// Sum has a prompt once for each of its choices.
+	Sum Usage
+	// Choices is how many were reported. An unstreamed answer reports only its first.
+	Choices int64
+}
+
+func (c *ChoiceUsage) add(u Usage) {
+	c.Sum.Prompt += u.Prompt
+	c.Sum.Cached += max(u.Cached, 0)
+	c.Sum.Completion += u.Completion
+	c.Choices++
+}
+
+// ChoiceUsage returns the counts of the choices that have ended. It is zero if Usage covers all choices.
+func (w *Scanner) ChoiceUsage() ChoiceUsage { return w.choices }
 
 // Usage is what the answer said, once it has gone by.
 func (w *Scanner) Usage() (Usage, bool) {

@@ -77,11 +77,13 @@ func (n *nativeNumbers) readFields(b []byte, first, last nativeField) {
 	}
 }
 
-// readTimings takes llama.cpp's timings, which it adds to the answers of OpenAI's API.
-func (n *nativeUsage) readTimings(b []byte) {
-	if _, timings, found := bytes.Cut(b, []byte(`gs":{"cache_n"`)); found { // from a rare byte on
+// readTimings takes llama.cpp's timings, which it adds to the answers of OpenAI's API, and reports whether b has any.
+func (n *nativeUsage) readTimings(b []byte) bool {
+	_, timings, found := bytes.Cut(b, []byte(`gs":{"cache_n"`)) // from a rare byte on
+	if found {
 		n.read(b[len(b)-len(timings)-len(`"cache_n"`):])
 	}
+	return found
 }
 
 // lastNumber returns the last number behind a quoted name. One that b cuts off does not count.

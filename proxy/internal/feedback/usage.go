@@ -26,12 +26,29 @@ func (f *Reporter) RecordUsage(a *answer.Scanner) {
 		return
 	}
 	r.PromptTokens, r.CachedTokens = u.Prompt, u.Cached
+	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
+		f.recordChoices(apart)
+	}
 	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
 		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
 	}
 	// Some engines leave out a count of 0. A stream that was cut off may just not have come to its count.
 	if r.CachedTokens < 0 && r.End == observe.EndWhole && !f.HasUnknownSource() && f.service.backendStats.ReportsCached(backendstats.ComputedOn(&r.Record)) {
 		r.CachedTokens = 0
+	}
+}
+
+// recordChoices records the usage of an engine that counts each choice apart. In a whole answer, a choice without counts is
+// taken to be as long as the others.
+func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
+	r, choices, prompts := &f.Call.Record, f.Prompt.Parsed.Choices, max(f.Prompt.Parsed.Prompts, 1)
+	r.PromptTokens, r.CachedTokens = u.Sum.Prompt*prompts/u.Choices, u.Sum.Cached*prompts/u.Choices
+	r.OutputEstimated = u.Choices < choices
+	r.PromptEstimated = r.OutputEstimated && prompts > 1
+	if r.End == observe.EndWhole {
+		r.OutputTokens = u.Sum.Completion * choices / u.Choices
+	} else {
+		r.OutputTokens = max(r.OutputTokens, u.Sum.Completion)
 	}
 }
 
