@@ -46,7 +46,7 @@ func (c *Config) checkTenants() error {
 	names := make(map[string]bool)
 	reserved := 0.0
 	for _, t := range c.Tenants {
-		if names[t.Name] || t.Class < 0 || t.Class >= waitlist.Classes || !(t.Weight >= 0 && t.ReservedPercent >= 0) {
+		if names[t.Name] || t.Class < 0 || t.Class >= waitlist.FlexClass || !(t.Weight >= 0 && t.ReservedPercent >= 0) {
 			faults = append(faults, fmt.Errorf("tenant %+v: want a name of its own, a class of 0 to 9, and no negative weight or reserve", t))
 		}
 		names[t.Name] = true

@@ -12,6 +12,7 @@ const (
 	overdueBit
 	urgentBit
 	needBit
+	userBit
 )
 
 // AppendQueueMessage appends a QueueMessage or SlotUsage frame.
@@ -19,9 +20,13 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
-	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit))
+	b = appendAmount(appendDuration(b, m.HeadStart), m.Size)
+	b = append(b, flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit)|flag(m.User != 0, userBit))
 	if m.Need.Units > 0 {
 		b = appendNeed(b, &m.Need)
+	}
+	if m.User != 0 {
+		b = appendU64(b, m.User)
 	}
 	if m.Op == queuemsg.SlotUsage {
 		b = appendUsage(b, m.Usage)
@@ -69,6 +74,9 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		m.Urgent = flags&urgentBit != 0
 		if flags&needBit != 0 {
 			m.Need = r.need()
+		}
+		if flags&userBit != 0 {
+			m.User = r.U64()
 		}
 	}
 	if m.Op == queuemsg.SlotUsage {

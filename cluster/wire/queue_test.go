@@ -75,3 +75,12 @@ func TestNeedOfAWaiterFollowsWhatEarlierReleasesRead(t *testing.T) {
 		}
 	}
 }
+
+func TestUserFollowsAllThatEarlierReleasesRead(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", Need: queuemsg.Need{Units: 3, Prompt: 7}, User: 42}
+	whole := AppendQueueMessage(nil, &want)
+	r, last := NewReader(whole), NewReader(whole[len(whole)-8:])
+	if got := r.QueueMessage(); got != want || r.Bad() || last.U64() != want.User {
+		t.Errorf("sent %+v as %x, read %+v", want, whole, got)
+	}
+}

@@ -25,6 +25,7 @@ type account struct {
 	tenant string
 	class  *class
 	flows  map[*pool]*flow
+	rounds rounds
 	// since and seq are those of the request with which it began to wait.
 	since time.Time
 	seq   uint64

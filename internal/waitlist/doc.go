@@ -15,8 +15,9 @@
 //     to the group, so the order is the same within a pool and between pools.
 //   - A slot is charged only if another tenant of the class waited when it was taken. A tenant that waits for
 //     full backends saves up one usual answer on each slot of the group at most.
-//   - A tenant's old requests go before its others. Apart from that they go by arrival, less their
-//     HeadStart. Those that are Overdue go last.
+//   - A tenant's end users take turns, one request each in a round (users.go).
+//   - Within a round, and among a user's requests, old ones go first. Apart from that they go by arrival, less
+//     their HeadStart. Those that are Overdue go after all others of their tenant.
 //   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused
 //     reserves are added up, and then rounded up. A tenant below its reserve may take any free slot, so it
 //     gets the next ones if others have overrun the reserve.
@@ -30,13 +31,13 @@
 //
 // # Eviction
 //
-// A full list evicts from the last class first, and there the last request of the tenant with the most
-// waiters, so a flood evicts its own requests. An arrival evicts at most maxEvictions others, and only
-// if that makes room for it.
+// A full list evicts from the last class first, and there from the tenant with the most waiters. It takes the last
+// request of the user and model that have the most of them, so a flood evicts its own requests. An arrival evicts at
+// most maxEvictions others, and only if that makes room for it.
 //
 // # Cost
 //
-// A step looks at each pool of its group once. Waiters and tenants are in heaps, and add only their logarithm.
+// A step looks at each pool of its group once. Waiters, users and tenants are in heaps, and add only their logarithm.
 // That needs Reserves from a ReserveTable; a new table or number of slots costs one pass over the tenants. At
 // most maxIdle accounts without waiters are kept for each class of a group.
 package waitlist

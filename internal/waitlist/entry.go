@@ -2,14 +2,22 @@ package waitlist
 
 import "time"
 
-// Classes is the number of classes. Class 0 is first.
-const Classes = 10
+const (
+	// FlexClass is for requests that give way to all others. Tenants have the classes before it, of which 0 is first.
+	FlexClass = 10
+	// Classes is the number of classes.
+	Classes = FlexClass + 1
+)
 
 // Entry is one request that waits. Its exported fields must not change while it is in a List.
 type Entry struct {
 	// Pool is where it waits, and Group the group of that pool at its arrival.
 	Pool, Group string
 	Tenant      string
+	// User stands for one of the tenant's end users. All requests without one have 0, and count as one user.
+	User uint64
+	// Model is what it asks for. Only eviction reads it.
+	Model string
 	// Class is 0 to Classes-1. Weight is the tenant's share of its class, above 0.
 	Class  int
 	Weight float64
@@ -17,10 +25,10 @@ type Entry struct {
 	Bytes int64
 	// Since is its arrival, and Deadline when Expire removes it.
 	Since, Deadline time.Time
-	// HeadStart moves it ahead of its tenant's others; see the function of that name.
+	// HeadStart moves it ahead of its tenant's others in a round of users; see the function of that name.
 	HeadStart time.Duration
 	// Overdue says that its client will probably leave before the answer ends. It goes after its tenant's others, and is
-	// evicted before them. Of several such entries the newest goes first.
+	// evicted before its user's. Of several such entries the newest goes first.
 	Overdue bool
 	// Timed says that it holds a slot from its admission until AddHeld gives that back. Without it, the
 	// tenant is charged for a slot of the usual duration.
@@ -37,6 +45,7 @@ type Entry struct {
 	seq  uint64 // in the order of arrival
 	old  bool
 	flow *flow // where it waits, nil once it doesn't
+	lane *lane // its user's part of flow
 	// index is its position in each heap.
 	index struct{ turn, eviction, arrival, deadline int }
 }
@@ -54,7 +63,12 @@ func (e *Entry) IsUrgent() bool {
 
 // goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {
-	if e.old != other.old && !e.Overdue && !other.Overdue {
+	switch round, otherRound := e.lane.user.round, other.lane.user.round; {
+	case e.Overdue != other.Overdue:
+		return other.Overdue
+	case round != otherRound:
+		return round < otherRound
+	case e.old != other.old && !e.Overdue:
 		return e.old
 	}
 	return e.isAheadOf(other)

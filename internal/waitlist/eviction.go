@@ -13,8 +13,59 @@ type backlog struct {
 type evictable struct {
 	backlog *backlog
 	class   int
-	waiters heap[*Entry, lastFirst]
+	sources map[sourceKey]*source
+	largest heap[*source, largestFirst]
 	index   int // in List.victims
+}
+
+// source is the part of an evictable that one user has sent for one model.
+type source struct {
+	waiters heap[*Entry, lastFirst]
+	index   int // in evictable.largest
+}
+
+type sourceKey struct {
+	user  uint64
+	model string
+}
+
+type largestFirst struct{}
+
+func (largestFirst) position(s *source) *int { return &s.index }
+
+func (largestFirst) before(a, b *source) bool {
+	if len(a.waiters) != len(b.waiters) {
+		return len(a.waiters) > len(b.waiters)
+	}
+	return b.waiters[0].isAheadOf(a.waiters[0])
+}
+
+// victim returns the last waiter of the largest source.
+func (v *evictable) victim() *Entry { return v.largest[0].waiters[0] }
+
+func (v *evictable) add(e *Entry) {
+	key := sourceKey{e.User, e.Model}
+	s := v.sources[key]
+	if s == nil {
+		s = new(source)
+		v.sources[key] = s
+	} else {
+		v.largest.remove(s)
+	}
+	s.waiters.push(e)
+	v.largest.push(s)
+}
+
+func (v *evictable) remove(e *Entry) {
+	key := sourceKey{e.User, e.Model}
+	s := v.sources[key]
+	s.waiters.remove(e)
+	if len(s.waiters) > 0 {
+		v.largest.fix(s)
+		return
+	}
+	v.largest.remove(s)
+	delete(v.sources, key)
 }
 
 // worstFirst puts the last class first, and there the tenant with the most waiters.
@@ -29,12 +80,12 @@ func (worstFirst) before(a, b *evictable) bool {
 	if a.backlog.waiting != b.backlog.waiting {
 		return a.backlog.waiting > b.backlog.waiting
 	}
-	return a.waiters[0].seq > b.waiters[0].seq
+	return a.victim().seq > b.victim().seq
 }
 
-// evictionVictim returns the waiter to evict: in the last class, the last of the tenant with the most
+// evictionVictim returns the waiter to evict: in the last class, the victim of the tenant with the most
 // waiters.
-func (l *List) evictionVictim() *Entry { return l.victims[0].waiters[0] }
+func (l *List) evictionVictim() *Entry { return l.victims[0].victim() }
 
 func (l *List) addToBacklog(e *Entry) {
 	b := l.tenants[e.Tenant]
@@ -47,9 +98,9 @@ func (l *List) addToBacklog(e *Entry) {
 			return
 		}
 		if b.class[e.Class] == nil {
-			b.class[e.Class] = &evictable{backlog: b, class: e.Class}
+			b.class[e.Class] = &evictable{backlog: b, class: e.Class, sources: make(map[sourceKey]*source)}
 		}
-		b.class[e.Class].waiters.push(e)
+		b.class[e.Class].add(e)
 	})
 }
 
@@ -59,8 +110,8 @@ func (l *List) removeFromBacklog(e *Entry) {
 		if e.Exempt {
 			return
 		}
-		b.class[e.Class].waiters.remove(e)
-		if len(b.class[e.Class].waiters) == 0 {
+		b.class[e.Class].remove(e)
+		if len(b.class[e.Class].sources) == 0 {
 			b.class[e.Class] = nil
 		}
 	})

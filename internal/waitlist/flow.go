@@ -16,7 +16,8 @@ type flow struct {
 	account *account
 	pool    *pool
 	line    *line
-	waiters heap[*Entry, byTurn]
+	lanes   heap[*lane, byFirstWaiter]
+	waiting int
 	kind    flowKind
 	index   int // in line.byKind[kind]
 }
@@ -26,10 +27,39 @@ type byRank struct{}
 func (byRank) before(a, b *flow) bool { return a.account.compare(b.account) < 0 }
 func (byRank) position(f *flow) *int  { return &f.index }
 
+func (f *flow) first() *Entry { return f.lanes[0].waiters[0] }
+
+// add puts e into its user's lane. A call of refile must follow.
+func (f *flow) add(e *Entry) {
+	l := f.account.rounds.join(e).laneIn(f)
+	e.flow, e.lane = f, l
+	l.waiters.push(e)
+	if len(l.waiters) == 1 {
+		f.lanes.push(l)
+	} else {
+		f.lanes.fix(l)
+	}
+	f.waiting++
+}
+
+// remove undoes add.
+func (f *flow) remove(e *Entry) {
+	l := e.lane
+	l.waiters.remove(e)
+	if len(l.waiters) == 0 {
+		f.lanes.remove(l)
+		f.account.rounds.leave(e)
+	} else {
+		f.lanes.fix(l)
+	}
+	e.flow, e.lane = nil, nil
+	f.waiting--
+}
+
 // refile moves f to its place in its line, after its account or its first waiter has changed.
 func (f *flow) refile() {
 	var kind flowKind
-	if f.waiters[0].old {
+	if f.first().old {
 		kind |= hasOld
 	}
 	if slices.ContainsFunc(f.pool.reserves, f.account.isBelow) {
@@ -71,7 +101,7 @@ func (l *line) next(kind flowKind, bar reserveBar, at moment) *Entry {
 	if best == nil {
 		return nil
 	}
-	return best.waiters[0]
+	return best.first()
 }
 
 // settleFirst brings accounts up to date until the first of a kind is. Time only raises a rank, so the others can wait.

@@ -72,7 +72,7 @@ func (l *List) CountInFlow(pool, tenant string, class int) int {
 		return 0
 	}
 	if a := p.group.class[class].accounts[tenant]; a != nil && a.flows[p] != nil {
-		return len(a.flows[p].waiters)
+		return a.flows[p].waiting
 	}
 	return 0
 }
@@ -143,7 +143,8 @@ func (l *List) promote(now time.Time) {
 		e := l.young[0]
 		l.young.remove(e)
 		e.old = true
-		e.flow.waiters.fix(e)
+		e.lane.waiters.fix(e)
+		e.flow.lanes.fix(e.lane)
 		e.flow.refile()
 	}
 }

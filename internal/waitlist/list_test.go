@@ -62,6 +62,11 @@ func (l *List) audit() error {
 	if !l.victims.isOrdered() || !l.young.isOrdered() || !l.deadlines.isOrdered() || len(l.deadlines) != waiting {
 		return errors.New("a heap of the list is out of order")
 	}
+	for _, v := range l.victims {
+		if !v.largest.isOrdered() || len(v.largest) != len(v.sources) {
+			return errors.New("a tenant's sources are out of order")
+		}
+	}
 	counted := make(map[string]int)
 	for tenant := range l.tenants {
 		counted[tenant] = l.CountOfTenant(tenant)
@@ -99,13 +104,13 @@ func (p *pool) audit() error {
 	}
 	for f := range p.flows {
 		a := f.account
-		if a.flows[p] != f || a.class.accounts[a.tenant] != a || a.holding != p.group.holdings[a.tenant] || f.waiters[0].old != (f.kind&hasOld != 0) {
+		if a.flows[p] != f || a.class.accounts[a.tenant] != a || a.holding != p.group.holdings[a.tenant] || f.first().old != (f.kind&hasOld != 0) {
 			return fmt.Errorf("the flow of %s is torn", a.tenant)
 		}
-		if !f.waiters.isOrdered() {
+		if !f.lanes.isOrdered() || slices.ContainsFunc(f.lanes, func(l *lane) bool { return !l.waiters.isOrdered() }) {
 			return fmt.Errorf("the waiters of %s are out of order", a.tenant)
 		}
-		waiting += len(f.waiters)
+		waiting += f.waiting
 	}
 	if waiting != p.waiting || waiting == 0 {
 		return fmt.Errorf("%d wait, counted %d", p.waiting, waiting)
@@ -129,6 +134,7 @@ func (s *listModel) arrive(t *rapid.T) {
 	e := newEntry(
 		rapid.SampledFrom([]string{"a", "b", "c", "d"}).Draw(t, "tenant"), rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool"),
 		rapid.IntRange(0, 9).Draw(t, "class"), rapid.SampledFrom([]float64{0.01, 0.5, 1, 3, 1000}).Draw(t, "weight"))
+	e.User, e.Model = rapid.Uint64Max(3).Draw(t, "user"), e.Pool
 	e.Bytes = rapid.SampledFrom([]int64{0, 1, 40, 101}).Draw(t, "bytes")
 	e.Deadline = s.now.Add(time.Duration(rapid.IntRange(1, 100).Draw(t, "patience")) * time.Second)
 	e.Timed = rapid.Bool().Draw(t, "timed")

@@ -28,9 +28,11 @@ func (p *pool) flows(yield func(*flow) bool) {
 // entries yields the pool's waiters, in no particular order.
 func (p *pool) entries(yield func(*Entry) bool) {
 	for f := range p.flows {
-		for _, e := range f.waiters {
-			if !yield(e) {
-				return
+		for _, l := range f.lanes {
+			for _, e := range l.waiters {
+				if !yield(e) {
+					return
+				}
 			}
 		}
 	}
@@ -45,8 +47,7 @@ func (p *pool) insert(e *Entry, at moment) {
 		f.line.byKind[f.kind].push(f)
 		f.line.flows++
 	}
-	e.flow = f
-	f.waiters.push(e)
+	f.add(e)
 	f.refile()
 	p.waiting++
 	p.isSized = e.Units > 0
@@ -54,10 +55,9 @@ func (p *pool) insert(e *Entry, at moment) {
 
 func (p *pool) remove(e *Entry) {
 	f := e.flow
-	e.flow = nil
-	f.waiters.remove(e)
+	f.remove(e)
 	p.waiting--
-	if len(f.waiters) > 0 {
+	if f.waiting > 0 {
 		f.refile()
 		return
 	}

@@ -38,6 +38,8 @@ type Record struct {
 	Model, Alias string
 	// Tenant is "" without a keys file.
 	Tenant string
+	// User is the end user that the client has named, or "". It may be a personal detail, and only the header's size bounds it.
+	User string
 	// Began is when its headers had been read.
 	Began time.Time
 	// Duration runs to the last byte written and FirstByte to the backend's first, which of a stream is

@@ -72,7 +72,7 @@ type queueMetrics struct {
 func newQueueMetrics(reg prometheus.Registerer) *queueMetrics {
 	f := collect.With(reg)
 	waiting := f.GaugeVec("kvca_queue_waiting",
-		"Requests that wait for room in their pool, by their tenant's class.", "class")
+		"Requests that wait for room in their pool, by their tenant's class, or flex.", "class")
 	m := &queueMetrics{
 		shed: f.CounterBy("kvca_queue_shed_total",
 			"Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.", "reason", shedFull, shedDeadline, shedClientGone),
@@ -81,8 +81,9 @@ func newQueueMetrics(reg prometheus.Registerer) *queueMetrics {
 		waited: f.Histogram("kvca_queue_wait_seconds", "Time in the queue of requests that waited and were admitted.",
 			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120}),
 	}
-	for c := range m.waiting {
+	for c := range waitlist.FlexClass {
 		m.waiting[c] = waiting.WithLabelValues(strconv.Itoa(c))
 	}
+	m.waiting[waitlist.FlexClass] = waiting.WithLabelValues("flex")
 	return m
 }

@@ -34,7 +34,7 @@ const (
 type QueueConfig struct {
 	// MaxWaiting bounds the waiting requests over all pools. Too low, and clients are refused that
 	// a short wait would have served; too high, and requests wait for MaxWait in vain. Default
-	// 1024, at most 16384.
+	// 4096, at most 16384.
 	MaxWaiting int
 	// MaxBytes is how much memory the bodies of waiting requests may hold. It should
 	// stay below the proxy's budget for all bodies, else waiting requests keep
@@ -46,7 +46,7 @@ type QueueConfig struct {
 }
 
 func (c QueueConfig) withDefaults() QueueConfig {
-	c.MaxWaiting = min(cmp.Or(max(c.MaxWaiting, 0), 1024), maxWaitingLimit)
+	c.MaxWaiting = min(cmp.Or(max(c.MaxWaiting, 0), 4096), maxWaitingLimit)
 	c.MaxBytes = cmp.Or(max(c.MaxBytes, 0), 256<<20)
 	c.MaxWait = cmp.Or(max(c.MaxWait, 0), 30*time.Second)
 	return c
@@ -56,8 +56,14 @@ func (c QueueConfig) withDefaults() QueueConfig {
 type Waiter struct {
 	// Tenant shares the slots with others of its class, by Weight.
 	Tenant string
+	// User is a hash of the name of the tenant's end user, or 0 for none. A tenant's users take turns.
+	User uint64
+	// Model is what the request asks for. A full queue refuses the user and model with the most waiters.
+	Model string
 	// Class is 0 for first to 9 for last.
 	Class int
+	// IsFlex says that the client has asked to give way to all tenants. Only such a request may have the Class 10.
+	IsFlex bool
 	// Weight is the tenant's share. It is clamped to the valid range; zero means 1.
 	Weight float64
 	// Bytes is the memory that is held while it waits.
@@ -113,7 +119,7 @@ type entry struct {
 // listEntry describes e to a list.
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
-		Pool: e.pool, Group: group, Tenant: e.Tenant, Class: e.Class, Weight: e.Weight,
+		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight,
 		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Units: e.Units, Owner: e,
 	}
 }
@@ -278,7 +284,9 @@ func (q *Queue) newEntry(pool string, w Waiter, room Room) *entry {
 func (w Waiter) clamped() Waiter {
 	w.Units = min(max(w.Units, 0), room.Units)
 	w.Bytes = max(w.Bytes, 0)
-	w.Class = min(max(w.Class, 0), lowestClass)
+	if !w.IsFlex || w.Class != waitlist.FlexClass {
+		w.Class = min(max(w.Class, 0), lowestClass)
+	}
 	if !(w.Weight > 0) {
 		w.Weight = 1
 	}

@@ -139,7 +139,7 @@ func (q *Queue) waitMessage(e *entry, now time.Time) *queuemsg.Message {
 	return &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart, Size: e.Size, Leased: e.Lease != nil,
-		Overdue: e.Overdue, Need: e.needMessage(),
+		Overdue: e.Overdue, Need: e.needMessage(), User: e.User,
 	}
 }
 

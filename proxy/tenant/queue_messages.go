@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/internal/waitlist"
 	"kvca/state/queuemsg"
 )
 
@@ -62,7 +63,10 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
 		return false
 	}
-	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left + remoteGrace)}
+	w := Waiter{
+		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
+		Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left + remoteGrace),
+	}
 	w.setNeed(m.Need)
 	pool, size, room := m.Pool, m.Size, q.remote.room
 	e := &entry{Waiter: w.clamped(), pool: pool, headStart: min(m.HeadStart, HeadStart(1, q.MaxWait())), node: node, id: m.ID, room: func() int {

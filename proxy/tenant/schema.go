@@ -15,7 +15,7 @@ const (
 	maxKeys         = 10_000
 	maxModels       = 1024
 	maxModelBytes   = 512
-	lowestClass     = waitlist.Classes - 1
+	lowestClass     = waitlist.FlexClass - 1
 	defaultClass    = 5
 	minWeight       = 0.01
 	maxWeight       = 1000

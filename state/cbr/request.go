@@ -1,6 +1,9 @@
 package cbr
 
-import "bytes"
+import (
+	"bytes"
+	"cmp"
+)
 
 // Request is what the encoder found in a body, besides its CBR.
 type Request struct {
@@ -43,6 +46,10 @@ type Request struct {
 	// RequestID is the request_id by which vLLM knows the request, and RID the rid by which SGLang does: of a
 	// batch the first. One of over MaxIDBytes counts as none.
 	RequestID, RID string
+	// User is the end user: safety_identifier, or else user, or else metadata.user_id. One of over MaxIDBytes counts as none.
+	User string
+	// Flex says that service_tier is "flex".
+	Flex bool
 	// SkipsCache says that the engine will compute the prompt even where it holds
 	// it, since its log probabilities are wanted.
 	SkipsCache bool
@@ -64,6 +71,7 @@ type Request struct {
 // describe fills in what the sorted top level says, the model aside.
 func (e *Encoder) describe(req *Request, f *schemaObject) {
 	var echo, logprobs bool
+	var safetyID, user, metadataUser string
 	for _, m := range e.members[f.base:] {
 		value := e.valueOf(m)
 		switch string(e.keyOf(m)) {
@@ -78,6 +86,14 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			req.RequestID = idOf(value)
 		case "rid":
 			req.RID = idOf(value)
+		case "safety_identifier":
+			safetyID = idOf(value)
+		case "user":
+			user = idOf(value)
+		case "metadata":
+			metadataUser = idOf(field(value, "user_id"))
+		case "service_tier":
+			req.Flex = string(textOf(value)) == "flex"
 		case "prompt_logprobs":
 			req.SkipsCache = isSet(value)
 		case "cache_salt":
@@ -103,12 +119,13 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	if e.endpoint == Other {
 		e.measureMedia(req, f)
 	}
+	req.User = cmp.Or(safetyID, user, metadataUser)
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
 	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
 }
 
-// MaxIDBytes bounds Request.RequestID and Request.RID.
+// MaxIDBytes bounds Request.RequestID, Request.RID and Request.User.
 const MaxIDBytes = 1024
 
 // idOf returns an encoded string, or the first one of an encoded list.

@@ -79,6 +79,9 @@ type Message struct {
 	// Need is set under --max-active auto. Urgent, for Admit, lets such a waiter use the headroom of earlier classes.
 	Need   Need
 	Urgent bool
+	// User is a hash of the name of the tenant's end user, or 0. Releases up to 0.7.0 neither send nor read it, and take
+	// the Class 10 of a flex request for 9.
+	User uint64
 
 	// Usage is for SlotUsage only.
 	Usage *Usage

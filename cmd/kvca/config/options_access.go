@@ -100,7 +100,7 @@ func (s *Settings) queueOptions() []*Option {
 		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; a number: beyond so many for each backend, times its weight, unless it has the key slots or reports fewer; 0: no queue").
 			maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
-			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("1024"),
+			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096"),
 		newOption("queue-bytes", "memory limit for the bodies of queued requests").
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB"),
 		newOption("queue-wait", "how long a request may wait in the queue").

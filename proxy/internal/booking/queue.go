@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 
+	"kvca/internal/waitlist"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
@@ -40,6 +41,9 @@ func (e queueEntry) Waiter() tenant.Waiter {
 	if t := b.call.Caller.Tenant; t != nil {
 		w = tenant.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
 	}
+	w.User = b.call.Caller.UserKey
+	w.Model = b.prompt.Parsed.Model
+	w.IsFlex = b.call.Caller.IsFlex
 	w.Bytes = b.call.Body.Booked
 	w.Since = b.prompt.ParsedAt
 	w.Timeout = turn.NamedTimeout(b.call.Client.Request.Header)
@@ -47,6 +51,8 @@ func (e queueEntry) Waiter() tenant.Waiter {
 	w.Cached = func() float64 { return b.call.Env.Router.CachedShare(&b.candidates.Request, b.candidates.Backends) }
 	if !b.past.IsEmpty() {
 		w.Class = 0
+	} else if w.IsFlex {
+		w.Class = waitlist.FlexClass
 	}
 	return w
 }

@@ -23,6 +23,11 @@ type Caller struct {
 	HasKey  bool           // a key was checked; false for the anonymous tenant
 	Trusted bool           // it may steer engines and set its own priority
 
+	// UserKey is a keyed hash of the end user's name, the same at all nodes; 0 if the request names none.
+	UserKey uint64
+	// IsFlex says that the request has asked to give way to all others, on a node with a queue.
+	IsFlex bool
+
 	// Permit is the request's part in the tenant's limits, over all of its models.
 	Permit tenant.Permit
 

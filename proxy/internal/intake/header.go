@@ -85,20 +85,27 @@ func (cl *Caller) setPriority(h http.Header, enabled bool) {
 	delete(h, vllmPriority)
 	delete(h, sglangPriority)
 	if enabled && cl.Tenant != nil {
-		high := strconv.Itoa(cl.Tenant.Priority)
+		high := strconv.Itoa(cl.priority())
 		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
-		h[vllmPriority] = []string{strconv.Itoa(-cl.Tenant.Priority)} // lower comes first there
+		h[vllmPriority] = []string{strconv.Itoa(-cl.priority())} // lower comes first there
 	}
+}
+
+// priority is the tenant's for engines, and the lowest for a flex request.
+func (cl *Caller) priority() int {
+	if cl.IsFlex {
+		return 0
+	}
+	return cl.Tenant.Priority
 }
 
 // WithBodyPriority returns the body with the tenant's priority, where b's engine reads no header for that. It
 // does not change the body that it is given. The error is a 400 for a body that could be read in several ways.
 func (call *Call) WithBodyPriority(body []byte, b *backend.Backend) ([]byte, error) {
-	t := call.Caller.Tenant
-	if !call.Config.EnginePriority || t == nil || call.Caller.Trusted || b == nil {
+	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
 		return body, nil
 	}
-	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, t.Priority)
+	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, call.Caller.priority())
 	if !ok {
 		return body, nil
 	}

@@ -46,6 +46,7 @@ func (p *Prompt) Read(s *Service, c *intake.Call) error {
 	defer r.releaseParser()
 	err := r.identify()
 	p.ParsedAt = time.Now()
+	r.identifyUser()
 	p.NameInRecord()
 	if err != nil {
 		return err

@@ -3,6 +3,8 @@ package turn
 import (
 	"math"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"kvca/internal/room"
 	"kvca/proxy/backend"
@@ -12,26 +14,37 @@ import (
 
 func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == router.AutoMaxActive }
 
-// classTable has the classes of the tenants that may use each group of models. It is immutable.
+// classTable has the classes of the tenants that may use each group of models. Its maps are immutable.
 type classTable struct {
 	roster  *tenant.Roster
 	sharing *backend.SharingTable
 	byGroup map[string]room.Classes // by SlotSharing.Group
+	// lastFlex has the Unix time of each group's latest flex request at this node, or 0.
+	lastFlex map[string]*atomic.Int64
 }
+
+// flexMemory is for how long after a flex request its engines are taken to have such work.
+const flexMemory = 5 * time.Minute
 
 // ClassesOf returns the classes that compete for a model's backends. The first call after a change of the tenants or the
 // models finds them for all models.
 func (s *Service) ClassesOf(model string) room.Classes {
+	table, group := s.classTableFor(model)
+	return table.byGroup[group]
+}
+
+// classTableFor returns the current table, and the model's group in it.
+func (s *Service) classTableFor(model string) (table *classTable, group string) {
 	table, roster, sharing := s.classes.Load(), s.cfg.Roster(), s.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
 		table = s.buildClassTable(roster, sharing)
 		s.classes.Store(table)
 	}
-	return table.byGroup[(*sharing)[model].Group]
+	return table, (*sharing)[model].Group
 }
 
 func (s *Service) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
-	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes)}
+	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), lastFlex: make(map[string]*atomic.Int64)}
 	modelsOf := make(map[string][]string) // by group
 	for model, shared := range *sharing {
 		modelsOf[shared.Group] = append(modelsOf[shared.Group], model)
@@ -46,19 +59,16 @@ func (s *Service) buildClassTable(roster *tenant.Roster, sharing *backend.Sharin
 			}
 		}
 		table.byGroup[group] = classes
+		table.lastFlex[group] = new(atomic.Int64)
 	}
 	return table
 }
 
 // addNeed gives a waiter its size, its rank and its head start, and returns the request that is to be booked with that
-// rank. A retry goes first, but leaves the headroom of its tenant's class.
+// rank.
 func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
 	q, _ := w.request.Candidates()
-	class := described.Class
-	if t := w.cfg.Roster().Named(described.Tenant); t != nil {
-		class = t.Class
-	}
-	q.Rank = w.ClassesOf(q.Model).RankOf(class)
+	q.Rank = w.rankOf(described, q.Model)
 	q.Tenant = described.Tenant
 	estimate := w.cfg.Router.Estimate(q, w.Backends(pool))
 	described.Units = estimate.Units
@@ -66,6 +76,28 @@ func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
 	precedence := room.Precedence(estimate.Prefill, w.cfg.Queue.MaxWait())
 	described.Cached = func() float64 { return precedence }
 	return q
+}
+
+// rankOf returns the rank of a request, and notes a flex one. A retry goes first, but leaves the headroom of its class. Only
+// a lone tenant rises beside flex requests: one of several could send them to gain on the others.
+func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
+	table, group := s.classTableFor(model)
+	lastFlex := table.lastFlex[group] // nil for a model without backends
+	if described.IsFlex {
+		if lastFlex != nil {
+			lastFlex.Store(time.Now().Unix())
+		}
+		return room.Last
+	}
+	class := described.Class
+	if t := table.roster.Named(described.Tenant); t != nil {
+		class = t.Class
+	}
+	rank := table.byGroup[group].RankOf(class)
+	if rank == room.Alone && lastFlex != nil && time.Since(time.Unix(lastFlex.Load(), 0)) < flexMemory {
+		return room.First
+	}
+	return rank
 }
 
 // needOf returns the need with which the request waits.

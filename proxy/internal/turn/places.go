@@ -128,6 +128,7 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 
 	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
 	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
+	described.User = 0 // turns of users would override the order that keeps sessions cached
 	described.Size = bytes
 	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
 	described.Cached = h.place.Precedence

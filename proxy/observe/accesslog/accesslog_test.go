@@ -448,3 +448,15 @@ func BenchmarkEnded(b *testing.B) {
 		})
 	}
 }
+
+func TestUserIsLoggedOnlyIfAskedForAndIsCut(t *testing.T) {
+	r := full()
+	r.User = strings.Repeat("u", 5000)
+	for asked, want := range map[bool]int{false: 0, true: maxValue} {
+		var line struct{ User string }
+		l := begin(t, new(buffer), func(c *Config) { c.User = asked })
+		if err := json.Unmarshal(l.format(nil, r, keptSample), &line); err != nil || len(line.User) != want {
+			t.Errorf("asked %t: %d bytes of the name, want %d; error %v", asked, len(line.User), want, err)
+		}
+	}
+}

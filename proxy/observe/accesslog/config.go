@@ -38,6 +38,8 @@ type Config struct {
 	Slow time.Duration
 	// Client is how the client's address is logged: one of the Client constants. Default "network".
 	Client string
+	// User adds the end user's name, cut to 256 bytes. Default false, since it may be a personal detail.
+	User bool
 	// Key makes address hashes equal across nodes and restarts. Default: random.
 	Key []byte
 	// MaxBytes bounds each of the two buffers. If it is too small, lines are dropped whenever the disk

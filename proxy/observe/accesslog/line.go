@@ -14,7 +14,7 @@ import (
 // maxValue bounds untrusted values, in bytes. maxLine is enough for a whole escaped line.
 const (
 	maxValue = 256
-	maxLine  = 8 << 10
+	maxLine  = 10 << 10
 )
 
 // format appends the request's line.
@@ -30,6 +30,9 @@ func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
 	e.text("model", r.Model)
 	e.text("alias", r.Alias)
 	e.text("tenant", r.Tenant)
+	if l.cfg.User {
+		e.text("user", r.User)
+	}
 	e.number("status", int64(r.Status))
 	e.text("code", r.Code)
 	e.text("end", r.End)

@@ -12,6 +12,7 @@ const backlogTime = 60 * time.Second
 // team is a tenant whose workers each send one request after another.
 type team struct {
 	*tenantSpec
+	sender
 	model string
 	// workers is 0 for a team that always has a backlog, and withinReserve for one that asks for no more than that.
 	workers int
@@ -91,6 +92,10 @@ var backlogFeatures = []feature{
 	{"stored-turns", 1, func(s *scenario, _ dice) {
 		s.addTeam("storing", team{workers: 2, tokens: 2, pause: 2 * time.Second, stores: true}).Class = 0
 	}},
+	{"team-person", 1.5, drawPerson},
+	{"flex-team", 1.5, func(s *scenario, _ dice) {
+		s.addTeam("flexible", team{sender: sender{isFlex: true}, workers: 3, tokens: 4}).Class = 0
+	}},
 	{"small-engines", 1, func(s *scenario, _ dice) { // they run no more than --max-active says
 		for _, e := range s.engines {
 			e.profile.MaxSeqs = s.slotsOf(e)
@@ -146,7 +151,7 @@ func (w *world) runTeams(d dice) {
 }
 
 func (w *world) runWorker(d dice, t *team, end time.Duration) {
-	c := &conversation{tenant: t.tenantSpec, model: t.model}
+	c := &conversation{sender: t.sender, tenant: t.tenantSpec, model: t.model}
 	for w.now() < end {
 		tokens := d.between(t.tokens/2, t.tokens)
 		switch {
@@ -157,7 +162,7 @@ func (w *world) runWorker(d dice, t *team, end time.Duration) {
 		case t.followsUp:
 			w.talk(d, c, d.words(40), tokens)
 		default:
-			w.talk(d, &conversation{tenant: t.tenantSpec, model: t.model}, d.words(max(t.promptBytes, 100)), tokens)
+			w.talk(d, &conversation{sender: t.sender, tenant: t.tenantSpec, model: t.model}, d.words(max(t.promptBytes, 100)), tokens)
 		}
 		time.Sleep(t.pause/2 + d.duration(10*time.Millisecond, 50*time.Millisecond+t.pause))
 	}

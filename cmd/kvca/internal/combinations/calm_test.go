@@ -19,7 +19,7 @@ type workload struct {
 var workloads = []workload{
 	{feature{"backlog", 6, drawBacklog}, []string{
 		"trial", "engine-weights", "small-engines", "team-weights", "classes", "late-teams", "reserved-team", "idle-reserves",
-		"adapter-team", "old-turns", "follow-ups", "stored-turns", "policy", "picker",
+		"adapter-team", "old-turns", "follow-ups", "stored-turns", "team-person", "flex-team", "policy", "picker",
 	}},
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker"}},
 	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
@@ -45,6 +45,7 @@ var calmFeatures = slices.Concat([]feature{
 var clashes = map[string][]string{
 	// With these a team's backlog can outlast the short --queue-wait of old-turns.
 	"old-turns": {"trial", "late-teams", "reserved-team", "idle-reserves", "adapter-team"},
+	"flex-team": {"old-turns"},
 	// Together these could reserve all slots.
 	"adapter-team": {"reserved-team", "trial"},
 }
@@ -136,6 +137,7 @@ func (s *scenario) addTenant(name string) *tenantSpec {
 
 // conversation is a client that sends one turn after another.
 type conversation struct {
+	sender
 	tenant *tenantSpec
 	model  string
 	name   string // of its session; "" for none
@@ -147,6 +149,7 @@ type conversation struct {
 func (w *world) talk(d dice, c *conversation, text string, tokens int) *request {
 	r := w.newRequest(d)
 	r.tenant, r.model, r.previous = c.tenant, c.model, c.last
+	r.sender = c.sender
 	if c.name != "" {
 		r.header.Set("X-Session-Id", c.name)
 	}

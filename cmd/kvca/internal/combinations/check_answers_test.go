@@ -27,7 +27,7 @@ type accessLine struct {
 
 	Time            time.Time
 	Duration        float64 // in seconds
-	Tenant          string
+	Tenant, User    string
 	PromptEstimated bool `json:"prompt_estimated"`
 	OutputEstimated bool `json:"output_estimated"`
 }
@@ -48,6 +48,7 @@ func (w *world) checkHistory() {
 		w.checkOutcome(r)
 		w.checkWhole(r)
 		w.checkExactUsage(r)
+		w.checkLoggedUser(r)
 		w.checkMovedOn(r)
 		w.checkRetries(r)
 		w.checkIdleFleet(r)

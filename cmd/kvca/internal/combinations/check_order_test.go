@@ -16,7 +16,7 @@ func (h *sideHistory) checkClasses() {
 			continue
 		}
 		rivals := slices.DeleteFunc(slices.Clone(h.turns), func(other turn) bool {
-			return other.tenant.Class <= t.tenant.Class || other.tenant.Reserved > 0 || !other.waiting.overlaps(t.waiting)
+			return other.class() <= t.class() || other.tenant.Reserved > 0 || !other.waiting.overlaps(t.waiting)
 		})
 		ahead := countTurns(rivals, func(other turn) bool {
 			return other.engine == t.engine && other.waiting.length() < old-onItsWay &&

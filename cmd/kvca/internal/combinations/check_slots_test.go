@@ -69,6 +69,7 @@ func (w *world) checkQueue() {
 		h.checkIdleSlots()
 		h.checkReservedTurns()
 		h.checkClasses()
+		h.checkUsers()
 		h.checkShares()
 	}
 }

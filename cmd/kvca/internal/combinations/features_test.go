@@ -252,6 +252,8 @@ var trafficFeatures = []feature{
 	{"stored-responses", 1, starts((*world).continueResponses)},
 	{"refusals", 2, starts((*world).sendMistakes)},
 	{"leavers", 2, func(s *scenario, d dice) { s.leaving = oneOf(d, 0.1, 0.4) }},
+	{"end-users", 2, func(s *scenario, d dice) { s.set(d, "access-log-user", true, true, false) }},
+	{"flex", 2, func(*scenario, dice) {}}, // see drawSender
 	{"hopeless-clients", 1, starts((*world).sendHopeless)},
 	{"operator", 1, starts((*world).readAdminAPI)},
 }

@@ -43,6 +43,7 @@ type request struct {
 	model        string      // as the client names it
 	system       string      // the system prompt of a chat, if it has one
 	door         door
+	sender
 	// refusals are the statuses of which a mistake must get one.
 	refusals []int
 	// pinned says that only one engine can serve it. steers says that it has steeringField.
@@ -97,6 +98,7 @@ func (w *world) newRequest(d dice) *request {
 	if len(w.tenants) > 0 {
 		r.tenant = oneOf(d, w.tenants...)
 	}
+	r.sender = w.drawSender(d)
 	if d.chance(w.leaving) {
 		r.leaveAfter = d.duration(time.Millisecond, 3*time.Second)
 	}
@@ -123,6 +125,7 @@ func (r *request) setPrompt(d dice, a *api, turns []string, extra map[string]any
 			members["stream_options"] = map[string]bool{"include_usage": true}
 		}
 	}
+	r.nameSender(d, members)
 	maps.Copy(members, extra)
 	maps.DeleteFunc(members, func(_ string, value any) bool { return value == nil })
 	r.api, r.path = a, a.path

@@ -1,0 +1,26 @@
+package turn
+
+import (
+	"testing"
+
+	"kvca/internal/room"
+	"kvca/proxy/tenant"
+)
+
+func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
+	s := newService(t, 1)
+	for name, c := range map[string]struct {
+		roster        *tenant.Roster
+		before, after room.Rank
+	}{
+		"no keys file":  {nil, room.Alone, room.First},
+		"a later class": {tenant.NewRoster([]*tenant.Tenant{{Name: "a", Class: 9}, {Name: "b"}}), room.Last, room.Last},
+		"equal classes": {tenant.NewRoster([]*tenant.Tenant{{Name: "a"}, {Name: "b"}}), room.Equal, room.Equal},
+	} {
+		s.cfg.Roster = func() *tenant.Roster { return c.roster }
+		rank := func(isFlex bool) room.Rank { return s.rankOf(&tenant.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
+		if got, want := [...]room.Rank{rank(false), rank(true), rank(false)}, [...]room.Rank{c.before, room.Last, c.after}; got != want {
+			t.Errorf("%s: the ranks before, of and after a flex request are %v, want %v", name, got, want)
+		}
+	}
+}

@@ -1,0 +1,98 @@
+package proxy
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/proxy/tenant"
+)
+
+// chatWith is a chat with further members, each of which ends with a comma.
+func chatWith(members string) string { return "{" + members + chat("hi")[1:] }
+
+func TestEndUserComesFromHeadersOrElseFromTheBody(t *testing.T) {
+	const owner, endUser = "x-litellm-user_api_key_user_id", "x-litellm-user_api_key_end_user_id"
+	var last lastRecord
+	atBothDoors(t, "names", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		for _, c := range []struct {
+			want, members string
+			header        []string
+		}{
+			{"", `"user":7,"metadata":null,`, nil},
+			{"ann", `"user":"other",`, []string{"X-OpenWebUI-User-Id", "ann", endUser, "other"}},
+			{"bob", "", []string{owner, "other", endUser, "bob"}},
+			{"cy", "", []string{owner, "cy"}},
+			{"di", `"user":"other","safety_identifier":"di",`, nil},
+			{"web_session_1", `"user":"web_session_1","metadata":{"user_id":"other"},`, nil},
+			{"f0", `"metadata":{"user_id":"{\"device_id\":\"f0\",\"session_id\":\"1\"}"},`, nil},
+			{"user_f0_account_", `"metadata":{"user_id":"user_f0_account__session_1"},`, nil},
+		} {
+			f.want(f.ask(chatPath, chatWith(c.members), c.header...), 200)
+			if got := last.Load().User; got != c.want {
+				f.Errorf("%s with %q is of %q, want %q", c.members, c.header, got, c.want)
+			}
+		}
+		f.ask("/v1/embeddings", `{"model":"m","input":"x","user":"gil"}`)
+		if got := last.Load().User; got != "gil" {
+			f.Errorf("an embedding is of %q, want gil", got)
+		}
+	}, last.option())
+}
+
+func TestOrderOfUsersAndServiceTiers(t *testing.T) {
+	type sent struct{ tenant, members string }
+	flood, flex, late := sent{"early", `"user":"script",`}, sent{"early", `"service_tier":"flex",`}, sent{"late", ""}
+	tenants := with(func(c *rigConfig) { c.Tenants = people{"early": {Name: "early"}, "late": {Name: "late", Class: 9}} })
+	for name, c := range map[string]struct {
+		requests []sent
+		turns    []int
+	}{
+		"users take turns":            {[]sent{flood, flood, flood, flood, {"early", `"user":"ann",`}}, []int{1, 2, 4, 5, 3}},
+		"flex goes after all classes": {[]sent{flex, flex, late, late}, []int{1, 4, 2, 3}},
+		"nothing raises a class":      {[]sent{flood, {"late", `"user":"ann","service_tier":"priority",`}, flood, flood}, []int{1, 4, 2, 3}},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			f.add("a", delayed(time.Second, chatAnswer))
+			var pending []<-chan reply
+			for _, r := range c.requests {
+				pending = append(pending, f.begin(chatPath, chatWith(r.members), "Authorization", r.tenant))
+			}
+			var turns []int
+			for _, done := range pending {
+				turns = append(turns, int((<-done).took/time.Second))
+			}
+			if !slices.Equal(turns, c.turns) {
+				f.Errorf("the requests had the turns %v, want %v", turns, c.turns)
+			}
+		}, withQueue(1), tenants)
+	}
+}
+
+func TestFullQueueRefusesTheModelThatFillsIt(t *testing.T) {
+	inVirtualFleet(t, "an upload", func(f *virtualFleet) {
+		f.addListing("a", `{"id":"m"},{"id":"embedder"}`, delayed(time.Second, chatAnswer))
+		var last <-chan reply
+		for range 4 {
+			last = f.begin("/v1/embeddings", `{"model":"embedder","input":"x"}`)
+		}
+		f.want(f.ask(chatPath, chat("hi")), 200)
+		f.want(<-last, 429, "queue_full")
+	}, withQueue(1), with(func(c *rigConfig) { c.Queue = tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 3}, nil) }))
+}
+
+func TestFlexLowersTheEnginePriorityOnlyWithAQueue(t *testing.T) {
+	for maxActive, want := range []string{"100", "0"} {
+		inVirtualFleet(t, want, func(f *virtualFleet) {
+			f.add("a", func(w http.ResponseWriter, r *http.Request) {
+				answers(200, "application/json", "["+r.Header.Get("X-Gateway-Priority")+"]")(w, r)
+			})
+			f.want(f.ask(chatPath, chatWith(`"service_tier":"flex",`), "Authorization", "lab"), 200, "["+want+"]")
+		}, withQueue(maxActive), with(func(c *rigConfig) {
+			c.EnginePriority = true
+			c.Tenants = people{"lab": {Name: "lab", Priority: 100}}
+		}))
+	}
+}
