@@ -94,7 +94,11 @@ func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
 		class = t.Class
 	}
 	rank := table.byGroup[group].RankOf(class)
-	if rank == room.Alone && lastFlex != nil && time.Since(time.Unix(lastFlex.Load(), 0)) < flexMemory {
+	switch {
+	case rank != room.Alone:
+	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
+		return room.Equal
+	case lastFlex != nil && time.Since(time.Unix(lastFlex.Load(), 0)) < flexMemory:
 		return room.First
 	}
 	return rank

@@ -24,3 +24,11 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 		}
 	}
 }
+
+func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
+	s := newService(t, 1)
+	s.cfg.Roster = func() *tenant.Roster { return nil }
+	if got := s.rankOf(&tenant.Waiter{User: 1}, "m"); got != room.Equal {
+		t.Errorf("the rank is %d, want %d", got, room.Equal)
+	}
+}
