@@ -9,6 +9,7 @@ import (
 // while it has waiters, so the list's bounds hold for users too.
 type rounds struct {
 	users   map[uint64]*user // by Entry.User
+	unnamed user             // the user 0, apart so that requests without a name need no map
 	current uint64
 	began   time.Time // the first turn of the current round
 }
@@ -35,18 +36,28 @@ func (byFirstWaiter) position(l *lane) *int  { return &l.index }
 // join returns the user of e. A newcomer waits for the next round, or ever new names would keep a round from ending. A request
 // that only enters the list again has been there for the current one.
 func (r *rounds) join(e *Entry) *user {
-	if u := r.users[e.User]; u != nil {
-		return u
-	}
-	u := &user{round: r.current + 1}
-	if e.Since.Before(r.began) {
+	u := r.userOf(e)
+	switch {
+	case len(u.lanes) > 0:
+	case e.Since.Before(r.began):
 		u.round = r.current
+	default:
+		u.round = r.current + 1
+	}
+	return u
+}
+
+func (r *rounds) userOf(e *Entry) *user {
+	if e.User == 0 {
+		return &r.unnamed
 	}
 	if r.users == nil {
 		r.users = make(map[uint64]*user)
 	}
-	r.users[e.User] = u
-	return u
+	if r.users[e.User] == nil {
+		r.users[e.User] = new(user)
+	}
+	return r.users[e.User]
 }
 
 // countTurn moves a user that has had its turn to the next round.

@@ -116,10 +116,10 @@ type entry struct {
 	node string
 }
 
-// listEntry describes e to a list.
+// listEntry describes e to a list, as exempt from its bounds: only Queue.local has any.
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
-		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight,
+		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
 		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Units: e.Units, Owner: e,
 	}
 }
