@@ -176,3 +176,17 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 		f.want(f.ask(chatPath, chat("fatal")), 200)
 	})
 }
+
+func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
+	atBothDoors(t, "500", func(f *virtualFleet) {
+		for _, id := range []string{"a", "b"} {
+			f.add(id, status(500)).route("/health", status(500))
+		}
+		for range 4 {
+			time.Sleep(40 * time.Second)
+			if r := f.ask(chatPath, chat("hi")); r.status < 500 {
+				f.Errorf("got %v", r)
+			}
+		}
+	})
+}

@@ -67,6 +67,13 @@ func (b *Backend) HasStopped(ctx context.Context) bool {
 	return b.awaitStopSign(ctx, time.Now().Add(-stopCheckGap)) == signOfStop
 }
 
+// WasDownAt reports whether the engine has been unhealthy since before a time.
+func (b *Backend) WasDownAt(at time.Time) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.cond.health == unhealthy && b.cond.since.Before(at)
+}
+
 // awaitStopSign returns the result of a check that has ended after a time, and makes one if there is none.
 func (b *Backend) awaitStopSign(ctx context.Context, since time.Time) stopSign {
 	c := &b.stopCheck

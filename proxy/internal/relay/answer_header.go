@@ -16,7 +16,7 @@ func (t *Try) SetAnswerHeader(from http.Header, stream bool) {
 	t.setRoutingHeaders(c.Header)
 	if stream {
 		c.Header[nginxBufferingHeader] = []string{"no"}
-		delete(c.Header, "Content-Length") // comments or an error event may be added
+		delete(c.Header, "Content-Length") // keep-alives or an error event may be added
 	}
 }
 

@@ -21,7 +21,7 @@ const (
 	queueCheckGap = time.Second
 )
 
-// keepalive sends keep-alives to the client of a streamed request that has had no output for a
+// keepalive sends empty lines to the client of a streamed request that has had no output for a
 // while, so that a load balancer in between does not take the connection for dead. Keep-alives
 // commit to no backend: a request whose answer has not begun can still move on.
 //
@@ -127,7 +127,7 @@ func (k *keepalive) write(b []byte, whole bool) error {
 	return k.out.write(b)
 }
 
-// pause keeps keep-alives back until the next write, and reports whether the client has had any
+// pause holds keep-alives back until the next write, and reports whether the client has had any
 // ahead of the answer: that is then an event stream with the status 200, whatever comes. It
 // waits for a keep-alive that is being written. It may be called on nil.
 func (k *keepalive) pause() (sent bool) {

@@ -115,6 +115,9 @@ func (d *decision) countVictim() {
 }
 
 func (d *decision) addVictim() {
+	if d.Outcome.Source.WasDownAt(d.SentAt) { // and was tried as a last resort
+		return
+	}
 	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Model: d.Prompt.Parsed.Model, Key: crashKey(d.call)}
 	d.past.service.Crashes.AddVictim(&d.past.trail, &request, d.Outcome.Source)
 }
