@@ -56,9 +56,15 @@ func (e *Entry) Waits() bool { return e.flow != nil }
 func (e *Entry) slots() int { return max(e.Units, 1) }
 
 // IsUrgent reports whether a waiter may use the headroom of earlier classes: its tenant is below its reserve, or it is old
-// and its tenant holds nothing.
+// and its tenant holds nothing, which is known only if it is Timed. The tenant of a flex request may hold slots for its
+// other requests all the time, so an old turn also makes such a request urgent.
 func (e *Entry) IsUrgent() bool {
-	return e.Units > 0 && e.Waits() && (e.flow.kind&belowReserve != 0 || e.old && e.flow.account.holding.slots == 0)
+	if e.Units == 0 || !e.Waits() {
+		return false
+	}
+	holdsNothing := e.Timed && e.flow.account.holding.slots == 0
+	hasFlexTurn := e.Class == FlexClass && e.flow.pool.owesOldTurn(e.Class)
+	return e.flow.kind&belowReserve != 0 || e.old && (holdsNothing || hasFlexTurn)
 }
 
 // goesBefore reports whether e is served before another waiter of its tenant and class.

@@ -76,3 +76,16 @@ func TestSlotsOfAnotherModelUseNoReserve(t *testing.T) {
 		l.AddHeld("other model", "team", 1, start)
 	}
 }
+
+func TestOldWaiterWithoutLeaseIsUrgentOnlyInAnOldTurnOfFlex(t *testing.T) {
+	q := newUserQueue(100)
+	q.send("ccccccccccccccc", func(e *Entry) { e.Units = 1 })
+	q.send("ff", func(e *Entry) { e.Units, e.Class = 1, FlexClass })
+	q.now = q.now.Add(40 * time.Minute)
+	for turn := 1; q.Len() > 0; turn++ {
+		if e := q.first("m", q.now); e.IsUrgent() != (turn == oldTurnEvery) {
+			t.Errorf("turn %d, of class %d: urgent is %t", turn, e.Class, e.IsUrgent())
+		}
+		q.serve(1)
+	}
+}
