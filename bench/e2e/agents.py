@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from checks import Checks, until, want
 from node import Node, Process
+from relays import SlowEngine
 
 SESSIONS, ENGINES = 3, 4
 KEY = "dummy"
@@ -184,9 +185,9 @@ class Session:
         self.folder = f"{homes}/{agent.name}-{number}"
         write(f"{self.folder}/project/notes.txt", "Nothing of note.\n")
 
-    def say(self, steps):
-        """Has the agent act on one text of the user, through the other node than before."""
-        base = self.fleet.nodes[(self.number + self.runs) % 2].base
+    def say(self, steps: str, base: str = "") -> None:
+        """Has the agent act on one text of the user, at that URL or else through the other node than before."""
+        base = base or self.fleet.nodes[(self.number + self.runs) % 2].base
         home, project = f"{self.folder}/home", f"{self.folder}/project"
         os.makedirs(home, exist_ok=True)
         self.agent.settings(home, base)
@@ -256,6 +257,21 @@ def busy(sessions):
     return f"{kept(sessions, begun)}; busy: {', '.join(engines)}"
 
 
+def late(session: Session) -> str:
+    """Each stream begins with keep-alives. An agent that can't read them fails, or asks again."""
+    fleet = session.fleet
+    node = Node(fleet.work, "node-late", fleet.nodes[0].kvca)
+    with SlowEngine(urlsplit(next(iter(fleet.names))).port, seconds=3) as slow:
+        try:
+            node.run("--backend", slow.url, "--stream-keepalive", "1s").ready()
+            session.say("read", node.base)
+        finally:
+            node.end()
+    tools = [t["tools"] for t in session.turns()]
+    want(tools.count(tools[0]) == 2, f"turns with {tools} tools, want two of the agent itself")
+    return "a call of a tool and an answer, without a retry"
+
+
 def unfailed(fleet):
     """No request of an agent may have failed. Paths that no engine has are left out: Claude Code asks for one at each start."""
     lines = [r for r in fleet.served() if r["endpoint"] != "other" and not r["request_id"].startswith(LongAnswer.mark)]
@@ -283,6 +299,7 @@ def main():
             sessions = [Session(agent, fleet, homes, i) for i in range(SESSIONS)]
             checks.run(f"{name} on `{api}`, {SESSIONS} sessions at once, idle engines", idle, sessions, seconds=300)
             checks.run(f"{name}, a long answer streams from the sessions' engines", busy, sessions, seconds=200)
+            checks.run(f"{name}, keep-alives before each answer", late, Session(agent, fleet, homes, SESSIONS), seconds=120)
     checks.run("no failed request", unfailed, fleet)
     want(all(fleet.end()), "a process did not end by itself")
     sys.exit(bool(checks.failed))
