@@ -36,6 +36,9 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 		t.Error("the batch has room beside a late chat")
 	}
 	chat.Begin()
+	if !hasRoom() {
+		t.Error("the batch has no room after the chat's first token")
+	}
 	defer g.route(ofRank(room.First, "b")).Close()
 	if !hasRoom() {
 		t.Error("a chat is late after the time of the engine's quickest")

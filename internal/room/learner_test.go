@@ -157,13 +157,79 @@ func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 	}
 }
 
-func TestQueueOfEmbeddingsTeachesNoSlots(t *testing.T) {
-	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 50}}
-	for range 5 {
-		w.read(Reading{HasGauges: true, Running: 1, Waiting: 30})
+func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine  Engine
+		reading Reading
+		growth  int64
+		want    int64
+	}{
+		"slots":               {want: 20},
+		"embeddings":          {engine: Engine{Sequences: 200}},
+		"one of many ranks":   {engine: Engine{Replicas: 8}},
+		"memory":              {reading: Reading{Usage: 0.99}},
+		"prefill":             {reading: Reading{PromptsFillSteps: true}},
+		"it still takes more": {growth: 10},
+	} {
+		w, r := watched{Engine: c.engine}, c.reading
+		w.PrefillRate = 1e6
+		r.HasGauges = true
+		r.Waiting = 5
+		for i := range int64(3) {
+			r.Running = 20 + i*c.growth
+			w.read(r)
+		}
+		if slots := w.complete().KnownSlots(); slots != c.want {
+			t.Errorf("%s: it has %d slots", name, slots)
+		}
 	}
-	if slots := w.complete().KnownSlots(); slots != 0 {
-		t.Errorf("it has %d slots", slots)
+}
+
+func TestFailedProbeDoublesTheRest(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 85}}
+	for _, want := range []int{20, 40, 80, 120, 120} {
+		for range lastingReadings {
+			w.read(Reading{HasGauges: true, Running: 100, Waiting: 1})
+		}
+		rest := 0
+		for ; rest < 1000 && w.room(Need{Rank: Last}) == 0; rest++ {
+			w.read(Reading{HasGauges: true, Running: 85})
+		}
+		if rest != want {
+			t.Errorf("a probe after %d readings, want %d", rest, want)
+		}
+	}
+}
+
+func TestLaggingCounterHoldsPromptsBackOnlyWhileTheyFillTheSteps(t *testing.T) {
+	for name, c := range map[string]struct {
+		reading          Reading
+		isHeld, isFaster bool
+	}{
+		"behind":                     {reading: Reading{Computed: 20_000, PromptsFillSteps: true}, isHeld: true},
+		"fewer tokens than expected": {reading: Reading{Computed: 20_000}, isFaster: true},
+		"no prompt has ended":        {},
+	} {
+		w, r := watched{Engine: Engine{PrefillRate: 40_000, Sequences: 1}}, c.reading
+		w.read(Reading{HasGauges: true})
+		w.sendUnstreamed()
+		r.HasGauges = true
+		r.HasCounter = true
+		w.read(r)
+		if fits, rate := w.room(Need{Rank: Last}), w.complete().PrefillRate; (fits == 0) != c.isHeld || (rate > 40_000) != c.isFaster {
+			t.Errorf("%s: %d fit at a speed of %v", name, fits, rate)
+		}
+	}
+}
+
+func TestRatioOfMemoryFadesOnceAnswersExplainTheGauge(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1000, Memory: 1000, Prompts: 100, Sequences: 1}}
+	for range 100 {
+		w.read(Reading{HasGauges: true, Running: 1, Usage: 0.4})
+		w.Answers = 500
+	}
+	if got := w.room(Need{Prompt: 100, Rank: Last}); got != 2 {
+		t.Errorf("%d more fit, want 2", got)
 	}
 }
 
