@@ -147,6 +147,9 @@ func (d *Plane) forward(stream pickerStream, r *http.Request, body []byte, respo
 		out.Header = r.Header.Clone()
 		maps.DeleteFunc(out.Header, func(name string, _ []string) bool { return name[0] == ':' })
 		resp, err := d.Engines.RoundTrip(out)
+		if err != nil && r.Context().Err() != nil { // Envoy makes no reply for a client that has left
+			return
+		}
 		if err != nil {
 			resp = localReply(err)
 		}
