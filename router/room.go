@@ -30,7 +30,7 @@ type roomAccount struct {
 	extraSequences int64
 
 	model     atomic.Pointer[model] // of the last request, or nil
-	hasGauges atomic.Bool           // by the last scrape
+	hasGauges atomic.Bool           // that are not stuck, by the last scrape
 }
 
 func (a *roomAccount) lastModel() *model { return cmp.Or(a.model.Load(), &unknownModel) }

@@ -24,9 +24,22 @@ type EngineMetrics struct {
 // LearnRoom compares what is booked on b with its engine's metrics. Call it after SetUsage and SetBypass. It does nothing
 // without AutoMaxActive.
 func (r *Router) LearnRoom(b *Backend, m EngineMetrics) {
-	b.capacity.account.hasGauges.Store(m.Known)
-	if m.Known && r.isAuto() {
-		r.takeReading(b, m)
+	a := &b.capacity.account
+	if !m.Known || !r.isAuto() {
+		a.hasGauges.Store(m.Known)
+		return
+	}
+	reading := room.Reading{
+		HasGauges: true, Usage: math.Float64frombits(b.usage.Load()),
+		Running: max(m.Running, 0), Waiting: max(m.Waiting, 0), PromptsFillSteps: m.PromptsFillSteps,
+		HasCounter: m.CountsPrefill, Computed: int64(m.ComputedTokens * a.lastModel().BytesPerToken()),
+	}
+	a.mu.Lock()
+	isStuck := a.learner.IsStuck(&reading)
+	a.mu.Unlock()
+	a.hasGauges.Store(!isStuck)
+	if !isStuck {
+		r.takeReading(b, reading)
 	}
 }
 
@@ -59,22 +72,19 @@ func (r *Router) learnFromAnswers(isReadingDue bool) {
 		}
 		r.countLate(b, r.now())
 		if isReadingDue {
-			r.takeReading(b, EngineMetrics{})
+			r.takeReading(b, room.Reading{})
 		}
 	}
 }
 
-func (r *Router) takeReading(b *Backend, m EngineMetrics) {
-	now := r.now()
-	r.releaseUnseenPrefills(now)
+// takeReading adds the ledger's figures to a reading, and learns from it.
+func (r *Router) takeReading(b *Backend, reading room.Reading) {
+	reading.At = r.now()
+	r.releaseUnseenPrefills(reading.At)
 	e := r.bookedRoom(b)
+	reading.Booked = r.batches.Totals(b.Slot, reading.At).Novel
+	reading.Late = e.late
 	a := &b.capacity.account
-	reading := room.Reading{
-		At: now, Booked: r.batches.Totals(b.Slot, now).Novel, Late: e.late,
-		HasGauges: m.Known, Usage: math.Float64frombits(b.usage.Load()),
-		Running: max(m.Running, 0), Waiting: max(m.Waiting, 0), PromptsFillSteps: m.PromptsFillSteps,
-		HasCounter: m.CountsPrefill, Computed: int64(m.ComputedTokens * a.lastModel().BytesPerToken()),
-	}
 	a.mu.Lock()
 	isPrefillOver := a.learner.Read(&e.Engine, &reading)
 	a.mu.Unlock()

@@ -110,3 +110,24 @@ func TestNewPromptAvoidsARankThatComputesOne(t *testing.T) {
 		}
 	}
 }
+
+func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
+	g := newAutoRig(t, 1)
+	b := g.members[0]
+	b.SetUsage(0.99, 1)
+	g.decoding(ofRank(room.Last, text(1, 10_000)))
+	usedAfter := func(tokens float64, answers bool) float64 {
+		for range 90 {
+			g.clock += time.Second
+			if answers {
+				g.serve(&Request{Model: "m"})
+			}
+			g.LearnRoom(b, EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			g.learnFromAnswers(true)
+		}
+		return *g.RoomStatus(b, room.Last).Memory
+	}
+	if silent, stuck, moving := usedAfter(0, false), usedAfter(0, true), usedAfter(1, true); silent < 0.9 || stuck > 0.2 || moving < 0.9 {
+		t.Errorf("the memory in use is %v without answers, %v beside them, and %v once the counter moves", silent, stuck, moving)
+	}
+}

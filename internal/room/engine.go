@@ -95,20 +95,14 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
-//
-// Learned slots don't bind a lone tenant here. A queue for prefill can teach too few, and conversations would lose their caches.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
 	l := *n.Rank.limits()
-	if l.fill == 1 {
+	if !n.Rank.LeavesHeadroom() {
 		l = limitsOf[First]
 		l.queued = queuedMemory
 	}
 	l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
-	engine := *e
-	if n.Rank == Alone {
-		engine.untold = slotBounds{}
-	}
-	requests, _ := engine.fits(n, &l)
+	requests, _ := e.fits(n, &l)
 	return requests
 }
 
@@ -117,7 +111,7 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 	if fits := e.fitsMemory(n, l); fits <= least && e.Memory > 0 {
 		least, scarcest = fits, Memory
 	}
-	if fits := e.fitsSlots(n, l); fits <= least && !math.IsInf(fits, 1) {
+	if fits := e.fitsSlots(n); fits <= least && !math.IsInf(fits, 1) {
 		least, scarcest = fits, Slots
 	}
 	if e.Sequences == 0 {
@@ -178,9 +172,9 @@ func (e *Engine) Deadline(prefillEnd time.Duration, tokens float64) (at time.Dur
 }
 
 // fitsSlots is infinite if nothing bounds the sequences.
-func (e *Engine) fitsSlots(n Need, l *limits) float64 {
-	slots, taken, size := e.allowedSlots(l), e.takenSlots(), float64(max(n.Sequences, 1))
-	if l.fill == 1 {
+func (e *Engine) fitsSlots(n Need) float64 {
+	slots, taken, size := e.allowedSlots(n.Rank), e.takenSlots(), float64(max(n.Sequences, 1))
+	if !n.Rank.LeavesHeadroom() {
 		return math.Ceil((slots - taken) / size)
 	}
 	fits := math.Floor((slots - taken) / max(min(size, (1-nearlyEmpty)*slots), 1))
@@ -193,11 +187,11 @@ func (e *Engine) fitsSlots(n Need, l *limits) float64 {
 	return fits
 }
 
-func (e *Engine) allowedSlots(l *limits) float64 {
+func (e *Engine) allowedSlots(r Rank) float64 {
 	if e.Slots > 0 {
-		return min(e.untold.allowed(l), math.Floor(l.fill*float64(e.Slots)))
+		return min(e.untold.allowed(r), math.Floor(r.limits().fill*float64(e.Slots)))
 	}
-	return e.untold.allowed(l)
+	return e.untold.allowed(r)
 }
 
 func (e *Engine) takenSlots() float64 { return float64(e.Sequences + e.foreignSequences()) }
@@ -208,7 +202,7 @@ func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 	if e.KnownSlots() == 0 {
 		return 0, false
 	}
-	spare = int64(e.allowedSlots(n.Rank.limits()) - e.takenSlots())
+	spare = int64(e.allowedSlots(n.Rank) - e.takenSlots())
 	return spare, 0 < spare && spare < n.Sequences && int64(e.takenSlots())+n.Sequences <= e.KnownSlots()
 }
 

@@ -35,7 +35,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"one that the engine denies":       {Engine{Prefill: 10_000, Sequences: 2}, Need{Prefill: 10}, maxFits, Prefill},
 		"slots":                            {Engine{Memory: 1000, Slots: 4, Sequences: 3}, Need{Prompt: 1}, 1, Slots},
 		"slots with headroom":              {Engine{Slots: 4, Sequences: 3}, Need{Rank: Last}, 0, Slots},
-		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{}, 2, Slots},
+		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{Rank: Equal}, 2, Slots},
 		"a later release's rank":           {Engine{Slots: 4, Sequences: 3}, Need{Rank: 200}, 0, Slots},
 	} {
 		c.engine.PrefillRate = 1000

@@ -46,6 +46,11 @@ type Learner struct {
 	scarcity scarcity
 	quickest time.Duration // the least time to a first output, 0 before any
 	hasQueue bool
+
+	// These are for IsStuck.
+	previous      Reading
+	hadOutput     bool // since then
+	staleReadings int
 }
 
 // Complete adds what is learned to an engine whose other fields are set. Its PrefillRate stays until readings have moved it.
@@ -57,6 +62,21 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.hasQueue = l.hasQueue
 	e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
 	e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
+}
+
+// IsStuck reports whether an engine's metrics have stopped moving although it answers. Call it for each reading with gauges, and pass
+// Read readings without gauges while it holds. Gauges alone may be the same by chance, so it takes a counter.
+func (l *Learner) IsStuck(r *Reading) bool {
+	const stuckReadings = 3
+	switch p := &l.previous; {
+	case !r.HasCounter || r.Computed > 0 || r.Running != p.Running || r.Waiting != p.Waiting || r.Usage != p.Usage:
+		l.staleReadings = 0
+	case l.hadOutput:
+		l.staleReadings++
+	}
+	l.previous = *r
+	l.hadOutput = false
+	return l.staleReadings >= stuckReadings
 }
 
 // Read learns from a reading, of which it expects about one a second. e is the engine at that moment, before Complete. The
@@ -82,5 +102,6 @@ func (l *Learner) AddBooking(d *Demand, prefill int64, isUnseen bool) {
 
 // AddOutput counts a request whose first output has come so long after its booking.
 func (l *Learner) AddOutput(after time.Duration) {
+	l.hadOutput = true
 	l.quickest = max(min(cmp.Or(l.quickest, after), after), 1)
 }

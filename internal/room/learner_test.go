@@ -185,6 +185,30 @@ func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
 	}
 }
 
+func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
+	for name, c := range map[string]struct {
+		Reading
+		readings int
+		hasRoom  bool
+	}{
+		"arrivals wait for a step": {Reading{HasGauges: true, Running: 26, Waiting: 1}, 10, false},
+		"no metrics":               {Reading{}, 100, false},
+		"none for good":            {Reading{}, 200, true},
+		"none, and late chats":     {Reading{Late: 1}, 200, false},
+	} {
+		w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 27}}
+		for range lastingReadings {
+			w.read(Reading{HasGauges: true, Running: 32, Waiting: 4})
+		}
+		for range c.readings {
+			w.read(c.Reading)
+		}
+		if e := w.complete(); e.KnownSlots() != 32 || (e.fitsSlots(Need{Rank: Last}) > 0) != c.hasRoom {
+			t.Errorf("%s: the bounds are %+v", name, e.untold)
+		}
+	}
+}
+
 func TestFailedProbeDoublesTheRest(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 85}}
 	for _, want := range []int{20, 40, 80, 120, 120} {

@@ -37,17 +37,18 @@ type slotBounds struct {
 	next float64
 }
 
-// allowed returns the sequences up to which requests with those limits enter, or infinity. Those that leave no headroom
-// exceed the ceiling a little, so that the engine's queue confirms it or more sequences run.
-func (b *slotBounds) allowed(l *limits) float64 {
+// allowed returns the sequences up to which requests of that rank enter, or infinity. Those that leave no headroom
+// exceed the ceiling a little, so that the engine's queue confirms it or more sequences run. A lone tenant has no order to keep,
+// and its conversations would lose their caches by taking free slots elsewhere.
+func (b *slotBounds) allowed(r Rank) float64 {
 	ceiling := float64(b.ceiling)
 	switch {
-	case ceiling == 0:
+	case ceiling == 0 || r == Alone:
 		return math.Inf(1)
-	case l.fill == 1:
-		return ceiling + max(math.Floor(ceiling/4), 2)
+	case !r.LeavesHeadroom():
+		return ceiling + max(math.Floor(ceiling/8), 2)
 	}
-	return math.Floor(l.fill*ceiling + b.probe)
+	return math.Floor(r.limits().fill*ceiling + b.probe)
 }
 
 // slotSearch finds an engine's slotBounds. It does not ask what the engine lacks: slots, adapters, or room for states.
@@ -59,6 +60,7 @@ type slotSearch struct {
 	queued             int     // readings in a row with a queue
 	rest               int     // readings until the next probe
 	wholeRest          int     // the same at the last queue
+	isBlind            bool    // the last reading had no gauges
 }
 
 // setRequestTime records for how many seconds a request of a lower priority runs, 0 if none has ended.
@@ -72,9 +74,10 @@ func (s *slotSearch) setRequestTime(seconds float64) {
 // read is Learner.Read for the slots.
 func (s *slotSearch) read(e *Engine, r *Reading) {
 	if !r.HasGauges {
-		*s = slotSearch{}
+		s.readBlind(e, r)
 		return
 	}
+	s.isBlind = false
 	s.peak = max(peakFade*s.peak, float64(r.Running))
 	if isClearlyMore(r.Running, s.ceiling) || s.probe > float64(s.ceiling) {
 		s.slotBounds = slotBounds{}
@@ -86,13 +89,35 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 	if replicas := float64(max(e.Replicas, 1)); e.Slots == 0 {
 		s.next = max(math.Round((1+cmp.Or(s.entry, mostEntry))*max(s.peak, taken))+replicas, firstSequences*replicas)
 	}
-	if r.Waiting >= int64(max(e.Replicas, 1)) && !r.PromptsFillSteps {
+	if s.isQueue(e, r) {
 		s.readQueue(e, r, taken)
 	} else {
 		s.readRoom(e)
 	}
 	s.running = r.Running
 	s.sequences = e.Sequences
+}
+
+// readBlind keeps the ceiling of an engine that has lost its gauges. A late request then stands for a queue.
+func (s *slotSearch) readBlind(e *Engine, r *Reading) {
+	if !s.isBlind || r.Late > 0 {
+		s.probe = 0
+		s.rest = maxRestReadings
+	}
+	s.isBlind = true
+	s.next = 0
+	s.readRoom(e)
+}
+
+// isQueue reports whether sequences wait for room on all ranks. Some gauges also count arrivals that only wait for the next step.
+// Below the known slots those must not pass for a queue, or each would lower the ceiling further.
+func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
+	const stepSeconds = 0.2
+	least := float64(max(e.Replicas, 1))
+	if isClearlyMore(cmp.Or(s.ceiling, e.Slots), r.Running) {
+		least += 1 + stepSeconds*s.entry/entrySeconds*float64(r.Running)
+	}
+	return float64(r.Waiting) >= least && !r.PromptsFillSteps
 }
 
 // readQueue takes a reading at which sequences wait, while the engine works on so many.
@@ -127,7 +152,7 @@ func (s *slotSearch) planProbe() {
 func (s *slotSearch) readRoom(e *Engine) {
 	s.queued = 0
 	s.rest = max(s.rest-1, 0)
-	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last.limits())/2
+	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last)/2
 	if s.ceiling > 0 && s.rest == 0 && isInUse {
 		s.probe += probeStep * float64(s.ceiling)
 	}
