@@ -17,7 +17,7 @@ func (s *Sources) roomOf(b *BackendStatus) *router.RoomStatus {
 	if s.MaxActive != router.AutoMaxActive || own == nil || len(b.Models) == 0 {
 		return nil
 	}
-	return s.Router.RoomStatus(own.Facts(), s.Turns.ClassesOf(b.Models[0]).LastRank())
+	return s.Router.RoomStatus(own.Facts(), s.Turns.LastRank(b.Models[0]))
 }
 
 // unfairQueues names the engines in which requests wait although tenants differ in class or weight. It names none under

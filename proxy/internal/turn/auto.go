@@ -26,14 +26,22 @@ type classTable struct {
 // flexMemory is for how long after a flex request its engines are taken to have such work.
 const flexMemory = 5 * time.Minute
 
-// ClassesOf returns the classes that compete for a model's backends. The first call after a change of the tenants or the
-// models finds them for all models.
-func (s *Service) ClassesOf(model string) room.Classes {
-	table, group := s.classTableFor(model)
-	return table.byGroup[group]
+func (t *classTable) hasFlex(group string) bool {
+	last := t.lastFlex[group]
+	return last != nil && time.Since(time.Unix(last.Load(), 0)) < flexMemory
 }
 
-// classTableFor returns the current table, and the model's group in it.
+// LastRank returns the rank of the least important requests for a model's backends.
+func (s *Service) LastRank(model string) room.Rank {
+	table, group := s.classTableFor(model)
+	if table.hasFlex(group) {
+		return room.Last
+	}
+	return table.byGroup[group].LastRank()
+}
+
+// classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or the
+// models finds the classes for all models.
 func (s *Service) classTableFor(model string) (table *classTable, group string) {
 	table, roster, sharing := s.classes.Load(), s.cfg.Roster(), s.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
@@ -82,9 +90,8 @@ func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
 // a lone tenant rises beside flex requests: one of several could send them to gain on the others.
 func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
 	table, group := s.classTableFor(model)
-	lastFlex := table.lastFlex[group] // nil for a model without backends
 	if described.IsFlex {
-		if lastFlex != nil {
+		if lastFlex := table.lastFlex[group]; lastFlex != nil { // nil for a model without backends
 			lastFlex.Store(time.Now().Unix())
 		}
 		return room.Last
@@ -98,7 +105,7 @@ func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
 	case rank != room.Alone:
 	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
 		return room.Equal
-	case lastFlex != nil && time.Since(time.Unix(lastFlex.Load(), 0)) < flexMemory:
+	case table.hasFlex(group):
 		return room.First
 	}
 	return rank

@@ -32,3 +32,13 @@ func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
 		t.Errorf("the rank is %d, want %d", got, room.Equal)
 	}
 }
+
+func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
+	s := newService(t, 1)
+	s.cfg.Roster = func() *tenant.Roster { return nil }
+	before := s.LastRank("m")
+	s.rankOf(&tenant.Waiter{IsFlex: true}, "m")
+	if after := s.LastRank("m"); before != room.Alone || after != room.Last {
+		t.Errorf("the last rank is %d, and then %d", before, after)
+	}
+}

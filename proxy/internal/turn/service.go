@@ -43,7 +43,7 @@ type Service struct {
 	cfg       Config
 	settings  atomic.Pointer[Settings]
 	reserves  atomic.Pointer[reserveTable] // see currentReserves
-	classes   atomic.Pointer[classTable]   // see ClassesOf
+	classes   atomic.Pointer[classTable]   // see classTableFor
 	released  atomic.Bool                  // see ReleaseSessions
 	heldTurns *heldTurns
 	timeouts  *timeoutTable
