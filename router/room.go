@@ -189,7 +189,7 @@ func (r *Router) RoomStatus(b *Backend, rank room.Rank) *RoomStatus {
 	e := r.readRoom(b)
 	requests := max(e.requests, 1)
 	fits, scarcest := e.Fits(room.Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Prefill: e.Prefill / requests, Rank: rank})
-	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
+	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(rank, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
 	if e.Memory > 0 {
 		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)
 	}

@@ -168,5 +168,5 @@ func (q *selection) awaitedRoom(m *model) *FullError {
 		return new(FullError)
 	}
 	e := q.router.readRoom(q.eligible[chosen])
-	return &FullError{Backend: q.eligible[chosen], Saves: e.PrefillTime(elsewhere-there, 0)}
+	return &FullError{Backend: q.eligible[chosen], Saves: e.PrefillTime(d.Rank, elsewhere-there, 0)}
 }

@@ -26,7 +26,7 @@ type bookedPrefill struct {
 // newPrefill times the prefill of a ticket whose load is booked.
 func (q *selection) newPrefill(t *Ticket, n room.Need, answerTokens float64) (p *bookedPrefill, end time.Duration) {
 	e := q.router.readRoom(t.Backend)
-	end = q.now + min(e.PrefillTime(n.Prefill, e.Prefill), unstreamedMemory)
+	end = q.now + min(e.PrefillTime(n.Rank, n.Prefill, e.Prefill), unstreamedMemory)
 	p = &bookedPrefill{id: t.id, backend: t.Backend, pending: n.Sequences, isUnseen: q.req.Unstreamed && q.req.Work == WorkAnswer}
 	tokens := 1.0
 	if p.isUnseen {

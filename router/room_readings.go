@@ -82,7 +82,7 @@ func (r *Router) takeReading(b *Backend, reading room.Reading) {
 	reading.At = r.now()
 	r.releaseUnseenPrefills(reading.At)
 	e := r.bookedRoom(b)
-	reading.Booked = r.batches.Totals(b.Slot, reading.At).Novel
+	reading.Booked = r.batches.Totals(b.Slot, 0).Novel // the time is only for the other total
 	reading.Late = e.late
 	a := &b.capacity.account
 	a.mu.Lock()

@@ -48,7 +48,7 @@ var limitsOf = [...]limits{
 	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.5}, // a tenant also pays for a wait inside the engine
 	First:  {fill: 1, prefillSeconds: 30},                 // one long prompt of a later class must not stop it
 	Middle: {fill: 0.9, mustFit: true, prefillSeconds: 2},
-	Last:   {fill: 0.85, mustFit: true, prefillSeconds: 0.2},
+	Last:   {fill: 5.0 / 6, mustFit: true, prefillSeconds: 0.2},
 }
 
 func (r Rank) limits() *limits { return &limitsOf[min(r, Last)] }
@@ -82,6 +82,7 @@ type Engine struct {
 
 	// PrefillRate is how much prefill it is believed to compute in a second, above 0.
 	PrefillRate float64
+	modelRate   float64 // the same by the model's answers, as it was passed to Complete
 	gauge       gauge
 	untold      slotBounds
 	scarcity    scarcity
@@ -97,11 +98,12 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
 	l := *n.Rank.limits()
-	if !n.Rank.LeavesHeadroom() {
+	if n.Rank.LeavesHeadroom() {
+		l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
+	} else {
 		l = limitsOf[First]
 		l.queued = queuedMemory
 	}
-	l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
 	requests, _ := e.fits(n, &l)
 	return requests
 }
@@ -150,14 +152,23 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 		return math.Inf(1)
 	}
 	size := float64(max(n.Prefill, 1))
-	free := l.prefillSeconds*e.PrefillRate + float64(max(e.Replicas-1, 0))*size - float64(e.Prefill)
+	free := l.prefillSeconds*e.rateFor(l) + float64(max(e.Replicas-1, 0))*size - float64(e.Prefill)
 	return math.Ceil(free / size)
 }
 
-// PrefillTime returns how long the engine takes for a prompt with so much prefill, behind so much in all. The result is an
+// rateFor returns the speed for requests with those limits. PrefillRate is tested only by the requests that it holds back. For the
+// others it may be far too high, and the cost of routing reads their timers too.
+func (e *Engine) rateFor(l *limits) float64 {
+	if l.mustFit {
+		return e.PrefillRate
+	}
+	return cmp.Or(e.modelRate, e.PrefillRate)
+}
+
+// PrefillTime returns how long the engine takes for a prompt of that rank with so much prefill, behind so much in all. The result is an
 // hour at most.
-func (e *Engine) PrefillTime(own, all int64) time.Duration {
-	return duration(float64(max(own*int64(max(e.Replicas, 1)), all)) / e.PrefillRate)
+func (e *Engine) PrefillTime(r Rank, own, all int64) time.Duration {
+	return duration(float64(max(own*int64(max(e.Replicas, 1)), all)) / e.rateFor(r.limits()))
 }
 
 // Deadline returns when a request is Reading.Late, if its prefill should end at a time and its first output has so many

@@ -85,3 +85,10 @@ func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) 
 		}
 	}
 }
+
+func TestOnlyRequestsThatTheSpeedHoldsBackAreTimedByIt(t *testing.T) {
+	e := Engine{PrefillRate: 4000, modelRate: 1000}
+	if batch, lone := e.PrefillTime(Last, 4000, 0), e.PrefillTime(Alone, 4000, 0); batch != time.Second || lone != 4*time.Second {
+		t.Errorf("a batch's prompt takes %v, and a lone tenant's %v", batch, lone)
+	}
+}

@@ -60,6 +60,7 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.scarcity = l.scarcity
 	e.quickest = l.quickest
 	e.hasQueue = l.hasQueue
+	e.modelRate = e.PrefillRate
 	e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
 	e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
 }
