@@ -154,6 +154,11 @@ func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 		if got := w.room(Need{Rank: Last}); got != want {
 			t.Errorf("requests of %v s: %d more fit, want %d", seconds, got, want)
 		}
+		w.Sequences += want
+		w.read(Reading{HasGauges: true, Running: w.Sequences - 1, Waiting: 1})
+		if got := w.room(Need{Rank: Last}); got != 0 {
+			t.Errorf("requests of %v s: %d more fit beside the first queue", seconds, got)
+		}
 	}
 }
 

@@ -80,22 +80,29 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 	s.isBlind = false
 	s.peak = max(peakFade*s.peak, float64(r.Running))
 	if isClearlyMore(r.Running, s.ceiling) || s.probe > float64(s.ceiling) {
-		s.slotBounds = slotBounds{}
+		s.ceiling = 0
+		s.probe = 0
 		s.wholeRest = 0
 	}
 	// The gauge lacks the sequences that end in their first step, such as embeddings.
 	taken := float64(max(r.Running, min(e.Sequences, s.sequences)-r.Waiting))
-	s.next = 0
-	if replicas := float64(max(e.Replicas, 1)); e.Slots == 0 {
-		s.next = max(math.Round((1+cmp.Or(s.entry, mostEntry))*max(s.peak, taken))+replicas, firstSequences*replicas)
-	}
 	if s.isQueue(e, r) {
 		s.readQueue(e, r, taken)
 	} else {
 		s.readRoom(e)
+		s.next = s.nextStep(e, taken)
 	}
 	s.running = r.Running
 	s.sequences = e.Sequences
+}
+
+// nextStep returns slotBounds.next for an engine without a queue that works on so many sequences.
+func (s *slotSearch) nextStep(e *Engine, taken float64) float64 {
+	if e.Slots > 0 {
+		return 0
+	}
+	replicas, step := float64(max(e.Replicas, 1)), cmp.Or(s.entry, mostEntry)
+	return max(math.Round((1+step)*max(s.peak, taken))+replicas, firstSequences*replicas)
 }
 
 // readBlind keeps the ceiling of an engine that has lost its gauges. A late request then stands for a queue.
@@ -133,7 +140,7 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	running := float64(r.Running)
 	// The gauge bounds a full memory better, since later requests may be smaller.
 	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemory() {
-		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(s.peak)))
+		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
 		s.planProbe()
 	}
 }
@@ -159,4 +166,4 @@ func (s *slotSearch) readRoom(e *Engine) {
 }
 
 // isClearlyMore compares two counts of running sequences. Each lacks those that have just ended.
-func isClearlyMore(running, than int64) bool { return running > than+than/16 }
+func isClearlyMore(running, than int64) bool { return running > than+(than+8)/16 }
