@@ -1,6 +1,9 @@
 package waitlist
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	// A group's usualHold starts at firstHold and stays above minHold, in seconds. It is a mean over as many
@@ -129,7 +132,7 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 		g.learnHold(ended)
 	}
 	if slots > 0 {
-		h.charged = max(h.charged, min(h.charged+slots, g.competingTurns(tenant)))
+		h.charged = max(h.charged, min(h.charged+slots, g.chargeable(tenant)))
 	}
 	h.slots = max(h.slots+slots, 0)
 	h.old = min(h.old, h.slots)
@@ -138,12 +141,16 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	l.forgetIfEmpty(g)
 }
 
-// competingTurns returns how many of a tenant's last turns in a row were charged, or 0 if no other tenant still waits.
-func (g *group) competingTurns(tenant string) (turns int) {
+// chargeable returns how many slots a tenant's last charged turns in a row may hold, or 0 if no other tenant still waits. Units
+// are an estimate from before the wait, which a request can exceed many times.
+func (g *group) chargeable(tenant string) (turns int) {
 	for c := range g.class {
 		if a := g.class[c].accounts[tenant]; a != nil && a.hasRival() {
 			turns += a.chargedTurns
 		}
+	}
+	if g.isSized && turns > 0 {
+		return math.MaxInt
 	}
 	return turns
 }

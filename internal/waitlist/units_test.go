@@ -89,3 +89,20 @@ func TestOldWaiterWithoutLeaseIsUrgentOnlyInAnOldTurnOfFlex(t *testing.T) {
 		q.serve(1)
 	}
 }
+
+func TestRequestPaysForUnitsBeyondItsEstimate(t *testing.T) {
+	l, later := New(100, 100, time.Hour), start.Add(time.Minute)
+	for range 2 {
+		l.arriveWithUnits("grows", 1)
+		l.arriveWithUnits("exact", 100)
+	}
+	for range 2 {
+		l.Admit(l.first("m", start), start)
+	}
+	l.AddHeld("m", "grows", 499, start)
+	l.AddHeld("m", "exact", -100, later)
+	l.AddHeld("m", "grows", -500, later)
+	if next := l.first("m", later); next.Tenant != "exact" {
+		t.Errorf("%s is next, after five times the other's use", next.Tenant)
+	}
+}
