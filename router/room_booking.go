@@ -32,7 +32,7 @@ func (q *selection) bookContext(t *Ticket, i int) {
 	d := q.newDemand(t.model)
 	n := d.NeedOn(t.Backend.roomLayout())
 	n.Prefill = q.novel(q.held[i])
-	prefill, prefillEnds := q.newPrefill(t, n, d.Forecast.MostTokens)
+	prefill, prefillEnds := q.newPrefill(t, n, d.Forecast.SeenTokens)
 	c := &bookedContext{
 		Context: room.Context{Chain: slices.Clone(q.sharedChain(i, n)), Prompt: n.Prompt, Answer: n.Answer},
 		held:    d.HeldOn(t.Backend.roomLayout()), seconds: d.Forecast.Seconds, entry: r.histories.begin(t.model, q.req, q.now), prefill: prefill,

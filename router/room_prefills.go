@@ -84,11 +84,18 @@ func (b *bookedPrefills) end(p *bookedPrefill) {
 
 func (b *bookedPrefills) remove(p *bookedPrefill) {
 	b.end(p)
+	b.setLate(p, false)
+	delete(b.all, p)
+}
+
+func (b *bookedPrefills) setLate(p *bookedPrefill, isLate bool) {
 	if p.isLate {
-		p.isLate = false
 		b.late--
 	}
-	delete(b.all, p)
+	p.isLate = isLate
+	if isLate {
+		b.late++
+	}
 }
 
 // endUnseenPrefills ends all of them on b, ahead of their timers.
@@ -107,15 +114,18 @@ func (r *Router) endUnseenPrefills(b *Backend) {
 	}
 }
 
+// maxUnseenLateness is for how long an unstreamed answer counts as late. It may just be longer than its tenant's others.
+const maxUnseenLateness = 4 * time.Second
+
 // countLate finds the requests on b that have passed their deadlines.
 func (r *Router) countLate(b *Backend, now time.Duration) {
 	a := &b.capacity.account
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for p := range a.prefills.all {
-		if p.hasDeadline && !p.isLate && now > p.deadline {
-			p.isLate = true
-			a.prefills.late++
+		isLate := p.hasDeadline && now > p.deadline && (!p.isUnseen || now < p.deadline+maxUnseenLateness)
+		if isLate != p.isLate {
+			a.prefills.setLate(p, isLate)
 			r.publishAccount(a, p.id)
 		}
 	}

@@ -131,3 +131,21 @@ func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 		t.Errorf("the memory in use is %v without answers, %v beside them, and %v once the counter moves", silent, stuck, moving)
 	}
 }
+
+func TestUnusuallyLongAnswerIsLateOnlyBriefly(t *testing.T) {
+	g := newAutoRig(t, 1)
+	req := ofRank(room.Last, "a")
+	req.Unstreamed = true
+	defer g.route(req).Close() // it keeps the answers from being known
+	short := g.decoding(req)
+	short.ObserveOutput(2)
+	short.Close()
+	defer g.route(req).Close()
+	for _, want := range []int64{1, 0} {
+		g.clock += 3 * time.Second
+		g.learnFromAnswers(false)
+		if late := g.ledger.Occupancy(0).LateRequests; late != want {
+			t.Errorf("%d are late after %v", late, g.clock)
+		}
+	}
+}

@@ -45,8 +45,8 @@ type limits struct {
 
 var limitsOf = [...]limits{
 	Alone:  {fill: 1, prefillSeconds: 4},
-	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.5}, // a tenant also pays for a wait inside the engine
-	First:  {fill: 1, prefillSeconds: 30},                 // one long prompt of a later class must not stop it
+	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.25}, // a tenant also pays for a wait inside the engine
+	First:  {fill: 1, prefillSeconds: 30},                  // one long prompt of a later class must not stop it
 	Middle: {fill: 0.9, mustFit: true, prefillSeconds: 2},
 	Last:   {fill: 5.0 / 6, mustFit: true, prefillSeconds: 0.2},
 }
@@ -86,7 +86,8 @@ type Engine struct {
 	gauge       gauge
 	untold      slotBounds
 	scarcity    scarcity
-	quickest    time.Duration // as in Learner
+	throughput  float64       // the prefill that it has got of late, in a second
+	quickest    time.Duration // as in prefillSpeed
 	hasQueue    bool          // at its last reading
 }
 

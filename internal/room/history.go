@@ -1,6 +1,7 @@
 package room
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -35,6 +36,8 @@ type Forecast struct {
 	PeakTokens float64
 	// MostTokens is what a single answer may reach.
 	MostTokens float64
+	// SeenTokens is the longest recent answer, or MostTokens before any has ended.
+	SeenTokens float64
 
 	// These are the mean and the highest Outcome.TokensPerByte, and the mean Outcome.Seconds. Each is 0 if it is unknown.
 	TokensPerByte, MostTokensPerByte, Seconds float64
@@ -103,6 +106,7 @@ func (h *History) Expect(rank Rank, limit int64, usual float64, now time.Duratio
 	f.HeldTokens = raise(f.HeldTokens, guess/2)
 	f.PeakTokens = raise(f.PeakTokens, guess)
 	f.MostTokens = raise(f.MostTokens, guess)
+	f.SeenTokens = min(cmp.Or(f.SeenTokens, guess), most)
 	return f
 }
 
@@ -153,6 +157,7 @@ func (f *Forecast) setAnswers(lengths []float64) {
 	f.HeldTokens = squares / sum / 2 // a long answer also stays for longer
 	f.PeakTokens = max(f.HeldTokens, together)
 	f.MostTokens = sorted[len(sorted)-1]
+	f.SeenTokens = f.MostTokens
 }
 
 func mean(values []float64) float64 {

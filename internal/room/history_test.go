@@ -30,7 +30,7 @@ func TestUnknownAnswersCountAsLongUntilTheFirstOnesHaveAllEnded(t *testing.T) {
 func TestEqualAnswersPeakTogether(t *testing.T) {
 	equal := historyOf(0, 500, 500, 500, 500).Expect(Last, 0, 0, 0)
 	varied := historyOf(0, 200, 400, 600, 800).Expect(Last, 0, 0, 0)
-	if equal != (Forecast{HeldTokens: 250, PeakTokens: 500, MostTokens: 500}) || varied != (Forecast{HeldTokens: 300, PeakTokens: 300, MostTokens: 800}) {
+	if equal != (Forecast{HeldTokens: 250, PeakTokens: 500, MostTokens: 500, SeenTokens: 500}) || varied != (Forecast{HeldTokens: 300, PeakTokens: 300, MostTokens: 800, SeenTokens: 800}) {
 		t.Errorf("equal answers give %+v, and varied ones %+v", equal, varied)
 	}
 }

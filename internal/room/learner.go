@@ -44,7 +44,6 @@ type Learner struct {
 	speed    prefillSpeed
 	slots    slotSearch
 	scarcity scarcity
-	quickest time.Duration // the least time to a first output, 0 before any
 	hasQueue bool
 
 	// These are for IsStuck.
@@ -58,7 +57,8 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.gauge = l.gauge
 	e.untold = l.slots.slotBounds
 	e.scarcity = l.scarcity
-	e.quickest = l.quickest
+	e.throughput = l.speed.booked.lastingRate
+	e.quickest = l.speed.quickest
 	e.hasQueue = l.hasQueue
 	e.modelRate = e.PrefillRate
 	e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
@@ -104,5 +104,5 @@ func (l *Learner) AddBooking(d *Demand, prefill int64, isUnseen bool) {
 // AddOutput counts a request whose first output has come so long after its booking.
 func (l *Learner) AddOutput(after time.Duration) {
 	l.hadOutput = true
-	l.quickest = max(min(cmp.Or(l.quickest, after), after), 1)
+	l.speed.quickest = max(min(cmp.Or(l.speed.quickest, after), after), 1)
 }

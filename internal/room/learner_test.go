@@ -107,9 +107,14 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 		}
 		return w.Prefill / promptSize
 	}
+	w.AddOutput(2 * time.Second)
 	idle := promptsAfter(Reading{HasGauges: true}, 1000)
 	if busy := promptsAfter(Reading{HasGauges: true, PromptsFillSteps: true}, 10); idle < 100 || busy > idle/2 {
 		t.Errorf("%d prompts are pending on an idle engine, and %d on a busy one", idle, busy)
+	}
+	w.AddOutput(time.Millisecond)
+	if embeddings := promptsAfter(Reading{HasGauges: true}, 10); embeddings > idle/2 {
+		t.Errorf("%d are pending on a busy engine whose gauges are 0", embeddings)
 	}
 }
 
@@ -316,5 +321,17 @@ func TestShareIsOfTheScarceResource(t *testing.T) {
 		if math.Abs(float64(long)/float64(short)-c.want) > 0.1 {
 			t.Errorf("%s: the shares are %d and %d", name, short, long)
 		}
+	}
+}
+
+func TestCounterThatIsAheadSpeedsUpTheRecoveryFromACut(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 40_000, Prefill: promptSize}}
+	w.sendUnstreamed()
+	w.read(Reading{HasGauges: true, Waiting: 20})
+	cut := w.complete().PrefillRate
+	w.booked += 40_000
+	w.read(Reading{HasGauges: true, HasCounter: true, Computed: 50_000})
+	if rate := w.complete().PrefillRate; cut >= 40_000 || rate < 1.04*cut {
+		t.Errorf("the speed is %v, and then %v", cut, rate)
 	}
 }

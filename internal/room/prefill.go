@@ -11,11 +11,16 @@ const (
 	firstRise  = 0.75
 	leastRise  = 0.01
 	riseGrowth = 1.25
+	// aheadRise is the least step once the counter has shown the engine ahead of the timers.
+	aheadRise = 0.05
 	// Without gauges a queue shows seconds later, so these two take the place of firstRise and riseGrowth.
 	blindFirstRise  = 0.25
 	blindRiseGrowth = 1.1
 	// maxLead is how many times the booked prefill the speed may be, unless it holds requests back from an engine with room.
 	maxLead = 2.5
+	// The bound on pending prefill may then grow to delayLead times what is booked in the engine's quickest time to a first output.
+	// Its gauges alone are no proof of room: those of a saturated embedding model are 0.
+	delayLead = 1.5
 
 	// toleratedLag is by how many seconds an engine may be behind the timers.
 	toleratedLag = 0.15
@@ -45,6 +50,8 @@ type prefillSpeed struct {
 	busyUntil time.Duration
 	// uncounted is the booked prefill that the engine's counter has not shown.
 	uncounted float64
+	// quickest is the least time from a booking to its first output, 0 before any.
+	quickest time.Duration
 
 	booked bookedPrefill
 	mix    promptMix
@@ -69,6 +76,9 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 		return false
 	}
 	s.beforeCuts = 0
+	if isOver && s.rise > 0 {
+		s.rise = max(s.rise, aheadRise)
+	}
 	if lag <= tolerated && (!r.HasCounter || r.Computed > 0) {
 		s.probe(e, r, rate, isFull)
 	}
@@ -139,7 +149,8 @@ func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
 		s.rate = max(speedCut*rate, lead, minPrefillRate)
 		return
 	case isAtBound(rate):
-		s.rate = raised
+		onTheWay := delayLead * s.quickest.Seconds() * s.booked.rate
+		s.rate = max(rate, min(raised, onTheWay/Last.limits().prefillSeconds))
 	default:
 		return
 	}

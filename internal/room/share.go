@@ -55,7 +55,7 @@ func (e *Engine) Share(held Need, seconds float64) int {
 	memory, sequences := e.trueMemory(held), max(held.Sequences, 1)
 	switch {
 	case e.scarcity.prefill > mostly && seconds > 0:
-		return max(unitsOf(float64(held.Prefill)/e.PrefillRate/seconds), 1)
+		return max(unitsOf(float64(held.Prefill)/max(e.throughput, e.PrefillRate/maxLead)/seconds), 1)
 	case e.scarcity.memory > mostly && e.Memory > 0:
 		sequences = 0
 	case e.scarcity.slots > mostly && e.KnownSlots() > 0:
