@@ -32,6 +32,8 @@ type group struct {
 	seen      time.Time // of the last step that had a time
 	usualHold float64   // for how many seconds a request holds its slot
 	heldTime  float64   // slot-seconds from the last end of an answer to seen
+	// peakHeld is the most that was held of late.
+	peakHeld float64
 }
 
 // holding is one tenant's slots. It has old of them by old turns, and took charged of them while another tenant waited.
@@ -97,6 +99,9 @@ func (l *List) Regroup(pool, group string, now time.Time) {
 // advance brings a group's sums up to now.
 func (l *List) advance(g *group, now time.Time) moment {
 	slots := float64(g.held + 1)
+	if g.isSized { // where prefill is scarce, hardly any units are held between two prompts, and debts must outlast that
+		slots = max(slots, g.peakHeld)
+	}
 	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}
 	at.horizon = g.usualHold
 	if g.isSized {
@@ -105,6 +110,7 @@ func (l *List) advance(g *group, now time.Time) moment {
 	at.maxLag = slots * at.horizon
 	if now.After(g.seen) {
 		seconds := now.Sub(g.seen).Seconds()
+		g.peakHeld = max(g.peakHeld*math.Exp(-seconds/minMemory.Seconds()), float64(g.held))
 		g.heldTime += float64(g.held) * seconds
 		g.old.settle(g.held, seconds, at.maxLead)
 		g.seen = now

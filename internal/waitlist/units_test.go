@@ -106,3 +106,18 @@ func TestRequestPaysForUnitsBeyondItsEstimate(t *testing.T) {
 		t.Errorf("%s is next, after five times the other's use", next.Tenant)
 	}
 }
+
+func TestDebtOutlastsAMomentWithoutHeldUnits(t *testing.T) {
+	l, later := New(100, 100, time.Minute), start.Add(20*time.Second)
+	for range 2 {
+		l.arriveWithUnits("long", 5000)
+		l.arriveWithUnits("short", 100)
+	}
+	l.Admit(l.first("m", start), start)
+	l.AddHeld("m", "long", -5000, later)
+	l.groups["m"].class[5].clock = 5000 * 20 // as after a further turn of the long prompts
+	l.Admit(l.first("m", later), later)
+	if next := l.first("m", later); next.Tenant != "short" {
+		t.Errorf("%s is next", next.Tenant)
+	}
+}
