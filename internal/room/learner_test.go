@@ -160,7 +160,7 @@ func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 			t.Errorf("requests of %v s: %d more fit, want %d", seconds, got, want)
 		}
 		w.Sequences += want
-		w.read(Reading{HasGauges: true, Running: w.Sequences - 1, Waiting: 1})
+		w.read(Reading{HasGauges: true, Running: 100, Waiting: want})
 		if got := w.room(Need{Rank: Last}); got != 0 {
 			t.Errorf("requests of %v s: %d more fit beside the first queue", seconds, got)
 		}
@@ -201,7 +201,7 @@ func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 		readings int
 		hasRoom  bool
 	}{
-		"arrivals wait for a step": {Reading{HasGauges: true, Running: 26, Waiting: 1}, 10, false},
+		"arrivals wait for a step": {Reading{HasGauges: true, Running: 26, Waiting: 1}, 4, false},
 		"no metrics":               {Reading{}, 100, false},
 		"none for good":            {Reading{}, 200, true},
 		"none, and late chats":     {Reading{Late: 1}, 200, false},
@@ -210,6 +210,7 @@ func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 		for range lastingReadings {
 			w.read(Reading{HasGauges: true, Running: 32, Waiting: 4})
 		}
+		w.read(Reading{HasGauges: true, Running: 27})
 		for range c.readings {
 			w.read(c.Reading)
 		}
@@ -219,11 +220,23 @@ func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 	}
 }
 
+func TestSingleWaiterTeachesSlotsOnlyIfItStays(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 17}}
+	for _, want := range []int64{0, 16} {
+		for range 4 {
+			w.read(Reading{HasGauges: true, Running: 16, Waiting: 1})
+		}
+		if slots := w.complete().KnownSlots(); slots != want {
+			t.Errorf("it has %d slots after %v", slots, w.now)
+		}
+	}
+}
+
 func TestFailedProbeDoublesTheRest(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 85}}
 	for _, want := range []int{20, 40, 80, 120, 120} {
 		for range lastingReadings {
-			w.read(Reading{HasGauges: true, Running: 100, Waiting: 1})
+			w.read(Reading{HasGauges: true, Running: 100, Waiting: 2})
 		}
 		rest := 0
 		for ; rest < 1000 && w.room(Need{Rank: Last}) == 0; rest++ {

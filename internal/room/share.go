@@ -15,6 +15,8 @@ const (
 	// scarceMemory and scarceSlots are the parts in use from which a reading counts that resource as the scarce one.
 	scarceMemory = 0.8
 	scarceSlots  = 0.93
+	// scarcePrefill is the same in seconds of pending prefill.
+	scarcePrefill = 0.15
 	// scarcityWeight is how much the last reading counts in a scarcity.
 	scarcityWeight = 0.2
 )
@@ -34,15 +36,14 @@ func (s *scarcity) add(lacking Resource) {
 
 // lacking returns the resource that has run out at a reading, or "". Prompts are also pending while they wait for the other two.
 func (e *Engine) lacking(r *Reading) Resource {
-	last := Last.limits()
 	switch {
-	case e.Slots > 0 && e.Sequences >= int64(last.fill*float64(e.Slots)):
+	case e.Slots > 0 && float64(e.Sequences) >= scarceSlots*float64(e.Slots):
 		return Slots
 	case e.untold.ceiling > 0 && float64(r.Running) >= scarceSlots*float64(e.untold.ceiling):
 		return Slots
 	case e.Memory > 0 && e.bookedMemory() >= scarceMemory*float64(e.Memory):
 		return Memory
-	case float64(e.Prefill) >= last.prefillSeconds*e.PrefillRate:
+	case float64(e.Prefill) >= scarcePrefill*e.PrefillRate:
 		return Prefill
 	}
 	return ""

@@ -57,6 +57,7 @@ type slotSearch struct {
 	peak               float64 // the most running sequences of late
 	entry              float64 // the step beyond it, as a part of it; 0 stands for mostEntry
 	running, sequences int64   // at the last reading
+	withWaiters        int     // readings in a row at which any may have waited for room
 	queued             int     // readings in a row with a queue
 	rest               int     // readings until the next probe
 	wholeRest          int     // the same at the last queue
@@ -116,15 +117,23 @@ func (s *slotSearch) readBlind(e *Engine, r *Reading) {
 	s.readRoom(e)
 }
 
-// isQueue reports whether sequences wait for room on all ranks. Some gauges also count arrivals that only wait for the next step.
-// Below the known slots those must not pass for a queue, or each would lower the ceiling further.
+// isQueue reports whether sequences wait for room on all ranks. Some gauges also count arrivals that only wait for the next step,
+// which must set no ceiling. So a queue as short as that counts only at the known slots, or from shortQueueReadings on.
 func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
-	const stepSeconds = 0.2
-	least := float64(max(e.Replicas, 1))
-	if isClearlyMore(cmp.Or(s.ceiling, e.Slots), r.Running) {
-		least += 1 + stepSeconds*s.entry/entrySeconds*float64(r.Running)
+	const (
+		stepSeconds        = 0.2
+		shortQueueReadings = 5
+	)
+	beyondOneEach := r.Waiting - int64(max(e.Replicas, 1))
+	if beyondOneEach < 0 || r.PromptsFillSteps {
+		s.withWaiters = 0
+		return false
 	}
-	return float64(r.Waiting) >= least && !r.PromptsFillSteps
+	s.withWaiters++
+	arrivals := stepSeconds * s.entry / entrySeconds * float64(r.Running)
+	known := cmp.Or(s.ceiling, e.Slots)
+	isAtSlots := known > 0 && !isClearlyMore(known, r.Running)
+	return isAtSlots || float64(beyondOneEach) > math.Round(arrivals) || s.withWaiters >= shortQueueReadings
 }
 
 // readQueue takes a reading at which sequences wait, while the engine works on so many.
