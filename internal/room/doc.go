@@ -17,7 +17,7 @@
 // Each node has its own Learner for each engine. They read the same metrics and the same bookings, so they differ little. A request
 // needs room by the node that schedules it and by its own, so the more careful of the two decides.
 //
-// make admission judges these rules and their constants on random fleets.
+// The target "make admission" judges these rules and their constants on random fleets.
 //
 // # Headroom
 //
