@@ -48,7 +48,7 @@ var limitsOf = [...]limits{
 	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.25}, // a tenant also pays for a wait inside the engine
 	First:  {fill: 1, prefillSeconds: 30},                  // one long prompt of a later class must not stop it
 	Middle: {fill: 0.9, mustFit: true, prefillSeconds: 2},
-	Last:   {fill: 5.0 / 6, mustFit: true, prefillSeconds: 0.2},
+	Last:   {fill: 0.8, mustFit: true, prefillSeconds: 0.2},
 }
 
 func (r Rank) limits() *limits { return &limitsOf[min(r, Last)] }

@@ -233,14 +233,14 @@ func TestSingleWaiterTeachesSlotsOnlyIfItStays(t *testing.T) {
 }
 
 func TestFailedProbeDoublesTheRest(t *testing.T) {
-	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 85}}
+	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 80}}
 	for _, want := range []int{20, 40, 80, 120, 120} {
 		for range lastingReadings {
 			w.read(Reading{HasGauges: true, Running: 100, Waiting: 2})
 		}
 		rest := 0
 		for ; rest < 1000 && w.room(Need{Rank: Last}) == 0; rest++ {
-			w.read(Reading{HasGauges: true, Running: 85})
+			w.read(Reading{HasGauges: true, Running: 80})
 		}
 		if rest != want {
 			t.Errorf("a probe after %d readings, want %d", rest, want)
@@ -275,7 +275,7 @@ func TestRatioOfMemoryFadesOnceAnswersExplainTheGauge(t *testing.T) {
 		w.read(Reading{HasGauges: true, Running: 1, Usage: 0.4})
 		w.Answers = 500
 	}
-	if got := w.room(Need{Prompt: 100, Rank: Last}); got != 2 {
+	if got := w.room(Need{Prompt: 90, Rank: Last}); got != 2 {
 		t.Errorf("%d more fit, want 2", got)
 	}
 }
