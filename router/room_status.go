@@ -1,0 +1,37 @@
+package router
+
+import (
+	"math"
+	"time"
+
+	"kvca/internal/room"
+)
+
+// RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.
+type RoomStatus struct {
+	// Limit is the resource that lets the fewest further requests in: "memory", "prefill" or "slots".
+	Limit string `json:"limit"`
+	// Full says that the tenants of the last class have to wait.
+	Full bool `json:"full"`
+	// Memory is the part of the KV memory that is in use or booked. It may exceed 1, and is nil if the size is unknown.
+	Memory *float64 `json:"memory,omitempty"`
+	// PrefillSeconds is the outstanding prefill.
+	PrefillSeconds float64 `json:"prefill_s"`
+	// Slots is 0 if they are unknown.
+	Slots int64 `json:"slots,omitempty"`
+}
+
+// RoomStatus returns the room on b for a request of that rank that is like the running ones. It is nil without AutoMaxActive.
+func (r *Router) RoomStatus(b *Backend, rank room.Rank) *RoomStatus {
+	if !r.isAuto() {
+		return nil
+	}
+	e := r.readRoom(b)
+	requests := max(e.requests, 1)
+	fits, scarcest := e.Fits(room.Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Prefill: e.Prefill / requests, Rank: rank})
+	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(rank, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
+	if e.Memory > 0 {
+		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)
+	}
+	return s
+}
