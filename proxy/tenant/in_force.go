@@ -48,6 +48,7 @@ type Description struct {
 	Models          []string                     `json:"models,omitempty"`
 	HasCacheSalt    bool                         `json:"has_cache_salt,omitempty"`
 	Class           int                          `json:"class"`
+	TimePerToken    string                       `json:"time_per_token,omitempty"`
 	Weight          float64                      `json:"weight"`
 	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
 	Priority        int                          `json:"priority,omitempty"`
@@ -104,6 +105,9 @@ func (d *Directory) Describe(secret []byte) []Description {
 			Name: t.Name, Keys: append([]KeyDescription{}, keys[t.Name]...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
 			Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
 			Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
+		}
+		if t.TimePerToken > 0 {
+			list[i].TimePerToken = t.TimePerToken.String()
 		}
 		for model, l := range t.PerModel {
 			list[i].PerModel[model] = t.describeLimits(model, l)

@@ -59,6 +59,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"models", !slices.Equal(t.Models, was.Models)},
 		{"cache_salt", t.CacheSalt != was.CacheSalt},
 		{"class", t.Class != was.Class},
+		{"time_per_token", t.TimePerToken != was.TimePerToken},
 		{"priority", t.Priority != was.Priority},
 		{"weight", t.Weight != was.Weight},
 		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},

@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"strings"
+	"time"
 
 	"kvca/state/quota"
 )
@@ -22,6 +23,10 @@ type Tenant struct {
 
 	// Class is its place in the queue: 0 comes first, 9 last. Default 5.
 	Class int
+
+	// TimePerToken is its goal for the time between two tokens of an answer, from 1 ms to 10 s. Under
+	// --max-active auto, work of a lower priority slows its answers no further than that. 0: it has stated none.
+	TimePerToken time.Duration
 
 	// Priority is what X-Gateway-Priority says to the engine, where that is
 	// switched on: 0 or 100.

@@ -36,6 +36,9 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 		if len(t.CachedTokenWeights) > 0 { // without any, the digest is that of releases up to 0.6.0
 			lines[i] += fmt.Sprintln(t.CachedTokenWeights)
 		}
+		if t.TimePerToken > 0 { // without one, the digest is that of releases up to 0.7.0
+			lines[i] += fmt.Sprintln(t.TimePerToken)
+		}
 	}
 	slices.Sort(lines)
 	sum := sha256.Sum256([]byte(strings.Join(lines, "")))

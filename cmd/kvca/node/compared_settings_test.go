@@ -117,3 +117,13 @@ func TestDigestOfTenantsIgnoresOrderAndSalts(t *testing.T) {
 		t.Errorf("the digests are %s and %s", one, other)
 	}
 }
+
+func TestDigestOfTenantsCoversTheTimePerToken(t *testing.T) {
+	digests := make(map[string]bool)
+	for _, goal := range []time.Duration{0, 80 * time.Millisecond, time.Second} {
+		digests[digestOfTenants([]*tenant.Tenant{{Name: "a", TimePerToken: goal}})] = true
+	}
+	if len(digests) != 3 {
+		t.Errorf("three goals have the digests %v", digests)
+	}
+}
