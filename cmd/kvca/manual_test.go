@@ -165,7 +165,7 @@ func manualPages(t *testing.T) []string {
 
 func TestManualLinksResolve(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, page := range append(manualPages(t), repository+"README.md", repository+"CHANGELOG.md") {
+	for _, page := range append(manualPages(t), repository+"README.md", repository+"CHANGELOG.md", repository+"bench/results/README.md") {
 		for _, link := range markdownLink.FindAllStringSubmatch(codeBlock.ReplaceAllString(readPage(t, page), ""), -1) {
 			target, anchor := page, link[2]
 			if strings.Contains(link[1], "://") {

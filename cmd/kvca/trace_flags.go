@@ -22,7 +22,7 @@ const (
 	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four."
 	rivalsHelp   = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
-		"events. docs/rivals.md describes these and the tuned variants."
+		"events. docs/plan.md describes these and the tuned variants."
 )
 
 // Bounds of what the user may say of engines and files.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -47,10 +46,6 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 	for _, s := range all {
 		shown[s.name] = strings.Join(s.commands, " &\n")
 	}
-	loop := regexp.MustCompile(`(?ms)^for n in 1 2 3; do$.*?^done$`).FindString(string(read(t, clusterPage)))
-	if loop == "" {
-		t.Fatal("the manual has no loop that starts three nodes on one host")
-	}
 	hosts := func(command string) string {
 		var nodes []string
 		for i, address := range []string{nodeAddress, "10.0.0.3", "10.0.0.4"} {
@@ -62,7 +57,7 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 		return strings.Join(nodes, " &\n")
 	}
 	for name, command := range map[string]string{
-		"one host": loop, "first cluster": hosts(shown["first cluster"]), "compose": shown["compose, for other containers"],
+		"first cluster": hosts(shown["first cluster"]), "compose": shown["compose, for other containers"],
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer node.start(t, 3, dir, command+"\nwait")()

@@ -15,7 +15,6 @@ const (
 	flagTable   = "../../docs/flags.md"
 	metricTable = "../../docs/metrics.md"
 	clusterPage = "../../docs/first-cluster.md"
-	tlsPage     = "../../docs/tls.md"
 	readme      = "../../README.md"
 	recipe      = "../Containerfile"
 )

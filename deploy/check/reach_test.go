@@ -265,7 +265,7 @@ func first(say func(at string) string) string {
 func fromManual(t *testing.T, dir string) (serve []string) {
 	t.Helper()
 	command := regexp.MustCompile(`(?m)^bin/kvca serve .*--listen 0\.0\.0\.0(.*\\\n)*.*$`)
-	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, readme))+string(read(t, clusterPage))+string(read(t, tlsPage)), -1) {
+	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, readme))+string(read(t, clusterPage))+string(read(t, securityPage)), -1) {
 		block := found[1]
 		at := command.FindStringIndex(block)
 		if at == nil {

@@ -260,7 +260,7 @@ groups:
         annotations:
           summary: "the engines of {{ $labels.model }} compute the same sessions again and again"
           meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
-          action: "Set or raise --session-wait, so that sessions take turns, or add engines; see docs/overload.md."
+          action: "Set or raise --session-wait, so that sessions take turns, or add engines; see docs/shared-fleet.md."
 
       - alert: KVCALongWaits
         # A batch job that is meant to wait can be left out: add {tenant!="batch"}.

@@ -27,6 +27,15 @@
 // Any other request must fit, and so must every request on an engine that FailsWhenFull. One of a later class also leaves a
 // part of each resource to the earlier classes. See Rank.
 //
+// Shared prefixes stay in memory while requests come and go, so that part is of the remaining memory. Prefixes reduce it by
+// half at most. Requests with several choices seldom fill an engine's slots evenly, so one may take slots of the headroom while
+// other engines leave as many free. Requests that name end users count as those of several tenants, so that most of a user's
+// backlog waits in the gateway.
+//
+// For a lone tenant and the first class, the bound on prefill holds only while the engine shows waiting requests. Such a request
+// may go to the full engine that has its prompt while another has room. A later class may exceed only the bound on prefill there,
+// so that questions follow a document that is still being computed.
+//
 // # Units
 //
 // Sizes are in bytes of CBR. Weights and reserves count Units, of which a request holds its Engine.Share.

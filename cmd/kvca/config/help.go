@@ -15,9 +15,10 @@ var commonFlags = []struct{ name, usage string }{
 	{"discover", "find inference servers in a file, in DNS or in Kubernetes"},
 	{"listen", "where clients connect (default: 127.0.0.1:8080)"},
 	{"admin", "where the dashboard and the metrics are (default: 127.0.0.1:8081)"},
-	{"hash-key-file", "a secret from which the hashes of prompts are made; the same on all nodes"},
+	{"hash-key-file", "a secret for the hashes of prompts; the same on all nodes"},
 	{"keys-file", "tenants and their API keys; without it every client is served"},
 	{"join", "another node, to form a cluster with it"},
+	{"max-active", "auto: queue by priority and share while the engines are full"},
 	{"session-wait", "let agents take turns when their sessions outgrow the caches"},
 }
 

@@ -97,7 +97,7 @@ func (s *Settings) queueOptions() []*Option {
 			}).reloadable(),
 		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
 			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
-		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; a number: beyond so many for each backend, times its weight, unless it has the key slots or reports fewer; 0: no queue").
+		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; N: the most requests that one engine of weight 1 runs at once; 0: no queue").
 			maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096"),

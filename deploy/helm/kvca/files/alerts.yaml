@@ -351,7 +351,7 @@ groups:
   - alert: KVCASessionsOverloaded
     annotations:
       action: Set or raise --session-wait, so that sessions take turns, or add engines;
-        see docs/overload.md.
+        see docs/shared-fleet.md.
       meaning: The sessions in use need more KV cache than the fleet has, so each
         evicts the others. Throughput falls to half or less.
       summary: the engines of {{ $labels.model }} compute the same sessions again
