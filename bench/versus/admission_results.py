@@ -1,14 +1,12 @@
 """The results of admission on each kind of engine: their table, and the promises of --max-active auto."""
 
-import json
 import math
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from admission_setups import SETUPS
-from mock_results import MOST_LAG_MS
-from timed_results import Promises
+from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
 
 # Without a queue a timed engine always has work, so it pauses only if it lacks CPU.
 LEAST_GPU_PERCENT = 90
@@ -25,6 +23,8 @@ COLUMNS = {
     "p90": "p90",
     "max": "max",
     "token_ms": "each further token, ms",
+    "chat_seconds": "whole chat, s: mean",
+    "unfinished": "unfinished chats",
     "running": "in engines: running",
     "waiting": "waiting",
     "usage_percent": "KV usage, %",
@@ -42,11 +42,12 @@ class AdmissionResults:
     """The latest run of each kind in a file of JSON lines."""
 
     def __init__(self, path: Path) -> None:
-        lines = [json.loads(line) for line in path.read_text().splitlines()]
+        lines = read_runs(path)
         runs = {(r["setup"], r["streamed"], r["queue"], r["nodes"]): r for r in lines}
         self.runs = [r for name in SETUPS for r in runs.values() if r["setup"] == name]
         for run in self.runs:
-            plain = runs.get((run["setup"], run["streamed"], "none", 1))
+            baseline = SETUPS[run["setup"]].baseline or run["setup"]
+            plain = runs.get((baseline, run["streamed"], "none", 1))
             if (
                 plain
                 and plain is not run
@@ -55,27 +56,19 @@ class AdmissionResults:
             ):
                 run["ratio"] = round(run["throughput"] / plain["throughput"], 3)
 
-    def distinct(self, field: str) -> list[str]:
-        """Return each value that a field has in the runs."""
-        return list(dict.fromkeys(run[field] for run in self.runs))
-
     def table(self) -> Iterator[str]:
-        """Yield what was measured and where, and a Markdown table."""
-        dates, versions, machines = (
-            "; ".join(self.distinct(field)) for field in ("date", "version", "machine")
-        )
-        yield f"{dates}: `make versus-admission` with KVCA at {versions}, on {machines}."
+        """Yield what was measured, and a Markdown table."""
+        yield "The set-ups:"
         yield ""
-        for name in self.distinct("setup"):
+        for name in dict.fromkeys(run["setup"] for run in self.runs):
             yield describe_setup(name)
         yield ""
         yield "The counts, max and peak include a run's start; the other figures don't."
-        yield "A chat without a first token counts with its wait until the run's end."
+        yield "An unfinished chat counts with its time until the run's end."
         yield ""
-        yield "| " + " | ".join(COLUMNS.values()) + " |"
-        yield "|---" * len(COLUMNS) + "|"
+        yield table_head([*COLUMNS.values()])
         for run in self.runs:
-            yield "| " + " | ".join(str(run.get(name, "")) for name in COLUMNS) + " |"
+            yield table_row(run.get(name, "") for name in COLUMNS)
 
     def promises(self) -> Promises:
         """Yield whether each promise is kept, and its figures."""
@@ -122,6 +115,15 @@ def check_auto(run: Run) -> Promises:
             run["median"] < most,
             f"the chats' median first token takes {run['median']} s, want under {most}",
         )
+    if most := setup.most_p90_seconds:
+        yield run["p90"] < most, f"its p90 is {run['p90']} s, want under {most}"
+    if setup.token_ms:
+        low, high = setup.token_ms
+        token_ms = run.get("token_ms", math.inf)
+        text = f"the chats' median token takes {token_ms} ms, want {low} to {high}"
+        yield low <= token_ms <= high, text
+        if run["unfinished"]:
+            yield False, f"{run['unfinished']} chats did not end"
     if least := setup.least_throughput:
         if "ratio" in run:
             yield (

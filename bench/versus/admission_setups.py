@@ -12,6 +12,7 @@ from admission_fleets import (
 )
 from processes import Testbed
 from tenant_clients import BATCHES, Batch, Chats
+from tenant_results import GENEROUS_GOAL_MS
 
 # Single questions of about 200 tokens. Their first tokens say little about an engine's speed.
 SHORT_CHATS = Chats(system_tokens=30, most_messages=1)
@@ -36,9 +37,15 @@ class AdmissionSetup:
     seconds: int = 50  # or until the batch ends
     least_throughput: float | None = 0.8  # of that without a queue
     most_median_seconds: float | None = 1  # to a chat's first token
+    most_p90_seconds: float | None = None  # likewise
+    token_ms: tuple[int, int] | None = None  # the bounds of the chats' median token
+    goal_ms: int = GENEROUS_GOAL_MS  # their time_per_token; 0 for KVCA's default
+    lead_seconds: int = 3  # in service, a gateway has seen chats before a batch begins
+    # The set-up whose batch gives the full throughput, without a queue and without chats. Empty for this one with its chats.
+    baseline: str = ""
 
 
-SETUPS = {
+ENGINE_SETUPS = {
     "dense": AdmissionSetup(
         "two vLLM with a GPU's timing",
         TimedVLLM(engines=2).start,
@@ -92,3 +99,50 @@ SETUPS = {
         most_median_seconds=None,
     ),
 }
+
+CLASSIFICATION = AdmissionSetup(
+    "two vLLM with a GPU's timing",
+    TimedVLLM(engines=2).start,
+    BATCHES["classification"],
+    Chats(),
+    least_throughput=0.6,
+    most_median_seconds=0.4,
+    most_p90_seconds=1.2,
+    token_ms=(0, 65),
+    goal_ms=0,
+    lead_seconds=10,
+    baseline="classification",
+)
+# These judge the chats' later tokens. Neighbours with the same start share their engines.
+PACE_SETUPS = {
+    "classification": CLASSIFICATION,
+    "goal": replace(
+        CLASSIFICATION,
+        description="two vLLM with a GPU's timing, and time_per_token: 80ms",
+        warm_seconds=25,
+        least_throughput=None,
+        most_median_seconds=None,
+        most_p90_seconds=None,
+        token_ms=(68, 92),
+        goal_ms=80,
+    ),
+    "reasoning": replace(
+        CLASSIFICATION,
+        batch=BATCHES["reasoning"],
+        warm_seconds=50,  # until the answers have filled the memory
+        seconds=70,
+        least_throughput=0.75,
+        token_ms=(0, 75),
+        baseline="reasoning",
+    ),
+    "classification-4": replace(
+        CLASSIFICATION,
+        description="four vLLM with a GPU's timing, and two chats a second",
+        start=TimedVLLM(engines=4).start,
+        batch=replace(CLASSIFICATION.batch, workers=96),
+        chats=Chats(per_second=2),
+        least_throughput=0.75,
+        baseline="classification-4",
+    ),
+}
+SETUPS = ENGINE_SETUPS | PACE_SETUPS

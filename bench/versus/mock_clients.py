@@ -7,36 +7,20 @@ other. As a program, this file reads pickled Clients, and prints their figures a
 import json
 import pickle
 import random
-import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import asdict, dataclass
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPException
 from pathlib import Path
 from statistics import mean, quantiles
 from typing import Any
 
+from client import CHAT_PATH, Call
 from machine_load import watch_machine
 from mock_workloads import Session, Text
-from processes import HOST, Process, Testbed
+from processes import Process, Testbed
 from workloads import LOAD_SECONDS
-
-SILENCE_SECONDS = 300  # after which a request fails; KVCA may hold a turn for 240
-TOKEN = re.compile(rb'"content":"[^"]')
-TAIL_BYTES = 2000  # enough of a stream's end for the event with its usage
-
-
-@dataclass(frozen=True)
-class Answer:
-    """A whole answer. Its times are those of time.monotonic."""
-
-    start: float
-    first_token: float
-    end: float
-    prompt_tokens: int
-    cached_tokens: int
 
 
 @dataclass(frozen=True)
@@ -61,23 +45,6 @@ def write_script(session: Session, words: list[str]) -> Script:
             messages.append(json.dumps({"role": role, "content": content}))
         prompts.append(messages.copy())
     return Script(session, prompts)
-
-
-def read_answer(stream: HTTPResponse, start: float, tokens: int) -> Answer:
-    """Read a stream to its end. Raise ValueError unless it has so many tokens."""
-    first_token, tail = None, b""
-    while piece := stream.read1():
-        tail = tail[-TAIL_BYTES:] + piece
-        if first_token is None and TOKEN.search(tail):
-            first_token = time.monotonic()
-    end = time.monotonic()
-    events = [line for line in tail.splitlines() if b'"usage":{' in line]
-    usage = json.loads(events[-1].removeprefix(b"data:"))["usage"] if events else {}
-    if usage.get("completion_tokens") != tokens:
-        raise ValueError(f"want {tokens} tokens, got {stream.status}: {tail[-200:]!r}")
-    cached = (usage.get("prompt_tokens_details") or {}).get("cached_tokens", 0)
-    # A short answer may have only special tokens, and so no text.
-    return Answer(start, first_token or end, end, usage["prompt_tokens"], cached)
 
 
 @dataclass(frozen=True)
@@ -108,18 +75,16 @@ class Clients:
 
     def send(
         self, port: int, messages: list[str], tokens: int, headers: dict[str, str]
-    ) -> Answer:
+    ) -> Call:
         """Send one request. Raise OSError, HTTPException or ValueError if it fails."""
         body = f"""{{"model": "{self.model}", {self.length_members(tokens)},
             "stream": true, "stream_options": {{"include_usage": true}},
-            "messages": [{",".join(messages)}]}}""".encode()
-        headers = headers | {"Content-Type": "application/json"}
-        start = time.monotonic()
-        with closing(HTTPConnection(HOST, port, SILENCE_SECONDS)) as connection:
-            connection.request("POST", "/v1/chat/completions", body, headers)
-            return read_answer(connection.getresponse(), start, tokens)
+            "messages": [{",".join(messages)}]}}"""
+        call = Call(tokens)
+        call.post(port, CHAT_PATH, body, headers)
+        return call
 
-    def play_session(self, number: int, start: float) -> list[Answer]:
+    def play_session(self, number: int, start: float) -> list[Call]:
         """Return the answers. A failed request is printed, and the session goes on."""
         script = self.scripts[number]
         session = script.session
@@ -137,7 +102,7 @@ class Clients:
                 print(f"{self.router}, session {number}: {error!r}", flush=True)
         return answers
 
-    def play(self, start: float) -> list[Answer]:
+    def play(self, start: float) -> list[Call]:
         """Return all answers. The sessions' times count from start."""
         with ThreadPoolExecutor(self.concurrent or len(self.scripts)) as pool:
             plays = [
@@ -147,9 +112,9 @@ class Clients:
         return [answer for play in plays for answer in play.result()]
 
 
-def summarize(answers: list[Answer], start: float) -> dict[str, float]:
+def summarize(answers: list[Call], start: float) -> dict[str, float]:
     """Return the fields of MockRun that come from answers. Raise StatisticsError for under two."""
-    seconds = [answer.end - answer.start for answer in answers]
+    seconds = [answer.last_token - answer.start for answer in answers]
     ttfts = [answer.first_token - answer.start for answer in answers]
     cached = sum(answer.cached_tokens for answer in answers)
     prompts = sum(answer.prompt_tokens for answer in answers)
@@ -158,7 +123,7 @@ def summarize(answers: list[Answer], start: float) -> dict[str, float]:
         "p90_seconds": round(quantiles(seconds, n=10)[-1], 3),
         "ttft_seconds": round(mean(ttfts), 3),
         "cached_percent": round(100 * cached / prompts, 1),
-        "seconds": round(max(answer.end for answer in answers) - start, 1),
+        "seconds": round(max(answer.last_token for answer in answers) - start, 1),
     }
 
 

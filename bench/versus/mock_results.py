@@ -1,17 +1,16 @@
 """The results on mock engines: their file, their table, and the promises that they must keep."""
 
-import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
 
 from mock_workloads import MOCK_WORKLOADS
+from report import MOST_LAG_MS, read_runs, table_head, table_row
 
 MOST_TIME = (
     1.03  # of KVCA's mean answer, as a multiple of that of Dynamo's best setting
 )
-MOST_LAG_MS = 30  # a run with 40 was a tenth slower than its like with 7
 # The table's columns with a mean of the seeds: the field of MockRun, and its digits.
 MEANS = {
     "answer, s": ("answer_seconds", 2),
@@ -31,7 +30,6 @@ class MockRun:
     workload: str
     router: str
     seed: int
-    version: str  # of the kvca binary
     requests: int
     failed: int
     answer_seconds: float  # the mean, to the last token
@@ -47,7 +45,7 @@ class MockResults:
     """The latest run of each workload, router and seed in a file of JSON lines."""
 
     def __init__(self, path: Path) -> None:
-        runs = [MockRun(**json.loads(line)) for line in path.read_text().splitlines()]
+        runs = [MockRun(**run) for run in read_runs(path)]
         self.runs = {(run.workload, run.router, run.seed): run for run in runs}
 
     def select(self, workload: str, router: str) -> dict[int, MockRun]:
@@ -56,17 +54,15 @@ class MockResults:
         return {key[2]: self.runs[key] for key in keys}
 
     def table(self) -> Iterator[str]:
-        """Yield the versions that were measured, and a Markdown table."""
-        versions = ", ".join(sorted({run.version for run in self.runs.values()}))
-        yield f"KVCA at {versions}, and Dynamo, before Dynamo's mock engines. llm-d was not run."
+        """Yield what was measured, and a Markdown table."""
+        yield "KVCA and Dynamo, before Dynamo's mock engines. llm-d was not run."
         yield ""
         header = ["workload", "router", "answer by seed, s", "failed", *MEANS]
-        yield "| " + " | ".join(header) + " |"
-        yield "|---" * len(header) + "|"
+        yield table_head(header)
         for name, workload in MOCK_WORKLOADS.items():
             for router in workload.routers:
                 if runs := list(self.select(name, router).values()):
-                    yield "| " + " | ".join([name, router, *cells(runs)]) + " |"
+                    yield table_row([name, router, *cells(runs)])
 
     def promises(self) -> Iterator[tuple[bool, str]]:
         """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""

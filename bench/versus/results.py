@@ -1,12 +1,12 @@
 """The results of runs: their file, their table, and the promises that they must keep."""
 
-import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from math import sqrt
 from pathlib import Path
 from statistics import mean, stdev
 
+from report import read_runs, table_row
 from workloads import (
     EARLIER,
     FEW_AT_ONCE,
@@ -40,26 +40,6 @@ class Run:
         return sum(self.computed)
 
 
-def append_run(path: Path, run: dict[str, object]) -> None:
-    """Print the fields of a run, and add them to a file of JSON lines."""
-    line = json.dumps(run)
-    print(line, flush=True)
-    with path.open("a") as out:
-        print(line, file=out)
-
-
-def write_report(
-    runs: Path, table: Iterable[str], promises: Iterable[tuple[bool, str]]
-) -> int:
-    """Print the report, and write it beside the file of runs. Return 1 if a promise is broken."""
-    promises = list(promises)
-    verdicts = [f"* {'kept' if kept else 'BROKEN'}: {text}" for kept, text in promises]
-    report = "\n".join(["# make versus", "", *table, "", *verdicts, ""])
-    runs.with_suffix(".md").write_text(report)
-    print(report)
-    return 0 if all(kept for kept, _ in promises) else 1
-
-
 def noise(ratios: list[float]) -> float:
     """Return the standard error of the seeds' mean, or TOLERANCE for a single seed."""
     return stdev(ratios) / sqrt(len(ratios)) if len(ratios) > 1 else TOLERANCE
@@ -77,7 +57,7 @@ class Results:
     """The latest run of each workload, router and seed in a file of JSON lines."""
 
     def __init__(self, path: Path) -> None:
-        runs = [Run(**json.loads(line)) for line in path.read_text().splitlines()]
+        runs = [Run(**run) for run in read_runs(path)]
         self.runs = {(run.workload, run.router, run.seed): run for run in runs}
 
     def select(self, workload: str, router: str) -> list[Run]:
@@ -111,7 +91,7 @@ class Results:
                     done = [run.seconds for run in runs] if workload.overload else []
                     cells.append(", ".join(map(str, done)))
                     cells.append(str(sum(run.failed for run in runs)))
-                    yield "| " + " | ".join(cells) + " |"
+                    yield table_row(cells)
 
     def promises(self) -> Iterator[tuple[bool, str]]:
         """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""

@@ -5,20 +5,20 @@ import math
 import random
 import time
 from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPException
+from dataclasses import dataclass, field, replace
+from http.client import HTTPException
 from itertools import count
 from threading import Event, Thread
 
-from mock_clients import SILENCE_SECONDS, TOKEN, spell
+from client import CHAT_PATH, SILENCE_SECONDS, Call
+from mock_clients import spell
 from mock_workloads import Text
-from processes import HOST
 from tenant_meter import TENANT_SEED, TENANTS
 from timed_fleet import MODEL
 from timed_workloads import Chance, answer_text
 
-CONVERSATIONS = 20
+CONVERSATIONS = 20  # for each turn a second
+DRAIN_SECONDS = 30  # the longest wait for the answers of chats that count
 
 
 @dataclass(frozen=True)
@@ -28,6 +28,7 @@ class Chats:
     system_tokens: int = 1000
     most_messages: int = 12  # then a conversation begins anew
     answers: tuple[int, int] = (60, 180)  # tokens
+    per_second: int = 1  # turns
 
 
 @dataclass(frozen=True)
@@ -48,26 +49,14 @@ BATCHES = {
     "long": Batch(160, (8000, 30_000), (100, 300), "prompt"),
     "short": Batch(400, (200, 600), (300, 900), "output"),
     "prefixes": Batch(400, (200, 600), (150, 450), "output", DOCUMENTS),
+    "classification": Batch(48, (2000, 12_000), (2, 5), "prompt"),
+    "reasoning": Batch(300, (200, 600), (800, 2400), "output"),
 }
 
 
 def key_of(tenant: str) -> str:
     """Return a tenant's API key."""
     return f"{tenant}-{'0123456789abcdef' * 2}"
-
-
-@dataclass
-class Call:
-    """One request. Its times are those of time.monotonic."""
-
-    tenant: str
-    prompt_tokens: int  # without the chat template
-    answer_tokens: int  # 0 for an embedding
-    streamed: bool
-    start: float = field(default_factory=time.monotonic)
-    first_token: float = math.inf  # or the arrival of an unstreamed answer
-    last_token: float = math.inf  # of a whole answer
-    failed: bool = False
 
 
 @dataclass
@@ -108,12 +97,27 @@ class TenantClients:
         """Report whether no client is left."""
         return not any(thread.is_alive() for thread in self.threads)
 
+    def await_chats(self, begin: float, end: float) -> list[Call]:
+        """Return copies of the chats that began between two times, once they have ended or after DRAIN_SECONDS.
+
+        All traffic goes on meanwhile. Without this wait, only the quickest answers would count.
+        """
+        chats = [c for c in self.calls if c.tenant == "chat" and begin <= c.start < end]
+        deadline = time.monotonic() + DRAIN_SECONDS
+        while time.monotonic() < deadline:
+            if all(chat.failed or chat.last_token < math.inf for chat in chats):
+                break
+            time.sleep(0.2)
+        return [replace(chat) for chat in chats]
+
     def chat(self, tenant: str, chats: Chats) -> None:
-        """Send about one turn a second, however long the answers take."""
+        """Send turns at random times, however long the answers take."""
         chance = Chance(self.seed)
         system = Text("chat", chats.system_tokens)
-        conversations = [[("system", system)] for _ in range(CONVERSATIONS)]
-        while not self.stopped.wait(chance.expovariate(1)):
+        conversations = [
+            [("system", system)] for _ in range(CONVERSATIONS * chats.per_second)
+        ]
+        while not self.stopped.wait(chance.expovariate(chats.per_second)):
             messages = chance.choice(conversations)
             tokens = chance.randint(*chats.answers)
             if len(messages) >= chats.most_messages:
@@ -155,37 +159,21 @@ class TenantClients:
             body["seed"] = TENANTS.index(call.tenant) * TENANT_SEED + call.answer_tokens
         if call.streamed:
             body |= {"stream": True, "stream_options": {"include_usage": True}}
-        return "/v1/chat/completions", json.dumps(body)
+        return CHAT_PATH, json.dumps(body)
 
     def send(self, tenant: str, texts: list[tuple[str, Text]], tokens: int) -> Call:
         """Send one request to a random node, and read its answer. A failure is printed."""
         streamed = tokens > 0 and (tenant == "chat" or self.batches_stream)
-        call = Call(tenant, sum(text.tokens for _, text in texts), tokens, streamed)
+        call = Call(tokens, streamed, tenant)
         self.calls.append(call)
+        headers = {"Authorization": f"Bearer {key_of(tenant)}"}
         try:
-            self.post(call, *self.write_request(call, texts))
+            call.post(
+                random.choice(self.ports), *self.write_request(call, texts), headers
+            )
         except (OSError, HTTPException, ValueError) as error:
             call.failed = not self.stopped.is_set()
             if call.failed:
                 seconds = time.monotonic() - call.start
                 print(f"{tenant}, after {seconds:.1f} s: {error!r}", flush=True)
         return call
-
-    def post(self, call: Call, path: str, body: str) -> None:
-        """Raise OSError, HTTPException or ValueError unless the answer is whole."""
-        headers = {
-            "Content-Type": "application/json",
-            "Authorization": f"Bearer {key_of(call.tenant)}",
-        }
-        port, tail = random.choice(self.ports), b""
-        with closing(HTTPConnection(HOST, port, SILENCE_SECONDS)) as connection:
-            connection.request("POST", path, body, headers)
-            stream = connection.getresponse()
-            read = stream.read1 if call.streamed else stream.read
-            while piece := read():
-                tail = tail[-20:] + piece
-                if call.first_token == math.inf and TOKEN.search(tail):
-                    call.first_token = time.monotonic()
-        if (b"[DONE]" if call.streamed else b'"usage"') not in tail:
-            raise ValueError(f"got {stream.status}, which ends in {tail[-300:]!r}")
-        call.last_token = time.monotonic()

@@ -8,7 +8,7 @@ from pathlib import Path
 from gpu_timing import CONTEXT_TOKEN_MS, PAIR_MS, step_seconds
 
 METER_FLAG = "--distributed-executor-backend=tenant_executor.TenantExecutor"
-TENANTS = ("chat", "long", "short", "prefixes", "batch")
+TENANTS = ("chat", "long", "short", "prefixes", "classification", "reasoning", "batch")
 # A request's seed is its tenant's index times this, plus the tokens of its answer.
 TENANT_SEED = 1_000_000
 

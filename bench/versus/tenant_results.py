@@ -1,16 +1,16 @@
 """The results of tenants that share timed engines: their table, and the promises of --max-active auto."""
 
-import json
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
-from mock_results import MOST_LAG_MS
-from timed_results import Promises
+from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
 
 MOST_MEDIAN_SECONDS, MOST_P90_SECONDS, MOST_P90_WITH_CHUNKS = 0.5, 3, 0.6
 LEAST_THROUGHPUT = 0.85  # of that without a queue and without chunks
 MOST_SHARE_ERROR = 0.1
+# A time_per_token that never holds a batch back, for the checks of what admission alone costs it.
+GENEROUS_GOAL_MS = 10_000
 # The weight of the short prompts, beside long ones of weight 1.
 WEIGHTS = {"1:1": 1, "3:1": 3}
 
@@ -26,6 +26,7 @@ class Setup:
     seed: int
     router: str = "kvca"  # any other has its defaults, and knows no tenants
     streamed: bool = True  # the batches; chats always are
+    goal_ms: int = GENEROUS_GOAL_MS  # the chats' time_per_token; 0 for KVCA's default
 
     def __str__(self) -> str:
         chunks = ", chunks" if self.chunks else ""
@@ -37,6 +38,8 @@ COLUMNS = {
     "median": "chats' first token, s: median",
     "p90": "p90",
     "token_ms": "each further token, ms",
+    "chat_seconds": "whole chat, s: mean",
+    "unfinished": "unfinished chats",
     "throughput": "batch, tokens/s",
     "gpu": "short prompts' share: GPU time",
     "memory": "used memory",
@@ -51,14 +54,13 @@ class TenantResults:
     """The figures of the latest run of each setup in a file of JSON lines."""
 
     def __init__(self, path: Path) -> None:
-        lines = [json.loads(line) for line in path.read_text().splitlines()]
+        lines = read_runs(path)
         self.runs = {Setup(**line["setup"]): line for line in lines}
 
     def table(self) -> Iterator[str]:
-        """Yield the versions that were measured, and a Markdown table."""
-        versions = ", ".join(sorted({run["version"] for run in self.runs.values()}))
-        yield f"KVCA at {versions}, with tenants that share two real vLLM with a GPU's timing."
-        yield "A chat without a first token counts with its wait until the run's end."
+        """Yield what was measured, and a Markdown table."""
+        yield "Tenants share two real vLLM with a GPU's timing."
+        yield "An unfinished chat counts with its time until the run's end."
         yield ""
         header = [
             "traffic",
@@ -68,13 +70,13 @@ class TenantResults:
             "seed",
             "router",
             "streamed",
+            "time_per_token, ms",
             *COLUMNS.values(),
         ]
-        yield "| " + " | ".join(header) + " |"
-        yield "|---" * len(header) + "|"
+        yield table_head(header)
         for setup in sorted(self.runs):
             figures = [self.runs[setup].get(name, "") for name in COLUMNS]
-            yield "| " + " | ".join(map(str, [*astuple(setup), *figures])) + " |"
+            yield table_row([*astuple(setup), *figures])
 
     def promises(self) -> Promises:
         """Yield whether each promise is kept, and its figures."""

@@ -8,7 +8,8 @@ from statistics import mean
 from typing import Any
 
 from gpu_timing import DECODE_SPEED, PREFILL_SPEED
-from timed_results import Promises, TimedResults, TimedRun
+from report import Promises
+from timed_results import TimedResults, TimedRun
 from timed_workloads import TIMED_WORKLOADS
 from workloads import LEAST_REQUEST, LOAD_SECONDS
 

@@ -1,11 +1,11 @@
 """The results on timed engines: their file, their table, and the promises that they must keep."""
 
-import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from mock_results import MEANS, MOST_LAG_MS, MockRun, cells
+from mock_results import MEANS, MockRun, cells
+from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
 from timed_workloads import KV_EVENTS, TIMED_WORKLOADS
 from workloads import KVCA_AUTO, LEAST_REQUEST
 
@@ -13,8 +13,6 @@ MOST_TIME = 1.02  # of KVCA's mean answer, as a multiple of the best rival's
 MOST_TIME_WITH_EVENTS = 1.03  # as a multiple of that without them
 MOST_TIME_WITH_AUTO = 1.03  # as a multiple of that without a queue
 MOST_ENGINE_LAG_MS = 20  # each first token is late by several such lags
-
-Promises = Iterator[tuple[bool, str]]
 
 
 @dataclass(frozen=True)
@@ -29,7 +27,7 @@ class TimedResults:
     """The latest run of each workload, router and seed in a file of JSON lines."""
 
     def __init__(self, path: Path) -> None:
-        runs = [TimedRun(**json.loads(line)) for line in path.read_text().splitlines()]
+        runs = [TimedRun(**run) for run in read_runs(path)]
         self.runs = {(run.workload, run.router, run.seed): run for run in runs}
 
     def select(self, workload: str, router: str) -> dict[int, TimedRun]:
@@ -38,19 +36,17 @@ class TimedResults:
         return {key[2]: self.runs[key] for key in keys}
 
     def table(self) -> Iterator[str]:
-        """Yield the versions that were measured, and a Markdown table."""
-        versions = ", ".join(sorted({run.version for run in self.runs.values()}))
-        yield f"KVCA at {versions}, smg, vllm-router and llm-d's picker, in front of real vLLM with a GPU's timing."
+        """Yield what was measured, and a Markdown table."""
+        yield "KVCA, smg, vllm-router and llm-d's picker, in front of real vLLM with a GPU's timing."
         yield ""
         header = ["workload", "router", "answer by seed, s", "failed", *MEANS]
         header.append("engine lag, ms")
-        yield "| " + " | ".join(header) + " |"
-        yield "|---" * len(header) + "|"
+        yield table_head(header)
         for name, workload in TIMED_WORKLOADS.items():
             for router in workload.routers:
                 if runs := list(self.select(name, router).values()):
                     lag = f"{max(run.engine_lag_ms for run in runs):.0f}"
-                    yield "| " + " | ".join([name, router, *cells(runs), lag]) + " |"
+                    yield table_row([name, router, *cells(runs), lag])
 
     def promises(self) -> Promises:
         """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""

@@ -6,12 +6,10 @@ code is 1 if KVCA breaks a promise.
 
 import argparse
 import os
-import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, replace
-from pathlib import Path
 from statistics import mean
 
 from answers import ask
@@ -24,7 +22,13 @@ from engines import (
     start_sglang,
 )
 from processes import MODEL, Testbed, executable, testbed
-from results import Results, Run, append_run, write_report
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
+from results import Results, Run
 from routers import start_balancer, start_router
 from sessions import converse
 from workloads import (
@@ -142,29 +146,24 @@ def run_workload(args: argparse.Namespace, name: str) -> None:
             with testbed(args.tools, kvca, model) as bed:
                 engines = reused or start_fleet(bed, workload)
                 run = measure(bed, engines, name, router, seed)
-            append_run(args.out, asdict(run))
+            append_run(args, asdict(run))
 
 
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = new_parser(__doc__, "versus")
     add = parser.add_argument
-    add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=executable, default="bin/kvca")
     add("--earlier", type=executable, help=f"another kvca binary, to run as {EARLIER}")
-    add("--out", type=Path, default="bench/results/versus.jsonl")
     add("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS)
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
     add("--seeds", nargs="*", type=int, help="default: those of each workload")
-    add("--append", action="store_true", help="keep the other runs that --out has")
     return parser.parse_args()
 
 
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    args.out.open("a" if args.append else "w").close()
+    begin_runs(args)
     for name in args.workloads:
         run_workload(args, name)
     results = Results(args.out)

@@ -1,38 +1,47 @@
 """Plays an unstreamed batch on each kind of real engine, without a queue and under --max-active auto.
 
-`make versus-admission` runs it in a network namespace. Each run has a new gateway, which has
+`make versus-admission` and `make versus-pace` run it in a network namespace. Each run has a new gateway, which has
 learned nothing. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
 """
 
 import argparse
 import math
 import shutil
-import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
-from datetime import date
+from itertools import groupby, product
 from pathlib import Path
 from typing import Any
 
 from admission_fleets import Fleet
 from admission_results import AdmissionResults
-from admission_setups import SETUPS, AdmissionSetup
+from admission_setups import ENGINE_SETUPS, SETUPS, AdmissionSetup
 from answers import read_vocabulary
+from client import Call
 from engine_gauges import Reading, await_idle, gauge_figures, read_gauges
-from machine_load import describe_machine, watch_machine
-from processes import PORTS, Testbed, executable, fetch, testbed
-from results import append_run, write_report
+from machine_load import watch_machine
+from processes import PORTS, Testbed, fetch, testbed
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
 from routers import SETTLE_SECONDS, start_kvca
-from tenant_clients import Call, TenantClients
+from tenant_clients import Chats, TenantClients
 from tenant_meter import read_meters
 from timed_fleet import MODEL, require_own_network
-from versus_dynamo import version_of
-from versus_tenants import TAIL_SECONDS, chat_figures, queue_flags, write_keys
+from versus_tenants import (
+    TAIL_SECONDS,
+    chat_figures,
+    chat_settings,
+    queue_flags,
+    write_keys,
+)
 
 QUEUES = ["none", "auto"]
-CLASSES = {"chat": {"class": 1}, "batch": {"class": 9}}
 RAMP_SECONDS = 0.5  # a script starts all its workers before any gauge shows them
 LEAST_SECONDS = TAIL_SECONDS + 5  # in which some chats count
 
@@ -57,6 +66,10 @@ class Comparison:
         """The engines and their traffic."""
         return SETUPS[self.name]
 
+    def chats(self, queue: str) -> Chats | None:
+        """Return the chats of a run, or None if its batch runs alone."""
+        return None if queue == "none" and self.setup.baseline else self.setup.chats
+
     def measure(self, queue: str, nodes: int) -> dict[str, Any]:
         """Make one run, and return its figures. Raise RuntimeError or OSError if a program fails."""
         args = self.args
@@ -75,6 +88,9 @@ class Comparison:
             watch = pool.submit(self.watch_engines, clients, begin)
             figures = asdict(watch_machine(watch.done))
             readings = watch.result()
+            if self.chats(queue):
+                figures |= chat_figures(clients, begin, readings[-1].at)
+                figures["max"] = longest_chat_wait(clients.calls, 0, time.monotonic())
             if args.keep:
                 folder = args.keep / f"{self.name}-{queue}-{nodes}"
                 keep_logs(bed, folder)
@@ -88,14 +104,14 @@ class Comparison:
         """Start the nodes and their clients, which all end with bed. Return an admin port."""
         flags = queue_flags(self.fleet.ports, "0" if queue == "none" else queue)
         if self.setup.chats:
-            flags.append(write_keys(bed, CLASSES))
+            chat = chat_settings(self.setup.goal_ms)
+            flags.append(write_keys(bed, {"chat": chat, "batch": {"class": 9}}))
         admins = start_kvca(bed, "kvca", flags, clients.ports)
         bed.cleanup.callback(clients.stopped.set)
         time.sleep(SETTLE_SECONDS)
-        if self.setup.chats:
-            clients.start("chat", self.setup.chats)
-            # In service, a gateway has seen chats before a batch begins.
-            time.sleep(SETTLE_SECONDS)
+        if chats := self.chats(queue):
+            clients.start("chat", chats)
+            time.sleep(self.setup.lead_seconds)
         clients.start("batch", replace(self.setup.batch, ramp_seconds=RAMP_SECONDS))
         return admins[0]
 
@@ -119,7 +135,7 @@ class Comparison:
     def traffic_figures(
         self, calls: list[Call], begin: float, end: float
     ) -> dict[str, float]:
-        """Return what the batch and the chats got.
+        """Return what the batch got, and the counts of all requests.
 
         Timed engines meter each step. On others a request's tokens count when its answer arrives.
         """
@@ -140,35 +156,36 @@ class Comparison:
                 if call.tenant == "batch" and begin <= call.last_token < end
             )
         figures["throughput"] = round(tokens / seconds)
-        if self.setup.chats:
-            figures |= chat_figures(calls, begin, end)
-            figures["max"] = longest_chat_wait(calls, 0, end)
         return figures
 
 
-def compare(args: argparse.Namespace, name: str) -> None:
-    """Start a set-up's engines, and add each of its runs to the file."""
-    common = {
-        "date": date.today().isoformat(),
-        "version": version_of(args.kvca),
-        "machine": describe_machine(),
-        "seed": args.seed,
-        "streamed": args.streamed,
-    }
-    start = time.monotonic()
+def list_runs(args: argparse.Namespace) -> list[tuple[str, str, int]]:
+    """Return the set-up, the queue and the nodes of each run. A shared baseline runs once."""
+    runs = []
+    for name, queue in product(args.setups, args.queues):
+        if queue == "none":
+            runs.append((SETUPS[name].baseline or name, queue, 1))
+        else:
+            sizes = args.nodes if queue == "auto" else [1]
+            runs += [(name, queue, nodes) for nodes in sizes]
+    return list(dict.fromkeys(runs))
+
+
+def compare(args: argparse.Namespace, runs: list[tuple[str, str, int]]) -> None:
+    """Start the engines that some of list_runs share, and add each run to the file."""
+    first, start = runs[0][0], time.monotonic()
     with testbed(args.tools, args.kvca, MODEL) as bed:
         if args.keep:
-            folder = args.keep / f"{name}-engines"
-            bed.cleanup.callback(keep_logs, bed, folder)
-        comparison = Comparison(args, name, bed, SETUPS[name].start(bed))
+            bed.cleanup.callback(keep_logs, bed, args.keep / f"{first}-engines")
+        fleet = SETUPS[first].start(bed)
         print(
-            f"{name}: the engines started in {time.monotonic() - start:.0f} s",
+            f"{first}: the engines started in {time.monotonic() - start:.0f} s",
             flush=True,
         )
-        for queue in args.queues:
-            for nodes in args.nodes if queue == "auto" else [1]:
-                run = {"setup": name, "queue": queue, "nodes": nodes}
-                append_run(args.out, run | comparison.measure(queue, nodes) | common)
+        for name, queue, nodes in runs:
+            run = {"setup": name, "queue": queue, "nodes": nodes}
+            run |= Comparison(args, name, bed, fleet).measure(queue, nodes)
+            append_run(args, run | {"seed": args.seed, "streamed": args.streamed})
 
 
 def keep_logs(bed: Testbed, folder: Path) -> None:
@@ -187,13 +204,9 @@ def queue_name(word: str) -> str:
 
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = new_parser(__doc__, "versus-admission")
     add = parser.add_argument
-    add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=executable, default="bin/kvca")
-    add("--out", type=Path, default="bench/results/versus-admission.jsonl")
-    add("--append", action="store_true", help="keep the other runs that --out has")
-    add("--setups", nargs="*", choices=SETUPS, default=list(SETUPS))
+    add("--setups", nargs="*", choices=SETUPS, default=list(ENGINE_SETUPS))
     add(
         "--queues",
         nargs="+",
@@ -228,10 +241,9 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    args.out.open("a" if args.append else "w").close()
-    for name in args.setups:
-        compare(args, name)
+    begin_runs(args)
+    for _, runs in groupby(list_runs(args), lambda run: SETUPS[run[0]].start):
+        compare(args, list(runs))
     results = AdmissionResults(args.out)
     return write_report(args.out, results.table(), results.promises())
 

@@ -6,34 +6,30 @@ KVCA breaks a promise, or if the machine was too busy for a run.
 """
 
 import argparse
-import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict
 from itertools import product
-from pathlib import Path
 
 from answers import vocabulary
 from mock_clients import Clients, wait_for_figures, write_script
 from mock_fleet import start_mock_fleet
 from mock_results import MockResults, MockRun
 from mock_workloads import MOCK_WORKLOADS
-from processes import START_SECONDS, executable, testbed
-from results import append_run, write_report
+from processes import testbed
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
 from routers import SETTLE_SECONDS
 
 MODEL = "mock"
 ROUTERS = sorted({name for load in MOCK_WORKLOADS.values() for name in load.routers})
-
-
-def version_of(kvca: Path) -> str:
-    """Return a binary's version, which names its commit if make has built it."""
-    command = [str(kvca), "--version"]
-    return subprocess.check_output(command, text=True, timeout=START_SECONDS).split()[1]
 
 
 def measure(args: argparse.Namespace, name: str, seed: int) -> Iterator[MockRun]:
@@ -61,20 +57,16 @@ def measure(args: argparse.Namespace, name: str, seed: int) -> Iterator[MockRun]
                 fleet.kill_engine()
         for router, play in plays.items():
             figures = wait_for_figures(play)
-            yield MockRun(name, router, seed, version_of(args.kvca), **figures)
+            yield MockRun(name, router, seed, **figures)
 
 
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = new_parser(__doc__, "versus-dynamo")
     add = parser.add_argument
-    add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=executable, default="bin/kvca")
-    add("--out", type=Path, default="bench/results/versus-dynamo.jsonl")
     add("--workloads", nargs="+", choices=MOCK_WORKLOADS, default=MOCK_WORKLOADS)
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
-    add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
     if [name for _, name in socket.if_nameindex()] != ["lo"]:
         # The mocker's event sockets listen on all interfaces.
@@ -85,11 +77,10 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    args.out.open("a" if args.append else "w").close()
+    begin_runs(args)
     for seed, name in product(args.seeds, args.workloads):
         for run in measure(args, name, seed):
-            append_run(args.out, asdict(run))
+            append_run(args, asdict(run))
     results = MockResults(args.out)
     return write_report(args.out, results.table(), results.promises())
 

@@ -7,7 +7,6 @@ with no queue and with other routers. The exit code is 1 if auto breaks a promis
 import argparse
 import hashlib
 import json
-import signal
 import sys
 import time
 from collections import Counter
@@ -15,26 +14,29 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from itertools import product
-from pathlib import Path
-from statistics import median, quantiles
+from statistics import mean, median, quantiles
 from typing import Any
 
 from answers import read_vocabulary
 from machine_load import watch_machine
-from processes import HOST, PORTS, Testbed, executable, fetch, testbed
-from results import append_run, write_report
+from processes import HOST, PORTS, Testbed, fetch, testbed
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
 from routers import SETTLE_SECONDS, start_kvca
-from tenant_clients import BATCHES, Call, Chats, TenantClients, key_of
+from tenant_clients import BATCHES, Chats, TenantClients, key_of
 from tenant_meter import METER_FLAG, Use, read_meters
 from tenant_results import WEIGHTS, Setup, TenantResults
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
-from versus_dynamo import version_of
 from workloads import LEAST_REQUEST
 
 ENGINES = 2
 # A run's start does not count, nor do the chats that begin in its tail.
 WARM_SECONDS, MEASURED_SECONDS, TAIL_SECONDS = 20, 80, 10
-TRAFFIC = [*BATCHES, *WEIGHTS]
+TRAFFIC = ["long", "short", "prefixes", *WEIGHTS]
 # --max-active, and whether the engines compute prompts in chunks of 512 tokens.
 SETTINGS = {
     "none": ("0", False),
@@ -46,15 +48,20 @@ SETTINGS = {
 OTHER_ROUTERS = (LEAST_REQUEST, "smg", "vllm-router", "llm-d-affinity")
 
 
-def tenants_of(setup: Setup) -> dict[str, dict[str, int]]:
+def chat_settings(goal_ms: int) -> dict[str, object]:
+    """Return the chats' entry in the keys file. A goal of 0 states no time_per_token."""
+    return {"class": 1, **({"time_per_token": f"{goal_ms}ms"} if goal_ms else {})}
+
+
+def tenants_of(setup: Setup) -> dict[str, dict[str, object]]:
     """Return each tenant's settings. Under a number, chats need a reserve."""
     if setup.traffic in WEIGHTS:
         return {"short": {"weight": WEIGHTS[setup.traffic]}, "long": {"weight": 1}}
     reserve = {} if setup.max_active in ("0", "auto") else {"reserved_percent": 10}
-    return {"chat": {"class": 1, **reserve}, setup.traffic: {"class": 9}}
+    return {"chat": chat_settings(setup.goal_ms) | reserve, setup.traffic: {"class": 9}}
 
 
-def write_keys(bed: Testbed, settings: dict[str, dict[str, int]]) -> str:
+def write_keys(bed: Testbed, settings: dict[str, dict[str, object]]) -> str:
     """Write a keys file with each tenant's settings, and return the flag that names it."""
     tenants = []
     for name, own in settings.items():
@@ -102,22 +109,25 @@ def share_figures(use: Use, held: Counter[str]) -> dict[str, float]:
     return {kind: round(share, 3) for kind, share in shares.items()}
 
 
-def chat_figures(calls: list[Call], begin: float, end: float) -> dict[str, float]:
-    """Return the times to the chats' first tokens, and the median time per token if any chat has ended."""
-    chats = [call for call in calls if call.tenant == "chat"]
-    waits = [
-        min(call.first_token, end) - call.start
-        for call in chats
-        if begin <= call.start < end - TAIL_SECONDS
-    ]
+def chat_figures(clients: TenantClients, begin: float, end: float) -> dict[str, float]:
+    """Wait for the chats of the measured time, and return the times of their first tokens, later tokens and answers.
+
+    An unfinished chat counts as if it ended now, so its times are lower bounds.
+    """
+    chats = clients.await_chats(begin, end - TAIL_SECONDS)
+    now = time.monotonic()
+    waits = [min(chat.first_token, now) - chat.start for chat in chats]
+    answers = [min(chat.last_token, now) - chat.start for chat in chats]
     figures = {
         "median": round(median(waits), 2),
         "p90": round(quantiles(waits, n=10)[-1], 2),
+        "chat_seconds": round(mean(answers), 1),
+        "unfinished": sum(chat.last_token > now for chat in chats),
     }
     token_seconds = [
-        (call.last_token - call.first_token) / (call.answer_tokens - 1)
-        for call in chats
-        if begin <= call.last_token < end
+        (min(chat.last_token, now) - chat.first_token) / (chat.answer_tokens - 1)
+        for chat in chats
+        if chat.first_token < now
     ]
     if token_seconds:
         figures["token_ms"] = round(1000 * median(token_seconds))
@@ -145,6 +155,8 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
         end = begin + MEASURED_SECONDS
         held = pool.submit(watch_shares, admin, end)
         figures = asdict(watch_machine(held.done))
+        if setup.traffic in BATCHES:
+            figures |= chat_figures(clients, begin, end)
     clients.join()
     figures["failed"] = sum(call.failed for call in clients.calls)
     use, shown = read_meters(engines.scratch, begin, end), held.result()
@@ -152,17 +164,14 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
         return figures | share_figures(use, shown)
     tokens = use[setup.traffic][BATCHES[setup.traffic].work]
     figures["throughput"] = round(tokens / MEASURED_SECONDS)
-    return figures | chat_figures(clients.calls, begin, end)
+    return figures
 
 
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = new_parser(__doc__, "versus-tenants")
     add = parser.add_argument
-    add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=executable, default="bin/kvca")
-    add("--out", type=Path, default="bench/results/versus-tenants.jsonl")
-    add("--traffic", nargs="+", choices=TRAFFIC, default=TRAFFIC)
+    add("--traffic", nargs="+", choices=[*BATCHES, *WEIGHTS], default=TRAFFIC)
     settings = [*SETTINGS, *OTHER_ROUTERS]
     add("--settings", nargs="+", choices=settings, default=settings)
     add(
@@ -180,7 +189,6 @@ def parse_arguments() -> argparse.Namespace:
         action="store_false",
         help="the batches ask for whole answers",
     )
-    add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
     require_own_network(parser, "versus-tenants")
     return args
@@ -204,8 +212,7 @@ def list_setups(args: argparse.Namespace) -> Iterator[Setup]:
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    args.out.open("a" if args.append else "w").close()
+    begin_runs(args)
     setups = list(list_setups(args))
     for chunks in sorted({setup.chunks for setup in setups}):
         flags = [METER_FLAG]
@@ -214,8 +221,8 @@ def main() -> int:
         with testbed(args.tools, args.kvca) as bed:
             fleet = start_timed_fleet(bed, count=ENGINES, flags=flags)
             for setup in (s for s in setups if s.chunks == chunks):
-                run = {"setup": asdict(setup), "version": version_of(args.kvca)}
-                append_run(args.out, run | measure(bed, fleet, setup))
+                run = {"setup": asdict(setup)}
+                append_run(args, run | measure(bed, fleet, setup))
     results = TenantResults(args.out)
     return write_report(args.out, results.table(), results.promises())
 

@@ -26,18 +26,21 @@ from processes import (
     START_SECONDS,
     Process,
     Testbed,
-    executable,
     fetch,
     testbed,
 )
-from results import append_run, write_report
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
 from routers import SETTLE_SECONDS
 from timed_clients import TimedClients
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
 from timed_models import check_simulator, recording_path
 from timed_results import TimedResults, TimedRun
 from timed_workloads import TIMED_WORKLOADS
-from versus_dynamo import version_of
 from workloads import LOAD_SECONDS
 
 ROUTERS = sorted({name for load in TIMED_WORKLOADS.values() for name in load.routers})
@@ -95,21 +98,17 @@ def measure(
         if recorder:
             recorder.child.send_signal(signal.SIGINT)
             recorder.finish(START_SECONDS)
-    return TimedRun(name, router, seed, version_of(args.kvca), **figures)
+    return TimedRun(name, router, seed, **figures)
 
 
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = new_parser(__doc__, "versus-vllm")
     add = parser.add_argument
-    add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=executable, default="bin/kvca")
-    add("--out", type=Path, default="bench/results/versus-vllm.jsonl")
     add("--recordings", type=Path, default="bin/versus-vllm", help="their folder")
     add("--workloads", nargs="+", choices=TIMED_WORKLOADS, default=TIMED_WORKLOADS)
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
-    add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
     require_own_network(parser, "versus-vllm")
     return args
@@ -118,8 +117,7 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    args.out.open("a" if args.append else "w").close()
+    begin_runs(args)
     # Every other seed reverses the routers' order, so that a drift of the machine favours none.
     runs = [
         (name, router, seed)
@@ -131,7 +129,7 @@ def main() -> int:
         with testbed(args.tools, args.kvca) as bed:
             fleet = start_timed_fleet(bed)
             for run in runs:
-                append_run(args.out, asdict(measure(args, fleet, *run)))
+                append_run(args, asdict(measure(args, fleet, *run)))
     results = TimedResults(args.out)
     simulator = check_simulator(results, args.kvca, args.recordings)
     return write_report(args.out, results.table(), chain(results.promises(), simulator))
