@@ -268,6 +268,11 @@ versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM wit
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-readme
+versus-readme: build ## README's table: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 .PHONY: versus-bench
 versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes 12 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx

@@ -1,7 +1,9 @@
 """Starts llm-d's real endpoint picker behind the Envoy of deploy/envoy."""
 
 import json
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from processes import HOST, PORTS, Testbed, greet
 
@@ -47,19 +49,63 @@ def picker_config(name: str, endpoints: Path, cache_tokens: int) -> dict[str, ob
     }
 
 
-def start_llm_d(
-    bed: Testbed, name: str, engines: list[int], cache_tokens: int, port: int
+def session_affinity(config: dict[str, Any]) -> None:
+    """Keep each X-Session-Id on the pod that the profile chose for its first turn."""
+    name = "session-affinity-filter"
+    config["plugins"].append({"type": name, "parameters": {"strategy": "session_id"}})
+    config["schedulingProfiles"][0]["plugins"].insert(0, {"pluginRef": name})
+
+
+def thunder_agent(
+    pause_seconds: int, cache_part: float, config: dict[str, Any]
 ) -> None:
-    """Start a picker of PROFILES for the engines' ports, and Envoy on a port. Raise RuntimeError if that fails."""
+    """Admit sessions to a part of each cache, as llm-d's sample thunderagent-config.yaml does. They wait four minutes at most."""
+    name = "thunder-agent"
+    identity = {"additionalSessionHeaders": ["x-session-id"]}
+    gate = {
+        "idleLeaseSeconds": pause_seconds,
+        "utilThreshold": cache_part,
+        "headWaitStarvationMs": 240_000,
+    }
+    config["plugins"].append({"type": "agent-identity", "parameters": identity})
+    config["plugins"].append({"type": name, "parameters": gate})
+    config["schedulingProfiles"][0]["plugins"] = [{"pluginRef": name}]
+    config["featureGates"] = ["flowControl"]
+    config["flowControl"] = {
+        "defaultRequestTTL": "0s",
+        "saturationDetector": {"pluginRef": name},
+        "defaultPriorityBand": {"fairnessPolicyRef": name},
+    }
+
+
+def start_llm_d(
+    bed: Testbed,
+    name: str,
+    engines: list[int],
+    cache_tokens: int,
+    port: int,
+    tune: Callable[[dict[str, Any]], None] | None = None,
+) -> None:
+    """Start a picker of PROFILES for the engines' ports, and Envoy on a port. Raise RuntimeError if that fails.
+
+    tune changes the profile's configuration.
+    """
     folder, picker_port = bed.scratch / f"llm-d-{port}", next(PORTS)
     folder.mkdir()
     endpoints, config = folder / "endpoints.json", folder / "picker.json"
     pods = [{"name": f"e{p}", "address": HOST, "port": str(p)} for p in engines]
     endpoints.write_text(json.dumps({"endpoints": pods}))
-    config.write_text(json.dumps(picker_config(name, endpoints, cache_tokens)))
+    settings = picker_config(name, endpoints, cache_tokens)
+    if tune:
+        tune(settings)
+    config.write_text(json.dumps(settings))
     options = f"""--config-file {config} --pool-name engines --pool-namespace default
         --grpc-port {picker_port} --grpc-health-port {next(PORTS)} --metrics-port {next(PORTS)}
         --health-checking --secure-serving=false --metrics-endpoint-auth=false --tracing=false"""
+    if (
+        tune
+    ):  # these plugins don't route by the engines' gauges, whose reading takes much CPU
+        options += " --allow-experimental-plugins --refresh-metrics-interval=250ms"
     picker = bed.start(bed.tools / "llm-d/bin/epp", *options.split())
 
     envoy = folder / "envoy.yaml"

@@ -69,20 +69,15 @@ class Clients:
         end = {"X-Dynamo-Session-Final": "true"} if last else {}
         return {"X-Dynamo-Session-ID": f"session-{session}"} | end
 
-    def length_members(self, tokens: int) -> str:
-        """Return the members of a body that make its answer so long."""
-        return f'"max_tokens": {tokens}, "ignore_eos": true'
+    def members(self, session: int, last: bool, tokens: int) -> dict[str, object]:
+        """Return the further members of a turn's body, which make its answer so long."""
+        return {"max_tokens": tokens, "ignore_eos": True}
 
-    def send(
-        self, port: int, messages: list[str], tokens: int, headers: dict[str, str]
-    ) -> Call:
-        """Send one request. Raise OSError, HTTPException or ValueError if it fails."""
-        body = f"""{{"model": "{self.model}", {self.length_members(tokens)},
+    def write_body(self, messages: list[str], members: dict[str, object]) -> str:
+        """Return a streamed chat in JSON."""
+        return f"""{{"model": "{self.model}", {json.dumps(members)[1:-1]},
             "stream": true, "stream_options": {{"include_usage": true}},
             "messages": [{",".join(messages)}]}}"""
-        call = Call(tokens)
-        call.post(port, CHAT_PATH, body, headers)
-        return call
 
     def play_session(self, number: int, start: float) -> list[Call]:
         """Return the answers. A failed request is printed, and the session goes on."""
@@ -96,8 +91,12 @@ class Clients:
             port = chance.choice(self.ports)
             last = turn is session.turns[-1]
             headers = self.headers(number, last) if len(session.turns) > 1 else {}
+            members = self.members(number, last, turn.answer_tokens)
+            body = self.write_body(messages, members)
+            call = Call(turn.answer_tokens)
             try:
-                answers.append(self.send(port, messages, turn.answer_tokens, headers))
+                call.post(port, CHAT_PATH, body, headers)
+                answers.append(call)
             except (OSError, HTTPException, ValueError) as error:
                 print(f"{self.router}, session {number}: {error!r}", flush=True)
         return answers

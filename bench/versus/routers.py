@@ -2,15 +2,24 @@
 
 import json
 import time
+from collections.abc import Sequence
 from functools import partial
 
 from processes import HOST, PORTS, Testbed, fetch, greet
-from workloads import KVCA_AUTO, KVCA_QUEUE, LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
+from workloads import (
+    KVCA_AGENTS,
+    KVCA_AUTO,
+    KVCA_QUEUE,
+    LEAST_REQUEST,
+    LOAD_SECONDS,
+    SESSION_WAIT,
+)
 
 KVCA_FLAGS = {
     LEAST_REQUEST: ["--policy=least-request"],
     SESSION_WAIT: ["--session-wait=4m"],
     KVCA_AUTO: ["--max-active=auto", "--queue-wait=10m"],
+    KVCA_AGENTS: ["--max-active=auto", "--queue-wait=10m", "--session-wait=4m"],
     KVCA_QUEUE: ["--max-active=6", "--queue-wait=10m"],
 }
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other
@@ -52,8 +61,14 @@ def serves_all(port: int, model: str, engines: int) -> bool:
     return len(healthy) == engines and bool(greet(port, model))
 
 
-def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
-    """Start smg, smg-mesh, sglang-router or vllm-router on each port."""
+def start_rival(
+    bed: Testbed,
+    name: str,
+    urls: list[str],
+    ports: list[int],
+    flags: Sequence[str] = (),
+) -> None:
+    """Start smg, smg-mesh, sglang-router or vllm-router on each port. flags override the defaults."""
     program = name.removesuffix("-mesh")
     mesh = {port: next(PORTS) for port in ports}
     for port in ports:
@@ -68,21 +83,24 @@ def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> N
             options += [f"--mesh-host={HOST}", f"--mesh-port={mesh[port]}"]
             if port != ports[0]:
                 options += [f"--mesh-peer-urls={HOST}:{mesh[ports[0]]}"]
+        options += flags
         path = bed.tools / program / "bin" / program
         replica = bed.start(path, *options, "--worker-urls", *urls, HF_HUB_OFFLINE="1")
         replica.wait_until(partial(serves_all, port, bed.model, len(urls)))
 
 
-def start_balancer(bed: Testbed, upstreams: list[int], method: str = "") -> int:
+def start_balancer(
+    bed: Testbed, upstreams: list[int], method: str = "", port: int = 0
+) -> int:
     """Start nginx before the ports, and return its own. Without a method it does round-robin."""
-    port = next(PORTS)
+    port = port or next(PORTS)
     servers = " ".join(f"server {HOST}:{upstream};" for upstream in upstreams)
     if method:
         servers = f"{method}; {servers}"
     config = bed.scratch / f"nginx-{port}.conf"
     config.write_text(f"""
         daemon off; master_process off; user root root; pid nginx.pid;
-        events {{}}
+        events {{ worker_connections 4096; }}
         http {{
             access_log off; client_body_buffer_size 1m;
             client_body_temp_path .; proxy_temp_path .;

@@ -16,6 +16,7 @@ from mock_workloads import Text
 from tenant_meter import TENANT_SEED, TENANTS
 from timed_fleet import MODEL
 from timed_workloads import Chance, answer_text
+from tuned import TUNED
 
 CONVERSATIONS = 20  # for each turn a second
 DRAIN_SECONDS = 30  # the longest wait for the answers of chats that count
@@ -70,6 +71,7 @@ class TenantClients:
     limits_answers: bool = (
         False  # by max_tokens, for models whose random weights never stop
     )
+    router: str = "kvca"
     stopped: Event = field(default_factory=Event)
     calls: list[Call] = field(default_factory=list)
     threads: list[Thread] = field(default_factory=list)
@@ -167,6 +169,8 @@ class TenantClients:
         call = Call(tokens, streamed, tenant)
         self.calls.append(call)
         headers = {"Authorization": f"Bearer {key_of(tenant)}"}
+        if tuned := TUNED.get(self.router):
+            headers |= tuned.chat_headers if tenant == "chat" else tuned.batch_headers
         try:
             call.post(
                 random.choice(self.ports), *self.write_request(call, texts), headers

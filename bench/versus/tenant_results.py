@@ -24,7 +24,7 @@ class Setup:
     chunks: bool
     nodes: int
     seed: int
-    router: str = "kvca"  # any other has its defaults, and knows no tenants
+    router: str = "kvca"  # only KVCA gets a keys file and max_active
     streamed: bool = True  # the batches; chats always are
     goal_ms: int = GENEROUS_GOAL_MS  # the chats' time_per_token; 0 for KVCA's default
 

@@ -1,9 +1,11 @@
-"""Clients of the timed engines, which tell a router neither their sessions nor their answers' lengths."""
+"""Clients of the timed engines, which never tell their answers' lengths, and name sessions only to routers that are set up for it."""
 
-import json
+import zlib
 from dataclasses import dataclass
 
 from mock_clients import Clients
+from tuned import TUNED, program_context
+from workloads import KVCA_NAMED
 
 TOOL = {"name": "shell", "parameters": {"type": "object", "properties": {}}}
 # vLLM would need a parser for calls, and the engines make none.
@@ -20,9 +22,18 @@ class TimedClients(Clients):
     tools: bool  # the requests offer one
 
     def headers(self, session: int, last: bool) -> dict[str, str]:
-        return {}
+        tuned = TUNED.get(self.router)
+        named = tuned.names_sessions if tuned else self.router == KVCA_NAMED
+        return {"X-Session-Id": self.session_name(session)} if named else {}
 
-    def length_members(self, tokens: int) -> str:
-        """Return the seed, which timed_executor.py takes for the length."""
+    def session_name(self, session: int) -> str:
+        """Return a name that differs by the workload's seed, so that a hash has other luck with each."""
+        first_prompt = "".join(self.scripts[session].prompts[0])
+        return f"session-{session}-{zlib.crc32(first_prompt.encode()):08x}"
+
+    def members(self, session: int, last: bool, tokens: int) -> dict[str, object]:
+        """timed_executor.py takes the seed for the length."""
         members = {"seed": tokens, **(TOOL_MEMBERS if self.tools else {})}
-        return json.dumps(members)[1:-1]
+        if self.router in TUNED and TUNED[self.router].describes_turns:
+            members |= program_context(self.session_name(session), last)
+        return members

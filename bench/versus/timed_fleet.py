@@ -14,6 +14,7 @@ from processes import HOST, PORTS, Process, Testbed, fetch
 from routers import start_kvca, start_rival
 from timed_clients import TOOL_MEMBERS
 from timed_workloads import CACHE_TOKENS, ENGINES, KV_EVENTS
+from tuned import TUNED
 
 HERE = Path(__file__).resolve().parent
 MODEL = "timed"
@@ -88,9 +89,12 @@ class TimedFleet:
             self.launcher.wait_until(engine.empty_cache)
 
     def start_router(self, bed: Testbed, name: str, ports: list[int]) -> int | None:
-        """Start a replica of a router with its defaults on each port. Return an admin port if it is KVCA."""
+        """Start a replica of a router on each port. Return an admin port if it is KVCA."""
         engines = [engine.port for engine in self.engines]
         urls = [f"http://{HOST}:{engine}" for engine in engines]
+        if name in TUNED:
+            TUNED[name].start(bed, engines, ports)
+            return None
         if name in PROFILES:
             for port in ports:
                 start_llm_d(bed, name, engines, CACHE_TOKENS, port)

@@ -170,6 +170,13 @@ TIMED_WORKLOADS = {
         tools=True,
         true_findings=("thrashing",),
     ),
+    "too-many-agents-replicas": TimedWorkload(
+        partial(agents, count=72, turns=4),
+        routers=(SESSION_WAIT,),
+        tools=True,
+        true_findings=("thrashing",),
+        replicas=3,
+    ),
     "documents": TimedWorkload(documents),
     "rollouts": TimedWorkload(rollouts),
 }

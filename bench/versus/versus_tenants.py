@@ -31,11 +31,13 @@ from tenant_clients import BATCHES, Chats, TenantClients, key_of
 from tenant_meter import METER_FLAG, Use, read_meters
 from tenant_results import WEIGHTS, Setup, TenantResults
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
+from tuned import TUNED
 from workloads import LEAST_REQUEST
 
 ENGINES = 2
 # A run's start does not count, nor do the chats that begin in its tail.
 WARM_SECONDS, MEASURED_SECONDS, TAIL_SECONDS = 20, 80, 10
+FILL_SECONDS = 50  # the longer start of reasoning, whose answers fill the memory slowly
 TRAFFIC = ["long", "short", "prefixes", *WEIGHTS]
 # --max-active, and whether the engines compute prompts in chunks of 512 tokens.
 SETTINGS = {
@@ -78,11 +80,18 @@ def queue_flags(engines: list[int], max_active: str) -> list[str]:
     return [*backends, f"--max-active={max_active}", "--queue-wait=10m"]
 
 
+def start_engines(bed: Testbed, chunks: bool, *flags: str) -> TimedFleet:
+    """Start engines that meter their tenants. Raise RuntimeError if one fails."""
+    if chunks:
+        flags += ("--long-prefill-token-threshold=512",)
+    return start_timed_fleet(bed, count=ENGINES, flags=[METER_FLAG, *flags])
+
+
 def start_gateway(
     bed: Testbed, fleet: TimedFleet, setup: Setup, ports: list[int]
 ) -> int | None:
-    """Start the nodes, and return the admin port of one. Return None for one of OTHER_ROUTERS."""
-    if setup.router in OTHER_ROUTERS:
+    """Start the nodes, and return the admin port of one. Return None for another router."""
+    if setup.router in (*OTHER_ROUTERS, *TUNED):
         fleet.start_router(bed, setup.router, ports)
         return None
     flags = queue_flags([engine.port for engine in fleet.engines], setup.max_active)
@@ -139,7 +148,11 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
     fleet.empty_caches()
     ports = [next(PORTS) for _ in range(setup.nodes)]
     clients = TenantClients(
-        ports, read_vocabulary(engines.tools / "vllm/model"), setup.seed, setup.streamed
+        ports,
+        read_vocabulary(engines.tools / "vllm/model"),
+        setup.seed,
+        setup.streamed,
+        router=setup.router,
     )
     with (
         testbed(engines.tools, engines.kvca, MODEL) as bed,
@@ -150,7 +163,7 @@ def measure(engines: Testbed, fleet: TimedFleet, setup: Setup) -> dict[str, Any]
         time.sleep(SETTLE_SECONDS)
         for tenant in tenants_of(setup):
             clients.start(tenant, BATCHES.get(tenant) or Chats())
-        time.sleep(WARM_SECONDS)
+        time.sleep(FILL_SECONDS if setup.traffic == "reasoning" else WARM_SECONDS)
         begin = time.monotonic()
         end = begin + MEASURED_SECONDS
         held = pool.submit(watch_shares, admin, end)
@@ -215,11 +228,8 @@ def main() -> int:
     begin_runs(args)
     setups = list(list_setups(args))
     for chunks in sorted({setup.chunks for setup in setups}):
-        flags = [METER_FLAG]
-        if chunks:
-            flags.append("--long-prefill-token-threshold=512")
         with testbed(args.tools, args.kvca) as bed:
-            fleet = start_timed_fleet(bed, count=ENGINES, flags=flags)
+            fleet = start_engines(bed, chunks)
             for setup in (s for s in setups if s.chunks == chunks):
                 run = {"setup": asdict(setup)}
                 append_run(args, run | measure(bed, fleet, setup))

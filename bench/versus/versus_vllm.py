@@ -87,7 +87,7 @@ def measure(
         ports = [next(PORTS) for _ in range(workload.replicas)]
         admin = fleet.start_router(bed, router, ports)
         recorder = None
-        if admin and router == "kvca" and workload.replicas == 1:
+        if args.recordings and admin and router == "kvca" and workload.replicas == 1:
             path = recording_path(args.recordings, name, seed)
             recorder = start_recorder(bed, admin, path)
         time.sleep(SETTLE_SECONDS)

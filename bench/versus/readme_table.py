@@ -1,0 +1,210 @@
+"""The rows of README's table, the routers that compete for each cell, and the report of their runs."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
+from timed_results import MOST_ENGINE_LAG_MS
+from timed_workloads import SMG_MESH
+from tuned import TUNED
+from workloads import KVCA_AGENTS, KVCA_AUTO, KVCA_NAMED
+
+COLUMNS = ("kvca", "nginx", "smg", "vllm-router", "llm-d")
+TIE = 1.05  # means within this factor of each other count as equal
+TUNING = {name: router.tuning for name, router in TUNED.items()} | {
+    "kvca": "nothing",
+    KVCA_NAMED: "nothing",
+    KVCA_AGENTS: "`--max-active auto --queue-wait 10m --session-wait 4m`, without session names",
+    KVCA_AUTO: "`--max-active auto --queue-wait 10m`, and a keys file with two priorities",
+    "smg": "nothing",
+    SMG_MESH: "its mesh",
+    "vllm-router": "nothing",
+    "llm-d-affinity": 'the guide "optimized baseline", told the cache size',
+}
+NOT_RUN = "llm-d 1.0.0 reads priorities only from Kubernetes, so it is not run beside batches."
+# The table of all runs, by their fields.
+DETAILS = {
+    "workload": "workload",
+    "chunks": "chunks",
+    "router": "router",
+    "seed": "seed",
+    "answer_seconds": "mean answer, s",
+    "p90_seconds": "p90",
+    "cached_percent": "cached, %",
+    "seconds": "all work, s",
+    "median": "chats' first token, s: median",
+    "p90": "p90",
+    "token_ms": "each further token, ms",
+    "unfinished": "unfinished chats",
+    "throughput": "batch, tokens/s",
+    "failed": "failed",
+    "busy_percent": "CPU busy, %",
+    "lag_ms": "clients' lag, ms",
+    "engine_lag_ms": "engines' lag, ms",
+}
+
+Run = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Row:
+    """One kind of traffic."""
+
+    title: str
+    workload: str  # one of TIMED_WORKLOADS, or of BATCHES
+    # Each name begins with its column. A cell shows the one with the shortest answers.
+    routers: tuple[str, ...]
+    chunks: bool = False  # vLLM computes prompts in chunks of 512 tokens
+
+
+WITHOUT_NAMES = ("nginx", SMG_MESH, "vllm-router", "llm-d-affinity")
+WITH_NAMES = ("nginx-hash", "smg-hash", "vllm-router-hash", "llm-d-sessions")
+IN_OVERLOAD = (KVCA_AGENTS, "nginx-hash", "vllm-router-programs", "llm-d-thunder")
+LONG = Row(
+    "chats beside a batch of long prompts",
+    "long",
+    (KVCA_AUTO, "nginx-priority", "smg-priority", "vllm-router-priority"),
+)
+ROWS = {
+    "unnamed": Row(
+        "agents without session names, three replicas",
+        "replicas",
+        ("kvca", *WITHOUT_NAMES),
+    ),
+    # A rival may ignore the names, if it does better so.
+    "named": Row(
+        "agents with session names, three replicas",
+        "replicas",
+        (KVCA_NAMED, *WITH_NAMES, *WITHOUT_NAMES),
+    ),
+    "overload": Row(
+        "twice the agents that the caches hold, one router",
+        "too-many-agents",
+        (*IN_OVERLOAD, "smg"),
+    ),
+    "overload-replicas": Row(
+        "twice the agents that the caches hold, three replicas",
+        "too-many-agents-replicas",
+        (*IN_OVERLOAD, "smg-hash"),
+    ),
+    "long": LONG,
+    "reasoning": replace(
+        LONG,
+        title="chats beside a batch of long answers, with unchanged settings",
+        workload="reasoning",
+    ),
+    "chunks": replace(
+        LONG, title=f"{LONG.title}, which vLLM computes in chunks", chunks=True
+    ),
+}
+
+
+def average(runs: list[Run], name: str = "answer_seconds") -> float:
+    """Return a figure's mean over the seeds."""
+    return float(mean(run[name] for run in runs))
+
+
+def span(runs: list[Run], name: str, form: str) -> str:
+    """Return a figure's range over the seeds, in a format such as .1f."""
+    values = [run[name] for run in runs]
+    low, high = format(min(values), form), format(max(values), form)
+    return low if low == high else f"{low}–{high}"
+
+
+def describe_cell(runs: list[Run]) -> str:
+    """Return a router's mean answer, with the throughput of the batch if there is one."""
+    if not runs:
+        return "not run"
+    text = span(runs, "answer_seconds", ".1f")
+    if any(run.get("unfinished") for run in runs):
+        text = f"over {text}"
+    if "throughput" in runs[0]:
+        text += f" ({span(runs, 'throughput', ',')})"
+    return text
+
+
+def verdict(ours: list[Run], rivals: list[list[Run]]) -> str:
+    """Compare KVCA with the rival that has the shortest answers. Return "" unless both have run."""
+    if not ours or not any(rivals):
+        return ""
+    best = min(filter(None, rivals), key=average)
+    ratio = average(ours) / average(best)
+    text = "loses" if ratio > TIE else "leads" if ratio < 1 / TIE else "ties"
+    if ratio <= TIE and any(run.get("unfinished") for run in ours):
+        text = "undecided"
+    if "throughput" in best[0]:
+        work = average(ours, "throughput") / max(average(best, "throughput"), 1)
+        text += f", at {work:.2f} times the batch's throughput"
+    return text
+
+
+class ReadmeResults:
+    """The latest run of each workload, router and seed in a file of JSON lines."""
+
+    def __init__(self, path: Path) -> None:
+        self.runs = {
+            (r["workload"], r["chunks"], r["router"], r["seed"]): r
+            for r in read_runs(path)
+        }
+
+    def cell(self, row: Row, column: str) -> list[Run]:
+        """Return the runs of a column's best router, or none."""
+        candidates = [
+            [
+                run
+                for key, run in self.runs.items()
+                if key[:3] == (row.workload, row.chunks, router)
+            ]
+            for router in row.routers
+            if router.startswith(column)
+        ]
+        return min(filter(None, candidates), key=average, default=[])
+
+    def table(self) -> Iterator[str]:
+        """Yield README's table, the settings of its cells, and all runs, in Markdown."""
+        rows = {
+            row.title: [self.cell(row, c) for c in COLUMNS] for row in ROWS.values()
+        }
+        rows = {title: cells for title, cells in rows.items() if any(cells)}
+        yield "`make versus-readme`: the mean seconds of a whole answer, as the range of the seeds. A batch's tokens a second are in brackets."
+        yield f'"Over" means that some chats had not ended with the run. {NOT_RUN}\n'
+        yield table_head(["traffic", *COLUMNS, "against the quickest, KVCA"])
+        for title, cells in rows.items():
+            yield table_row(
+                [title, *map(describe_cell, cells), verdict(cells[0], cells[1:])]
+            )
+        yield "\n## What had to be set\n"
+        yield table_head(["traffic", *COLUMNS])
+        for title, cells in rows.items():
+            yield table_row(
+                [title, *(TUNING[runs[0]["router"]] if runs else "" for runs in cells)]
+            )
+        yield "\n## All runs\n"
+        yield table_head([*DETAILS.values()])
+        for key in sorted(self.runs):
+            yield table_row(self.runs[key].get(name, "") for name in DETAILS)
+
+    def promises(self) -> Promises:
+        """Yield what makes the table unsound. A loss of KVCA is a result, and breaks nothing."""
+        for (workload, _, router, seed), run in self.runs.items():
+            name = f"{workload}, {router}, seed {seed}"
+            if run["failed"]:
+                yield False, f"{name}: {run['failed']} requests failed"
+            if (
+                run["lag_ms"] > MOST_LAG_MS
+                or run.get("engine_lag_ms", 0) > MOST_ENGINE_LAG_MS
+            ):
+                yield (
+                    False,
+                    f"{name}: clients or engines lacked CPU: repeat it on an idler machine",
+                )
+        for row in ROWS.values():
+            cells = filter(None, (self.cell(row, column) for column in COLUMNS))
+            if len({frozenset(run["seed"] for run in runs) for runs in cells}) > 1:
+                yield (
+                    False,
+                    f"{row.title}: the cells have different seeds: run the missing ones with --append",
+                )

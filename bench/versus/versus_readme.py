@@ -1,0 +1,103 @@
+"""Measures README's table: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
+
+`make versus-readme` runs it in a network namespace. Each run has a new router and empty caches. The
+exit code is 1 if a request failed, or if the machine was too busy for a run.
+"""
+
+import argparse
+import sys
+from dataclasses import asdict, dataclass
+from itertools import product
+
+import versus_tenants
+import versus_vllm
+from processes import Testbed, testbed
+from readme_table import COLUMNS, ROWS, ReadmeResults, Run
+from report import append_run, begin_runs, new_parser, write_report
+from tenant_clients import BATCHES
+from tenant_results import Setup
+from timed_fleet import TimedFleet, require_own_network, start_timed_fleet
+
+
+@dataclass(frozen=True)
+class Job:
+    """What one run plays."""
+
+    workload: str
+    chunks: bool
+    router: str
+    seed: int
+
+    @property
+    def engines(self) -> tuple[bool, bool]:
+        """Whether they serve a batch, and whether in chunks. Jobs that agree in both share their engines."""
+        return self.workload in BATCHES, self.chunks
+
+
+def list_jobs(args: argparse.Namespace) -> list[Job]:
+    """Return each job once. Odd seeds reverse the routers, so that a drift of the machine favours none."""
+    jobs = [
+        Job(row.workload, row.chunks, router, seed)
+        for seed, row in product(args.seeds, (ROWS[name] for name in args.rows))
+        for router in row.routers[:: -1 if seed % 2 else 1]
+        if router.startswith(tuple(args.columns))
+    ]
+    return list(dict.fromkeys(jobs))
+
+
+def measure(args: argparse.Namespace, bed: Testbed, fleet: TimedFleet, job: Job) -> Run:
+    """Return the figures of one job. Raise RuntimeError if a program fails."""
+    if job.workload not in BATCHES:
+        return asdict(
+            versus_vllm.measure(args, fleet, job.workload, job.router, job.seed)
+        )
+    setup = Setup(
+        job.workload,
+        "auto",
+        job.chunks,
+        1,
+        job.seed,
+        job.router,
+        streamed=False,
+        goal_ms=0,
+    )
+    figures = versus_tenants.measure(bed, fleet, setup)
+    figures["answer_seconds"] = figures.pop("chat_seconds")
+    return figures
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = new_parser(__doc__, "readme-table")
+    parser.set_defaults(recordings=None)
+    add = parser.add_argument
+    add("--rows", nargs="+", choices=ROWS, default=list(ROWS))
+    add("--columns", nargs="+", choices=COLUMNS, default=COLUMNS)
+    add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
+    args = parser.parse_args()
+    require_own_network(parser, "versus-readme")
+    return args
+
+
+def main() -> int:
+    """Make the runs, write the report beside their file, and return the exit code."""
+    args = parse_arguments()
+    begin_runs(args)
+    jobs = list_jobs(args)
+    for batch, chunks in dict.fromkeys(job.engines for job in jobs):
+        with testbed(args.tools, args.kvca) as bed:
+            if batch:
+                fleet = versus_tenants.start_engines(
+                    bed, chunks, "--scheduling-policy=priority"
+                )
+            else:
+                fleet = start_timed_fleet(bed)
+            for job in jobs:
+                if job.engines == (batch, chunks):
+                    append_run(args, asdict(job) | measure(args, bed, fleet, job))
+    results = ReadmeResults(args.out)
+    return write_report(args.out, results.table(), results.promises())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
