@@ -22,8 +22,9 @@ from node import Node, Process, ports
 
 PAGE = Path(__file__).parents[2] / "docs" / "changing-engines.md"
 CONVERSATIONS = 2000  # for each share
-CLIENTS = 6
+CLIENTS = 12
 TURNS = 3
+ANSWER_TOKENS = 8  # they take longer than the 5 ms in which nodes tell each other
 LOADING = 3  # seconds for which a restarted engine is away
 TRIAL = ("gpu-3", "gpu-4")
 SYSTEM = {"role": "system", "content": "You keep the register of a lighthouse. " * 30}
@@ -88,7 +89,7 @@ class Load:
         messages = [SYSTEM, {"role": "user", "content": rng.randbytes(1500).hex()}]
         for turn in range(TURNS):
             connection = connections[(seed + turn) % len(connections)]
-            body = {"model": "sim", "messages": messages, "max_tokens": 2}
+            body = {"model": "sim", "messages": messages, "max_tokens": ANSWER_TOKENS}
             connection.request("POST", "/v1/chat/completions", json.dumps(body))
             answer = connection.getresponse()
             text = answer.read()
@@ -145,7 +146,7 @@ class Fleet:
         )
 
     def start_engine(self, name: str, loading: int) -> None:
-        serve = f'sleep {loading}; exec "$0" engine -speed 50 -listen 127.0.0.1:{self.ports[name]}'
+        serve = f'sleep {loading}; exec "$0" engine -listen 127.0.0.1:{self.ports[name]}'
         self.engines[name].start(["sh", "-c", serve, self.bench])
 
     def run_script(self, name: str, *arguments: str) -> None:
@@ -203,7 +204,7 @@ def check_share(fleet: Fleet, load: Load, percent: int) -> str:
         f"in force after {took:.1f} s; {share:.1f} % of {len(seen)} conversations, {crossed} changed sides; "
         f"{kept:.3f} of follow-ups kept; {len(load.failures)} requests failed"
     )
-    want(abs(share - percent) <= 3 and kept >= 0.97, figure)
+    want(abs(share - percent) <= 3 and kept >= 0.99, figure)
     want(not crossed and not load.failures, figure, load.failures[:3])
     return figure
 
@@ -212,9 +213,11 @@ def check_script(fleet: Fleet, load: Load, name: str, *arguments: str) -> str:
     """Runs a script, during which no request may fail."""
     began = time.monotonic()
     fleet.run_script(name, *arguments)
+    ended = time.monotonic()
+    until(lambda: load.since(ended), 15, "no conversation ends", pause=0.1)
     requests = TURNS * len(load.since(began))
     figure = f"{len(load.failures)} of {requests} requests failed in {time.monotonic() - began:.0f} s"
-    want(requests and not load.failures, figure, load.failures[:3])
+    want(not load.failures, figure, load.failures[:3])
     want(fleet.is_whole(), "an engine is out of service")
     return figure
 
