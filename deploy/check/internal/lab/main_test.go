@@ -16,7 +16,7 @@ import (
 var cluster *Lab
 
 // releases are the versions that an upgrade starts from. run.sh prepares the chart and the image of each.
-var releases = []string{"0.5.0", "0.6.0"}
+var releases = []string{"0.6.0", "0.7.0"}
 
 func TestMain(m *testing.M) {
 	dir := os.Getenv("KUBE_LAB")

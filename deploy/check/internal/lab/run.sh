@@ -26,7 +26,7 @@ mkdir -p "$lab"/{images,chart-0.1.0}
 trap 'rm -rf "$lab/source"' EXIT
 git archive db6a8f5:.deploy/helm/kvca | tar -x -C "$lab/chart-0.1.0"
 # The releases of main_test.go, each with its commit.
-for release in 0.5.0=e29d50d 0.6.0=4e2830e; do
+for release in 0.6.0=4e2830e 0.7.0=c8e19d6a; do
   version=${release%=*}
   mkdir "$lab/source"
   git archive "${release#*=}" | tar -x -C "$lab/source"
