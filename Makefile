@@ -125,7 +125,8 @@ RESULTS := bench/results
 # The KV index's benchmarks are slow to set up; docs/figures.md has their commands.
 .PHONY: bench
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
-	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee $(RESULTS)/go.txt
+	bin/kvca --version > $(RESULTS)/go.txt
+	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee -a $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
 	$(GO) run ./bench/run cpu -slice 1200ms -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
@@ -235,6 +236,7 @@ SEEDS ?= 100
 
 .PHONY: admission
 admission: ## Judge --max-active auto on SEEDS=100 random fleets and workloads.
+	@echo "kvca $(VERSION)"
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 FUZZTIME ?= 60s

@@ -33,7 +33,7 @@ func TestFileHoldsWhatWasPrinted(t *testing.T) {
 	if err != nil || string(text) != screen.String() {
 		t.Errorf("file %q, screen %q, %v", text, screen.String(), err)
 	}
-	if s := screen.String(); !strings.Contains(s, "`bench cpu`") || !strings.Contains(s, "cores") || !strings.HasSuffix(s, "3 rows\n") {
+	if s := screen.String(); !strings.Contains(s, "`bench cpu` at ") || !strings.Contains(s, "cores") || !strings.HasSuffix(s, "3 rows\n") {
 		t.Errorf("report %q", s)
 	}
 }

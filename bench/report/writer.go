@@ -1,10 +1,13 @@
 package report
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"time"
 )
 
@@ -28,8 +31,26 @@ func New(screen io.Writer, dir, name, command string) (*Writer, error) {
 		}
 		w.path = filepath.Join(dir, name)
 	}
-	w.Printf("%s\n%s\n`%s`\n\n", time.Now().UTC().Format("2006-01-02 15:04 UTC"), Machine(), command)
+	w.Printf("%s\n%s\n`%s` at %s\n\n", time.Now().UTC().Format("2006-01-02 15:04 UTC"), Machine(), command, sourceCommit())
 	return w, nil
+}
+
+// gitTimeout bounds the search for the commit.
+const gitTimeout = 10 * time.Second
+
+// sourceCommit names the commit of the working directory, which is the code that a simulation measures.
+func sourceCommit() string {
+	ctx, cancel := context.WithTimeout(context.Background(), gitTimeout)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=8", "HEAD").Output()
+	if err != nil {
+		return "an unknown commit"
+	}
+	commit := strings.TrimSpace(string(out))
+	if exec.CommandContext(ctx, "git", "diff", "--quiet", "HEAD", "--", ":/*.go").Run() != nil {
+		return commit + ".dirty"
+	}
+	return commit
 }
 
 // Printf writes text to the screen and to the report.

@@ -182,6 +182,21 @@ func TestManualLinksResolve(t *testing.T) {
 	}
 }
 
+func TestManualResultsNameTheirCommits(t *testing.T) {
+	commit := regexp.MustCompile(`(?i)\b(kvca:?|at) (\S+\.)?[0-9a-f]{7,8}\b`)
+	for _, pattern := range []string{"*.txt", "*.md", "*/*.md"} {
+		files, _ := filepath.Glob(repository + "bench/results/" + pattern)
+		if len(files) == 0 {
+			t.Errorf("found no results %s", pattern)
+		}
+		for _, file := range files {
+			if filepath.Base(file) != "README.md" && !commit.MatchString(readPage(t, file)) {
+				t.Errorf("%s names no commit: measure a binary that make has built", file)
+			}
+		}
+	}
+}
+
 func TestManualNamesPathsThatExist(t *testing.T) {
 	for _, page := range manualPages(t) {
 		for _, path := range sourcePath.FindAllStringSubmatch(readPage(t, page), -1) {
