@@ -146,7 +146,9 @@ class Fleet:
         )
 
     def start_engine(self, name: str, loading: int) -> None:
-        serve = f'sleep {loading}; exec "$0" engine -listen 127.0.0.1:{self.ports[name]}'
+        serve = (
+            f'sleep {loading}; exec "$0" engine -listen 127.0.0.1:{self.ports[name]}'
+        )
         self.engines[name].start(["sh", "-c", serve, self.bench])
 
     def run_script(self, name: str, *arguments: str) -> None:
