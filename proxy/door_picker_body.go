@@ -79,6 +79,7 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 		t.Feedback.NoteOutput(o)
 		t.ReleaseRequest()
 	}
+	t.Feedback.NoteChunk(&a.Scanner)
 	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
 		err = d.passPiece(a.Take())
 		t.Judge()

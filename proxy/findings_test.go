@@ -329,3 +329,33 @@ func TestEachBackendHasItsOwnFigures(t *testing.T) {
 		}
 	}, roundRobin)
 }
+
+func TestStreamsThatCrawlAreFoundBeforeAnyHasEnded(t *testing.T) {
+	inDiagnosedFleet(t, "one engine", func(d *diagnosed) {
+		var step atomic.Int64
+		step.Store(int64(25 * time.Millisecond))
+		d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{}, func(next http.Handler) http.HandlerFunc {
+			return func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path != chatPath {
+					next.ServeHTTP(w, r)
+					return
+				}
+				w.Header().Set("Content-Type", "text/event-stream")
+				for d.ctx.Err() == nil {
+					io.WriteString(w, `data: {"choices":[{"index":0,"delta":{"content":" something"}}]}`+"\n\n")
+					w.(http.Flusher).Flush()
+					time.Sleep(time.Duration(step.Load()))
+				}
+			}
+		})
+		d.clients.Go(func() {
+			d.request(http.MethodPost, "http://gateway"+chatPath, `{"model":"m","stream":true,"messages":[{"role":"user","content":"hi"}]}`)
+		})
+		d.wantNone(6 * time.Second)
+		if ms := *d.status().Usage.Total.TimePerToken; ms < 24 || ms > 26 {
+			d.Errorf("a token takes %v ms, want 25", ms)
+		}
+		step.Store(int64(400 * time.Millisecond))
+		d.wantOnly(finding.SlowTokens, "m", "against 25 ms")
+	})
+}

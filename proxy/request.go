@@ -142,7 +142,7 @@ func (r *request) admit() (*intake.Reply, error) {
 	if err := r.past.Recall(&r.call); err != nil {
 		return nil, err
 	}
-	r.call.Accept()
+	r.call.Accept(booking.DefaultClass)
 	return nil, nil
 }
 

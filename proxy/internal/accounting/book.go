@@ -3,6 +3,11 @@
 //
 // A [Book] has the totals since the node's start, for Prometheus, and the last minute, for status.
 //
+// # Time per token
+//
+// A stream that crawls may take minutes to end, so streams count while they run. For each chunk the request only stores
+// its number of events, without a lock or a clock. The book collects those numbers when it is read, and when the stream ends.
+//
 // # Bounds
 //
 // Names come from the keys file and from the engines, never from a client. Still, 5,000 tenants with ten models each
@@ -42,6 +47,8 @@ type Request struct {
 	*observe.Record
 	// Computes says that it asked for work.
 	Computes bool
+	// IsFlex says that it asked to give way to all others.
+	IsFlex bool
 }
 
 // Book counts the requests of one node. It is safe for concurrent use.
@@ -61,6 +68,7 @@ type Book struct {
 type account struct {
 	Counts
 	used time.Time
+	pace pace
 }
 
 // NewBook returns a Book that has counted nothing.
@@ -78,12 +86,7 @@ func (b *Book) Count(r Request) {
 	counts, ended := r.counts(), r.Began.Add(r.Duration)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	pair := Pair{cmp.Or(r.Tenant, NoTenant), r.Model}
-	if len(b.charged) >= MaxTenants {
-		if _, known := b.charged[pair.Tenant]; !known {
-			pair.Tenant = Others
-		}
-	}
+	pair := b.boundTenant(Pair{cmp.Or(r.Tenant, NoTenant), r.Model})
 	b.charged[pair.Tenant] += r.Tokens()
 	a := b.accountOf(pair)
 	a.add(&counts)
@@ -92,6 +95,19 @@ func (b *Book) Count(r Request) {
 		b.timesOf(pair).observe(r)
 	}
 	b.minute.count(ended.Sub(b.started), pair, &counts, r)
+}
+
+// boundTenant gives the pair's tenant one of the MaxTenants places, or else replaces it by Others. b.mu is held.
+func (b *Book) boundTenant(pair Pair) Pair {
+	if _, known := b.charged[pair.Tenant]; known {
+		return pair
+	}
+	if len(b.charged) >= MaxTenants {
+		pair.Tenant = Others
+	} else {
+		b.charged[pair.Tenant] = 0
+	}
+	return pair
 }
 
 // accountOf returns the account in which a pair is counted. b.mu is held.

@@ -170,8 +170,8 @@ func TestOverviewAddsUpTheNodesLastMinute(t *testing.T) {
 			[]*Book{here, peer}[i%2].Count(answered("chat", "m", time.Duration(i+1)*20*time.Millisecond))
 		}
 		var running, waiting Entry
-		here.Open(&running, "chat", "m")
-		peer.Open(&waiting, "job", "m")
+		here.Open(&running, "chat", "m", 5)
+		peer.Open(&waiting, "job", "m", 5)
 		waiting.BeginWait()
 		time.Sleep(12 * time.Second)
 
@@ -229,7 +229,7 @@ func BenchmarkRequest(b *testing.B) {
 	var e Entry
 	b.ReportAllocs()
 	for b.Loop() {
-		book.Open(&e, "a", "m")
+		book.Open(&e, "a", "m", 5)
 		e.BeginWait()
 		e.EndWait()
 		e.Close()
@@ -240,7 +240,7 @@ func BenchmarkRequest(b *testing.B) {
 func TestEntriesMayCloseInAnyOrder(t *testing.T) {
 	b, entries := NewBook(), make([]Entry, 4)
 	for i, tenant := range []string{"a", "b", "c", "d"} {
-		b.Open(&entries[i], tenant, "m")
+		b.Open(&entries[i], tenant, "m", 5)
 	}
 	for _, i := range []int{0, 3, 3, 1} {
 		entries[i].Close()

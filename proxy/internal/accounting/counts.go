@@ -19,6 +19,10 @@ const (
 	EstimatedTokens // prompts and outputs that no engine has counted
 	CacheReports    // answers that said how much was cached
 
+	LaterTokens      // of streams, behind their first output; flex requests are left out
+	LaterTokenMicros // the time that those tokens took
+	FlexAnswered     // a part of Answered
+
 	counters
 )
 
@@ -44,6 +48,9 @@ func (c *Counts) requests() (n int64) {
 
 func (r Request) counts() (c Counts) {
 	c[ResultOf(r.Record)] = 1
+	if r.IsFlex {
+		c[FlexAnswered] = c[Answered]
+	}
 	prompt, output := r.ReportedTokens()
 	c[PromptTokens] = max(prompt, 0)
 	c[OutputTokens] = max(output, 0)

@@ -93,6 +93,7 @@ func (b *Book) tenantRows(expected []string) map[string]tenantRow {
 func (b *Book) countsCollector(expected Expected) prometheus.Collector {
 	type row = keyed[Pair, Counts]
 	read := func() []row {
+		b.countStreams()
 		rows := copyValues(b, b.accounts, func(a *account) Counts { return a.Counts })
 		addZeros(rows, expected.Pairs(MaxPairs), MaxPairs)
 		return sortedRows(rows, comparePairs)
@@ -113,6 +114,9 @@ func (b *Book) countsCollector(expected Expected) prometheus.Collector {
 	tokens("kvca_tenant_output_tokens_total", "Generated tokens, as engines reported them.", OutputTokens)
 	tokens("kvca_tenant_estimated_tokens_total",
 		"Estimated prompt and output tokens that no engine has counted, as of answers that were cut off.", EstimatedTokens)
+	tokens("kvca_tenant_later_tokens_total", "Tokens of streams after their first output, counted while they run. Flex requests are left out.", LaterTokens)
+	table.Counter("kvca_tenant_later_token_seconds_total", "Time that those tokens took; divide by kvca_tenant_later_tokens_total for the time per token.",
+		func(r row) float64 { return float64(r.value[LaterTokenMicros]) / 1e6 })
 	return table
 }
 

@@ -109,17 +109,23 @@ type minute struct {
 	number [sliceCount]int64
 }
 
-// count counts a request.
-func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
+// sliceAt returns the slice in which something that happens at that time is counted.
+func (m *minute) sliceAt(at time.Duration) period {
 	number := int64(max(at, 0) / sliceLength)
 	i := number % sliceCount
 	if m.number[i] < number || m.slices[i].Tenants == nil {
 		m.number[i] = number
 		m.slices[i] = newPeriod()
 	}
-	m.slices[i].Unanswered.add(r.outcome())
+	return m.slices[i]
+}
+
+// count counts a request.
+func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
+	slice := m.sliceAt(at)
+	slice.Unanswered.add(r.outcome())
 	firstToken := r.firstToken()
-	for _, t := range m.slices[i].of(pair) {
+	for _, t := range slice.of(pair) {
 		t.Counts.add(counts)
 		if firstToken > 0 {
 			t.addFirstTokens(binOf(firstToken), 1)
@@ -129,6 +135,7 @@ func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
 
 // lastMinute returns this node's last minute, with the requests in flight. It holds the lock for one slice at a time.
 func (b *Book) lastMinute() period {
+	b.countStreams()
 	sum, oldest := newPeriod(), int64(time.Since(b.started)/sliceLength)-sliceCount+1
 	for i := range sliceCount {
 		b.mu.Lock()

@@ -53,6 +53,8 @@ type Row struct {
 	// The times to the first token are those of streams, within 6 %, and nil without any.
 	FirstTokenP50 *float64 `json:"first_token_p50_ms"`
 	FirstTokenP90 *float64 `json:"first_token_p90_ms"`
+	// TimePerToken is the mean of streams, running ones included and flex ones left out. It is nil without any.
+	TimePerToken *float64 `json:"tpot_ms"`
 
 	// Running requests are at an engine, and Waiting ones in the gateway.
 	Running     int64   `json:"running"`
@@ -60,6 +62,31 @@ type Row struct {
 	LongestWait float64 `json:"longest_wait_s"`
 	// Share is its part of all running requests. It is nil while none runs.
 	Share *float64 `json:"share"`
+	// Flex has those of the requests that have asked to give way. It is zero unless some of them wait.
+	Flex Flex `json:"flex,omitzero"`
+
+	// Status sets the rest, for tenants.
+
+	// RoomShare is its part of what all tenants hold of its models' engines, and DueShare the part that the settings give it.
+	// Both are from 0 to 1, and nil without a queue or while it has no request.
+	RoomShare *float64 `json:"room_share,omitempty"`
+	DueShare  *float64 `json:"due_share,omitempty"`
+	// BehindHigherPriority says that it waits, and that a tenant of a higher priority with a model in common is active.
+	BehindHigherPriority bool `json:"behind_higher_priority,omitempty"`
+}
+
+// Flex counts the flex requests of a Row.
+type Flex struct {
+	Answered int64 `json:"answered"`
+	Running  int64 `json:"running"`
+	Waiting  int64 `json:"waiting"`
+	// OthersLongestWait is the longest wait of the row's other requests, in seconds.
+	OthersLongestWait float64 `json:"others_longest_wait_s"`
+}
+
+// MakesProgress reports whether any of its requests runs, or has been answered.
+func (r *Row) MakesProgress() bool {
+	return r.Running > 0 || r.Requests > r.Failed+r.Refused+r.Invalid+r.Abandoned
 }
 
 // Tokens is the sum of prompts and answers, estimates included.
@@ -114,6 +141,9 @@ func (t tallies) isValid() bool {
 	isCount := func(n int64) bool { return n >= 0 && n <= maxCount }
 	for _, one := range t {
 		if one == nil || !isCount(one.InFlight) || !isCount(one.Waiting) || one.Waiting > one.InFlight {
+			return false
+		}
+		if !isCount(one.FlexRunning) || !isCount(one.FlexWaiting) || one.FlexWaiting > one.Waiting {
 			return false
 		}
 		for _, n := range one.Counts {
@@ -176,6 +206,12 @@ func (t *tally) row(name string, total *tally) Row {
 		PromptTokens: c[PromptTokens], CachedTokens: c[CachedTokens], OutputTokens: c[OutputTokens], EstimatedTokens: c[EstimatedTokens],
 		FirstTokenP50: t.firstTokenMS(.5), FirstTokenP90: t.firstTokenMS(.9),
 		Running: t.InFlight - t.Waiting, Waiting: t.Waiting, LongestWait: t.LongestWait.Round(shortestWait).Seconds(),
+	}
+	if c[LaterTokens] > 0 {
+		r.TimePerToken = new(float64(c[LaterTokenMicros]/c[LaterTokens]) / 1000)
+	}
+	if t.FlexWaiting > 0 {
+		r.Flex = Flex{Answered: c[FlexAnswered], Running: t.FlexRunning, Waiting: t.FlexWaiting, OthersLongestWait: t.nonFlexWait().Round(shortestWait).Seconds()}
 	}
 	if c[CacheReports] > 0 && c[PromptTokens] > 0 {
 		r.CachedShare = new(float64(c[CachedTokens]) / float64(c[PromptTokens]))

@@ -63,6 +63,9 @@ func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
 // StreamedText returns how many bytes of text a stream's events have had so far, over all its choices.
 func (w *Scanner) StreamedText() int64 { return w.output.textBytes }
 
+// TextEvents returns how many of a stream's events have had text so far, over all its choices.
+func (w *Scanner) TextEvents() int64 { return w.output.events }
+
 func divideUp(a, b int64) int64 { return (a + b - 1) / b }
 
 // LacksText reports whether an answer that has ended has no generated text, as far as that can be told. An

@@ -8,6 +8,7 @@ import (
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/finding"
+	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/collect"
 )
@@ -34,6 +35,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, RefusedFiles: notes.RefusedFiles, Differences: notes.Differences,
+		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
 	for i := range backends {

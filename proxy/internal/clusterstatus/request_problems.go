@@ -27,22 +27,49 @@ func requestProblems(s *Status) []Problem {
 	return slices.Concat(p.list, engineWaits(s.Backends), queue.list)
 }
 
-// addGatewayWaits names the tenants that wait long, or the models where clients have no tenant.
+// addGatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
+// priorities is meant to wait, so it gets only a note while it makes progress.
 func (p *problems) addGatewayWaits(usage *accounting.Overview) {
-	if usage.Total.LongestWait < longWait.Seconds() {
-		return
-	}
 	rows := usage.Tenants
 	if !usage.HasTenants() {
 		rows = usage.Models
 	}
-	var names []string
+	var unwanted, intended longWaits
 	for _, row := range rows {
-		if row.LongestWait >= longWait.Seconds() {
-			names = append(names, row.Name)
+		switch flex := row.Flex; {
+		case row.BehindHigherPriority && row.MakesProgress():
+			intended.add(row.Name, row.Waiting, row.LongestWait)
+		case flex.Running+flex.Answered == 0:
+			unwanted.add(row.Name, row.Waiting, row.LongestWait)
+		case flex.OthersLongestWait >= longWait.Seconds():
+			unwanted.add(row.Name, row.Waiting-flex.Waiting, flex.OthersLongestWait)
+		default:
+			intended.add(row.Name+" (flex)", flex.Waiting, row.LongestWait)
 		}
 	}
-	p.add(Warning, "%s waiting, for up to %.0f s: %s", plural(usage.Total.Waiting, "request"), usage.Total.LongestWait, someNames(names))
+	unwanted.report(p, Warning, "waiting")
+	intended.report(p, Note, "waiting behind higher priorities")
+}
+
+// longWaits sums up the rows whose oldest request has waited for longWait.
+type longWaits struct {
+	names          []string
+	requests       int64
+	longestSeconds float64
+}
+
+func (w *longWaits) add(name string, requests int64, longestSeconds float64) {
+	if longestSeconds >= longWait.Seconds() {
+		w.names = append(w.names, name)
+		w.requests += requests
+		w.longestSeconds = max(w.longestSeconds, longestSeconds)
+	}
+}
+
+func (w *longWaits) report(to *problems, level, how string) {
+	if len(w.names) > 0 {
+		to.add(level, "%s %s, for up to %.0f s: %s", plural(w.requests, "request"), how, w.longestSeconds, someNames(w.names))
+	}
 }
 
 // engineWaits names the engines in whose own queues requests wait long, as they do without --max-active.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/group"
 	"kvca/proxy/internal/turn"
@@ -16,10 +17,11 @@ import (
 
 // Sources are the parts of a node that status reads, with the settings that are in force at one moment.
 type Sources struct {
-	Pool   *backend.Pool
-	Router *router.Router
-	Turns  *turn.Service
-	Stats  *backendstats.Tracker
+	Pool     *backend.Pool
+	Router   *router.Router
+	Turns    *turn.Service
+	Stats    *backendstats.Tracker
+	Accounts *accounting.Book
 	// Queue and Roster may be nil.
 	Queue  *tenant.Queue
 	Roster *tenant.Roster
@@ -29,6 +31,8 @@ type Sources struct {
 	Shares      group.Shares
 	// DefaultClass is the class of clients without a tenant.
 	DefaultClass int
+	// Allows reports whether a tenant may use a model, under any of its names.
+	Allows func(t *tenant.Tenant, model string) bool
 	// OverloadAdvice says what to do about a model whose prompts are computed again and again, or returns "".
 	OverloadAdvice func(model string, holdingPays bool) string
 }
@@ -53,6 +57,10 @@ func (s *Sources) Complete(status *Status, f *Fleet) {
 	status.PrefixChanges = f.Notes.PrefixChanges
 	status.Groups = s.Groups(minute)
 	status.Queue = s.QueueStatus()
+	if status.Usage != nil {
+		s.markLowerPriorities(status.Usage)
+		setShares(status.Usage.Tenants, status.Queue.Shares)
+	}
 	status.Sessions = s.Sessions()
 	status.BlockMap = describeBlockMap(f.Map)
 	status.setCluster(&f.Cluster, f.Ledger)

@@ -32,7 +32,7 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	public := new(r.Record) // a copy, since observers may keep it
 	s.env.Metrics.CountRequest(public)
 	s.env.Metrics.CountUsage(public)
-	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != router.WorkNone})
+	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != router.WorkNone, IsFlex: r.IsFlex})
 	s.countForBackend(r)
 	s.env.Turns.Ended(public, r.NamedTimeout)
 	if span != nil {

@@ -9,6 +9,14 @@ import (
 	"kvca/state/cbr"
 )
 
+// NoteChunk counts a stream's progress for its tenant's time per token. An event stands for one token until RecordUsage has the
+// engine's count.
+func (f *Reporter) NoteChunk(a *answer.Scanner) {
+	if f.Prompt.Request.Work != router.WorkNone {
+		f.Call.Account.NoteTokens(a.TextEvents(), f.Prompt.Parsed.Choices)
+	}
+}
+
 // RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
 func (f *Reporter) RecordUsage(a *answer.Scanner) {
 	r := &f.Call.Record
@@ -28,6 +36,9 @@ func (f *Reporter) RecordUsage(a *answer.Scanner) {
 	r.PromptTokens, r.CachedTokens = u.Prompt, u.Cached
 	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
 		f.recordChoices(apart)
+	}
+	if a.TextEvents() > 1 && !r.OutputEstimated {
+		f.Call.Account.NoteTokens(r.OutputTokens, f.Prompt.Parsed.Choices)
 	}
 	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
 		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)

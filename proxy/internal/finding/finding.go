@@ -23,6 +23,8 @@ const (
 	PrefixCachingOff  = "prefix_caching_off"
 	CacheSaltIgnored  = "cache_salt_ignored"
 	SlowEngine        = "slow_engine"
+	SlowTokens        = "slow_tokens"
+	TokenGoalMissed   = "time_per_token_missed"
 	ChangingPrompt    = "changing_prompt"
 	Thrashing         = "thrashing"
 	UnfairQueue       = "unfair_queue"
@@ -51,6 +53,7 @@ func Kinds() []string {
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
+		TokenGoalMissed, SlowTokens,
 	}
 }
 
@@ -79,6 +82,9 @@ type Fleet struct {
 	Overloads []Overload
 	// UnfairQueues are the backends in which requests wait, out of the reach of their tenants' classes and weights.
 	UnfairQueues []string
+	// Paces are the tenants' times per token. IsAuto says that --max-active is auto.
+	Paces  []Pace
+	IsAuto bool
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []Change
 	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
@@ -123,10 +129,12 @@ func Diagnose(f *Fleet) []Finding {
 	off := cachingOff(f.Backends)
 	balancing := balancers(f.Backends)
 	missing := slices.Concat(off, balancing)
+	slow := slowEngines(f.Backends)
 	return mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
-		thrashing(f, missing), unfairQueues(f), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
+		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
+		missedTokenGoals(f), slowTokens(f, slow),
 	))
 }
 

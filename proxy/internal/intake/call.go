@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/waitlist"
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/setup"
@@ -128,11 +129,18 @@ func (call *Call) ReadFilteredBody() error {
 }
 
 // Accept ends the checks of a request that is to be routed: its header becomes the one for backends, and the request counts as
-// open for its tenant and the record's model.
-func (call *Call) Accept() {
+// open for its tenant and the record's model. defaultClass is that of a client without a tenant.
+func (call *Call) Accept(defaultClass int) {
 	call.Caller.PrepareHeader(&call.Client)
 	call.Env.Pool.MarkPassed(call.Client.Request.Header)
-	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model)
+	call.Record.IsFlex = call.Caller.IsFlex
+	class := defaultClass
+	if call.Caller.IsFlex {
+		class = waitlist.FlexClass
+	} else if t := call.Caller.Tenant; t != nil {
+		class = t.Class
+	}
+	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
 }
 
 // AcquireSocketSlot counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,

@@ -29,6 +29,8 @@ type Record struct {
 	WritingSince trial.LoadReading
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool
+	// IsFlex is as in Caller, for a request that was accepted.
+	IsFlex bool
 }
 
 // usedTokens is the usage for the tenant's limits. Where an engine does not say what was cached, the router's match stands in.

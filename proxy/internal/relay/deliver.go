@@ -86,6 +86,7 @@ func (c *Responder) copyBody(t *Try) error {
 // sendChunk sends what was read last. What stands before an error event or an abort does not wait for the judgement.
 func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	a := t.Outcome.Answer
+	t.Feedback.NoteChunk(&a.Scanner)
 	err := c.sendPiece(a, out)
 	if err != nil || !a.Suspended() {
 		return err

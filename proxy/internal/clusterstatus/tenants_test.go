@@ -1,0 +1,68 @@
+package clusterstatus
+
+import (
+	"testing"
+	"time"
+
+	"kvca/proxy/internal/accounting"
+	"kvca/proxy/tenant"
+)
+
+func rankedTenants() *Sources {
+	return &Sources{Allows: (*tenant.Tenant).Allows, Roster: tenant.NewRoster([]*tenant.Tenant{
+		{Name: "elsewhere", Class: 0, Models: []string{"other"}},
+		{Name: "chat", Class: 1, TimePerToken: time.Second},
+		{Name: "agents", Class: 5},
+		{Name: "batch", Class: 9},
+	})}
+}
+
+func TestWaitIsOnlyANoteBehindHigherPrioritiesAndWithProgress(t *testing.T) {
+	type row = accounting.Row
+	const note, warning = "Note: 52 requests waiting behind higher priorities, for up to 130 s: ", "Warning: 52 requests waiting, for up to 130 s: "
+	for name, c := range map[string]struct {
+		waiter       row
+		beside, want string
+	}{
+		"a batch that runs":    {row{Name: "batch", Running: 1}, "chat", note + "batch"},
+		"a batch with answers": {row{Name: "batch", Requests: 1}, "chat", note + "batch"},
+		"a batch that starves": {row{Name: "batch", Requests: 2, Refused: 2}, "chat", warning + "batch"},
+		"no model in common":   {row{Name: "batch", Running: 1}, "elsewhere", warning + "batch"},
+		"the highest in use":   {row{Name: "agents", Running: 1}, "batch", warning + "agents"},
+		"flex that runs":       {row{Name: "chat", Flex: accounting.Flex{Waiting: 52, Running: 1}}, "batch", note + "chat (flex)"},
+		"flex that starves":    {row{Name: "chat", Running: 9, Flex: accounting.Flex{Waiting: 52}}, "batch", warning + "chat"},
+		"chats beside flex": {
+			row{Name: "chat", Flex: accounting.Flex{Waiting: 50, Answered: 1, OthersLongestWait: 12}}, "batch", "Warning: 2 requests waiting, for up to 12 s: chat",
+		},
+	} {
+		s := calmStatus()
+		s.Usage.Tenants = []row{c.waiter, {Name: c.beside, Requests: 5}}
+		waitFor(130)(s)
+		rankedTenants().markLowerPriorities(s.Usage)
+		if got := Summarize(s).Problems; len(got) != 1 || got[0].String() != c.want {
+			t.Errorf("%s: got %v, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestPacesHaveGoalsAndOnlyTheLowestPriorityIsABatch(t *testing.T) {
+	for _, name := range []string{"chat", "agents", "batch", accounting.NoTenant} {
+		p := rankedTenants().paces([]accounting.Pace{{Pair: accounting.Pair{Tenant: name, Model: "m"}}})[0]
+		if p.IsBatch != (name == "batch") || (p.Goal == time.Second) != (name == "chat") {
+			t.Errorf("got %+v", p)
+		}
+	}
+}
+
+func TestSharesArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
+	rows := []accounting.Row{{Name: "a"}, {Name: "idle"}}
+	setShares(rows, &[]SlotShare{
+		{Model: "m", Slots: 30000, Tenant: "a", Held: 3000, Due: 15000},
+		{Model: "m", Slots: 30000, Tenant: "b", Held: 1000, Due: 15000},
+		{Model: "other", Slots: 10000, Tenant: "a", Reserved: 1000},
+		{Model: "other", Slots: 10000, Tenant: "c", Held: 9000, Due: 9000},
+	})
+	if *rows[0].RoomShare != .75 || *rows[0].DueShare != .5 || rows[1].DueShare != nil {
+		t.Errorf("a has %v and is due %v, and an idle tenant is due %v", *rows[0].RoomShare, *rows[0].DueShare, rows[1].DueShare)
+	}
+}

@@ -1,0 +1,122 @@
+package finding
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kvca/proxy/internal/accounting"
+)
+
+const (
+	// A pace is judged from so many tokens on, which have taken so long together. One short pause does not make a finding then.
+	minPaceTokens = 100
+	minPaceTime   = 30 * time.Second
+	// goalMargin is the factor by which a goal must be exceeded. Admission aims at the goal itself.
+	goalMargin = 1.25
+	// Tokens crawl from crawlFactor times their usual time on, which is twice what admission allows, unless people still read
+	// more slowly than that.
+	crawlFactor = 4
+	readingPace = 100 * time.Millisecond
+	// crawlBesideBatch is the bound for a tenant that has never been seen without lower priorities.
+	crawlBesideBatch = 200 * time.Millisecond
+)
+
+// Pace is a tenant's time per token on one model, with its settings.
+type Pace struct {
+	accounting.Pace
+	// Goal is its time_per_token, 0 for none.
+	Goal time.Duration
+	// IsBatch says that it has the lowest of several priorities that may use the model.
+	IsBatch bool
+}
+
+func (p *Pace) missesGoal() bool {
+	return p.Goal > 0 && float64(p.TimePerToken) > goalMargin*float64(p.Goal)
+}
+
+func (p *Pace) crawls() bool {
+	switch {
+	case p.Goal > 0, p.IsBatch:
+		return false
+	case p.Usual == 0:
+		return p.BesideLower && p.TimePerToken >= crawlBesideBatch
+	}
+	return p.TimePerToken >= max(crawlFactor*p.Usual, readingPace)
+}
+
+// missedTokenGoals finds the tenants whose tokens take longer than their time_per_token.
+func missedTokenGoals(f *Fleet) []Finding {
+	return paceFindings(f.Paces, TokenGoalMissed, (*Pace).missesGoal, func(p *Pace) (against, advice string) {
+		against = ", against a time_per_token of " + readableDuration(p.Goal)
+		switch {
+		case p.Usual > p.Goal:
+			return against, fmt.Sprintf("Raise time_per_token, or use more or faster engines: in their quickest minute a token took %s.", readableDuration(p.Usual))
+		case p.BesideLower && !f.IsAuto:
+			return against, "Set --max-active auto: without it, time_per_token holds no lower priority back."
+		}
+		return against, "Add engines, or raise time_per_token."
+	})
+}
+
+// slowTokens finds the tenants without a goal whose tokens crawl. It leaves out a model for which another finding has the cause.
+func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
+	explained := make(map[string]bool)
+	for _, o := range f.Overloads {
+		explained[o.Model] = true
+	}
+	for _, b := range f.Backends {
+		if slices.ContainsFunc(slowEngines, func(slow Finding) bool { return slow.Backend == b.ID }) {
+			for _, model := range b.Models {
+				explained[model] = true
+			}
+		}
+	}
+	crawls := func(p *Pace) bool { return p.crawls() && !explained[p.Model] }
+	return paceFindings(f.Paces, SlowTokens, crawls, func(p *Pace) (against, advice string) {
+		if p.Usual > 0 {
+			against = ", against " + readableDuration(p.Usual) + " at best"
+		}
+		switch {
+		case !p.BesideLower:
+			return against, "Add engines. If a batch runs on them, give it a lower priority under --max-active auto."
+		case !f.IsAuto:
+			return against, "Set --max-active auto, so that work of a lower priority is held back."
+		}
+		return against, "Give the tenant a time_per_token, start vLLM with --long-prefill-token-threshold, or add engines."
+	})
+}
+
+// paceFindings returns one finding for each model that has slow tenants. It describes the slowest, and names the others.
+func paceFindings(paces []Pace, kind string, isSlow func(*Pace) bool, describe func(*Pace) (against, advice string)) (found []Finding) {
+	slowest, tenants := make(map[string]*Pace), make(map[string][]string)
+	for i := range paces {
+		p := &paces[i]
+		if p.Tokens < minPaceTokens || time.Duration(p.Tokens)*p.TimePerToken < minPaceTime || !isSlow(p) {
+			continue
+		}
+		tenants[p.Model] = append(tenants[p.Model], p.Tenant)
+		if other := slowest[p.Model]; other == nil || p.TimePerToken > other.TimePerToken {
+			slowest[p.Model] = p
+		}
+	}
+	for _, model := range slices.Sorted(maps.Keys(slowest)) {
+		p, whose := slowest[model], model
+		if p.Tenant != accounting.NoTenant {
+			whose += " for " + p.Tenant
+		}
+		against, advice := describe(p)
+		problem := fmt.Sprintf("Streams of %s take %s for each token%s.", whose, readableDuration(p.TimePerToken), against)
+		if others := slices.DeleteFunc(tenants[model], func(name string) bool { return name == p.Tenant }); len(others) > 0 {
+			problem += fmt.Sprintf(" Those for %s are slow too.", listSome(others))
+		}
+		found = append(found, Finding{
+			Kind: kind, Model: model, Problem: problem, Advice: advice,
+			Cost: fmt.Sprintf("An answer of 300 tokens takes %s.", readableDuration(300*p.TimePerToken)),
+		})
+	}
+	return found
+}
+
+func readableDuration(d time.Duration) string { return readable(float64(d.Microseconds())) }
