@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -358,4 +359,43 @@ func TestStreamsThatCrawlAreFoundBeforeAnyHasEnded(t *testing.T) {
 		step.Store(int64(400 * time.Millisecond))
 		d.wantOnly(finding.SlowTokens, "m", "against 25 ms")
 	})
+}
+
+func TestStaleMetricsAreFoundInPlaceOfASlowEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
+	for name, says := range map[string]string{"hung": "time out or fail", "failing": "time out or fail", "frozen": "do not change"} {
+		inDiagnosedFleet(t, name, func(d *diagnosed) {
+			var isBroken atomic.Bool
+			d.addHealthy("a")
+			d.addSimulated(backend.Config{ID: "b"}, engine.ServerConfig{Speedup: 1.0 / 6}, func(next http.Handler) http.HandlerFunc {
+				var last atomic.Value
+				return func(w http.ResponseWriter, r *http.Request) {
+					switch {
+					case r.URL.Path != "/metrics":
+						next.ServeHTTP(w, r)
+						return
+					case !isBroken.Load():
+						fresh := httptest.NewRecorder()
+						next.ServeHTTP(fresh, r)
+						last.Store(fresh.Body.String())
+					case name == "hung":
+						<-r.Context().Done()
+					case name == "failing":
+						w.WriteHeader(http.StatusInternalServerError)
+					}
+					fmt.Fprint(w, last.Load())
+				}
+			})
+			d.converse(usualTalk)
+			time.Sleep(2 * time.Minute)
+			d.wantNone(time.Second) // the metrics of an idle engine stand still too
+			isBroken.Store(true)
+			d.hold(talk{sessions: 12, turns: 6, document: 4000})
+			time.Sleep(20 * time.Second)
+			d.wantOnly(finding.StaleMetrics, "b", says)
+			isBroken.Store(false)
+			time.Sleep(5 * time.Second)
+			d.wantNone(10 * time.Second)
+		}, roundRobin)
+	}
 }

@@ -53,6 +53,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { load, err = d.ParseLoads(body); return err })
 	}
 	w.planScrape(status, load)
+	w.noteFreshness(status, load, err)
 	if err == nil && status == http.StatusOK {
 		w.scrapeMisses = 0
 		return w.applyMetrics(load, activeBefore)
@@ -108,7 +109,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 func (w *watcher) planScrape(status int, load dialect.Load) {
 	busy := load.Running+load.Waiting > 0 || w.pool.slots.Active(w.facts) > 0
 	switch {
-	case noMetrics(status):
+	case noMetrics(status) && time.Since(w.scrapedAt) >= noMetricsRetry: // metrics that were just there may be back at once
 		w.scrapeEvery = noMetricsRetry
 	case busy || w.scrapeEvery == noMetricsRetry:
 		w.scrapeEvery = w.pool.config.ScrapeInterval

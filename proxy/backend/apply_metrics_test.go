@@ -155,3 +155,31 @@ func TestOversizedMetricsAreAFailure(t *testing.T) {
 		}
 	})
 }
+
+// busyWithMetrics returns an engine that has requests, and whose metrics have been read.
+func (f *fleet) busyWithMetrics() *engine {
+	f.slots.setActive("a", 4)
+	f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 4, 0, 100) })
+	time.Sleep(2 * noMetricsRetry)
+	return f.engines["a"]
+}
+
+func TestMetricsAreReadAgainSoonAfterABrief404(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		e := f.busyWithMetrics()
+		e.set(func(e *engine) { e.metrics = "" })
+		time.Sleep(6 * time.Second)
+		e.set(func(e *engine) { e.metrics = vllm(1, 4, 0, 200) })
+		time.Sleep(2 * time.Second)
+		if f.Status()[0].LoadUnknown {
+			t.Error("the load is unknown 2 s after the metrics are back")
+		}
+		e.set(func(e *engine) { e.metrics = "" })
+		time.Sleep(2 * noMetricsRetry)
+		before := e.asked("/metrics")
+		time.Sleep(2 * noMetricsRetry)
+		if asked := e.asked("/metrics") - before; asked > 3 {
+			t.Errorf("metrics that stay away were asked for %d times in two minutes", asked)
+		}
+	})
+}

@@ -56,6 +56,10 @@ type Status struct {
 	KVUsageUnknown bool `json:"kv_usage_unknown,omitempty"`
 	// LacksMetrics says that the engine answers that it has no metrics.
 	LacksMetrics bool `json:"-"`
+	// StaleMetrics is MetricsUnreadable or MetricsFrozen, and "" for metrics that are in order or switched off.
+	StaleMetrics string `json:"stale_metrics,omitempty"`
+	// HadMetricsGap says that readings have failed or stood still in the last minute, so that PeakKVUsage may be too low.
+	HadMetricsGap bool `json:"-"`
 	// RecentCounters is what the engine has counted in the last minute, for all its clients.
 	RecentCounters Counters `json:"-"`
 	// BaseModels are those of Models that are no adapters.
@@ -117,6 +121,8 @@ func (b *Backend) Status() Status {
 	s.ProcessSwitches = b.engine.processSwitches.count(time.Now())
 	s.PeakKVUsage = b.engine.kvUsage.value(time.Now())
 	s.RecentCounters = b.engine.counters.sum(time.Now())
+	s.StaleMetrics = b.engine.freshness.stale
+	s.HadMetricsGap = time.Since(b.engine.freshness.gapAt) < peakPeriod
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)

@@ -11,6 +11,7 @@ import (
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/retry"
+	"kvca/router"
 )
 
 // Reporter tells the pool, the router, the KV index and the call's record what one attempt shows. It decides nothing about
@@ -142,6 +143,9 @@ func (f *Reporter) ReportSuccess() {
 // addition was at fault.
 func (f *Reporter) noteServed(b *backend.Backend) {
 	b.ReportBegin()
+	if f.Prompt.Request.Work != router.WorkNone {
+		b.ReportComputed()
+	}
 	b.ReportServed(f.Prompt.Kind())
 	if leg := f.Grant.Ticket.Prefill; leg != nil {
 		if prefill := f.Call.Env.Pool.Of(leg.Backend); prefill != nil {

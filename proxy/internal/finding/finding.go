@@ -23,6 +23,7 @@ const (
 	PrefixCachingOff  = "prefix_caching_off"
 	CacheSaltIgnored  = "cache_salt_ignored"
 	SlowEngine        = "slow_engine"
+	StaleMetrics      = "stale_metrics"
 	SlowTokens        = "slow_tokens"
 	TokenGoalMissed   = "time_per_token_missed"
 	ChangingPrompt    = "changing_prompt"
@@ -53,7 +54,7 @@ func Kinds() []string {
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
-		TokenGoalMissed, SlowTokens,
+		TokenGoalMissed, SlowTokens, StaleMetrics,
 	}
 }
 
@@ -134,7 +135,7 @@ func Diagnose(f *Fleet) []Finding {
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
-		missedTokenGoals(f), slowTokens(f, slow),
+		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends),
 	))
 }
 

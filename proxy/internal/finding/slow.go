@@ -53,13 +53,14 @@ var timings = []timing{
 }
 
 // slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
-// since its times are those of whatever models it was asked for.
+// since its times are those of whatever models it was asked for. So is an engine whose metrics have had a gap: a full cache may
+// explain its times unseen, or it may have got less work than it can take.
 func slowEngines(backends []Backend) (found []Finding) {
 	kinds := make(map[kindOfEngine][]*Backend)
 	for i := range backends {
 		b := &backends[i]
 		switches := len(b.BaseModels) > 1 && b.Capacity.Loaded.From != ""
-		if !switches && b.Minute[stats.Slices] >= minSlices {
+		if !switches && !b.HadMetricsGap && b.Minute[stats.Slices] >= minSlices {
 			kinds[kindOf(b)] = append(kinds[kindOf(b)], b)
 		}
 	}
