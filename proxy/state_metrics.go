@@ -60,7 +60,7 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
 		reg.Register(clusterstatus.SessionsCollector(p.statusSources)), reg.Register(p.backendStats.Collector()), reg.Register(findings),
 		reg.Register(p.backendStats.GroupCollector()), reg.Register(clusterstatus.GroupsCollector(p.statusSources)), reg.Register(p.engineStateCollector()),
-		p.registerAccounts(reg))
+		reg.Register(clusterstatus.RoomCollector(p.statusSources)), p.registerAccounts(reg))
 }
 
 func (p *Proxy) demandCollector() prometheus.Collector {

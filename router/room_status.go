@@ -7,9 +7,14 @@ import (
 	"kvca/internal/room"
 )
 
+// RoomLimits returns all values of RoomStatus.Limit. Metrics have a series for each.
+func RoomLimits() []string {
+	return []string{string(room.Memory), string(room.Prefill), string(room.Slots)}
+}
+
 // RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.
 type RoomStatus struct {
-	// Limit is the resource that lets the fewest further requests in: "memory", "prefill" or "slots".
+	// Limit is the resource that lets the fewest further requests in, one of RoomLimits.
 	Limit string `json:"limit"`
 	// Full says that the tenants of the last class have to wait.
 	Full bool `json:"full"`
@@ -28,7 +33,8 @@ func (r *Router) RoomStatus(b *Backend, rank room.Rank) *RoomStatus {
 	}
 	e := r.readRoom(b)
 	requests := max(e.requests, 1)
-	fits, scarcest := e.Fits(room.Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Prefill: e.Prefill / requests, Rank: rank})
+	prompt := e.Prompts / requests // it stands for the prefill too, since most running requests have none left
+	fits, scarcest := e.Fits(room.Need{Prompt: prompt, Answer: e.Answers / requests, Prefill: prompt, Rank: rank})
 	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(rank, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
 	if e.Memory > 0 {
 		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)

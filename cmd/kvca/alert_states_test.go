@@ -104,19 +104,24 @@ var alertStates = []alertState{
 	{name: "a request waits behind a long one", fires: []string{"KVCALongWaits"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(12*time.Second)).URL}, "max-active": {"1"}})
 		watch(n)
-		ctx, cancel := context.WithCancel(context.Background())
-		var clients sync.WaitGroup
-		t.Cleanup(clients.Wait)
-		t.Cleanup(cancel)
-		for range 3 {
-			clients.Go(func() {
-				r, _ := http.NewRequestWithContext(ctx, http.MethodPost, n.ClientURL()+"/v1/chat/completions", strings.NewReader(distinctChat(10)))
-				if answer, err := http.DefaultClient.Do(r); err == nil {
-					answer.Body.Close()
-				}
-			})
-		}
+		n.leaveChatsOpen(t)
 		time.Sleep(11 * time.Second)
+	}},
+	{name: "requests wait for the slot of an idle engine", fires: []string{"KVCAWaitsBesideIdleEngine"}, enter: func(t *testing.T, watch func(...*running)) {
+		routes := http.NewServeMux()
+		routes.Handle("/", stubEngine(t, answerAfter(time.Minute)).Config.Handler)
+		routes.HandleFunc("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, "vllm:num_requests_running 0\nvllm:num_requests_waiting 0\n")
+		})
+		engine := httptest.NewServer(routes)
+		t.Cleanup(engine.Close)
+		file := simtest.WriteFile(t, "backends.yaml", fmt.Sprintf("- {id: gpu, url: %q, slots: 1}", engine.URL))
+		n := run(t, flagValues{"discover": {"file:" + file}, "max-active": {"auto"}})
+		n.repeatUntil(t, "kvca_backend_up", func() {})
+		watch(n)
+		n.leaveChatsOpen(t)
+		n.repeatUntil(t, `kvca_backend_full{backend="gpu",resource="slots"}`, func() {})
+		n.repeatUntil(t, "kvca_backend_queued_requests", func() {})
 	}},
 	{name: "the queue overflows", fires: []string{"KVCAQueueShed"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(50*time.Millisecond)).URL}, "max-active": {"1"}, "queue-size": {"1"}})
@@ -383,6 +388,22 @@ func (r *running) chatTogether(t *testing.T, count int) {
 		sending.Go(func() { r.postAndDiscard(t, distinctChat(1000)) })
 	}
 	sending.Wait()
+}
+
+// leaveChatsOpen sends three chats, whose clients stay until the test ends.
+func (r *running) leaveChatsOpen(t *testing.T) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var clients sync.WaitGroup
+	t.Cleanup(clients.Wait)
+	t.Cleanup(cancel)
+	for range 3 {
+		clients.Go(func() {
+			request, _ := http.NewRequestWithContext(ctx, http.MethodPost, r.ClientURL()+"/v1/chat/completions", strings.NewReader(distinctChat(10)))
+			if answer, err := http.DefaultClient.Do(request); err == nil {
+				answer.Body.Close()
+			}
+		})
+	}
 }
 
 func spoilFile(t *testing.T, file string) {

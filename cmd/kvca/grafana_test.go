@@ -68,8 +68,8 @@ func TestGrafanaQueriesRunOnPrometheus(t *testing.T) {
 
 // busyCluster runs two nodes with chats until the test ends, and returns their admin addresses.
 func busyCluster(t *testing.T) (admins []string) {
-	first := run(t, map[string][]string{"node-name": {"a"}, "gossip": {demoAny}, "link": {demoAny}, "simulate": {"2"}})
-	second := run(t, map[string][]string{"node-name": {"b"}, "gossip": {demoAny}, "link": {demoAny}, "join": {first.GossipAddress()}})
+	first := run(t, map[string][]string{"node-name": {"a"}, "max-active": {"auto"}, "gossip": {demoAny}, "link": {demoAny}, "simulate": {"2"}})
+	second := run(t, map[string][]string{"node-name": {"b"}, "max-active": {"auto"}, "gossip": {demoAny}, "link": {demoAny}, "join": {first.GossipAddress()}})
 	player := demo.Player{Script: demo.DefaultScript(demoModel, 1), Sessions: 12, Tally: demo.NewTally()}
 	for _, n := range []*running{first, second} {
 		player.URLs = append(player.URLs, n.Node.ClientURL())

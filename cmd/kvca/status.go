@@ -23,11 +23,11 @@ func statusCommand() *cli.Command {
 			"kvca status --admin gw-1:8081 --watch",
 		) + "\n\n" +
 			"Asks one node's admin API for the last minute of the whole cluster. CACHED is the share of prompt tokens that\n" +
-			"came from a cache, and SHARE the part of all running requests. TTFT is the time to the first token, and TPOT\n" +
+			"came from a cache, and SHARE a tenant's part of the engines' use. TTFT is the time to the first token, and TPOT\n" +
 			"that per output token. Each finding says what is wrong, what that costs and what to do.",
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "details", Usage: "list all tenants, and add addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
+			&cli.BoolFlag{Name: "details", Usage: "list all tenants and models, and add further figures, addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			if !c.Bool("watch") {
 				return showStatus(c)

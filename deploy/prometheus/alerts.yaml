@@ -270,7 +270,18 @@ groups:
         annotations:
           summary: "requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value | humanizeDuration }}"
           meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache under --session-wait."
-          action: "`kvca status` shows which teams hold the slots. Add engines, give this team an earlier class or a reserve, or limit another one."
+          action: "`kvca status` shows each team's share, and what limits each engine. Add engines, give this team a higher priority or a reserve, or limit another one."
+      - alert: KVCAWaitsBesideIdleEngine
+        expr: |
+          sum by (job, backend) (kvca_backend_queued_requests) > 0
+            and max by (job, backend) (kvca_backend_up) == 1
+            and max by (job, backend) (avg_over_time(kvca_backend_engine_running_requests[2m]) + avg_over_time(kvca_backend_engine_waiting_requests[2m])) < 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanize }} requests wait in the gateway while {{ $labels.backend }} says that it is idle"
+          meaning: "The engine serves their model, and reports no request most of the time. More engines would not help."
+          action: "`kvca status` shows what limits the backend, and whether its metrics are stale. Check its slots and cache_tokens, its group's share, and the tenants' reserved_percent."
       - alert: KVCAQueueShed
         expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m])) > 0
         for: 2m

@@ -155,6 +155,30 @@ tests:
         eval_time: 16m
         exp_samples: [{ labels: '{alertname="KVCALongWaits",tenant="chat"}', value: 1 }]
 
+  - name: requests wait beside an idle engine
+    interval: 1m
+    input_series:
+      - { series: 'kvca_backend_queued_requests{job="kvca",instance="a",backend="idle"}', values: '9+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="idle"}', values: '1+0x10' }
+      - { series: 'kvca_backend_engine_running_requests{job="kvca",instance="a",backend="idle"}', values: '0+0x10' }
+      - { series: 'kvca_backend_engine_waiting_requests{job="kvca",instance="a",backend="idle"}', values: '0+0x10' }
+      - { series: 'kvca_backend_queued_requests{job="kvca",instance="a",backend="busy"}', values: '9+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="busy"}', values: '1+0x10' }
+      - { series: 'kvca_backend_engine_running_requests{job="kvca",instance="a",backend="busy"}', values: '3+0x10' }
+      - { series: 'kvca_backend_engine_waiting_requests{job="kvca",instance="a",backend="busy"}', values: '0+0x10' }
+      - { series: 'kvca_backend_queued_requests{job="kvca",instance="a",backend="unwanted"}', values: '0+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="unwanted"}', values: '1+0x10' }
+      - { series: 'kvca_backend_engine_running_requests{job="kvca",instance="a",backend="unwanted"}', values: '0+0x10' }
+      - { series: 'kvca_backend_engine_waiting_requests{job="kvca",instance="a",backend="unwanted"}', values: '0+0x10' }
+      - { series: 'kvca_backend_queued_requests{job="kvca",instance="a",backend="down"}', values: '9+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="down"}', values: '0+0x10' }
+      - { series: 'kvca_backend_engine_running_requests{job="kvca",instance="a",backend="down"}', values: '0+0x10' }
+      - { series: 'kvca_backend_engine_waiting_requests{job="kvca",instance="a",backend="down"}', values: '0+0x10' }
+    promql_expr_test:
+      - expr: 'count by (backend) (ALERTS{alertname="KVCAWaitsBesideIdleEngine",alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{ labels: '{backend="idle"}', value: 1 }]
+
   - name: name servers that fail
     interval: 1m
     input_series:

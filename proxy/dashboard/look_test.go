@@ -35,21 +35,21 @@ func TestALargeClusterIsShown(t *testing.T) {
 	b.awaitLive()
 	for expression, want := range map[string]string{
 		`document.title`: "gw-1 · KVCA",
-		`document.querySelectorAll('#map a.node').length`:                  "8",
-		`document.querySelectorAll('#map .square').length`:                 "240",
-		`document.querySelectorAll('#backend-list tbody tr').length`:       "25",
-		`document.querySelectorAll('#tiles canvas').length`:                "6",
-		`document.querySelectorAll('#decision-list tbody tr').length`:      "14",
-		`document.querySelectorAll('#sources tbody tr').length`:            "12",
-		`document.querySelector('#attention .bad').textContent`:            "Fault: gw-3 is suspect (1 of 4 problems)",
-		`document.querySelector('#slots tbody').innerText`:                 "research\tllama\t5\t1\t0\t23 of 32\t2\t72 %\t75 %",
-		`document.querySelector('#pager span').textContent`:                "1 to 25 of 240",
-		`document.querySelector('#tenants tbody tr').cells[3].textContent`: "156k of 200k",
-		`document.querySelectorAll('#tenants tbody tr').length`:            "2",
-		`document.querySelector('#tiles .value').textContent !== '–'`:      "true",
-		`document.querySelectorAll('#map path.link.down').length`:          "1",
-		`document.querySelectorAll('#map .square.unhealthy').length > 0`:   "true",
-		`document.querySelectorAll('#reasons .shares li').length`:          "5",
+		`document.querySelectorAll('#map a.node').length`:                                "8",
+		`document.querySelectorAll('#map .square').length`:                               "240",
+		`document.querySelectorAll('#backend-list tbody tr').length`:                     "25",
+		`document.querySelectorAll('#tiles canvas').length`:                              "6",
+		`document.querySelectorAll('#decision-list tbody tr').length`:                    "14",
+		`document.querySelectorAll('#sources tbody tr').length`:                          "12",
+		`document.querySelector('#attention .bad').textContent`:                          "Fault: gw-3 is suspect (1 of 4 problems)",
+		`[...document.querySelector('#slots tbody tr').cells].map((c) => c.textContent)`: "research,llama,5,1,0 of 32,23 of 32,24 of 32,2",
+		`document.querySelector('#pager span').textContent`:                              "1 to 25 of 240",
+		`document.querySelector('#tenants tbody tr').cells[3].textContent`:               "156k of 200k",
+		`document.querySelectorAll('#tenants tbody tr').length`:                          "2",
+		`document.querySelector('#tiles .value').textContent !== '–'`:                    "true",
+		`document.querySelectorAll('#map path.link.down').length`:                        "1",
+		`document.querySelectorAll('#map .square.unhealthy').length > 0`:                 "true",
+		`document.querySelectorAll('#reasons .shares li').length`:                        "5",
 	} {
 		if got := b.text(expression); got != want {
 			t.Errorf("%s is %s, want %s", expression, got, want)
@@ -115,7 +115,7 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 	b := openFake(t, newFake(t, 3, 8, ill), view{width: 1400, height: 900})
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#decision-list tbody tr').length > 0`)
-	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row]", "#backend-list th button", "#backend-list td:nth-child(6)"} {
+	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row]", "#backend-list th button", "#backend-list td:nth-child(7)"} {
 		if got := b.text(lines + fmt.Sprintf("(%q)", part)); got != "1" {
 			t.Errorf("%s takes %s lines", part, got)
 		}

@@ -4,7 +4,7 @@ import { ask, Refused } from './api.js';
 import { factList } from './decision.js';
 import { close, question, show } from './dialog.js';
 import { $, bar, classOf, h, keyed, setAttr, setBar, setHidden, setText, whole } from './dom.js';
-import { count, millis, names, plural, share } from './format.js';
+import { count, millis, names, none, plural, share } from './format.js';
 
 const page = 25;
 const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
@@ -24,11 +24,13 @@ function figure(id, title, format, { minor = false, lowIsBad = false } = {}) {
 // A figure that the engine does not report comes as 0.
 const engineCount = (b, n) => count(b.load_unknown ? null : n);
 const cacheInUse = (b) => share(b.kv_usage_unknown ? null : b.kv_usage);
+const limitedBy = ({ room }) => (room ? `${room.limit}${room.full ? ' (full)' : ''}` : none);
 
 // A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
   { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding ? 0.5 : 0) },
+  { id: 'room', title: 'Limited by', class: 'room', value: (b) => `${b.room?.full ? 0 : 1} ${b.room?.limit}`, text: limitedBy },
   figure('answers', 'Answers', count, { minor: true }),
   figure('errors', 'Errors', count, { minor: true }),
   figure('cached_share', 'Cached', share, { lowIsBad: true }),
@@ -116,6 +118,8 @@ export class Backends {
     const found = new Set((status.findings ?? []).flatMap((f) => f.backends ?? f.backend));
     this.list = status.backends.map((b) => ({ ...b, hasFinding: found.has(b.id) }));
     setText($('backends-lack'), status.last_minute_lacks ? ` They lack the requests of ${names(status.last_minute_lacks)}.` : '');
+    this.table.classList.toggle('without-room', !status.queue?.auto);
+    setHidden($('backends-full'), !status.queue?.auto);
     this.most = Math.max(...this.list.map((b) => b.active), 1);
     if (this.body.contains(document.activeElement)) this.refresh();
     else this.render();
@@ -211,6 +215,7 @@ export class Backends {
       ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
       ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
+      ...(b.room ? [['Limited by', limitedBy(b)], ['Memory booked', share(b.room.memory)], ['Prefill pending', millis(1000 * b.room.prefill_s)], ['Slots', count(b.room.slots)]] : []),
       ['Notes', (b.notes ?? []).join(' ') || 'none'],
       ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],

@@ -28,9 +28,9 @@ const indexWords = {
 
 export class Limits {
   constructor() {
-    this.slots = table('Slots of each tenant on all nodes', [
-      { title: 'Tenant' }, { title: 'Slots of' },
-      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting', 'Now', 'Due'].map((title) => ({ title, num: true })),
+    this.slots = table('What each tenant holds of each model’s engines, on all nodes', [
+      { title: 'Tenant' }, { title: 'Room of' },
+      ...['Class', 'Weight', 'Reserved', 'Held', 'Due', 'Waiting'].map((title) => ({ title, num: true })),
     ]);
     $('slots').append(this.slots.element);
     this.tenants = table('Tenants with limits: use on all nodes in the last minute, with cached tokens in full. Use is not counted for one model’s limit', [
@@ -48,18 +48,19 @@ export class Limits {
   }
 
   update(status) {
-    this.showSlots(status.queue?.shares ?? []);
+    this.showSlots(status.queue?.shares ?? [], status.queue?.auto);
     this.showTenants(status);
     this.showNode(status);
     this.showIndex(status.index ?? { status: 'disabled' });
   }
 
-  showSlots(shares) {
+  showSlots(shares, isAuto) {
+    const part = (n, { slots }) => (isAuto ? share(n / slots) : `${count(n)} of ${count(slots)}`);
     setHidden($('slots'), !shares.length);
     keyed(this.slots.body, shares.slice(0, 4 * shown), (s) => `${s.model}\n${s.group ?? ''}\n${s.tenant}`,
       (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.tenant) }, s.tenant || '(none)'), h('td', null, s.group ? `${s.model} (${s.group})` : s.model),
-        Array.from({ length: 7 }, () => h('td', { class: 'num' }))),
-      (row, s) => [s.class, s.weight, count(s.reserved), `${count(s.held)} of ${count(s.slots)}`, count(s.waiting), share(s.held / s.slots), share(s.due / s.slots)]
+        Array.from({ length: 6 }, () => h('td', { class: 'num' }))),
+      (row, s) => [s.class, s.weight, part(s.reserved, s), part(s.held, s), part(s.due, s), count(s.waiting)]
         .forEach((text, i) => setText(row.cells[i + 2], text)));
   }
 
@@ -68,7 +69,7 @@ export class Limits {
     const list = limits ?? [];
     setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
     setHidden($('tenants'), !list.length);
-    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Now is a tenant's part of the slots. Due is its fair part, or less if it sends too few requests to fill that." : ''));
+    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "These are parts of the engines' whole size. Due is a tenant's fair part, or less if it sends too few requests to fill that." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {

@@ -8,26 +8,29 @@ import { count, millis, names, none, plural, share, short } from './format.js';
  * @typedef {{name: string, requests: number, failed: number, refused: number, invalid: number, abandoned: number,
  *   prompt_tokens: number, output_tokens: number,
  *   estimated_tokens: number, cached_share: ?number, first_token_p50_ms: ?number, first_token_p90_ms: ?number,
- *   running: number, waiting: number, longest_wait_s: number, share: ?number}} Row
+ *   running: number, waiting: number, longest_wait_s: number, share: ?number, tpot_ms: ?number, room_share?: number, due_share?: number,
+ *   behind_higher_priority?: boolean, flex?: {others_longest_wait_s: number}}} Row
  */
 
 const shown = 10;
 const noTenant = '(none)';
 // The node's summary warns from this wait on.
 const longWaitS = 10;
+const waitsLong = (r) => !r.behind_higher_priority && (r.flex?.others_longest_wait_s ?? r.longest_wait_s) >= longWaitS;
 
 /** @type {{title: string, minor?: boolean, text: (row: Row) => string, mark?: (row: Row) => unknown}[]} */
 const figures = [
-  { title: 'Requests', text: (r) => count(r.requests) },
+  { title: 'Requests', minor: true, text: (r) => count(r.requests) },
   { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
   { title: 'Refused', minor: true, text: (r) => count(r.refused + r.invalid) },
   { title: 'Client left', minor: true, text: (r) => count(r.abandoned) },
-  { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
+  { title: 'Tokens', minor: true, text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
   { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
   { title: 'First token, median', minor: true, text: (r) => millis(r.first_token_p50_ms) },
   { title: 'First token, p90', text: (r) => millis(r.first_token_p90_ms) },
+  { title: 'Per token', text: (r) => millis(r.tpot_ms) },
   { title: 'Waiting', text: (r) => count(r.waiting) },
-  { title: 'Longest wait', minor: true, text: (r) => (r.waiting ? millis(r.longest_wait_s * 1000) : none), mark: (r) => r.longest_wait_s >= longWaitS && 'warn' },
+  { title: 'Longest wait', minor: true, text: (r) => (r.waiting ? millis(r.longest_wait_s * 1000) : none), mark: (r) => waitsLong(r) && 'warn' },
   { title: 'Running', minor: true, text: (r) => count(r.running) },
 ];
 
@@ -37,7 +40,7 @@ class UsageTable {
     this.box = $(id);
     this.noun = noun;
     this.rows = [];
-    this.table = table(`The last minute by ${noun}`, [{ title }, ...figures.map((f) => ({ ...f, num: true })), { title: 'Share', num: true }]);
+    this.table = table(`The last minute by ${noun}`, [{ title }, ...figures.map((f) => ({ ...f, num: true })), { title: 'Share', num: true }, { title: 'Due', num: true, class: 'room' }]);
     this.more = h('button', { type: 'button', class: 'link', 'aria-expanded': 'false', on: { click: () => this.toggle() } });
     this.box.append(this.table.element, this.more);
   }
@@ -58,15 +61,16 @@ class UsageTable {
     const list = (this.all ? rows : rows.slice(0, shown)).toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
     keyed(this.table.body, list, (r) => r.name,
       (r) => h('tr', null, h('th', { scope: 'row', class: whole(r.name) }, r.name || noTenant), figures.map(() => h('td')),
-        h('td', { class: 'num' }, h('span', { class: 'with-bar' }, h('span'), bar()))),
+        h('td', { class: 'num' }, h('span', { class: 'with-bar' }, h('span'), bar())), h('td', { class: 'num room' })),
       (row, r) => {
         figures.forEach((figure, i) => {
           setText(row.cells[i + 1], figure.text(r));
           setAttr(row.cells[i + 1], 'class', ['num', figure.minor && 'minor', figure.mark?.(r)].filter(Boolean).join(' '));
         });
-        const [text, drawn] = row.lastElementChild.firstElementChild.children;
-        setText(text, share(r.share));
-        setBar(drawn, r.share);
+        const [text, drawn] = row.cells[figures.length + 1].firstElementChild.children;
+        setText(text, share(r.room_share ?? r.share));
+        setBar(drawn, r.room_share ?? r.share);
+        setText(row.lastElementChild, share(r.due_share));
       });
   }
 }
@@ -75,16 +79,22 @@ export class Usage {
   constructor() {
     this.tenants = new UsageTable('tenant-usage', 'Tenant', 'tenant');
     this.models = new UsageTable('models', 'Model', 'model');
+    this.foldedModels = new UsageTable('model-usage', 'Model', 'model');
   }
 
-  /** @param {{usage: {tenants: Row[], models: Row[], lacks?: string[]}}} status */
-  update({ usage: { tenants, models, lacks = [] } }) {
+  /** @param {{usage: {tenants: Row[], models: Row[], lacks?: string[]}, queue?: {shares?: object[]}}} status */
+  update({ usage: { tenants, models, lacks = [] }, queue }) {
     const hasTenants = tenants.some((t) => t.name !== noTenant);
     this.tenants.update(hasTenants ? tenants : []);
-    this.models.update(models);
-    setText($('usage-title'), hasTenants ? 'Tenants and models' : 'Models');
+    this.models.update(hasTenants ? [] : models);
+    this.foldedModels.update(hasTenants ? models : []);
+    setHidden($('by-model'), !hasTenants);
+    const hasDues = hasTenants && Boolean(queue?.shares);
+    $('tenant-usage').classList.toggle('without-room', !hasDues);
+    const meaning = hasDues ? 'Share is a tenant’s part of the engines’ use, and Due the part that the settings give it.' : 'Share is the part of all running requests.';
+    setText($('usage-title'), hasTenants ? 'Tenants' : 'Models');
     const covers = lacks.length ? `The last minute, without the requests of ${names(lacks)}.` : 'The last minute on all nodes.';
-    setText($('usage-note'), models.length ? `${covers} Share is the part of all running requests.` : `${covers} There was no request.`);
+    setText($('usage-note'), models.length ? `${covers} ${meaning}` : `${covers} There was no request.`);
     setAttr($('usage-note'), 'class', lacks.length ? 'note warn' : 'note');
   }
 }

@@ -108,7 +108,7 @@ func TestExpectedPairsBeginAtZero(t *testing.T) {
 }
 
 func TestSeriesAreBoundedAndNoTenantLosesTokens(t *testing.T) {
-	const tenants, models, documentedBound = 5000, 10, 130_000 - 4*(MaxTenants+1) // the rest is the limiter's
+	const tenants, models, documentedBound = 5000, 10, 145_000 - 4*(MaxTenants+1) // the rest is the limiter's
 	b := NewBook()
 	for i := range MaxTenants + 100 {
 		for m := range models {

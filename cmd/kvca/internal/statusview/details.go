@@ -15,6 +15,9 @@ import (
 
 // details adds the router's internals.
 func (p *page) details(s *proxy.Status) {
+	p.shares(s)
+	p.room(s)
+	p.roles(s)
 	p.links(s)
 	p.table("BACKEND\tOWNER\tGENERATION\tNOVEL\tENGINE\tURL\tMODELS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
 		url := b.URL

@@ -13,30 +13,71 @@ import (
 	"kvca/state"
 )
 
-// The titles of memberRow and backendRow.
-const (
-	memberTitles  = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tADDRESS"
-	backendTitles = "BACKEND\tHEALTH\tACTIVE\tRUNNING\tBACKLOG\tKV\tMODELS"
-)
+const memberTitles = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tADDRESS"
 
 func memberRow(m *state.Member) string {
 	return strings.Join([]string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, cmp.Or(m.Address, "-")}, "\t")
 }
 
-func backendRow(b *proxy.BackendStatus) string {
+var backendColumns = []column[proxy.BackendStatus]{
+	{"BACKEND", func(b *proxy.BackendStatus) string { return b.ID }, nil},
+	{"ROLE", func(b *proxy.BackendStatus) string { return cmp.Or(b.Role, unknown) }, ifDifferent},
+	{"HEALTH", func(b *proxy.BackendStatus) string { return b.Health }, nil},
+	{"LIMITED BY", limitedBy, ifAny},
+	{"ACTIVE", func(b *proxy.BackendStatus) string { return shortCount(b.Active) }, nil},
+	{"RUNNING", func(b *proxy.BackendStatus) string { return engineCount(b, b.Running) }, asDetail},
+	{"BACKLOG", func(b *proxy.BackendStatus) string { return engineCount(b, b.Waiting) }, nil},
+	{"KV", kvUsage, nil},
+	{"ANSWERS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
+	{"ERRORS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Errors) }, ifAny},
+	{"CACHED", func(b *proxy.BackendStatus) string { return percent(b.LastMinute.CachedShare) }, nil},
+	{"TTFT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TTFT) }, nil},
+	{"TPOT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TPOT) }, nil},
+	{"WHOLE ANSWER", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
+	{"MODELS", someModels, ifDifferent},
+}
+
+// backends adds the table of backends, and their models if it has no column for those.
+func (p *page) backends(s *proxy.Status, details bool) {
+	titles, rows := tabulate(s.Backends, backendColumns, details)
+	p.table(titles, rows)
+	if len(rows) > 0 && len(s.Backends[0].Models) > 0 && !strings.Contains(titles, "MODELS") {
+		p.text("Each serves %s.", someModels(&s.Backends[0]))
+	}
+	p.lackingNodes(s.LastMinuteLacks)
+}
+
+func limitedBy(b *proxy.BackendStatus) string {
+	switch {
+	case b.Room == nil:
+		return unknown
+	case b.Room.Full:
+		return b.Room.Limit + " (full)"
+	}
+	return b.Room.Limit
+}
+
+func engineCount(b *proxy.BackendStatus, n float64) string {
+	if b.LoadUnknown {
+		return unknown
+	}
+	return fmt.Sprintf("%.0f", n)
+}
+
+func kvUsage(b *proxy.BackendStatus) string {
+	if b.KVUsageUnknown {
+		return unknown
+	}
+	return percent(&b.KVUsage)
+}
+
+func someModels(b *proxy.BackendStatus) string {
 	const mostModels = 2
 	models := strings.Join(b.Models[:min(len(b.Models), mostModels)], ",")
 	if len(b.Models) > mostModels {
 		models += fmt.Sprintf(" and %d more", len(b.Models)-mostModels)
 	}
-	load, kvUsage := fmt.Sprintf("%.0f\t%.0f", b.Running, b.Waiting), percent(&b.KVUsage)
-	if b.LoadUnknown {
-		load = unknown + "\t" + unknown
-	}
-	if b.KVUsageUnknown {
-		kvUsage = unknown
-	}
-	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", b.ID, b.Health, b.Active, load, kvUsage, cmp.Or(models, "-"))
+	return cmp.Or(models, unknown)
 }
 
 // engineNotes has each of the backends' notes once.
@@ -55,22 +96,6 @@ func engineNotes(s *proxy.Status) (lines []string) {
 		lines = append(lines, "Note on "+which+": "+note)
 	}
 	return lines
-}
-
-// lastMinute adds the figures of the backends that were busy, if any was.
-func (p *page) lastMinute(s *proxy.Status) {
-	rows := rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
-		f := &b.LastMinute
-		if *f == (proxy.BackendFigures{}) {
-			return ""
-		}
-		return fmt.Sprintf("%s\t%d\t%d\t%s\t%s\t%s\t%s",
-			b.ID, f.Answers, f.Errors, percent(f.CachedShare), milliseconds(f.TTFT), milliseconds(f.TPOT), milliseconds(f.Answer))
-	})
-	p.table("LAST MINUTE\tANSWERS\tERRORS\tCACHED\tTTFT\tTPOT\tWHOLE ANSWER", rows)
-	if len(rows) > 0 {
-		p.lackingNodes(s.LastMinuteLacks)
-	}
 }
 
 // backendProblems says why backends get no requests, and where peers disagree about their health.

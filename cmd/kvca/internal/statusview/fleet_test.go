@@ -14,8 +14,8 @@ func TestUnreportedFiguresAreDashesAndEachNoteStandsOnce(t *testing.T) {
 		status := backend.Status{ID: id, Health: "healthy", LoadUnknown: true, KVUsageUnknown: true}
 		s.Backends = append(s.Backends, proxy.BackendStatus{Status: status, Notes: []string{"Start it with --metrics."}})
 	}
-	if row := backendRow(&s.Backends[0]); row != "a\thealthy\t0\t-\t-\t-\t-" {
-		t.Errorf("%q", row)
+	if _, rows := tabulate(s.Backends, backendColumns, false); rows[0] != "a\thealthy\t0\t-\t-\t-\t-\t-" {
+		t.Errorf("%q", rows)
 	}
 	if notes := engineNotes(s); !slices.Equal(notes, []string{"Note on a and 1 more: Start it with --metrics."}) {
 		t.Errorf("%q", notes)

@@ -7,14 +7,22 @@ import (
 	"kvca/proxy"
 )
 
-// roomShares is shares under --max-active auto, where a slot means nothing to an operator.
-func (p *page) roomShares(shares []proxy.SlotShare, most int) {
-	rows := rowsOf(shares, func(t *proxy.SlotShare) string {
-		onePercent := float64(max(t.Slots, 1)) / 100
-		return fmt.Sprintf("%s\t%s\t%d\t%g\t%.0f%%\t%d\t%.0f%%\t%.0f%%", cmp.Or(t.Tenant, "-"), sharedModel(t), t.Class, t.Weight,
-			float64(t.Reserved)/onePercent, t.Waiting, float64(t.Held)/onePercent, t.Due/onePercent)
-	})
-	p.limitedTable("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tWAITING\tNOW\tDUE", rows, most, "shares of room")
+// shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active auto a slot means nothing
+// to an operator, so all is in percent.
+func (p *page) shares(s *proxy.Status) {
+	if s.Queue.Shares == nil {
+		return
+	}
+	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tDUE\tWAITING", rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
+		part := func(slots float64) string {
+			if s.Queue.Auto {
+				return percent(new(slots / float64(max(t.Slots, 1))))
+			}
+			return fmt.Sprintf("%.0f of %d", slots, t.Slots)
+		}
+		return fmt.Sprintf("%s\t%s\t%d\t%g\t%s\t%s\t%s\t%d", cmp.Or(t.Tenant, "-"), sharedModel(t), t.Class, t.Weight,
+			part(float64(t.Reserved)), part(float64(t.Held)), part(t.Due), t.Waiting)
+	}))
 }
 
 func sharedModel(t *proxy.SlotShare) string {
@@ -24,22 +32,16 @@ func sharedModel(t *proxy.SlotShare) string {
 	return t.Model
 }
 
-// room adds what limits at most so many backends under --max-active auto.
-func (p *page) room(s *proxy.Status, most int) {
-	var rows []string
-	for i := range s.Backends {
-		r := s.Backends[i].Room
-		if r == nil {
-			continue
+// room adds what is booked on the backends under --max-active auto.
+func (p *page) room(s *proxy.Status) {
+	p.table("ROOM ON\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		if b.Room == nil {
+			return ""
 		}
-		limit, slots := r.Limit, "-"
-		if r.Full {
-			limit += " (full)"
+		slots := unknown
+		if b.Room.Slots > 0 {
+			slots = fmt.Sprint(b.Room.Slots)
 		}
-		if r.Slots > 0 {
-			slots = fmt.Sprint(r.Slots)
-		}
-		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%.1f s\t%s", s.Backends[i].ID, limit, percent(r.Memory), r.PrefillSeconds, slots))
-	}
-	p.limitedTable("ROOM ON\tLIMITED BY\tMEMORY\tPREFILL\tSLOTS", rows, most, "backends")
+		return fmt.Sprintf("%s\t%s\t%.1f s\t%s", b.ID, percent(b.Room.Memory), b.Room.PrefillSeconds, slots)
+	}))
 }

@@ -23,15 +23,16 @@ type Screen struct {
 // The terminal's last column stays empty, because some terminals erase it with the rest of the line.
 func (s *Screen) Lines() []string {
 	width, height := max(s.Width-1, 1), max(s.Height, 0)
+	var titles string
 	var backends, notes []string
 	if s.Fault == nil {
-		backends = rowsOf(worstFirst(s.Status.Backends), backendRow)
+		titles, backends = tabulate(worstFirst(s.Status.Backends), backendColumns, false)
 		notes = append(rowsOf(s.Status.Findings, func(f *proxy.Finding) string { return f.Problem }), backendProblems(s.Status)...)
 	}
 	var p *page
 	for rows := height; p == nil || len(p.lines) > height && rows >= 0; rows-- {
 		p = &page{width: width, maxRows: rows, dropsColumns: true}
-		s.fill(p, backends, notes)
+		s.fill(p, titles, backends, notes)
 	}
 	lines := p.lines[:min(len(p.lines), height)]
 	for i, line := range lines {
@@ -40,14 +41,14 @@ func (s *Screen) Lines() []string {
 	return lines
 }
 
-func (s *Screen) fill(p *page, backends, notes []string) {
+func (s *Screen) fill(p *page, backendTitles string, backends, notes []string) {
 	p.text("kvca status  %s  (q or ctrl-C ends)", s.At.Format(time.TimeOnly))
 	if s.Fault != nil {
 		p.notes([]string{"no status: " + s.Fault.Error(), "asked again every second"})
 		return
 	}
 	p.summary(s.Status)
-	p.usage(s.Status.Usage, p.maxRows)
+	p.usage(s.Status.Usage, p.maxRows, s.Details)
 	p.limitedTable(backendTitles, backends, p.maxRows, "backends, less loaded")
 	p.notes(notes)
 	if s.Details {

@@ -43,21 +43,21 @@ Node gw-1 of cluster kvca, version 1.2.3, is ready.
 
 Requests to all nodes: 2670 in the last minute, 0 running, 52 waiting.
 
-TENANT  REQUESTS  FAILED  429     TOKENS  CACHED  TTFT P90  WAITING  SHARE
-team-0  2670      0       123.5k  987.7M  79%     22.0 s    52       100%
-team-1  2670      0       123.5k  987.7M  79%     22.0 s    52       100%
-team-2  2670      0       123.5k  987.7M  79%     22.0 s    52       100%
-... 27 more tenants, less busy
+TENANT  REQUESTS  429     TOKENS  CACHED  TTFT P90  TPOT  WAITING  SHARE
+team-0  2670      123.5k  987.7M  79%     22.0 s    -     52       100%
+team-1  2670      123.5k  987.7M  79%     22.0 s    -     52       100%
+team-2  2670      123.5k  987.7M  79%     22.0 s    -     52       100%
+team-3  2670      123.5k  987.7M  79%     22.0 s    -     52       100%
+team-4  2670      123.5k  987.7M  79%     22.0 s    -     52       100%
+... 25 more tenants, less busy
 
-MODEL        REQUESTS  FAILED  429     TOKENS  CACHED  TTFT P90  WAITING  SHARE
-meta-llama/Llama-3.1-8B-Instruct
-             2670      0       123.5k  987.7M  79%     22.0 s    52       100%
-
-BACKEND  HEALTH     ACTIVE  RUNNING  BACKLOG  KV  MODELS
-gpu-1    unhealthy  0       0        0        0%  m
-gpu-40   healthy    39      0        0        0%  m
-gpu-39   healthy    38      0        0        0%  m
-... 37 more backends, less loaded
+BACKEND  HEALTH     ACTIVE  BACKLOG  KV  CACHED  TTFT  TPOT
+gpu-1    unhealthy  0       0        0%  -       -     -
+gpu-40   healthy    39      0        0%  -       -     -
+gpu-39   healthy    38      0        0%  -       -     -
+gpu-38   healthy    37      0        0%  -       -     -
+gpu-37   healthy    36      0        0%  -       -     -
+... 35 more backends, less loaded
 
 gpu-1 is unhealthy: health check answered 404`
 	if got := strings.Join(screen.Lines(), "\n"); got != want {

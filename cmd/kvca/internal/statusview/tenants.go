@@ -9,11 +9,25 @@ import (
 	"kvca/proxy"
 )
 
-// usageTitles follow TENANT or MODEL. They leave 15 of 80 columns to the name.
-const usageTitles = "\tREQUESTS\tFAILED\t429\tTOKENS\tCACHED\tTTFT P90\tWAITING\tSHARE"
+// usageColumns are those of tenants, and of models.
+func usageColumns(title string) []column[proxy.UsageRow] {
+	return []column[proxy.UsageRow]{
+		{title, func(r *proxy.UsageRow) string { return cmp.Or(r.Name, "(none)") }, nil},
+		{"REQUESTS", func(r *proxy.UsageRow) string { return shortCount(r.Requests) }, nil},
+		{"FAILED", func(r *proxy.UsageRow) string { return shortCount(r.Failed) }, ifAny},
+		{"429", func(r *proxy.UsageRow) string { return shortCount(r.Refused) }, ifAny},
+		{"TOKENS", func(r *proxy.UsageRow) string { return shortCount(r.Tokens()) }, nil},
+		{"CACHED", func(r *proxy.UsageRow) string { return percent(r.CachedShare) }, nil},
+		{"TTFT P90", func(r *proxy.UsageRow) string { return milliseconds(r.FirstTokenP90) }, nil},
+		{"TPOT", func(r *proxy.UsageRow) string { return milliseconds(r.TimePerToken) }, nil},
+		{"WAITING", func(r *proxy.UsageRow) string { return shortCount(r.Waiting) }, nil},
+		{"SHARE", func(r *proxy.UsageRow) string { return percent(cmp.Or(r.RoomShare, r.Share)) }, nil},
+		{"DUE", func(r *proxy.UsageRow) string { return percent(r.DueShare) }, ifAny},
+	}
+}
 
-// usage adds at most so many tenants and models. Releases up to 0.5.0 report none.
-func (p *page) usage(u *proxy.UsageOverview, most int) {
+// usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant. Releases up to 0.5.0 report none.
+func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
 	if u == nil {
 		return
 	}
@@ -21,39 +35,19 @@ func (p *page) usage(u *proxy.UsageOverview, most int) {
 	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
 	p.lackingNodes(u.Lacks)
 	if u.HasTenants() {
-		p.limitedTable("TENANT"+usageTitles, rowsOf(u.Tenants, usageRow), most, "tenants, less busy")
+		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
+		p.limitedTable(titles, rows, most, "tenants, less busy")
 	}
-	p.limitedTable("MODEL"+usageTitles, rowsOf(u.Models, usageRow), most, "models, less busy")
-}
-
-func usageRow(r *proxy.UsageRow) string {
-	return strings.Join([]string{
-		cmp.Or(r.Name, "(none)"), shortCount(r.Requests), shortCount(r.Failed), shortCount(r.Refused), shortCount(r.Tokens()),
-		percent(r.CachedShare), milliseconds(r.FirstTokenP90), shortCount(r.Waiting), percent(r.Share),
-	}, "\t")
+	if details || !u.HasTenants() {
+		titles, rows := tabulate(u.Models, usageColumns("MODEL"), false)
+		p.limitedTable(titles, rows, most, "models, less busy")
+	}
 }
 
 func (p *page) lackingNodes(names []string) {
 	if len(names) > 0 {
 		p.text("This lacks the requests of %s: no answer, or an earlier version.", strings.Join(names, ", "))
 	}
-}
-
-// shares adds at most so many tenants' slots beside what they are due.
-func (p *page) shares(s *proxy.Status, most int) {
-	if s.Queue.Shares == nil {
-		return
-	}
-	if s.Queue.Auto {
-		p.roomShares(*s.Queue.Shares, most)
-		return
-	}
-	rows := rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
-		slots, of := float64(max(t.Slots, 1)), sharedModel(t)
-		return fmt.Sprintf("%s\t%s\t%d\t%g\t%d\t%d of %d\t%d\t%.0f%%\t%.0f%%",
-			cmp.Or(t.Tenant, "-"), of, t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)
-	})
-	p.limitedTable("TENANT\tSLOTS OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING\tNOW\tDUE", rows, most, "shares of slots")
 }
 
 // sessions adds how many sessions run and wait.

@@ -17,28 +17,24 @@ const maxUsageRows = 20
 type Options struct {
 	// Width is the terminal's, in characters. 0 is unlimited.
 	Width int
-	// Details adds the router's internals, and lists every tenant and model.
+	// Details adds further columns and the router's internals, and lists every tenant and model.
 	Details bool
 }
 
-// Write prints the summary, the tenants and the models, and then the findings and the fleet.
+// Write prints the summary, the tenants, and then the findings and the fleet.
 func Write(out io.Writer, s *proxy.Status, o Options) error {
 	p, usageRows := newPage(o.Width), maxUsageRows
 	if o.Details {
 		usageRows = math.MaxInt - 1
 	}
 	p.summary(s)
-	p.usage(s.Usage, usageRows)
-	p.shares(s, usageRows)
-	p.room(s, usageRows)
+	p.usage(s.Usage, usageRows, o.Details)
 	p.sessions(&s.Sessions)
 	p.findings(s)
 	p.groups(s)
-	p.lastMinute(s)
-	p.table(backendTitles, rowsOf(s.Backends, backendRow))
+	p.backends(s, o.Details)
 	p.notes(backendProblems(s))
 	p.notes(engineNotes(s))
-	p.roles(s)
 	p.discovery(s)
 	p.table(memberTitles, rowsOf(s.Members, memberRow))
 	if o.Details {
