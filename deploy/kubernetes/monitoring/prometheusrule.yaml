@@ -280,11 +280,12 @@ spec:
       annotations:
         action: '`kvca status` names the backend or model, what it costs and what
           to do; see docs/troubleshoot.md.'
-        meaning: An engine does not cache, is far slower than its like or fails far
-          more often, a backend is a balancer, prompts change at their start and defeat
-          the cache, or a trial is worse or misses its share.
+        meaning: An engine does not cache, has stale metrics, is far slower than its
+          like or fails far more often, a backend is a balancer, a tenant's tokens
+          are slow, prompts change at their start and defeat the cache, or a trial
+          is worse or misses its share.
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|crashing_request|balancer_backend|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|crashing_request|balancer_backend|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
         > 0.5
       for: 2m
       labels:
@@ -372,8 +373,9 @@ spec:
         severity: warning
     - alert: KVCALongWaits
       annotations:
-        action: '`kvca status` shows which teams hold the slots. Add engines, give
-          this team an earlier class or a reserve, or limit another one.'
+        action: '`kvca status` shows each team''s share, and what limits each engine.
+          Add engines, give this team a higher priority or a reserve, or limit another
+          one.'
         meaning: For ten minutes, some have waited longer than 10 s for a slot, or
           for room in a cache under --session-wait.
         summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{
@@ -381,6 +383,22 @@ spec:
       expr: max by (job, tenant) (max_over_time(kvca_tenant_longest_wait_seconds[2m]))
         > 10
       for: 10m
+      labels:
+        severity: warning
+    - alert: KVCAWaitsBesideIdleEngine
+      annotations:
+        action: '`kvca status` shows what limits the backend, and whether its metrics
+          are stale. Check its slots and cache_tokens, its group''s share, and the
+          tenants'' reserved_percent.'
+        meaning: The engine serves their model, and reports no request most of the
+          time. More engines would not help.
+        summary: '{{ $value | humanize }} requests wait in the gateway while {{ $labels.backend
+          }} says that it is idle'
+      expr: |
+        sum by (job, backend) (kvca_backend_queued_requests) > 0
+          and max by (job, backend) (kvca_backend_up) == 1
+          and max by (job, backend) (avg_over_time(kvca_backend_engine_running_requests[2m]) + avg_over_time(kvca_backend_engine_waiting_requests[2m])) < 0.5
+      for: 5m
       labels:
         severity: warning
     - alert: KVCAQueueShed
