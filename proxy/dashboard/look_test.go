@@ -42,7 +42,7 @@ func TestALargeClusterIsShown(t *testing.T) {
 		`document.querySelectorAll('#decision-list tbody tr').length`:                    "14",
 		`document.querySelectorAll('#sources tbody tr').length`:                          "12",
 		`document.querySelector('#attention .bad').textContent`:                          "Fault: gw-3 is suspect (1 of 4 problems)",
-		`[...document.querySelector('#slots tbody tr').cells].map((c) => c.textContent)`: "research,llama,5,1,0 of 32,23 of 32,24 of 32,2",
+		`[...document.querySelector('#slots tbody tr').cells].map((c) => c.textContent)`: "research,llama,5,1,0 of 32,23 of 32,2",
 		`document.querySelector('#pager span').textContent`:                              "1 to 25 of 240",
 		`document.querySelector('#tenants tbody tr').cells[3].textContent`:               "156k of 200k",
 		`document.querySelectorAll('#tenants tbody tr').length`:                          "2",

@@ -30,7 +30,7 @@ export class Limits {
   constructor() {
     this.slots = table('What each tenant holds of each model’s engines, on all nodes', [
       { title: 'Tenant' }, { title: 'Room of' },
-      ...['Class', 'Weight', 'Reserved', 'Held', 'Due', 'Waiting'].map((title) => ({ title, num: true })),
+      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting'].map((title) => ({ title, num: true })),
     ]);
     $('slots').append(this.slots.element);
     this.tenants = table('Tenants with limits: use on all nodes in the last minute, with cached tokens in full. Use is not counted for one model’s limit', [
@@ -59,8 +59,8 @@ export class Limits {
     setHidden($('slots'), !shares.length);
     keyed(this.slots.body, shares.slice(0, 4 * shown), (s) => `${s.model}\n${s.group ?? ''}\n${s.tenant}`,
       (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.tenant) }, s.tenant || '(none)'), h('td', null, s.group ? `${s.model} (${s.group})` : s.model),
-        Array.from({ length: 6 }, () => h('td', { class: 'num' }))),
-      (row, s) => [s.class, s.weight, part(s.reserved, s), part(s.held, s), part(s.due, s), count(s.waiting)]
+        Array.from({ length: 5 }, () => h('td', { class: 'num' }))),
+      (row, s) => [s.class, s.weight, part(s.reserved, s), part(s.held, s), count(s.waiting)]
         .forEach((text, i) => setText(row.cells[i + 2], text)));
   }
 
@@ -69,7 +69,7 @@ export class Limits {
     const list = limits ?? [];
     setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
     setHidden($('tenants'), !list.length);
-    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "These are parts of the engines' whole size. Due is a tenant's fair part, or less if it sends too few requests to fill that." : ''));
+    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Reserved and Held are parts of the engines' whole size." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {

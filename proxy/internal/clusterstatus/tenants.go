@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 
+	"kvca/internal/waitlist"
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/finding"
 )
@@ -77,25 +78,55 @@ func setShares(tenants []accounting.Row, shares *[]SlotShare) {
 	if shares == nil {
 		return
 	}
-	type pool struct{ model, group string }
-	type amount struct{ held, due float64 }
-	plus := func(a, b amount) amount { return amount{a.held + b.held, a.due + b.due} }
-	pools := make(map[pool]amount)
-	for _, s := range *shares {
-		key := pool{s.Model, s.Group}
-		pools[key] = plus(pools[key], amount{float64(s.Held), s.Due})
+	rows := make(map[string]accounting.Row, len(tenants))
+	for _, row := range tenants {
+		rows[row.Name] = row
 	}
-	own, all := make(map[string]amount), make(map[string]amount)
+	pools := make(map[[2]string][]SlotShare)
 	for _, s := range *shares {
-		if name := cmp.Or(s.Tenant, accounting.NoTenant); s.Held+s.Waiting > 0 {
-			own[name] = plus(own[name], amount{float64(s.Held), s.Due})
-			all[name] = plus(all[name], pools[pool{s.Model, s.Group}])
+		if key := [2]string{s.Model, s.Group}; s.Held+s.Waiting > 0 {
+			s.Tenant = cmp.Or(s.Tenant, accounting.NoTenant)
+			pools[key] = append(pools[key], s)
+		}
+	}
+	held, due, all := make(map[string]float64), make(map[string]float64), make(map[string]float64)
+	for _, pool := range pools {
+		inUse, dues := divideUse(pool, rows)
+		for i, s := range pool {
+			held[s.Tenant] += float64(s.Held)
+			due[s.Tenant] += dues[i]
+			all[s.Tenant] += float64(inUse)
 		}
 	}
 	for i, row := range tenants {
-		if sum := all[row.Name]; sum.due > 0 {
-			tenants[i].RoomShare = new(own[row.Name].held / max(sum.held, 1))
-			tenants[i].DueShare = new(own[row.Name].due / sum.due)
+		if sum := all[row.Name]; sum > 0 {
+			tenants[i].RoomShare = new(held[row.Name] / sum)
+			tenants[i].DueShare = new(min(due[row.Name]/sum, 1))
 		}
 	}
+}
+
+// divideUse returns the slots that a pool's tenants hold together, and how many of those each is due. A waiter counts as one of its
+// tenant's running requests, or as wanting all if none runs. Flex requests and those that only pass through the queue claim nothing.
+func divideUse(pool []SlotShare, rows map[string]accounting.Row) (inUse int, due []float64) {
+	for _, s := range pool {
+		inUse += s.Held
+	}
+	reserves := waitlist.Reserves{Slots: inUse, Percent: make(map[string]float64)}
+	demands := make([]waitlist.Demand, len(pool))
+	for i, s := range pool {
+		row, wanted := rows[s.Tenant], s.Held
+		switch waiting := min(s.Waiting, int(row.Waiting-row.Flex.Waiting)); {
+		case waiting == 0:
+		case s.Held == 0, row.Running == 0:
+			wanted = inUse
+		default:
+			wanted += waiting * max(s.Held/int(row.Running), 1)
+		}
+		demands[i] = waitlist.Demand{Tenant: s.Tenant, Class: s.Class, Weight: s.Weight, Requests: wanted}
+		if used := min(s.Reserved, wanted, inUse); used > 0 {
+			reserves.Percent[s.Tenant] = 100 * float64(used) / float64(inUse)
+		}
+	}
+	return inUse, waitlist.Due(reserves, demands)
 }

@@ -1,6 +1,7 @@
 package clusterstatus
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -54,15 +55,32 @@ func TestPacesHaveGoalsAndOnlyTheLowestPriorityIsABatch(t *testing.T) {
 	}
 }
 
-func TestSharesArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
-	rows := []accounting.Row{{Name: "a"}, {Name: "idle"}}
-	setShares(rows, &[]SlotShare{
-		{Model: "m", Slots: 30000, Tenant: "a", Held: 3000, Due: 15000},
-		{Model: "m", Slots: 30000, Tenant: "b", Held: 1000, Due: 15000},
-		{Model: "other", Slots: 10000, Tenant: "a", Reserved: 1000},
-		{Model: "other", Slots: 10000, Tenant: "c", Held: 9000, Due: 9000},
-	})
-	if *rows[0].RoomShare != .75 || *rows[0].DueShare != .5 || rows[1].DueShare != nil {
-		t.Errorf("a has %v and is due %v, and an idle tenant is due %v", *rows[0].RoomShare, *rows[0].DueShare, rows[1].DueShare)
+func TestShareAndDueArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
+	for name, c := range map[string]struct {
+		chat     accounting.Row
+		reserved int
+		want     string
+	}{
+		"a chat passes through the queue": {accounting.Row{Running: 2}, 0, "20/20 40/60 40/20 "},
+		"chats wait":                      {accounting.Row{Running: 2, Waiting: 4}, 0, "20/60 40/30 40/10 "},
+		"flex requests wait":              {accounting.Row{Running: 2, Waiting: 4, Flex: accounting.Flex{Waiting: 4}}, 0, "20/20 40/60 40/20 "},
+		"a reserve":                       {accounting.Row{Running: 2}, 2500, "20/20 40/30 40/50 "},
+	} {
+		c.chat.Name = "chat"
+		rows := []accounting.Row{c.chat, {Name: "a", Running: 4, Waiting: 50}, {Name: "b", Running: 4, Waiting: 50}}
+		setShares(rows, &[]SlotShare{
+			{Model: "m", Slots: 30000, Tenant: "chat", Class: 1, Weight: 1, Held: 1000, Waiting: 4},
+			{Model: "m", Slots: 30000, Tenant: "a", Class: 9, Weight: 3, Held: 2000, Waiting: 50},
+			{Model: "m", Slots: 30000, Tenant: "b", Class: 9, Weight: 1, Held: 2000, Waiting: 50, Reserved: c.reserved},
+			{Model: "other", Slots: 10000, Tenant: "b", Weight: 1, Reserved: 1000},
+			{Model: "other", Slots: 10000, Tenant: "c", Weight: 1, Held: 9000},
+		})
+		got := ""
+		for _, row := range rows {
+			got += fmt.Sprintf("%.0f/%.0f ", *row.RoomShare*100, *row.DueShare*100)
+		}
+		if got != c.want {
+			t.Errorf("%s: shares and dues are %s, want %s", name, got, c.want)
+		}
 	}
 }

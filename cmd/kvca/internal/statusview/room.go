@@ -13,15 +13,15 @@ func (p *page) shares(s *proxy.Status) {
 	if s.Queue.Shares == nil {
 		return
 	}
-	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tDUE\tWAITING", rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
-		part := func(slots float64) string {
+	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
+		part := func(slots int) string {
 			if s.Queue.Auto {
-				return percent(new(slots / float64(max(t.Slots, 1))))
+				return percent(new(float64(slots) / float64(max(t.Slots, 1))))
 			}
-			return fmt.Sprintf("%.0f of %d", slots, t.Slots)
+			return fmt.Sprintf("%d of %d", slots, t.Slots)
 		}
-		return fmt.Sprintf("%s\t%s\t%d\t%g\t%s\t%s\t%s\t%d", cmp.Or(t.Tenant, "-"), sharedModel(t), t.Class, t.Weight,
-			part(float64(t.Reserved)), part(float64(t.Held)), part(t.Due), t.Waiting)
+		return fmt.Sprintf("%s\t%s\t%d\t%g\t%s\t%s\t%d", cmp.Or(t.Tenant, "-"), sharedModel(t), t.Class, t.Weight,
+			part(t.Reserved), part(t.Held), t.Waiting)
 	}))
 }
 
