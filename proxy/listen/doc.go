@@ -20,6 +20,12 @@
 // that needs them, so Accept never waits for a client. A Listener's lock guards the
 // order in which its idle connections are closed.
 //
+// # Why not pires/go-proxyproto
+//
+// That library (v0.15.0) refuses headers that this package accepts: a line of version 1 that arrives
+// in pieces, and in version 2 an unspecified family, a balancer's own connection with an unknown
+// family, and, by default, extensions of up to 64 KiB.
+//
 // # Bounds
 //
 // A file may have 1 MiB. A PROXY header has to be complete within 5 s and takes at

@@ -10,9 +10,7 @@ import (
 	"strings"
 )
 
-// The PROXY protocol, https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt. The library
-// pires/go-proxyproto (v0.15.0) can't replace this parser: it refuses a version 1 header that
-// arrives in pieces, and some version 2 headers that this listener accepts.
+// The PROXY protocol, https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt.
 
 const (
 	textStart     = "PROXY "

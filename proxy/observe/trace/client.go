@@ -20,8 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// client implements otlptrace.Client over HTTP. OpenTelemetry's own client links gRPC, which adds
-// seven megabytes to the binary.
+// client implements otlptrace.Client over HTTP. The package comment says why it is not otlptracehttp.
 type client struct {
 	url     string
 	header  http.Header
