@@ -276,7 +276,7 @@ versus-readme: build ## README's table: KVCA, nginx, smg, vllm-router and llm-d,
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-bench
-versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes 12 minutes.
+versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 

@@ -1,7 +1,8 @@
 """Runs kvca bench against nginx with least_conn, on timed vLLM engines with default flags.
 
-It fails unless KVCA is better within ten minutes, no request fails, and the reported hit rates
-match counters of the engines that this script reads itself.
+It has a run for each of KVCA's leads. It fails unless KVCA is better in each, within the duration
+that the command announces, no request fails, and the reported hit rates match counters of the
+engines that this script reads itself.
 """
 
 import argparse
@@ -18,9 +19,16 @@ from engines import total
 from machine_load import cpu_ticks
 from processes import HOST, Testbed, executable, fetch, testbed
 from routers import start_balancer
-from timed_fleet import MODEL, start_timed_fleet
+from timed_fleet import MODEL, TimedFleet, start_timed_fleet
+from timed_workloads import ENGINES
 
-DURATION_SECONDS = 600  # the command's default
+# The flags of kvca bench, by the name of the run.
+RUNS = {
+    "too-many-agents": ["--workload=too-many-agents"],
+    "chats-and-batch": ["--workload=chats-and-batch"],
+    "three-nodes": ["--workload=agents", "--nodes=3"],
+}
+WATCHDOG_SECONDS = 2 * 3600  # twice the most that a run announces on these engines
 HIT_RATE_TOLERANCE = 0.02
 
 
@@ -41,15 +49,17 @@ def read_lookups(ports: list[int]) -> Lookups:
     )
 
 
-def run_bench(bed: Testbed, ports: list[int]) -> tuple[Any, list[Lookups]]:
+def run_bench(
+    bed: Testbed, ports: list[int], flags: list[str]
+) -> tuple[Any, list[Lookups]]:
     """Return the report, and each side's lookups. Raise RuntimeError if the command fails."""
     nginx = start_balancer(bed, ports, "least_conn")
     command = [str(bed.kvca), "bench", "--json", f"--against=http://{HOST}:{nginx}"]
     command += [f"--backend=e{i}=http://{HOST}:{port}" for i, port in enumerate(ports)]
     pipe = subprocess.PIPE
-    bench = subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True)
+    bench = subprocess.Popen(command + flags, stdout=pipe, stderr=pipe, text=True)
     bed.cleanup.callback(bench.kill)
-    watchdog = Timer(2 * DURATION_SECONDS, bench.kill)
+    watchdog = Timer(WATCHDOG_SECONDS, bench.kill)
     watchdog.start()
     bed.cleanup.callback(watchdog.cancel)
     sides, before = [Lookups(), Lookups()], Lookups()
@@ -68,12 +78,11 @@ def run_bench(bed: Testbed, ports: list[int]) -> tuple[Any, list[Lookups]]:
     return json.loads(report), sides
 
 
-def measure(bed: Testbed) -> dict[str, Any]:
+def measure(bed: Testbed, fleet: TimedFleet, flags: list[str]) -> dict[str, Any]:
     """Return the report with what was measured beside it."""
-    fleet = start_timed_fleet(bed, default_flags=True)
     start = time.monotonic()
     idle_before, ticks_before = cpu_ticks()
-    report, lookups = run_bench(bed, [engine.port for engine in fleet.engines])
+    report, lookups = run_bench(bed, [engine.port for engine in fleet.engines], flags)
     idle, ticks = cpu_ticks()
     busy = 1 - (idle - idle_before) / (ticks - ticks_before)
     return {
@@ -87,15 +96,17 @@ def measure(bed: Testbed) -> dict[str, Any]:
 def judge(result: dict[str, Any]) -> dict[str, bool]:
     """Return each check's text, and whether it holds."""
     report, seconds = result["report"], result["seconds"]
+    announced = report["duration_s"]
     checks = {
         f"the verdict is {report['verdict']}": report["verdict"] == "better",
-        f"the run took {seconds} s": seconds <= DURATION_SECONDS,
+        f"the run took {seconds} of {announced} s": seconds <= announced,
     }
     for side, counted in zip(report["sides"], result["counted_hit_rates"], strict=True):
         name, shown = side["name"], side["hit_rate"]
         close = abs(shown - counted) <= HIT_RATE_TOLERANCE
         checks[f"{name}: {shown:.1%} hits, and {counted:.1%} by the engines"] = close
-        checks[f"{name}: {side['failed']} failed"] = side["failed"] == 0
+        failed = side["failed"] + side.get("batch", {}).get("failed", 0)
+        checks[f"{name}: {failed} failed"] = failed == 0
     return checks
 
 
@@ -105,11 +116,20 @@ def main() -> None:
     parser.add_argument("--tools", type=Path, required=True, help="install.sh's folder")
     parser.add_argument("--kvca", type=executable, default="bin/kvca")
     parser.add_argument("--out", type=Path, default="bin/versus-bench.json")
+    parser.add_argument("--runs", nargs="+", choices=RUNS, default=list(RUNS))
+    parser.add_argument("--engines", type=int, choices=range(2, 9), default=ENGINES)
     options = parser.parse_args()
+    results = {}
     with testbed(options.tools, options.kvca, MODEL) as bed:
-        result = measure(bed)
-    options.out.write_text(json.dumps(result, indent=2) + "\n")
-    checks = judge(result)
+        fleet = start_timed_fleet(bed, default_flags=True, count=options.engines)
+        for name in options.runs:
+            results[name] = measure(bed, fleet, RUNS[name])
+            options.out.write_text(json.dumps(results, indent=2) + "\n")
+    checks = {
+        f"{name}: {text}": holds
+        for name, result in results.items()
+        for text, holds in judge(result).items()
+    }
     for text, holds in checks.items():
         print("ok" if holds else "BROKEN", text)
     sys.exit(not all(checks.values()))

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -21,12 +20,16 @@ import (
 // maxBenchTokens bounds --prompt-tokens and --answer-tokens.
 const maxBenchTokens = 1 << 20
 
+// maxBenchNodes bounds --nodes, since all nodes share this process with the clients.
+const maxBenchNodes = 16
+
 func benchCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "bench",
 		Usage: "benchmark KVCA against your balancer, on your own engines",
 		Description: examples(
 			"kvca bench --backend http://gpu-1:8000 --backend http://gpu-2:8000 --against http://my-balancer",
+			"kvca bench --backend http://gpu-1:8000 --backend http://gpu-2:8000 --workload too-many-agents --nodes 3",
 			"kvca bench --simulate 4 --duration 2m") + "\n\n" +
 			"Checks the engines, and then sends them load through two sides in turn: a KVCA node in this process, and your\n" +
 			"balancer. It says whether answers come sooner with KVCA, and by how much. The load fills the engines' caches, so\n" +
@@ -41,7 +44,8 @@ func benchCommand() *cli.Command {
 			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at once", DefaultText: "as many as fit the engines"},
 			&cli.IntFlag{Name: "prompt-tokens", Usage: "the workload's prompts have about `N` tokens", DefaultText: "as fits the engines"},
 			&cli.IntFlag{Name: "answer-tokens", Usage: "the workload's answers have about `N` tokens", DefaultText: "as fits the engines"},
-			&cli.DurationFlag{Name: "duration", Usage: "the whole run takes at most `DURATION`", Value: 10 * time.Minute},
+			&cli.DurationFlag{Name: "duration", Usage: "the whole run takes at most `DURATION`", DefaultText: "10m, or what too-many-agents and chats-and-batch announce"},
+			&cli.IntFlag{Name: "nodes", Usage: "run KVCA as a cluster of `N` nodes; each request goes to a random one", Value: 1},
 			&cli.StringFlag{Name: "api-key-file", Usage: "`FILE` with the API key of the listed engines"},
 			&cli.StringFlag{Name: "against-key-file", Usage: "`FILE` with the API key for the balancer"},
 			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authorities of the engines' and the balancer's certificates", DefaultText: "the system's"},
@@ -87,7 +91,8 @@ func checkBenchFlags(c *cli.Context) error {
 	want(slices.Contains(benchmark.Workloads(), workload), "workload", "%q: want one of %s", workload, strings.Join(benchmark.Workloads(), ", "))
 	want(!c.IsSet("workload") || !c.IsSet("trace"), "trace", "takes the place of --workload: keep one")
 	want(!c.IsSet("sessions") || sessions >= 1 && sessions <= benchmark.MaxSessions, "sessions", "%d: want 1 to %d", sessions, benchmark.MaxSessions)
-	want(duration >= benchmark.MinDuration && duration <= benchmark.MaxDuration, "duration", "%v: want %v to 24h", duration, benchmark.MinDuration)
+	want(c.Int("nodes") >= 1 && c.Int("nodes") <= maxBenchNodes, "nodes", "%d: want 1 to %d", c.Int("nodes"), maxBenchNodes)
+	want(!c.IsSet("duration") || duration >= benchmark.MinDuration && duration <= benchmark.MaxDuration, "duration", "%v: want %v to 24h", duration, benchmark.MinDuration)
 	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
 	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")
@@ -105,10 +110,9 @@ func checkBenchFlags(c *cli.Context) error {
 
 func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	log := &benchLog{out: c.App.ErrWriter}
-	b := &benchmark.Benchmark{
-		Workload: c.String("workload"), Sessions: c.Int("sessions"), Duration: c.Duration("duration"), Log: log,
-		PromptTokens: c.Int("prompt-tokens"), AnswerTokens: c.Int("answer-tokens"),
-	}
+	b := &benchmark.Benchmark{Duration: c.Duration("duration"), Log: log, Load: benchmark.Load{
+		Workload: c.String("workload"), Sessions: c.Int("sessions"), PromptTokens: c.Int("prompt-tokens"), AnswerTokens: c.Int("answer-tokens"),
+	}}
 	if c.IsSet("trace") {
 		if b.Trace, err = openBenchTrace(c); err != nil {
 			return nil, err
@@ -129,12 +133,11 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	case err != nil:
 		return nil, errors.New(printable(err.Error()))
 	}
+	report.Setup = sides.setup
 	return report, nil
 }
 
 func printBenchReport(c *cli.Context, report *benchmark.Report) error {
-	report.Version = buildInfo().Version
-	report.Config = c.String("config")
 	if c.Bool("json") {
 		out := json.NewEncoder(c.App.Writer)
 		out.SetIndent("", "  ")

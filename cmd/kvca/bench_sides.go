@@ -25,7 +25,10 @@ import (
 var benchedGroups = []string{"Backends", "Overload and queue", "Routing", "Matching prompts", "KV index", "Simulated backends"}
 
 // benchSides owns the nodes and the connections of a benchmark.
-type benchSides struct{ closers []func() }
+type benchSides struct {
+	setup   benchmark.Setup
+	closers []func()
+}
 
 func (s *benchSides) close() {
 	for _, closeOne := range slices.Backward(s.closers) {
@@ -35,20 +38,19 @@ func (s *benchSides) close() {
 
 // open starts the nodes, and gives b its model, engines, sides and secrets.
 func (s *benchSides) open(ctx context.Context, c *cli.Context, b *benchmark.Benchmark) error {
-	settings, err := benchSettings(c)
+	ours, err := s.startCluster(ctx, c, s.chooseSettings(c))
 	if err != nil {
 		return err
 	}
-	ours, err := s.startNode(ctx, settings)
-	if err != nil {
-		return err
-	}
-	backends, err := chooseEngines(ours.Pool(), c.String("model"), b)
+	backends, err := chooseEngines(ours[0].Pool(), c.String("model"), b)
 	if err != nil {
 		return errors.New(printable(err.Error()))
 	}
-	if b.Sides[0], err = s.connect("kvca", backend.Config{URL: ours.ClientURL()}); err != nil {
+	if b.Sides[0], err = s.connect("kvca", backend.Config{URL: ours[0].ClientURL()}); err != nil {
 		return err
+	}
+	for _, n := range ours[1:] {
+		b.Sides[0].URLs = append(b.Sides[0].URLs, n.ClientURL())
 	}
 	if !c.IsSet("against") {
 		b.Sides[1], err = s.startLeastRequest(ctx, backends)
@@ -78,8 +80,9 @@ func benchSources() config.Sources {
 	return src
 }
 
-// benchSettings returns the settings of KVCA's side.
-func benchSettings(c *cli.Context) (*config.Settings, error) {
+// chooseSettings returns the sources of KVCA's side, and notes them for the report. The workload sets only what
+// --config does not.
+func (s *benchSides) chooseSettings(c *cli.Context) config.Sources {
 	src := benchSources()
 	src.File = c.String("config")
 	if c.IsSet("simulate") {
@@ -91,6 +94,57 @@ func benchSettings(c *cli.Context) (*config.Settings, error) {
 	if c.IsSet("backend") || c.IsSet("simulate") { // no other engine may get load
 		src.Ignored = append(src.Ignored, &config.Option{Name: "backend"}, &config.Option{Name: "discover"})
 	}
+	settings, _ := config.Load(src) // the first node reports the faults
+	inFile := settings.FileOptions()
+	var flags []string
+	for _, setting := range benchmark.SettingsFor(c.String("workload")) {
+		if !slices.Contains(inFile, setting.Name) {
+			src.Flags[setting.Name] = []string{setting.Value}
+			flags = append(flags, "--"+setting.Name, setting.Value)
+		}
+	}
+	s.setup = benchmark.Setup{Version: src.Version, Config: src.File, ServeFlags: strings.Join(flags, " ")}
+	for _, name := range inFile {
+		if src.Flags[name] != nil || slices.ContainsFunc(src.Ignored, func(o *config.Option) bool { return o.Name == name }) {
+			s.setup.IgnoredConfig = append(s.setup.IgnoredConfig, strings.ReplaceAll(name, "-", "_"))
+		}
+	}
+	return src
+}
+
+// startCluster runs the nodes of KVCA's side, and returns when each is linked with all others. It changes src.Flags.
+func (s *benchSides) startCluster(ctx context.Context, c *cli.Context, src config.Sources) (nodes []*node.Node, err error) {
+	count := c.Int("nodes")
+	if count > 1 {
+		src.Flags["gossip"] = []string{demoAny}
+		src.Flags["link"] = []string{demoAny}
+	}
+	for i := range count {
+		src.Flags["node-name"] = []string{fmt.Sprint("bench-", i)}
+		settings, err := loadWithCredentials(src, c)
+		if err != nil {
+			return nil, err
+		}
+		if i > 0 { // all share the simulated engines of the first
+			settings.Simulate = 0
+			settings.Backends = append(settings.Backends, nodes[0].SimulatedBackends()...)
+		}
+		n, err := s.startNode(ctx, settings, i+1)
+		if err != nil {
+			return nil, err
+		}
+		nodes = append(nodes, n)
+		src.Flags["join"] = []string{nodes[0].GossipAddress()}
+	}
+	for _, n := range nodes {
+		if err := n.WaitReady(ctx, count); err != nil {
+			return nil, fmt.Errorf("link %d nodes: %w: want UDP and TCP on loopback, or --nodes 1", count, err)
+		}
+	}
+	return nodes, nil
+}
+
+func loadWithCredentials(src config.Sources, c *cli.Context) (*config.Settings, error) {
 	settings, err := config.Load(src)
 	for i := 0; err == nil && i < len(settings.Backends); i++ {
 		err = addCredentials(&settings.Backends[i], c, "api-key-file")
@@ -111,8 +165,8 @@ func addCredentials(server *backend.Config, c *cli.Context, keyFlag string) (err
 	return nil
 }
 
-// startNode runs a node, and returns when it has had a first look at its backends.
-func (s *benchSides) startNode(ctx context.Context, settings *config.Settings) (*node.Node, error) {
+// startNode runs a node, and returns when it has had a first look at its backends, in a cluster of so many members.
+func (s *benchSides) startNode(ctx context.Context, settings *config.Settings, members int) (*node.Node, error) {
 	n, err := node.New(settings, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return nil, err
@@ -121,7 +175,7 @@ func (s *benchSides) startNode(ctx context.Context, settings *config.Settings) (
 	defer fail(nil)
 	end := startNode(context.WithoutCancel(ctx), n, fail)
 	s.closers = append(s.closers, func() { _ = end() }) // a node that fails later shows in its side's requests
-	return n, n.WaitReady(starting, 1)
+	return n, n.WaitReady(starting, members)
 }
 
 func (s *benchSides) startLeastRequest(ctx context.Context, backends []backend.Config) (benchmark.Endpoint, error) {
@@ -136,7 +190,7 @@ func (s *benchSides) startLeastRequest(ctx context.Context, backends []backend.C
 		c.Events = ""
 		settings.Backends = append(settings.Backends, c)
 	}
-	n, err := s.startNode(ctx, settings)
+	n, err := s.startNode(ctx, settings, 1)
 	if err != nil {
 		return benchmark.Endpoint{}, err
 	}

@@ -5,17 +5,21 @@ import (
 	"encoding/pem"
 	"io"
 	"log"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/urfave/cli/v2"
+
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/benchmark"
+	"kvca/cmd/kvca/node"
 )
 
 const engineKey = "sk-of-the-engine"
@@ -47,15 +51,18 @@ func TestBenchRunsWithAProductionConfigKeysAndTLS(t *testing.T) {
 	production := simtest.WriteFile(t, "kvca.yaml", "backend: ["+url+"]\nlisten: "+taken+"\njoin: ["+taken+"]\nkeys_file: /absent\naccess_log: /absent/log\n")
 	// A trace fits any duration, also where a busy machine makes the engine seem slow.
 	file := simtest.WriteFile(t, "trace.csv", "timestamp,prompt_tokens,completion_tokens\n2026-01-01T10:00:00Z,300,5\n2026-01-01T11:00:00Z,300,5\n")
-	for name, other := range map[string][]string{"least-request": nil, url + "/v1": {"--against", url + "/v1", "--against-key-file", key}} {
+	for name, other := range map[string][]string{"least-request": {"--nodes", "3"}, url + "/v1": {"--against", url + "/v1", "--against-key-file", key}} {
 		out, errs, _ := kvca(t, "", append([]string{"bench", "--json", "--config", production, "--api-key-file", key, "--ca-file", ca, "--trace", file}, other...)...)
 		var r benchmark.Report
 		if err := json.Unmarshal([]byte(out), &r); err != nil {
 			t.Fatalf("%v: %s", err, errs)
 		}
-		if r.Sides[1].Name != name || len(r.RoundRatios) != 5 || r.Sides[0].Failed+r.Sides[1].Failed > 0 || r.HitsFrom != "counters" ||
+		if r.Sides[1].Name != name || len(r.RoundRatios) != 10 || r.Sides[0].Failed+r.Sides[1].Failed > 0 || r.HitsFrom != "counters" ||
 			!r.Engines[0].RepeatHits || r.Engines[0].Notes != nil || strings.Contains(out+errs, engineKey) {
 			t.Error(errs, out)
+		}
+		if !strings.Contains(strings.Join(strings.Fields(r.Text()), " "), "kvca.yaml: listen, join, keys_file, access_log.") {
+			t.Error(r.Text())
 		}
 	}
 }
@@ -74,6 +81,8 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 		sound + " --api-key-file " + wrongKey:   "refuses the API key",
 		"--trace /absent --time-unit days":      "want s, ms",
 		"--from 1h":                             "want --trace",
+		"--nodes 0":                             "want 1 to 16",
+		"--duration 0s":                         "want 5s",
 		"--sessions 0":                          "want 1 to",
 		"--duration 1s":                         "want 5s",
 		"--against balancer":                    "http://",
@@ -90,6 +99,35 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 		if code != 1 || out != "" || !strings.Contains(errs, want) || strings.Contains(errs, "sk-of") {
 			t.Errorf("%s: exit code %d, want %q in: %s", flags, code, want, errs)
 		}
+	}
+}
+
+func TestBenchNodesFormAClusterWithTheWorkloadsSettings(t *testing.T) {
+	longtest.SkipIfShort(t)
+	command := benchCommand()
+	command.Action = func(c *cli.Context) error {
+		var sides benchSides
+		defer sides.close()
+		src := sides.chooseSettings(c)
+		if sides.setup.ServeFlags != "--max-active auto" || src.Flags["max-active"] == nil || src.Flags["queue-wait"] != nil || sides.setup.IgnoredConfig != nil {
+			t.Errorf("want only what the file does not set: %+v, %v", sides.setup, src.Flags)
+		}
+		nodes, err := sides.startCluster(t.Context(), c, src)
+		engines := make(map[string]int)
+		for _, n := range nodes {
+			for _, b := range n.Pool().Backends() {
+				engines[b.Config().URL] += node.CountLinked(n.ClusterStatus().Members)
+			}
+		}
+		if !slices.Equal(slices.Collect(maps.Values(engines)), []int{9, 9}) {
+			t.Errorf("want two engines, each behind three nodes that see three members: %v", engines)
+		}
+		return err
+	}
+	app := cli.App{Commands: []*cli.Command{command}}
+	file := simtest.WriteFile(t, "kvca.yaml", "queue_wait: 5m\n")
+	if err := app.Run([]string{"kvca", "bench", "--simulate=2", "--nodes=3", "--workload=chats-and-batch", "--config", file}); err != nil {
+		t.Fatal(err)
 	}
 }
 

@@ -35,7 +35,12 @@ type fileInfo struct {
 	empty bool // it has no value, not even {}
 	// bare lists the keys of lists that have no value, not even [].
 	bare []string
+	// options has the flags' names of all its keys, in the file's order.
+	options []string
 }
+
+// FileOptions lists the options that the configuration file has, also ignored ones, by their flags' names.
+func (s *Settings) FileOptions() []string { return slices.Clone(s.file.options) }
 
 // sourceValues holds one source's values for one option.
 type sourceValues struct {
@@ -122,6 +127,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, fa
 		if text != "" {
 			wrong = append(wrong, fault{at, f.Key, text})
 		}
+		facts.options = append(facts.options, o.Name)
 		byKey[f.Key] = sourceValues{at, items}
 	}
 	return byKey, facts, wrong

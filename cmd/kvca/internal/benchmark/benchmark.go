@@ -2,7 +2,7 @@
 //
 // A run has four steps, which Benchmark.Run shows in order. It checks each engine with a few requests, which also
 // give its speeds. It sizes the load from those speeds, the caches and the duration. It plays rounds, in each of
-// which both sides get sessions of the same lengths, with words of their own. Then it judges the rounds.
+// which both sides play the same sessions to their end, with words of their own. Then it judges the rounds.
 //
 // Requests of one round wait for each other, so they are no independent samples. The verdict's interval comes
 // from the differences between rounds.
@@ -19,14 +19,13 @@ import (
 	"time"
 
 	"kvca/bench/load"
-	"kvca/cmd/kvca/internal/recording"
 )
 
 // Endpoint takes chats: an engine, a node or a balancer.
 type Endpoint struct {
 	Name string
-	// URL is the base address without /v1.
-	URL  string
+	// URLs are base addresses without /v1, at least one. Each request goes to a random one.
+	URLs []string
 	HTTP *http.Client
 }
 
@@ -37,14 +36,8 @@ type Benchmark struct {
 	Engines []*Engine
 	// Sides are KVCA and the other balancer, in that order.
 	Sides [2]Endpoint
-	// Workload is one of Workloads. Trace, unless it is nil, takes its place.
-	Workload string
-	Trace    *recording.Recording
-	// Sessions is how many run at once, 0 to fit the fleet.
-	Sessions int
-	// PromptTokens and AnswerTokens are the mean lengths of Workload, each 0 to fit the fleet.
-	PromptTokens, AnswerTokens int
-	// Duration bounds the whole run, the check included.
+	Load
+	// Duration bounds the whole run, the check included. With 0, the load decides.
 	Duration time.Duration
 	// Log gets the checks, the plan and a line for each side of a round.
 	Log io.Writer
@@ -56,31 +49,33 @@ type Benchmark struct {
 }
 
 // Run runs the benchmark. If ctx ends during the rounds, it cancels its requests and reports what it has. It
-// fails if an engine or a side does not answer its first requests, or if no load fits the duration.
+// fails if an engine or a side does not answer its first requests, or if the duration is too short for the load.
 func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
-	deadline := time.Now().Add(b.Duration)
-	fmt.Fprintf(b.Log, "Checking %d engines with a few requests each. Load follows for at most %v in all; Ctrl-C stops it.\n\n", len(b.Engines), b.Duration)
+	began := time.Now()
+	fmt.Fprintf(b.Log, "Checking %d engines with a few requests each. Load follows; Ctrl-C stops it.\n\n", len(b.Engines))
 	checks, err := b.check(ctx)
 	if err != nil {
 		return nil, err
 	}
 	fmt.Fprintln(b.Log, enginesText(checks))
 
-	fleet, times := fleetOf(checks), b.newSchedule(deadline)
-	work, err := b.sizeWorkload(fleet, times.sending)
+	fleet := fleetOf(checks)
+	work, duration, err := planner{b.Load, fleet, time.Since(began)}.plan(b.Duration)
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(b.Log, "%s\nEach side gets it for %v in each of %d rounds.\n\n", wrap("Load: ", work.description+"."), times.sending, roundCount)
+	fmt.Fprintln(b.Log, planText(work, fleet.roundTime(work), duration))
 
-	rounds, outage := b.playRounds(ctx, work, times)
-	rounds = comparableRounds(rounds)
+	rounds, outage := b.playRounds(ctx, work, began.Add(duration))
 
-	report := &Report{Model: b.Model, Load: work.description, Engines: checks, PlanFlags: fleet.planFlags(), Interrupted: ctx.Err() != nil}
+	report := &Report{
+		Model: b.Model, Load: work.description, Engines: checks, PlanFlags: fleet.planFlags(), Interrupted: ctx.Err() != nil,
+		Nodes: len(b.Sides[0].URLs), Duration: duration.Seconds(),
+	}
 	if outage != nil {
 		report.Outage = b.errorText(outage)
 	}
-	report.judge(rounds)
+	report.judge(comparableRounds(rounds))
 	report.Warnings = b.warnings(report, work, rounds)
 	return report, nil
 }
@@ -95,7 +90,7 @@ func (b *Benchmark) Progress() string {
 
 // newClient returns a client whose words no cache has seen.
 func (b *Benchmark) newClient(e Endpoint) *load.SessionClient {
-	c := &load.SessionClient{HTTP: e.HTTP, URLs: []string{e.URL}, Model: b.Model, Salt: rand.Uint64()}
+	c := &load.SessionClient{HTTP: e.HTTP, URLs: e.URLs, Model: b.Model, Salt: rand.Uint64()}
 	if !b.refusesIgnoreEOS.Load() {
 		c.Members = `"ignore_eos":true,`
 	}

@@ -2,6 +2,7 @@ package benchmark
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"net/http"
 	"slices"
@@ -36,39 +37,45 @@ func TestCheckSaysWhatAnEngineLacks(t *testing.T) {
 			if r.HitsFrom != c.hitsFrom || (r.Sides[0].HitRate == nil) != (c.hitsFrom == "") || warns(r, "unnoticed") != w.fakes[1].noMetrics {
 				t.Errorf("%s: %s", name, r.Text())
 			}
-			if want := "kvca plan --backends 2 --prefill-speed 200 --decode-speed 10.0 FILE\n"; !strings.HasSuffix(r.Text(), want) {
+			if want := "kvca plan --backends 2 --prefill-speed 200 --decode-speed 10.0 --cache-tokens 3000 FILE\n"; !strings.HasSuffix(r.Text(), want) {
 				t.Errorf("%s: %s", name, r.PlanFlags)
 			}
 		})
 	}
 }
 
-func TestSidesAlternateWithTheSameLengthsAndFreshText(t *testing.T) {
+func TestSidesAlternateWithTheSameWorkAndFreshText(t *testing.T) {
 	for _, workload := range Workloads() {
 		inWorld(t, func(t *testing.T, w *world) {
+			var mu sync.Mutex
 			var order []int
-			var lengths [2][roundCount][]int
+			var work [2][maxRounds][]string
 			users := make(map[string]*tally)
 			for side := range w.Sides {
 				w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+					mu.Lock()
+					defer mu.Unlock()
 					now, system := w.playing.Load(), c.Messages[0].Content
 					if users[system] != nil && users[system] != now {
 						t.Errorf("%s: %s repeats an earlier text", workload, now.progress())
 					}
 					users[system] = now
 					order = append(order, side)
-					lengths[side][now.round] = append(lengths[side][now.round], len(c.Messages[len(c.Messages)-1].Content), c.MaxTokens)
+					request := fmt.Sprint(len(c.Messages), len(c.Messages[len(c.Messages)-1].Content), c.MaxTokens, c.Tier)
+					work[side][now.round] = append(work[side][now.round], request)
+					c.slowdown = 0.3 * float64(side)
 					return w.roundRobin(ctx, c)
 				})
 			}
-			w.Workload, w.Sessions = workload, 1
-			w.run(t)
-			if order = slices.Compact(order); !slices.Equal(order, []int{0, 1, 0, 1, 0, 1}) {
-				t.Errorf("%s: sides came in the order %v", workload, order)
+			w.Workload = workload
+			rounds := len(w.run(t).RoundRatios)
+			// The side that ends a round begins the next.
+			if order = slices.Compact(order); rounds < minRounds || order[0] != 0 || len(order) > rounds+2 {
+				t.Errorf("%s: in %d rounds, sides came in the order %v", workload, rounds, order)
 			}
-			for round := range roundCount {
-				if ours, theirs := lengths[0][round][:10], lengths[1][round][:10]; !slices.Equal(ours, theirs) {
-					t.Errorf("%s: lengths %v and %v", workload, ours, theirs)
+			for round := range rounds {
+				if ours, theirs := slices.Sorted(slices.Values(work[0][round])), slices.Sorted(slices.Values(work[1][round])); !slices.Equal(ours, theirs) {
+					t.Errorf("%s: requests %q and %q", workload, ours, theirs)
 				}
 			}
 		})
@@ -82,36 +89,29 @@ func TestEachWorkloadFitsTheEnginesWithoutFalseAlarms(t *testing.T) {
 			r := w.run(t)
 			counted := w.fakes[0].reading.Plus(w.fakes[1].reading.Counters)
 			hitRate := (*r.Sides[0].HitRate + *r.Sides[1].HitRate) / 2
-			if len(r.Warnings) != 1 || !warns(r, "shrunk") || math.Abs(hitRate-counted.Hits/counted.Queries) > 0.01 {
+			if slices.ContainsFunc(r.Warnings, func(text string) bool { return !strings.Contains(text, "shrunk") }) || math.Abs(hitRate-counted.Hits/counted.Queries) > 0.01 {
 				t.Errorf("engines counted %+v: %s", counted, r.Text())
 			}
 		})
 	}
 }
 
-func TestFailedAndUnfinishedRequestsCountAgainstTheirSide(t *testing.T) {
-	for warning, fail := range map[string]handler{
-		"status 503: no room for [key]": func(context.Context, chat) (*http.Response, error) { return refuse(503, "no room\nfor sk-0123456") },
-		"were unfinished": func(ctx context.Context, _ chat) (*http.Response, error) {
-			<-ctx.Done()
-			return nil, ctx.Err()
-		},
-	} {
-		for side, want := range []string{worse, better} {
-			inWorld(t, func(t *testing.T, w *world) {
-				var requests atomic.Int64
-				w.Secrets = []string{"", "sk-0123456789"}
-				w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
-					if requests.Add(1)%4 == 0 {
-						return fail(ctx, c)
-					}
-					return w.roundRobin(ctx, c)
-				})
-				if r := w.run(t); r.Verdict != want || r.Sides[side].Failed != int(requests.Load()/4) || !warns(r, warning) {
-					t.Errorf("want %s and %q: %s", want, warning, r.Text())
+func TestFailedRequestsCountAgainstTheirSide(t *testing.T) {
+	const warning = "status 503: no room for [key]"
+	for side, want := range []string{worse, better} {
+		inWorld(t, func(t *testing.T, w *world) {
+			var requests atomic.Int64
+			w.Secrets = []string{"", "sk-0123456789"}
+			w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+				if requests.Add(1)%4 == 0 {
+					return refuse(503, "no room\nfor sk-0123456")
 				}
+				return w.roundRobin(ctx, c)
 			})
-		}
+			if r := w.run(t); r.Verdict != want || r.Sides[side].Failed != int(requests.Load()/4) || !warns(r, warning) {
+				t.Errorf("want %s and %q: %s", want, warning, r.Text())
+			}
+		})
 	}
 }
 
@@ -195,15 +195,29 @@ func TestIgnoreEOSIsLeftOutOnBothSidesIfOneRefusesIt(t *testing.T) {
 	})
 }
 
-func TestTooShortADurationIsAnError(t *testing.T) {
-	for _, duration := range []time.Duration{5 * time.Second, 30 * time.Second} {
+func TestTooShortADurationNamesOneThatDoesBeforeAnyLoad(t *testing.T) {
+	for _, l := range []Load{{Workload: "agents"}, {Workload: "agents", Sessions: 10, PromptTokens: 300}, {Workload: tooManyAgents}, {Workload: chatsAndBatch}} {
 		inWorld(t, func(t *testing.T, w *world) {
-			w.Duration = duration
-			if _, err := w.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "longer --duration") {
-				t.Errorf("%v: %v", duration, err)
+			w.Load, w.Duration = l, 40*time.Second
+			_, err := w.Run(t.Context())
+			if err == nil || w.playing.Load() != nil {
+				t.Fatalf("%+v: %v", l, err)
+			}
+			w.Duration = advisedDuration(t, err.Error())
+			if r := w.run(t); len(r.RoundRatios) < minRounds {
+				t.Errorf("%v: %s", err, r.Text())
 			}
 		})
 	}
+}
+
+func TestCheckEndsAfterHalfOfTheDuration(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.Duration = MinDuration
+		if _, err := w.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "longer --duration") {
+			t.Error(err)
+		}
+	})
 }
 
 func TestOutageEndsTheRunWithoutAVerdict(t *testing.T) {
@@ -222,7 +236,7 @@ func TestOutageEndsTheRunWithoutAVerdict(t *testing.T) {
 				if isLate() {
 					return refuse(min(500+int(failures.Add(1)), 502), "down") // the first error is not the commonest
 				}
-				c.slowdown = 3
+				c.slowdown = 0.3
 				return w.roundRobin(ctx, c)
 			})
 			if r := w.run(t); r.Verdict != undecided || r.Change != nil || len(r.RoundRatios) != 3 || !strings.Contains(r.Warnings[0], want) {
@@ -232,20 +246,58 @@ func TestOutageEndsTheRunWithoutAVerdict(t *testing.T) {
 	}
 }
 
-func TestLoadIsSizedByTheCachesUnlessItIsGiven(t *testing.T) {
-	for want, c := range map[string]struct{ cache, prompt, answer int }{
-		"30 agents at once, with prompts of about 16000 tokens, answers of 150": {400_000, 0, 0},
-		"16 agents at once": {0, 0, 0},
-		"96 agents at once, with prompts of about 5000 tokens, answers of 700": {400_000, 5000, 700},
-		"want at most": {400_000, 99_000, 0},
-	} {
-		b := Benchmark{Workload: "agents", PromptTokens: c.prompt, AnswerTokens: c.answer}
-		w, err := b.sizeWorkload(fleet{engines: 2, ranks: 1, cacheTokens: c.cache, contextTokens: 100_000, prefillSpeed: 1e6, decodeSpeed: 100}, time.Minute)
-		if err != nil {
-			w = &workload{description: err.Error()}
+func TestAnswersOfUnequalLengthGetNoVerdict(t *testing.T) {
+	for _, shortened := range [][]int{{0}, {1}, {0, 1}} {
+		inWorld(t, func(t *testing.T, w *world) {
+			for _, side := range shortened {
+				w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+					c.MaxTokens = c.MaxTokens * 8 / 10
+					return w.roundRobin(ctx, c)
+				})
+			}
+			r, differ := w.run(t), len(shortened) == 1
+			if r.Verdict != undecided || (r.Change == nil) != differ || strings.Contains(r.verdictText(), "pass ignore_eos") != differ {
+				t.Errorf("sides %v: %s", shortened, r.Text())
+			}
+		})
+	}
+}
+
+func TestDurationEndsARoundThatHangs(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.setSide(1, func(ctx context.Context, c chat) (*http.Response, error) {
+			if w.playing.Load().round < 2 {
+				return w.roundRobin(ctx, c)
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		if r := w.run(t); len(r.RoundRatios) != 2 || r.Interrupted || r.Sides[1].Failed > 0 || !warns(r, "not judged. Through other") || !warns(r, "--duration 22m") {
+			t.Error(r.Text())
 		}
-		if !strings.Contains(w.description, want) {
-			t.Errorf("got %q, want %q", w.description, want)
-		}
+	})
+}
+
+// KVCA's side keeps the batch on one of the two engines, and the chats on the other.
+func TestChatsAreJudgedAndTheBatchStandsBesideTheVerdict(t *testing.T) {
+	for want, shedsBatch := range map[string]bool{better: false, undecided: true} {
+		inWorld(t, func(t *testing.T, w *world) {
+			var texts atomic.Int64
+			w.Workload = chatsAndBatch
+			w.setSide(0, func(ctx context.Context, c chat) (*http.Response, error) {
+				if c.Tier != "flex" {
+					return w.fakes[0].serve(ctx, c)
+				}
+				if texts.Add(1)%10 == 0 && shedsBatch {
+					return refuse(http.StatusTooManyRequests, "full")
+				}
+				return w.fakes[1].serve(ctx, c)
+			})
+			r := w.run(t)
+			ours, theirs := *r.Sides[0].Batch.PromptRate, *r.Sides[1].Batch.PromptRate
+			if r.Verdict != want || ours < 190 || ours > 200 || theirs < 380 || theirs > 400 || !strings.Contains(r.Text(), "throughput") {
+				t.Errorf("want %s: %s", want, r.Text())
+			}
+		})
 	}
 }

@@ -1,6 +1,7 @@
 package benchmark
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ const sideTimeout = 15 * time.Second
 // check first sends one token's request everywhere, so that a wrong address, key or model shows at once.
 // Then it probes all engines side by side.
 func (b *Benchmark) check(ctx context.Context) ([]EngineCheck, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, b.Duration/2, errors.New("the check takes over half of the run: want a longer --duration"))
+	ctx, cancel := context.WithTimeoutCause(ctx, cmp.Or(b.Duration, defaultDuration)/2, errors.New("the check takes over half of the run: want a longer --duration"))
 	defer cancel()
 	err := b.eachEngine(ctx, func(ctx context.Context, i int) error { return b.greet(ctx, b.Engines[i].Endpoint) })
 	if err != nil {

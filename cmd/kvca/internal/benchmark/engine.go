@@ -38,7 +38,7 @@ func EngineOf(b *backend.Backend, model string) *Engine {
 	status, dialect := b.Status(), b.Dialect()
 	capacity := status.Capacity
 	return &Engine{
-		Endpoint: Endpoint{Name: status.ID, HTTP: &http.Client{Transport: backendTransport{b}, CheckRedirect: refuseRedirect}},
+		Endpoint: Endpoint{Name: status.ID, URLs: []string{""}, HTTP: &http.Client{Transport: backendTransport{b}, CheckRedirect: refuseRedirect}},
 		Facts: Facts{
 			Kind: status.Engine, CacheTokens: cmp.Or(status.CacheTokens, capacity.Tokens.Value),
 			ContextTokens: int(b.ContextLength(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),

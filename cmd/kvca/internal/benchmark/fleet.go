@@ -13,7 +13,7 @@ const (
 	cacheShare   = 0.6  // of its cache
 	prefillShare = 0.25 // of a side's time in a round, to compute them all once
 	contextShare = 0.85 // of its context, since lengths in tokens are estimates
-	// turnsPerRound is how many turns a session should at least get through.
+	// turnsPerRound is how many turns a session should get through on idle engines.
 	turnsPerRound = 8
 	// These bound the sessions of one engine or rank, unless it has fewer slots.
 	minEngineSessions, maxEngineSessions = 4, 64
@@ -30,7 +30,12 @@ type fleet struct {
 	// prefillSpeed and decodeSpeed are tokens a second.
 	prefillSpeed, decodeSpeed float64
 	bytesPerToken             float64
+	// overhead is a short prompt's time to its first token, and sharedStep the time per token of a few requests at once.
+	overhead, sharedStep time.Duration
+	hasCaches            bool
 }
+
+func (f fleet) allRanks() int { return f.engines * f.ranks }
 
 func fleetOf(checks []EngineCheck) fleet {
 	f := fleet{
@@ -41,6 +46,9 @@ func fleetOf(checks []EngineCheck) fleet {
 		prefillSpeed:  median(checks, func(c EngineCheck) float64 { return c.PrefillSpeed }),
 		decodeSpeed:   median(checks, func(c EngineCheck) float64 { return c.DecodeSpeed }),
 		bytesPerToken: median(checks, func(c EngineCheck) float64 { return c.bytesPerToken }),
+		overhead:      median(checks, func(c EngineCheck) time.Duration { return c.overhead }),
+		sharedStep:    median(checks, func(c EngineCheck) time.Duration { return c.sharedStep }),
+		hasCaches:     slices.ContainsFunc(checks, func(c EngineCheck) bool { return c.RepeatHits }),
 		contextTokens: checks[0].usableContext(),
 	}
 	for _, c := range checks {
@@ -60,8 +68,8 @@ func median[T cmp.Ordered](checks []EngineCheck, of func(EngineCheck) T) T {
 }
 
 // budgetTokens returns how many tokens the contexts of one rank's sessions should have together.
-func (f fleet) budgetTokens(sending time.Duration) int {
-	tokens := prefillShare * sending.Seconds() * f.prefillSpeed
+func (f fleet) budgetTokens(sideTime time.Duration) int {
+	tokens := prefillShare * sideTime.Seconds() * f.prefillSpeed
 	if f.cacheTokens > 0 {
 		tokens = min(tokens, cacheShare*float64(f.cacheTokens/f.ranks))
 	}
@@ -69,9 +77,9 @@ func (f fleet) budgetTokens(sending time.Duration) int {
 }
 
 // sessions returns how many sessions of that mean context fit the fleet.
-func (f fleet) sessions(contextTokens int, sending time.Duration) int {
-	ranks := f.engines * f.ranks
-	n := min(ranks*f.budgetTokens(sending)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
+func (f fleet) sessions(contextTokens int, sideTime time.Duration) int {
+	ranks := f.allRanks()
+	n := min(ranks*f.budgetTokens(sideTime)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
 	if f.cacheTokens == 0 {
 		n = min(n, ranks*unknownCacheSessions)
 	}
@@ -88,7 +96,7 @@ func (f fleet) bytes(tokens int) int { return max(int(float64(tokens)*f.bytesPer
 
 // planFlags describe the fleet to `kvca plan`, for which each rank is an engine.
 func (f fleet) planFlags() string {
-	flags := fmt.Sprintf("--backends %d --prefill-speed %.0f --decode-speed %.1f", f.engines*f.ranks, f.prefillSpeed, f.decodeSpeed)
+	flags := fmt.Sprintf("--backends %d --prefill-speed %.0f --decode-speed %.1f", f.allRanks(), f.prefillSpeed, f.decodeSpeed)
 	if f.cacheTokens > 0 {
 		flags += fmt.Sprintf(" --cache-tokens %d", f.cacheTokens/f.ranks)
 	}

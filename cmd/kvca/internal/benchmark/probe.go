@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"kvca/bench/load"
 	"kvca/bench/trace"
 )
@@ -32,7 +34,8 @@ type EngineCheck struct {
 	HitsFrom   string   `json:"hits_from"`
 	Notes      []string `json:"notes,omitempty"`
 
-	bytesPerToken float64
+	bytesPerToken        float64
+	overhead, sharedStep time.Duration // as in fleet
 }
 
 // Where hits are read from.
@@ -58,12 +61,16 @@ type prober struct {
 func (b *Benchmark) probe(ctx context.Context, e *Engine) (EngineCheck, error) {
 	p := prober{
 		engine: e, client: b.newClient(e.Endpoint), result: EngineCheck{ID: e.Name, Facts: e.Facts},
-		enough: min(b.Duration/200, time.Second),
+		enough: min(cmp.Or(b.Duration, defaultDuration)/200, time.Second),
 	}
 	if err := p.measureSpeeds(ctx); err != nil {
 		return EngineCheck{}, err
 	}
-	err := p.checkCache(ctx)
+	if err := p.checkCache(ctx); err != nil {
+		return EngineCheck{}, err
+	}
+	p.client = b.newClient(e.Endpoint) // without the cache salt
+	err := p.measureSharedStep(ctx)
 	return p.result, err
 }
 
@@ -104,10 +111,23 @@ func (p *prober) notePrefill(short, long load.Outcome, plannedTokens int) error 
 		return errors.New("its answers count no more prompt_tokens for a long prompt than for a short one")
 	}
 	p.overhead = min(p.overhead, long.Answer.TTFT/2) // the short prompt may have been held up
+	p.result.overhead = p.overhead
 	p.prefill = max(long.Answer.TTFT-p.overhead, time.Microsecond)
 	p.result.PrefillSpeed = tokens / p.prefill.Seconds()
 	p.result.bytesPerToken = min(float64((plannedTokens-shortPromptTokens)*trace.BytesPerToken)/tokens, 2*trace.BytesPerToken)
 	return nil
+}
+
+// measureSharedStep times a few short requests at once. A GPU takes no longer for them than for one, but a CPU does.
+func (p *prober) measureSharedStep(ctx context.Context) error {
+	began := time.Now()
+	var requests errgroup.Group
+	for range min(cmp.Or(p.engine.Slots, minEngineSessions), minEngineSessions) {
+		requests.Go(func() error { return p.client.Ask(ctx, probeTurn(shortPromptTokens, probeAnswerTokens)).Err })
+	}
+	err := requests.Wait()
+	p.result.sharedStep = max((time.Since(began)-p.overhead)/probeAnswerTokens, seconds(1/p.result.DecodeSpeed))
+	return err
 }
 
 // checkCache repeats the long prompt, and then sends it as another tenant would.

@@ -19,21 +19,62 @@ type Report struct {
 	Outage string `json:"outage,omitempty"`
 	// EnginesDiffer says that the other side did not use exactly the listed engines. There is no verdict then.
 	EnginesDiffer bool `json:"engines_differ,omitempty"`
+	// AnswersDiffer says that the sides' answers differ in length. There is no verdict then.
+	AnswersDiffer bool `json:"answers_differ,omitempty"`
 	// Sides begins with KVCA.
 	Sides [2]Side `json:"sides"`
 	// HitsFrom is counters or answers, or empty if neither has the hits.
 	HitsFrom string `json:"hits_from,omitempty"`
 
-	// Version is KVCA's, and Config the name of its configuration file. The caller sets both.
-	Config    string        `json:"config,omitempty"`
-	Version   string        `json:"version"`
+	Setup
+	// Nodes is the size of KVCA's cluster.
+	Nodes int `json:"nodes"`
+	// Duration is the bound of the whole run in seconds, as given or announced.
+	Duration  float64       `json:"duration_s"`
 	Model     string        `json:"model"`
 	Load      string        `json:"load"`
 	Engines   []EngineCheck `json:"engines"`
 	PlanFlags string        `json:"plan_flags"`
 }
 
-// Side has one side's figures. Times are in seconds, and of the answered requests.
+// Setup describes KVCA's side. The caller of Run sets it.
+type Setup struct {
+	Version string `json:"version"`
+	// Config is the name of the configuration file, and IgnoredConfig has those of its keys that had no effect.
+	Config        string   `json:"config,omitempty"`
+	IgnoredConfig []string `json:"ignored_config,omitempty"`
+	// ServeFlags are the flags of `kvca serve` that the workload chose.
+	ServeFlags string `json:"serve_flags,omitempty"`
+}
+
+// Batch has the figures of the batch that ran beside one side's chats.
+type Batch struct {
+	// Requests includes Failed.
+	Requests int `json:"requests"`
+	Failed   int `json:"failed"`
+	// PromptRate is in tokens a second, while chats began.
+	PromptRate *float64 `json:"prompt_tokens_per_s"`
+	// Elapsed is the mean of the seconds that a round's whole batch took.
+	Elapsed *float64 `json:"elapsed_s"`
+}
+
+// batchOf returns the zero value if the side has played no batch.
+func batchOf(rounds []round, side int) Batch {
+	var s sums
+	var tokens, window float64
+	for _, r := range rounds {
+		s.merge(&r[side].batch)
+		tokens += float64(r[side].windowTokens.Load())
+		window += r[side].window.Seconds()
+	}
+	if window == 0 {
+		return Batch{}
+	}
+	return Batch{Requests: s.answered + s.failed, Failed: s.failed, PromptRate: ratio(tokens, window), Elapsed: ratio(s.elapsed.Seconds(), float64(len(rounds)))}
+}
+
+// Side has one side's figures. Times are in seconds, and of the answered requests. Only HitRate and Batch
+// include a batch.
 type Side struct {
 	Name string `json:"name"`
 	// Requests includes Failed, which includes Unfinished.
@@ -52,9 +93,14 @@ type Side struct {
 	OutputRate *float64 `json:"output_tokens_per_s"`
 	// HitRate is the share of prompt tokens that came from a cache, from 0 to 1.
 	HitRate *float64 `json:"hit_rate"`
+	// AnswerTokens is the mean length of an answer.
+	AnswerTokens *float64 `json:"answer_tokens"`
+	Batch        Batch    `json:"batch,omitzero"`
 }
 
-func (s Side) failedShare() float64 { return float64(s.Failed) / float64(max(s.Requests, 1)) }
+func (s Side) failedShare() float64 {
+	return max(float64(s.Failed)/float64(max(s.Requests, 1)), float64(s.Batch.Failed)/float64(max(s.Batch.Requests, 1)))
+}
 
 // comparableRounds leaves out an incomplete round, unless there is no other.
 func comparableRounds(rounds []round) []round {
@@ -66,16 +112,12 @@ func comparableRounds(rounds []round) []round {
 
 // judge sets the figures and the verdict. It reads Engines and Outage.
 func (r *Report) judge(rounds []round) {
-	r.RoundRatios = []float64{}
-	for _, round := range rounds {
-		if ratio, ok := round.timeRatio(); ok {
-			r.RoundRatios = append(r.RoundRatios, ratio)
-		}
-	}
+	r.RoundRatios = timeRatios(rounds)
 	r.HitsFrom = r.hitSource(rounds)
 	for i := range r.Sides {
-		seen, counted := sumOf(rounds, i), countsOf(rounds, i).total
-		r.Sides[i] = sideOf(rounds[0][i].side, seen)
+		seen, counted := sumWithBatch(rounds, i), countsOf(rounds, i).total
+		r.Sides[i] = sideOf(rounds[0][i].side, sumOf(rounds, i))
+		r.Sides[i].Batch = batchOf(rounds, i)
 		switch r.HitsFrom {
 		case fromCounters:
 			r.Sides[i].HitRate = ratio(counted.Hits, counted.Queries)
@@ -85,8 +127,10 @@ func (r *Report) judge(rounds []round) {
 	}
 	switch change := changeOf(r.RoundRatios); {
 	case r.Outage != "" || change == nil: // a run that was cut short may leave any engine unused
-	case engineUseOf(sumOf(rounds, 1), countsOf(rounds, 1)).differsFromList():
+	case engineUseOf(sumWithBatch(rounds, 1), countsOf(rounds, 1)).differsFromList():
 		r.EnginesDiffer = true
+	case answersDiffer(sumOf(rounds, 0), sumOf(rounds, 1)):
+		r.AnswersDiffer = true
 	default:
 		r.Change = change
 	}
@@ -107,11 +151,12 @@ func (r *Report) hitSource(rounds []round) string {
 func sideOf(name string, s *sums) Side {
 	side := Side{
 		Name: name, Requests: s.answered + s.failed, Failed: s.failed, Unfinished: s.unfinished,
-		Answer:     ratio(s.answerTime.Seconds(), float64(s.answered)),
-		AnswerP90:  quantile(&s.answerTimes, 0.9),
-		TPOT:       ratio(s.decodeTime.Seconds(), float64(s.output-s.answered)),
-		AnswerRate: ratio(float64(s.answered), s.elapsed.Seconds()),
-		OutputRate: ratio(float64(s.output), s.elapsed.Seconds()),
+		Answer:       ratio(s.answerTime.Seconds(), float64(s.answered)),
+		AnswerTokens: ratio(float64(s.output), float64(s.answered)),
+		AnswerP90:    quantile(&s.answerTimes, 0.9),
+		TPOT:         ratio(s.decodeTime.Seconds(), float64(s.output-s.answered)),
+		AnswerRate:   ratio(float64(s.answered), s.elapsed.Seconds()),
+		OutputRate:   ratio(float64(s.output), s.elapsed.Seconds()),
 	}
 	side.TTFT.P50, side.TTFT.P90 = quantile(&s.ttft, 0.5), quantile(&s.ttft, 0.9)
 	return side

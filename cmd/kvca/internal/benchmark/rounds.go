@@ -10,76 +10,45 @@ import (
 	"kvca/proxy/timing"
 )
 
-// MinDuration and MaxDuration bound Benchmark.Duration.
-const MinDuration, MaxDuration = 5 * time.Second, 24 * time.Hour
-
-const (
-	// roundCount is a compromise: more rounds narrow the interval, and longer ones let conversations grow.
-	roundCount = 5
-	// sendingShare is the part of the time in which requests begin. In the rest they end, and counters are read.
-	sendingShare = 0.75
-	// traceSendingShare leaves more time, since a trace's requests are not sized to the fleet.
-	traceSendingShare = 0.6
-	// lagInterval is the period of the timer whose delay shows a lack of CPU.
-	lagInterval = 50 * time.Millisecond
-)
-
-// schedule divides the time up to a deadline.
-type schedule struct {
-	deadline time.Time
-	// A side begins requests for sending in each round. At its end, engines get settling to become idle.
-	sending, settling time.Duration
-}
-
-func (b *Benchmark) newSchedule(deadline time.Time) schedule {
-	total := time.Until(deadline)
-	each := total / (2 * roundCount)
-	return schedule{deadline, b.sendingTime(total), min(each/25, 5*time.Second)}
-}
-
-// sendingTime returns for how long a side begins requests in a round, if all rounds together have the time total.
-func (b *Benchmark) sendingTime(total time.Duration) time.Duration {
-	share := sendingShare
-	if b.Trace != nil {
-		share = traceSendingShare
-	}
-	return time.Duration(share * float64(total) / (2 * roundCount)).Truncate(100 * time.Millisecond)
-}
-
-// grace returns how long each side's last requests may take in a round that begins now. Most rounds need little of
-// it, so a round may have more than its even part of the spare time.
-func (s schedule) grace(round int) time.Duration {
-	left := time.Duration(roundCount - round)
-	spare := time.Until(s.deadline) - 2*left*(s.sending+s.settling)
-	return max(spare/(left+1), 0)
-}
+// lagInterval is the period of the timer whose delay shows a lack of CPU.
+const lagInterval = 50 * time.Millisecond
 
 // round has the tallies of KVCA and of the other side.
 type round [2]*tally
 
 func (r round) isComplete() bool { return r[0].complete && r[1].complete }
 
-// playRounds returns at least one round. The last one is incomplete if ctx has ended, or after an outage.
-func (b *Benchmark) playRounds(ctx context.Context, w *workload, times schedule) (rounds []round, outage error) {
-	before := b.readEngines(ctx, times.settling)
-	for n := range roundCount {
+// playRounds plays at least one round, and goes on while another is likely to end by the deadline. The last one is
+// incomplete if it did not, if ctx has ended, or after an outage.
+func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.Time) (rounds []round, outage error) {
+	settling := min(time.Until(deadline)/250, 5*time.Second) // for engines to become idle
+	deadline = deadline.Add(-settling - settleInterval)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	before := b.readEngines(ctx, settling)
+	var longest time.Duration
+	for n := 0; n == 0 || n < maxRounds && time.Until(deadline) > longest; n++ {
+		began := time.Now()
 		r := round{{side: b.Sides[0].Name, round: n}, {side: b.Sides[1].Name, round: n}}
 		rounds = append(rounds, r)
-		grace := times.grace(n)
 		for _, side := range []int{n % 2, 1 - n%2} { // KVCA begins, so that it is the one to meet cold engines
 			t := r[side]
 			b.playing.Store(t)
-			play(ctx, b.newClient(b.Sides[side]), w, t, times.sending, grace)
+			play(ctx, b.newClient(b.Sides[side]), w, t)
 			outage = b.outageAfter(t)
 			t.complete = ctx.Err() == nil && outage == nil
 			t.before = before
-			t.after = b.readEngines(context.WithoutCancel(ctx), times.settling)
+			t.after = b.readEngines(context.WithoutCancel(ctx), settling)
 			before = t.after
 			if !t.complete {
 				return rounds, outage
 			}
 			fmt.Fprintln(b.Log, "finished", t.progress())
 		}
+		if w.endsWhenClear && isClear(timeRatios(rounds)) {
+			break
+		}
+		longest = max(longest, time.Since(began))
 	}
 	return rounds, nil
 }
@@ -95,36 +64,55 @@ func (b *Benchmark) outageAfter(t *tally) error {
 	if most := t.errors.commonest(); t.answered == 0 && most.n > 0 {
 		return fmt.Errorf("%s answered no request of round %d: %w", t.side, t.round+1, most.example)
 	}
+	if most := t.batch.errors.commonest(); t.batch.answered == 0 && most.n > 0 {
+		return fmt.Errorf("%s answered no request of the batch in round %d: %w", t.side, t.round+1, most.example)
+	}
 	return nil
 }
 
-// play plays one side of a round into t.
-func play(ctx context.Context, client *load.SessionClient, w *workload, t *tally, sendFor, grace time.Duration) {
+// play plays one side of a round into t. It returns when all work is done, or when ctx has ended.
+func play(ctx context.Context, sender *load.SessionClient, w *workload, t *tally) {
+	clients := w.clients(t.round, w.turns)
+	watching, stopWatching := context.WithCancel(ctx)
+	var background sync.WaitGroup
+	background.Go(func() { measureLag(watching, &t.lag) })
+	background.Go(func() { playBatch(ctx, *sender, w, t) })
+	t.elapsed = playClients(ctx, sender, clients, func(o load.Outcome) { t.add(&t.sums, o, ctx.Err()) })
+	stopWatching()
+	background.Wait()
+}
+
+// playBatch counts a prompt at its first token, since a full engine may write the rest much later.
+func playBatch(ctx context.Context, sender load.SessionClient, w *workload, t *tally) {
+	sender.Members += batchMembers
 	began := time.Now()
-	requests, cut := context.WithTimeout(ctx, sendFor+grace)
-	sending, stop := context.WithTimeout(requests, sendFor)
-	defer stop()
-	playSession := func(s load.Session) {
-		client.Play(sending, requests, s, func(o load.Outcome) { t.add(o, requests.Err()) })
-	}
-	var sessions, watch sync.WaitGroup
-	watch.Go(func() { measureLag(requests, &t.lag) })
-	for _, s := range w.timed[t.round] {
-		sessions.Go(func() { playSession(s) })
-	}
-	for lane := range w.lanes {
-		sessions.Go(func() {
-			pause := sendFor / turnsPerRound * time.Duration(lane) / time.Duration(w.lanes) // keeps lanes out of step
-			for n := 0; timing.Sleep(sending, pause); n++ {
-				playSession(w.next(t.round, lane, n))
-				pause = w.pause
+	t.batch.elapsed = playClients(ctx, &sender, w.batch, func(o load.Outcome) {
+		t.add(&t.batch, o, ctx.Err())
+		if o.Err == nil && time.Since(began)-o.Elapsed+o.Answer.TTFT <= w.batchWindow {
+			t.windowTokens.Add(int64(o.Answer.Prompt))
+		}
+	})
+	t.window = min(w.batchWindow, t.batch.elapsed)
+}
+
+// playClients plays all clients at once, and returns how long that took. It calls report from many goroutines.
+func playClients(ctx context.Context, sender *load.SessionClient, clients []client, report func(load.Outcome)) time.Duration {
+	began := time.Now()
+	var playing sync.WaitGroup
+	for _, c := range clients {
+		playing.Go(func() {
+			wait := c.delay
+			for _, session := range c.sessions {
+				if !timing.Sleep(ctx, wait) {
+					return
+				}
+				sender.Play(ctx, ctx, session, report)
+				wait = c.pause
 			}
 		})
 	}
-	sessions.Wait()
-	cut()
-	watch.Wait()
-	t.elapsed = time.Since(began)
+	playing.Wait()
+	return time.Since(began)
 }
 
 // measureLag counts how late a timer fires, until ctx ends.

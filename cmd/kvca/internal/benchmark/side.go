@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// MaxSessions bounds Benchmark.Sessions.
+	// MaxSessions bounds Load.Sessions.
 	MaxSessions    = 4096
 	connectTimeout = 5 * time.Second
 	// idleTimeout is below the 5 s of vLLM, which a balancer of TCP connections passes on.
@@ -33,7 +33,7 @@ func NewSide(name string, c backend.Config) (Endpoint, error) {
 		MaxIdleConnsPerHost: MaxSessions, IdleConnTimeout: idleTimeout, DisableCompression: true,
 	}
 	return Endpoint{
-		Name: name, URL: strings.TrimSuffix(strings.TrimRight(c.URL, "/"), "/v1"),
+		Name: name, URLs: []string{strings.TrimSuffix(strings.TrimRight(c.URL, "/"), "/v1")},
 		HTTP: &http.Client{Transport: keyedTransport{transport, c.APIKey}, CheckRedirect: refuseRedirect},
 	}, nil
 }

@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/load"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
 	"kvca/proxy/backend"
@@ -43,34 +42,19 @@ func driveStreams(b *testing.B, url string) {
 	side, err := NewSide("side", backend.Config{URL: url})
 	must(b, err)
 	defer side.HTTP.CloseIdleConnections()
-	bench := Benchmark{Model: "m", Workload: "agents", Sessions: streams}
-	w, err := bench.sizeWorkload(fleet{engines: 1, ranks: 1, contextTokens: 1 << 17, prefillSpeed: 1e4, decodeSpeed: 40, bytesPerToken: 4}, time.Hour)
-	must(b, err)
-	next := w.next
-	w.next = func(round, lane, n int) load.Session { // without pauses, all stream at once
-		s := next(round, lane, n)
-		for i := range s {
-			s[i].Pause = 0
-		}
-		return s
-	}
+	bench, agents := Benchmark{Model: "m"}, shapes["agents"]
+	agents.pause = 0 // all stream at once
+	w := agents.workload(streams, two70B)
 	var t tally
 	before := cpuTime(b)
 	for b.Loop() {
-		play(b.Context(), bench.newClient(side), w, &t, 10*time.Second, time.Minute)
+		play(b.Context(), bench.newClient(side), w, &t)
 	}
 	if t.failed > 0 {
 		b.Fatalf("%d requests failed: %v", t.failed, t.errors.commonest().example)
 	}
 	b.ReportMetric((cpuTime(b)-before).Seconds()/float64(t.output)*streams/tokenInterval.Seconds(), "cores")
 	b.ReportMetric(float64(t.output)/t.decodeTime.Seconds(), "tokens/s/stream")
-}
-
-func must(b *testing.B, err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
 }
 
 func cpuTime(b *testing.B) time.Duration {

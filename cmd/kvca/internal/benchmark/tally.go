@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/bench/load"
@@ -16,16 +17,21 @@ type tally struct {
 	side  string
 	round int // from 0
 
-	mu sync.Mutex // guards what add changes, while the round is played
-	sums
-	complete bool // it met neither an interrupt nor an outage
+	mu    sync.Mutex // guards what add changes, while the round is played
+	sums             // of the requests that are judged
+	batch sums
+	// windowTokens are the batch's prompt tokens that were computed within window from the start.
+	windowTokens atomic.Int64
+	window       time.Duration
+
+	complete bool // it met no interrupt, outage or deadline
 	// before and after are the engines' metrics.
 	before, after []backend.Reading
 }
 
 // sums are what a side's clients saw.
 type sums struct {
-	// failed includes unfinished, the requests that were cut at the end of their round.
+	// failed includes unfinished, the requests that were under way at the end of the duration.
 	answered, failed, unfinished int
 	errors                       errorCounts
 
@@ -40,24 +46,25 @@ type sums struct {
 	answerTimes, ttft, lag load.Histogram
 }
 
-// add counts a request. cut is the error of its context: one that the user has cancelled counts against no side.
-func (t *tally) add(o load.Outcome, cut error) {
+// add counts a request in s, which is one of t's sums. cut is the error of its context: a request that the user has
+// cancelled counts against no side.
+func (t *tally) add(s *sums, o load.Outcome, cut error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.slowest = max(t.slowest, o.Elapsed)
+	s.slowest = max(s.slowest, o.Elapsed)
 	if o.Err == nil {
-		t.addAnswer(o)
+		s.addAnswer(o)
 		return
 	}
-	t.lostBodyBytes += o.BodyBytes
-	t.lostOutput += o.AnswerTokens
+	s.lostBodyBytes += o.BodyBytes
+	s.lostOutput += o.AnswerTokens
 	switch {
 	case cut == nil:
-		t.failed++
-		t.errors.add(o.Err, 1)
+		s.failed++
+		s.errors.add(o.Err, 1)
 	case errors.Is(cut, context.DeadlineExceeded):
-		t.failed++
-		t.unfinished++
+		s.failed++
+		s.unfinished++
 	}
 }
 
@@ -76,35 +83,47 @@ func (s *sums) addAnswer(o load.Outcome) {
 func (t *tally) progress() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return fmt.Sprintf("round %d of %d, %s: %d answers, mean %s, %d failed",
-		t.round+1, roundCount, t.side, t.answered, showSeconds(ratio(t.answerTime.Seconds(), float64(t.answered))), t.failed)
+	return fmt.Sprintf("round %d, %s: %d answers, mean %s, %d failed",
+		t.round+1, t.side, t.answered, showSeconds(ratio(t.answerTime.Seconds(), float64(t.answered))), t.failed)
 }
 
-// sumOf adds up one side of all rounds.
+// sumOf adds up one side's judged requests of all rounds.
 func sumOf(rounds []round, side int) *sums {
 	s := new(sums)
 	for _, r := range rounds {
-		t := r[side]
-		s.answered += t.answered
-		s.failed += t.failed
-		s.unfinished += t.unfinished
-		for _, count := range t.errors {
-			s.errors.add(count.example, count.n)
-		}
-		s.prompt += t.prompt
-		s.cached += t.cached
-		s.output += t.output
-		s.askedOutput += t.askedOutput
-		s.lostBodyBytes += t.lostBodyBytes
-		s.lostOutput += t.lostOutput
-		s.answerTime += t.answerTime
-		s.decodeTime += t.decodeTime
-		s.elapsed += t.elapsed
-		s.answerTimes.Merge(&t.answerTimes)
-		s.ttft.Merge(&t.ttft)
-		s.lag.Merge(&t.lag)
+		s.merge(&r[side].sums)
 	}
 	return s
+}
+
+// sumWithBatch adds up all that one side has sent.
+func sumWithBatch(rounds []round, side int) *sums {
+	s := sumOf(rounds, side)
+	for _, r := range rounds {
+		s.merge(&r[side].batch)
+	}
+	return s
+}
+
+func (s *sums) merge(t *sums) {
+	s.answered += t.answered
+	s.failed += t.failed
+	s.unfinished += t.unfinished
+	for _, count := range t.errors {
+		s.errors.add(count.example, count.n)
+	}
+	s.prompt += t.prompt
+	s.cached += t.cached
+	s.output += t.output
+	s.askedOutput += t.askedOutput
+	s.lostBodyBytes += t.lostBodyBytes
+	s.lostOutput += t.lostOutput
+	s.answerTime += t.answerTime
+	s.decodeTime += t.decodeTime
+	s.elapsed += t.elapsed
+	s.answerTimes.Merge(&t.answerTimes)
+	s.ttft.Merge(&t.ttft)
+	s.lag.Merge(&t.lag)
 }
 
 // engineCounts are what the engines counted while one side played.

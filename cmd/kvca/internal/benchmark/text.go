@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"text/tabwriter"
+	"time"
 )
 
 const (
@@ -17,16 +18,61 @@ const (
 // Text returns the report for people.
 func (r *Report) Text() string {
 	parts := []string{
-		fmt.Sprintf("kvca bench %s, model %s, with %s\n", r.Version, r.Model, cmp.Or(r.Config, "default settings")),
+		r.setupText(),
 		enginesText(r.Engines),
 		wrap("Load: ", r.Load+".") + "\n",
 		r.sidesText(),
-		wrap("Verdict: ", r.Verdict+". "+r.verdictText()) + "\n",
+		wrap("Verdict: ", r.Verdict+". "+r.verdictText()+r.batchText()) + "\n",
 	}
 	for _, w := range r.Warnings {
 		parts = append(parts, wrap("Warning: ", w)+"\n")
 	}
+	if r.ServeFlags != "" {
+		parts = append(parts, "To run KVCA as it ran here, add your backends to:\n  kvca serve "+r.settingsText()+"\n")
+	}
 	return strings.Join(parts, "\n") + "\nTo plan a fleet of these engines:\n  kvca plan " + r.PlanFlags + " FILE\n"
+}
+
+// settingsText returns the flags of KVCA's side, or "" for the defaults.
+func (s Setup) settingsText() string {
+	if s.Config == "" {
+		return s.ServeFlags
+	}
+	return strings.TrimSpace("--config " + s.Config + " " + s.ServeFlags)
+}
+
+func (r *Report) setupText() string {
+	text := fmt.Sprintf("kvca bench %s, model %s, with %s", r.Version, r.Model, cmp.Or(r.settingsText(), "default settings"))
+	if r.Nodes > 1 {
+		text += fmt.Sprintf(", on %d nodes", r.Nodes)
+	}
+	if len(r.IgnoredConfig) > 0 {
+		text += "\n" + wrap("Ignored in ", r.Config+": "+strings.Join(r.IgnoredConfig, ", ")+".")
+	}
+	return text + "\n"
+}
+
+// planText says what is about to be sent, and for how long.
+func planText(w *workload, roundTime, duration time.Duration) string {
+	text := wrap("Load: ", w.description+".") + "\n"
+	text += fmt.Sprintf("A round has %d requests for each side, and takes about %v. The run takes at most %v.\n",
+		countRequests(w.clients(0, w.turns))+countRequests(w.batch), roundTime.Round(time.Second), duration)
+	if w.endsWhenClear {
+		text += fmt.Sprintf("It ends once the verdict is clear, after %d rounds at the earliest.\n", minRounds)
+	}
+	for _, warning := range w.warnings {
+		text += wrap("Warning: ", warning) + "\n"
+	}
+	return text
+}
+
+// batchText returns the sentences that follow the verdict, or "" without a batch on both sides.
+func (r *Report) batchText() string {
+	ours, theirs := r.Sides[0].Batch.PromptRate, r.Sides[1].Batch.PromptRate
+	if ours == nil || theirs == nil || r.Change == nil {
+		return ""
+	}
+	return fmt.Sprintf(" The verdict is on the chats. Beside them, the batch's throughput with KVCA was %s of that with %s.", show("%.0f%%", 100, ratio(*ours, *theirs)), r.Sides[1].Name)
 }
 
 func (r *Report) verdictText() string {
@@ -36,6 +82,10 @@ func (r *Report) verdictText() string {
 	}
 	if r.EnginesDiffer {
 		return "The sides had different engines, so the figures compare nothing. See the warnings, and run again."
+	}
+	if r.AnswersDiffer {
+		return fmt.Sprintf("Answers had %s tokens with KVCA and %s with %s, so their times compare nothing. Have the balancer pass ignore_eos and max_tokens on, "+
+			"or use so few --answer-tokens that the model never ends sooner.", show("%.1f", 1, r.Sides[0].AnswerTokens), show("%.1f", 1, r.Sides[1].AnswerTokens), r.Sides[1].Name)
 	}
 	if c == nil {
 		return "A verdict needs two whole rounds."
@@ -83,6 +133,11 @@ func (r *Report) sidesText() string {
 	row(hits, func(s Side) string { return show("%.1f%%", 100, s.HitRate) })
 	row("requests", func(s Side) string { return strconv.Itoa(s.Requests) })
 	row("failed or unfinished", func(s Side) string { return strconv.Itoa(s.Failed) })
+	if r.Sides[0].Batch != (Batch{}) {
+		row("batch: prompt tokens a second", func(s Side) string { return show("%.0f", 1, s.Batch.PromptRate) })
+		row("batch: time for all", func(s Side) string { return showSeconds(s.Batch.Elapsed) })
+		row("batch: failed", func(s Side) string { return fmt.Sprintf("%d of %d", s.Batch.Failed, s.Batch.Requests) })
+	}
 	return table(rows)
 }
 

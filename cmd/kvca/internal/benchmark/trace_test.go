@@ -47,7 +47,7 @@ func TestTraceIsPlayedWithItsConversations(t *testing.T) {
 			if hits := *r.Sides[0].HitRate; hits < 0.45 || hits > 0.57 || r.Sides[0].Failed > 0 || !warns(r, "too long") {
 				t.Errorf("%d sessions: %s", sessions, r.Text())
 			}
-			if n := thirdTurns.Load(); n < roundCount || (n > roundCount) != (sessions > 0) {
+			if n, rounds := int(thirdTurns.Load()), len(r.RoundRatios); n < rounds || (n > rounds) != (sessions > 0) {
 				t.Errorf("%d sessions: %d third turns repeated their answers", sessions, n)
 			}
 		})

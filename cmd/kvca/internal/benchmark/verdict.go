@@ -19,10 +19,12 @@ const (
 	failurePenalty = 2
 	// toleratedFailures is how much larger a share of its requests the winner may fail.
 	toleratedFailures = 0.01
+	// lengthTolerance is by what share the sides' answers may differ in length.
+	lengthTolerance = 0.05
 )
 
 // studentT has the 99.5th percentile of Student's t distribution, by the number of rounds.
-var studentT = [roundCount + 1]float64{2: 63.657, 3: 9.925, 4: 5.841, 5: 4.604}
+var studentT = [maxRounds + 1]float64{2: 63.657, 3: 9.925, 4: 5.841, 5: 4.604, 6: 4.032, 7: 3.707, 8: 3.499, 9: 3.355, 10: 3.250}
 
 // Change is KVCA's mean answer time against the other side's: -0.3 is 30 % less. Low and High bound its
 // 99 % confidence interval.
@@ -42,6 +44,29 @@ func (r round) timeRatio() (ratio float64, ok bool) {
 	return means[0] / means[1], r.isComplete() && min(means[0], means[1]) > 0
 }
 
+// timeRatios has those of the rounds that have one. It is never nil.
+func timeRatios(rounds []round) []float64 {
+	ratios := []float64{}
+	for _, r := range rounds {
+		if ratio, ok := r.timeRatio(); ok {
+			ratios = append(ratios, ratio)
+		}
+	}
+	return ratios
+}
+
+// isClear reports whether further rounds are needless. A run that looks after each round has several chances to be
+// wrong, so the change must hold in a much wider interval than the verdict's.
+func isClear(ratios []float64) bool {
+	const widening = 3
+	if len(ratios) < minRounds {
+		return false
+	}
+	c := changeOf(ratios)
+	mean := math.Log1p(c.Mean)
+	return math.Abs(mean)-widening*(math.Log1p(c.High)-mean) > leastChange
+}
+
 // changeOf is a paired t-test on the logarithms of the rounds' ratios. It returns nil for fewer than two.
 func changeOf(ratios []float64) *Change {
 	if len(ratios) < 2 {
@@ -58,6 +83,12 @@ func changeOf(ratios []float64) *Change {
 	}
 	margin := studentT[len(ratios)] * math.Sqrt(variance/n)
 	return &Change{Mean: math.Expm1(mean), Low: math.Expm1(mean - margin), High: math.Expm1(mean + margin)}
+}
+
+// answersDiffer compares the shares of the tokens asked for that the sides got, which failed requests don't change.
+func answersDiffer(ours, theirs *sums) bool {
+	a, b := ratio(float64(ours.output), float64(ours.askedOutput)), ratio(float64(theirs.output), float64(theirs.askedOutput))
+	return a != nil && b != nil && max(*a, *b) > (1+lengthTolerance)*min(*a, *b)
 }
 
 // verdictOf lets no side win by refusing load, which makes its other answers faster.

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"kvca/bench/simtest/longtest"
 )
@@ -21,23 +22,36 @@ var verdictRuns = flag.Int("runs", 20, "whole runs for each case of TestVerdictI
 // Both sides choose engines at random, so that hits and queues differ by chance. The seeds are fixed.
 func TestVerdictIsRightIn19Of20Runs(t *testing.T) {
 	longtest.SkipIfShort(t)
+	for _, workload := range []string{"agents", tooManyAgents, chatsAndBatch} {
+		t.Run(workload, func(t *testing.T) { checkVerdicts(t, workload) })
+	}
+}
+
+func checkVerdicts(t *testing.T, workload string) {
 	for want, slowdowns := range map[string][2]float64{undecided: {0, 0}, better: {0, 0.2}, worse: {0.2, 0}} {
-		right := 0
+		var right int
+		var change, width float64
 		for seed := range uint64(*verdictRuns) {
 			inWorld(t, func(t *testing.T, w *world) {
+				w.Workload = workload
 				for side, slowdown := range slowdowns {
 					var requests atomic.Uint64
 					w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+						// Requests of one instant get an order, so that a seed always has the same result.
+						time.Sleep(time.Duration(101*len(c.Messages[len(c.Messages)-1].Content) + c.MaxTokens))
 						c.slowdown = slowdown
 						return w.fakes[rand.NewPCG(2*seed+uint64(side), requests.Add(1)).Uint64()%2].serve(ctx, c)
 					})
 				}
-				if w.run(t).Verdict == want {
+				r := w.run(t)
+				change += 100 * r.Change.Mean / float64(*verdictRuns)
+				width += 100 * (r.Change.High - r.Change.Low) / float64(*verdictRuns)
+				if r.Verdict == want {
 					right++
 				}
 			})
 		}
-		t.Logf("%s in %d of %d runs", want, right, *verdictRuns)
+		t.Logf("%s in %d of %d runs; on average %+.2f %%, in a range of %.2f points", want, right, *verdictRuns, change, width)
 		if 20*right < 19**verdictRuns {
 			t.Fail()
 		}
@@ -46,7 +60,7 @@ func TestVerdictIsRightIn19Of20Runs(t *testing.T) {
 
 func TestIntervalCoversTheTruthIn99Of100Runs(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	for rounds := 2; rounds <= roundCount; rounds++ {
+	for rounds := 2; rounds <= maxRounds; rounds++ {
 		covered := 0
 		for range 10_000 {
 			ratios := make([]float64, rounds)
@@ -60,6 +74,22 @@ func TestIntervalCoversTheTruthIn99Of100Runs(t *testing.T) {
 		if covered < 9860 || covered > 9940 {
 			t.Errorf("%d rounds: covered in %d of 10,000", rounds, covered)
 		}
+	}
+}
+
+func TestEndingWhenClearKeepsFalseVerdictsBelow1In100(t *testing.T) {
+	r, wrong := rand.New(rand.NewPCG(1, 2)), 0
+	for range 10_000 {
+		var ratios []float64
+		for len(ratios) < maxRounds && !isClear(ratios) {
+			ratios = append(ratios, math.Exp(0.3*r.NormFloat64()))
+		}
+		if verdictOf(changeOf(ratios), Side{}, Side{}) != undecided {
+			wrong++
+		}
+	}
+	if wrong > 100 {
+		t.Errorf("equal sides got a verdict in %d of 10,000 runs", wrong)
 	}
 }
 

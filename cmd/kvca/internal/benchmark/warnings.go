@@ -30,10 +30,14 @@ func (l *warningList) add(applies bool, format string, args ...any) {
 func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	list := warningList{}
 	list.add(r.Outage != "", "The run ended early, because %s", r.Outage)
-	list.add(r.Interrupted, "The run was interrupted after %d of %d rounds.", len(r.RoundRatios), roundCount)
+	list.add(r.Interrupted, "The run was interrupted after %d rounds.", len(r.RoundRatios))
+	if r.Outage == "" && !r.Interrupted {
+		warnOfDuration(&list, rounds, seconds(r.Duration))
+	}
+	rounds = comparableRounds(rounds)
 	list.add(len(b.Engines) == 1 && b.Engines[0].Ranks < 2, "With one engine, a balancer has nothing to choose. List each engine with --backend.")
 	for side, e := range b.Sides {
-		seen := sumOf(rounds, side)
+		seen := sumWithBatch(rounds, side)
 		b.warnOfClients(&list, e.Name, seen)
 		b.warnOfCounts(&list, e.Name, seen, countsOf(rounds, side))
 	}
@@ -47,12 +51,26 @@ func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	return append(list, w.warnings...)
 }
 
+// warnOfDuration says if the rounds took longer than planned.
+func warnOfDuration(list *warningList, rounds []round, duration time.Duration) {
+	whole := len(rounds)
+	if last := rounds[whole-1]; !last.isComplete() {
+		whole--
+		for _, t := range last {
+			open := t.unfinished + t.batch.unfinished
+			list.add(open > 0, "The duration ended in round %d, which is not judged. Through %s, %d requests were unfinished, and the slowest had taken %v.",
+				t.round+1, t.side, open, max(t.slowest, t.batch.slowest).Round(time.Second))
+		}
+	}
+	enough := withSpareTime(duration * plannedRounds / time.Duration(max(whole, 1)))
+	list.add(whole < minRounds, "The load took longer than the check suggested, so only %d rounds were whole. "+
+		"Use fewer --sessions, or give this load's sessions and lengths with %s.", whole, durationFlag(min(enough, MaxDuration)))
+}
+
 func (b *Benchmark) warnOfClients(list *warningList, side string, s *sums) {
 	if most := s.errors.commonest(); most.n > 0 {
 		list.add(true, "Through %s, %d requests failed, %d of them with: %s", side, s.failed-s.unfinished, most.n, b.errorText(most.example))
 	}
-	list.add(s.unfinished > 0, "Through %s, %d requests were unfinished at the end of their round, and count as failed. "+
-		"If both sides have some, use fewer --sessions or a longer --duration.", side, s.unfinished)
 	list.add(float64(s.output) < 0.9*float64(s.askedOutput), "Through %s, answers had %d of the %d tokens that were asked for, since ignore_eos had no effect. "+
 		"The sides' answers may differ in length.", side, s.output, s.askedOutput)
 }

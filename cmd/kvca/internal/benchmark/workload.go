@@ -6,25 +6,86 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"sort"
 	"time"
 
 	"kvca/bench/load"
+	"kvca/cmd/kvca/internal/recording"
 )
 
-// workload is the load of all rounds. Both sides get the same sessions from it.
+// Load is the traffic that the user asks for.
+type Load struct {
+	// Workload is one of Workloads. Trace, unless it is nil, takes its place.
+	Workload string
+	Trace    *recording.Recording
+	// Sessions is how many run at once, 0 to fit the fleet.
+	Sessions int
+	// PromptTokens and AnswerTokens are the mean lengths of Workload, each 0 to fit the fleet.
+	PromptTokens, AnswerTokens int
+}
+
+// workload is a Load on one fleet. In a round, both sides do all of the same work.
 type workload struct {
+	size
 	description string
-	warnings    []string
+	warnings    warningList
 
-	// Each of lanes clients plays one session after another. next returns a lane's n-th session in a round.
-	lanes int
-	next  func(round, lane, n int) load.Session
-	// pause is the mean time between two sessions of a lane.
-	pause time.Duration
+	// clients returns those of a round that are judged, each with so many turns. Equal arguments give equal clients.
+	clients func(round, turns int) []client
+	turns   int
+	// batch runs beside them. Its throughput is measured for batchWindow from the start, while chats begin.
+	batch       []client
+	batchWindow time.Duration
 
-	// timed, if lanes is 0, has each round's sessions, whose turns have their own times.
-	timed [roundCount][]load.Session
+	// fittingSessions is, for a trace at its recorded times, how many of its conversations fit the fleet. Else it is 0.
+	fittingSessions int
+
+	endsWhenClear bool // the run plays no more rounds than its verdict needs
+	timed         bool // clients begin at their own times, and not all at once
+	fixedSize     bool // it does not depend on the duration
+	takesTurns    bool // KVCA holds the sessions that don't fit the caches
+	tooSmall      bool // the duration has shrunk it until it measures nothing
+}
+
+// size has a load's sessions at once, and its mean lengths in tokens. A figure that a trace decides is 0.
+type size struct{ sessions, promptTokens, answerTokens int }
+
+// reaches reports whether each figure is at least that share of full's.
+func (w *workload) reaches(full *workload, share float64) bool {
+	reaches := func(part, whole int) bool { return float64(part) >= share*float64(whole) }
+	return reaches(w.sessions, full.sessions) && reaches(w.promptTokens, full.promptTokens) && reaches(w.answerTokens, full.answerTokens)
+}
+
+func (s size) String() string {
+	if s.promptTokens == 0 {
+		return fmt.Sprintf("%d sessions", s.sessions)
+	}
+	return fmt.Sprintf("%d sessions with prompts of %d tokens and answers of %d", s.sessions, s.promptTokens, s.answerTokens)
+}
+
+// client plays its sessions one after another. None of them is empty.
+type client struct {
+	sessions []load.Session
+	// delay passes before the first session, and pause before each further one.
+	delay, pause time.Duration
+}
+
+// takeTurns returns next(0), next(1) and so on, cut to so many turns in all. next must return no empty session.
+func takeTurns(turns int, next func(n int) load.Session) (sessions []load.Session) {
+	for turns > 0 {
+		s := next(len(sessions))
+		sessions = append(sessions, s[:min(len(s), turns)])
+		turns -= len(s)
+	}
+	return sessions
+}
+
+func countRequests(clients []client) (n int) {
+	for _, c := range clients {
+		for _, s := range c.sessions {
+			n += len(s)
+		}
+	}
+	return n
 }
 
 // shape describes a kind of traffic by its means, on engines that are large and fast enough.
@@ -55,73 +116,76 @@ var shapes = map[string]shape{
 	},
 }
 
-// Workloads lists the values of Benchmark.Workload.
-func Workloads() []string { return slices.Sorted(maps.Keys(shapes)) }
+// Workloads lists the values of Load.Workload.
+func Workloads() []string {
+	return append(slices.Sorted(maps.Keys(shapes)), tooManyAgents, chatsAndBatch)
+}
 
 // Below these lengths a run would measure nothing of use.
 const MinPromptTokens, MinAnswerTokens = 64, 2
 
-// sizeWorkload fits the load to a fleet, and to the time for which a side sends in a round.
-func (b *Benchmark) sizeWorkload(f fleet, sending time.Duration) (*workload, error) {
-	if b.Trace != nil {
-		return traceWorkload(b.Trace, b.Sessions, f, sending)
+// fittedWorkload returns one of shapes, shrunk so that idle engines get through several turns in sideTime.
+func (l Load) fittedWorkload(f fleet, sideTime time.Duration) (*workload, error) {
+	full := shapes[l.Workload]
+	longest, err := l.withLengths(full.fit(f, MaxDuration), f)
+	if err != nil {
+		return nil, err
 	}
-	full := shapes[b.Workload]
-	s := b.fittedShape(f, sending)
-	shrunk := b.PromptTokens == 0 && 2*s.contextTokens < full.contextTokens || b.AnswerTokens == 0 && 2*s.answerTokens < full.answerTokens
-	if most := f.longestRequest() * 2 / 3; s.contextTokens+s.answerTokens > most {
-		return nil, fmt.Errorf("--prompt-tokens and --answer-tokens are %d together: want at most %d, since lengths vary and the engines' context has %d",
-			s.contextTokens+s.answerTokens, most, f.contextTokens)
+	s, err := l.withLengths(full.fit(f, sideTime), f)
+	if err != nil {
+		s = longest
 	}
-	if s.contextTokens < MinPromptTokens || s.answerTokens < MinAnswerTokens {
-		return nil, fmt.Errorf("in %v these engines get through prompts of only %d tokens with answers of %d: want a longer --duration, or a longer context",
-			b.Duration, s.contextTokens, s.answerTokens)
-	}
-	w := &workload{lanes: cmp.Or(b.Sessions, f.sessions(s.contextTokens, sending)), pause: s.pause}
-	s.systemPrompts = cmp.Or(s.systemPrompts, w.lanes)
-	w.next = func(round, lane, n int) load.Session {
-		return s.draw(rand.New(rand.NewPCG(uint64(round), uint64(lane)<<32|uint64(n))), f)
-	}
-	w.description = fmt.Sprintf("%d %s at once, with prompts of about %d tokens, answers of %d and pauses of %v",
-		w.lanes, s.noun, s.contextTokens, s.answerTokens, s.pause.Round(time.Millisecond))
-	if shrunk {
-		w.warnings = append(w.warnings, fmt.Sprintf("The load was shrunk to fit the engines and --duration. In full, prompts have %d tokens and answers %d. "+
-			"Shorter answers raise the gain from caches, and shorter prompts lower it. %s", full.contextTokens, full.answerTokens, b.durationAdvice(f, s)))
-	}
+	w := s.workload(cmp.Or(l.Sessions, f.sessions(s.contextTokens, sideTime)), f)
+	w.tooSmall = err != nil
+	w.warnings.add(l.PromptTokens == 0 && 2*longest.contextTokens < full.contextTokens,
+		"The load was shrunk from prompts of %d tokens, which lowers the gain from caches. The engines' context or caches allow no more than %d.",
+		full.contextTokens, longest.contextTokens)
 	return w, nil
 }
 
-// fittedShape returns the workload's shape on a fleet. Lengths that the user gave stay as they are.
-func (b *Benchmark) fittedShape(f fleet, sending time.Duration) shape {
-	s := shapes[b.Workload].fit(f, sending)
-	s.contextTokens = cmp.Or(b.PromptTokens, s.contextTokens)
-	s.answerTokens = cmp.Or(b.AnswerTokens, s.answerTokens)
-	return s
+// withLengths returns s with the lengths that the user gave. It fails if they are too long for the fleet, or too short.
+func (l Load) withLengths(s shape, f fleet) (shape, error) {
+	s.contextTokens = cmp.Or(l.PromptTokens, s.contextTokens)
+	s.answerTokens = cmp.Or(l.AnswerTokens, s.answerTokens)
+	if most := f.longestRequest() * 2 / 3; s.contextTokens+s.answerTokens > most {
+		return s, fmt.Errorf("--prompt-tokens and --answer-tokens are %d together: want at most %d, since lengths vary and the engines' context has %d",
+			s.contextTokens+s.answerTokens, most, f.contextTokens)
+	}
+	if s.contextTokens < MinPromptTokens || s.answerTokens < MinAnswerTokens {
+		return s, fmt.Errorf("these engines allow prompts of only %d tokens with answers of %d: want a longer context, or larger caches", s.contextTokens, s.answerTokens)
+	}
+	return s, nil
 }
 
-// durationAdvice says in a sentence which --duration gives the longest prompts and answers that the fleet allows.
-func (b *Benchmark) durationAdvice(f fleet, current shape) string {
-	const mostMinutes = int(MaxDuration / time.Minute)
-	shapeAt := func(minutes int) shape {
-		rounds := time.Duration(minutes-1) * time.Minute // one is for the checks
-		return b.fittedShape(f, b.sendingTime(rounds))
+// workload returns so many sessions at once.
+func (s shape) workload(sessions int, f fleet) *workload {
+	return &workload{
+		size: size{sessions, s.contextTokens, s.answerTokens},
+		description: fmt.Sprintf("%d %s at once, with prompts of about %d tokens, answers of %d and pauses of %v",
+			sessions, s.noun, s.contextTokens, s.answerTokens, s.pause.Round(time.Millisecond)),
+		clients: func(round, turns int) []client { return s.clients(round, sessions, turns, f) },
+		turns:   minTurns,
 	}
-	longest := shapeAt(mostMinutes)
-	isLongest := func(s shape) bool {
-		return s.contextTokens >= longest.contextTokens && s.answerTokens >= longest.answerTokens
+}
+
+// clients draws those of a round. They begin within one turn's time, which keeps them out of step.
+func (s shape) clients(round, count, turns int, f fleet) []client {
+	s.systemPrompts = cmp.Or(s.systemPrompts, count)
+	gap := (s.pause + seconds(float64(s.answerTokens)/f.decodeSpeed)) / time.Duration(count)
+	clients := make([]client, count)
+	for i := range clients {
+		r := rand.New(rand.NewPCG(uint64(round), uint64(i)))
+		sessions := takeTurns(turns, func(int) load.Session { return s.draw(r, f) })
+		clients[i] = client{sessions: sessions, delay: time.Duration(i) * gap, pause: s.pause}
 	}
-	if isLongest(current) {
-		return "The engines' context or caches allow no more."
-	}
-	minutes := sort.Search(mostMinutes, func(minutes int) bool { return isLongest(shapeAt(minutes)) })
-	return fmt.Sprintf("With --duration %dm, prompts get %d tokens and answers %d.", minutes, longest.contextTokens, longest.answerTokens)
+	return clients
 }
 
 // fit shortens what the fleet could not hold, or get through in time.
-func (s shape) fit(f fleet, sending time.Duration) shape {
-	turn := sending / turnsPerRound
+func (s shape) fit(f fleet, sideTime time.Duration) shape {
+	turn := sideTime / turnsPerRound
 	sharing := min(cmp.Or(f.slots, minEngineSessions), minEngineSessions)
-	s.contextTokens = min(s.contextTokens, f.longestRequest()/2, f.budgetTokens(sending)/sharing)
+	s.contextTokens = min(s.contextTokens, f.longestRequest()/2, f.budgetTokens(sideTime)/sharing)
 	s.answerTokens = min(s.answerTokens, f.tokensWritten(turn*6/10), s.contextTokens/10)
 	s.pause = min(s.pause, turn/4)
 	return s
@@ -145,7 +209,7 @@ func (s shape) draw(r *rand.Rand, f fleet) (session load.Session) {
 		turn.User = []load.Piece{{Seed: r.Uint64(), Bytes: f.bytes(question)}}
 		turn.AnswerTokens = vary(float64(s.answerTokens))
 		total += question + turn.AnswerTokens + templateTokens
-		if total > f.longestRequest() {
+		if total > f.longestRequest() && len(session) > 0 {
 			break
 		}
 		session.AddTurn(turn)

@@ -26,6 +26,7 @@ type chat struct {
 	MaxTokens int    `json:"max_tokens"`
 	IgnoreEOS bool   `json:"ignore_eos"`
 	Salt      string `json:"cache_salt"`
+	Tier      string `json:"service_tier"`
 
 	slowdown float64 // the share by which its engine takes longer
 }
@@ -42,7 +43,7 @@ func (h handler) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func (h handler) endpoint(name string) Endpoint {
-	return Endpoint{Name: name, HTTP: &http.Client{Transport: h}}
+	return Endpoint{Name: name, URLs: []string{""}, HTTP: &http.Client{Transport: h}}
 }
 
 func refuse(status int, text string) (*http.Response, error) {
@@ -54,14 +55,16 @@ const (
 	promptTokenTime = 5 * time.Millisecond
 	outputTokenTime = 100 * time.Millisecond
 	fakeContext     = 800
+	fakeCache       = 3000
 )
 
-// fakeEngine caches whole messages, and computes one prompt at a time. Each running request slows its steps.
+// fakeEngine caches a whole message until it has computed fakeCache other tokens, and computes one prompt at a time.
+// Each running request slows its steps.
 type fakeEngine struct {
 	noMetrics, noCachedTokens, noCache, ignoresSalt bool
 
 	mu        sync.Mutex
-	cache     map[uint64]bool
+	cache     map[uint64]float64 // by prefix, the count of computed tokens at which it is evicted
 	reading   backend.Reading
 	busyUntil time.Time
 }
@@ -73,10 +76,10 @@ func (e *fakeEngine) serve(ctx context.Context, c chat) (*http.Response, error) 
 	if prompt+c.MaxTokens > fakeContext {
 		return refuse(http.StatusBadRequest, "too long")
 	}
-	wait := max(time.Until(e.busyUntil), 0) + time.Duration(prompt-cached)*promptTokenTime
+	slowed := func(d time.Duration) time.Duration { return seconds((1 + c.slowdown) * d.Seconds()) }
+	wait := max(time.Until(e.busyUntil), 0) + time.Duration(prompt-cached)*slowed(promptTokenTime)
 	e.busyUntil = time.Now().Add(wait)
-	decode := time.Duration(c.MaxTokens-1) * outputTokenTime * time.Duration(10+e.reading.Requests) / 10
-	decode += time.Duration(c.slowdown * float64(wait+decode))
+	decode := time.Duration(c.MaxTokens-1) * slowed(outputTokenTime) * time.Duration(10+e.reading.Requests) / 10
 	e.reading.Requests++
 	e.reading.Counters = e.reading.Plus(backend.Counters{Prompt: float64(prompt), Generated: float64(c.MaxTokens), Queries: float64(prompt), Hits: float64(cached)})
 	details := fmt.Sprintf(`{"cached_tokens":%d}`, cached)
@@ -109,15 +112,16 @@ func (e *fakeEngine) lookUp(c chat) (prompt, cached int) {
 		prefix = hashOf(0, c.Salt)
 	}
 	if e.cache == nil || e.noCache {
-		e.cache = make(map[uint64]bool)
+		e.cache = make(map[uint64]float64)
 	}
+	computed := e.reading.Queries - e.reading.Hits
 	for _, m := range c.Messages {
 		prefix = hashOf(prefix, m.Content)
 		prompt += len(m.Content) / 4
-		if e.cache[prefix] {
+		if computed < e.cache[prefix] {
 			cached = prompt
 		}
-		e.cache[prefix] = true
+		e.cache[prefix] = computed + fakeCache
 	}
 	return prompt, cached
 }
@@ -143,10 +147,10 @@ type world struct {
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
-		w := &world{Benchmark: Benchmark{Model: "m", Workload: "agents", Duration: 10 * time.Minute, Log: io.Discard}}
+		w := &world{Benchmark: Benchmark{Model: "m", Load: Load{Workload: "agents"}, Log: io.Discard}}
 		for i := range w.fakes {
 			w.Engines = append(w.Engines, &Engine{
-				Endpoint: handler(w.fakes[i].serve).endpoint(fmt.Sprint("e", i)), Facts: Facts{Kind: "fake", ContextTokens: fakeContext},
+				Endpoint: handler(w.fakes[i].serve).endpoint(fmt.Sprint("e", i)), Facts: Facts{Kind: "fake", ContextTokens: fakeContext, CacheTokens: fakeCache},
 				Outage:      func() string { return "" },
 				ReadMetrics: w.fakes[i].readMetrics, MetricsNote: "lacks metrics", CachedTokensNote: "lacks cached tokens", CachingAdvice: "lacks a cache",
 			})
@@ -176,10 +180,17 @@ func (w *world) run(t *testing.T) *Report {
 	t.Helper()
 	began := time.Now()
 	report, err := w.Run(t.Context())
-	if err != nil || time.Since(began) > w.Duration {
+	if err != nil || time.Since(began).Seconds() > report.Duration {
 		t.Fatalf("after %v: %v", time.Since(began), err)
 	}
 	return report
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 func warns(r *Report, text string) bool {
