@@ -6,6 +6,7 @@ import (
 
 	"kvca/router/internal/cost"
 	"kvca/state"
+	"kvca/state/ring"
 )
 
 // Standing says whether a backend may be chosen, and if not, why.
@@ -63,7 +64,7 @@ type Backend struct {
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
 func NewBackend(id string, slot state.Slot) *Backend {
-	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue), capacity: new(capacityState)}
+	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue), capacity: &capacityState{key: ring.Key(id)}}
 	b.Describe(Capacity{})
 	b.SetStanding(Starting)
 	b.SetSpeed(1)

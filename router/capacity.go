@@ -106,6 +106,8 @@ type capacityState struct {
 	slowness     estimate.Slowness
 	// waiters counts the requests of this node that wait for a slot of just this backend.
 	waiters atomic.Int64
+	// key names the backend in a grant.
+	key     uint64
 	account roomAccount
 }
 

@@ -3,6 +3,7 @@ package router
 import (
 	"slices"
 
+	"kvca/internal/admission"
 	"kvca/internal/room"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -98,9 +99,12 @@ type Request struct {
 	MaySplit bool
 	// NeedsSlot keeps the request from backends without a free slot, if Router.SetMaxActive has set a limit.
 	NeedsSlot bool
+	// Grant has the backends on which a scheduler has found room for it. If it is nil, Route grants what this node sees.
+	Grant admission.Grant
 	// MayWait says that the caller would let it wait for the full backend that has its prompt; see FullError.
 	MayWait bool
-	// OthersWait says that a request which is no less important would take the slot that this one leaves.
+	// OthersWait says that a request which is no less important would take the slot that this one leaves. It is for callers
+	// with a queue of their own.
 	OthersWait bool
 	// Rank decides how much headroom it leaves under AutoMaxActive.
 	Rank room.Rank

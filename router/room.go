@@ -11,10 +11,6 @@ import (
 
 // AutoMaxActive is the argument of SetMaxActive that limits each backend by its KV memory, its outstanding prefill and its
 // slots, by the rules of package kvca/internal/room.
-//
-// A decision turns the three into one limit for each candidate: the requests that it has reckoned with, and as many more as
-// would fit if they were like its own. The owner checks that limit and books in one step. So requests that other nodes have
-// booked meanwhile use the room up, and an owner of an earlier release guards it too.
 const AutoMaxActive = -1
 
 // roomAccount is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's.
@@ -43,14 +39,6 @@ type engineRoom struct {
 	// unsized are requests that have just been booked, whose memory is not known yet.
 	unsized int64
 	late    int64 // as in ledger.Memory
-}
-
-// assumeUnsized counts the unsized requests as ones with that need.
-func (e *engineRoom) assumeUnsized(n room.Need) {
-	e.Prompts += e.unsized * n.Prompt
-	e.Answers += e.unsized * n.Answer
-	e.Sequences += e.unsized * max(n.Sequences-1, 0)
-	e.unsized = 0
 }
 
 func (r *Router) occupancy(b *Backend) ledger.Occupancy {
@@ -123,44 +111,4 @@ func (b *Backend) roomLayout() room.Layout {
 		BlockTokens: c.Layout.BlockTokens, StateTokens: c.Layout.CheckpointTokens,
 		FailsWhenFull: c.Kind.Value == CacheSlots && c.SharedContext.Value > 0,
 	}
-}
-
-// RoomForNeed is RoomFor under AutoMaxActive: how many requests with that need the best of members have room for.
-func (r *Router) RoomForNeed(req *Request, members []*Backend, n room.Need) int {
-	if r.prefills.count.Load() > 0 {
-		r.releaseUnseenPrefills(r.now())
-	}
-	borrower := r.slotBorrower(members, n)
-	return sumSlots(req, members, func(b *Backend) (slots, free int) {
-		e := r.readRoom(b)
-		e.assumeUnsized(n)
-		e.BorrowsSlots = b == borrower
-		free, _ = e.Fits(n)
-		return 0, free
-	}).room()
-}
-
-// slotBorrower returns the one backend on which a request with several sequences may take slots of the headroom, or nil. Such
-// requests leave a remainder on each engine, which would else idle up to half of the slots. All nodes choose alike.
-func (r *Router) slotBorrower(members []*Backend, n room.Need) (borrower *Backend) {
-	if n.Sequences <= 1 || !n.Rank.LeavesHeadroom() {
-		return nil
-	}
-	var all int64
-	for _, b := range members {
-		if b.Standing() != Available || isPrefillEngine(b) {
-			continue
-		}
-		e := r.readRoom(b)
-		e.assumeUnsized(n)
-		spare, couldBorrow := e.SpareSlots(n)
-		all += spare
-		if couldBorrow && (borrower == nil || b.ID < borrower.ID) {
-			borrower = b
-		}
-	}
-	if all < n.Sequences {
-		return nil
-	}
-	return borrower
 }

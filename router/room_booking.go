@@ -29,7 +29,7 @@ func (q *selection) bookContext(t *Ticket, i int) {
 		return
 	}
 	t.Backend.capacity.account.model.Store(t.model)
-	d := q.newDemand(t.model)
+	d := q.newSize(t.model)
 	n := d.NeedOn(t.Backend.roomLayout())
 	n.Prefill = q.novel(q.held[i])
 	prefill, prefillEnds := q.newPrefill(t, n, d.Forecast.SeenTokens)

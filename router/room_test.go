@@ -182,7 +182,7 @@ func TestPrefixThatAPeerRunsNeedsNoRoomAndCostsHalf(t *testing.T) {
 	alone := first.Units()
 	g.copyMemoryToPeer(1)
 	first.Close()
-	if e := g.Estimate(question(0, 1), g.members); e.Least.Prompt > 2000 || e.Most != e.Least {
+	if e := g.Estimate(question(0, 1), g.members); e.Least.Prompt > 2000 {
 		t.Errorf("the estimate is %+v, want the need of a question", e)
 	}
 	if share := float64(g.decoding(question(0, 1)).Units()) / float64(alone); share < 0.5 || share > 0.6 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -196,6 +197,10 @@ func (r *Router) now() time.Duration { return r.cfg.Now() }
 func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*Ticket, error) {
 	copies := copyState{began: r.now()}
 	r.releaseUnseenPrefills(copies.began)
+	req, wait := r.grantAlone(req, members)
+	if wait != nil {
+		return nil, wait
+	}
 	for {
 		copies.decisions++
 		t, err := r.decide(ctx, req, members, &copies)
@@ -232,13 +237,9 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}
-	if wait := q.awaitedSlot(m); wait != nil {
-		return nil, wait
+	if !q.limitOrder() {
+		return nil, new(FullError)
 	}
-	if q.lacksRoom() {
-		return nil, q.awaitedRoom(m)
-	}
-	q.limitOrder()
 	if !q.mayClaim(m.currentPolicy(), copies) {
 		return q.issueTickets(ctx, m, q.reserve(ctx))
 	}
@@ -261,6 +262,9 @@ func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Gra
 	prefill := s.reserve(ctx, m)
 	if prefill == nil {
 		q.router.loads.Release(q.order.ID)
+		if math.IsInf(s.maxScore, 1) { // it must be split
+			return nil, new(FullError)
+		}
 		return nil, errSplitRefused
 	}
 	t := q.newTicket(m, grant)
@@ -273,6 +277,7 @@ func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Gra
 // Explain answers what Route would decide now, with every candidate, and books
 // and learns nothing.
 func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
+	req, wait := r.grantAlone(req, members)
 	q := r.newSelection(req, members)
 	defer q.release()
 	q.explains = true
@@ -280,7 +285,7 @@ func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 	if !q.writeOrder(m.currentPolicy()) {
 		return Decision{}, ErrNoBackend
 	}
-	if q.hasFullAndFree() && q.awaitedSlot(m) == nil {
+	if wait == nil && q.withFreeSlot > 0 {
 		q.limitOrder()
 	}
 	grant := r.loads.Peek(&q.order)

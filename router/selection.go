@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/admission"
 	"kvca/router/internal/cost"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -40,7 +41,8 @@ type selection struct {
 	// lastResort is true if no backend was eligible and the list holds those
 	// that may be tried anyway.
 	lastResort bool
-	// withFreeSlot counts the eligible that are not full.
+	// isLimited says that the request needs room. withFreeSlot counts the eligible that are not full.
+	isLimited    bool
 	withFreeSlot int
 	// indexMatches is what the KV index says of each of the eligible, empty where it
 	// says nothing; ratio is how many bytes of the CBR a token stands for.
@@ -58,6 +60,7 @@ type selection struct {
 	prices    cost.Prices
 	residents []session.Residents
 	loads     []ledger.BackendLoad
+	engines   []admission.Engine
 	// leastQueued is the least novel-block load among them, 0 for a policy that does not call readLoads.
 	leastQueued int64
 	// explains asks for terms, which are the parts of each candidate's cost under the cost policy.
@@ -79,7 +82,8 @@ type backendState struct {
 	slots    int32      // requests that it runs at once, 0 unknown
 	limit    int32      // its slots under Router.SetMaxActive, 0 if the request is not bound by them
 	number   state.Slot // Backend.Slot
-	full     bool       // none of those is free
+	full     bool       // none of those is free, or it isDenied
+	isDenied bool       // the request's grant lacks it
 	mirrored bool       // its mirror has a bound, and may be full
 	precise  bool       // the index covers it
 	remote   bool       // in another zone
@@ -271,5 +275,6 @@ func (q *selection) addEligible(b *Backend) {
 	f.active = 0
 	f.limit = 0
 	f.full = false
+	f.isDenied = false
 	q.slotted = q.slotted || f.slotted
 }

@@ -72,6 +72,7 @@ type prefillGroup struct {
 	selection *selection   // among them
 	best      ledger.Grant // as far as is known here
 	bytes     float64      // that it has to compute until the leg is done, over its speed
+	lacksRoom bool         // the request's grant has none of them
 }
 
 func (g *prefillGroup) add(b *Backend) { g.backends = append(g.backends, b) }
@@ -148,6 +149,7 @@ func (q *selection) choosePrefillEngines() {
 	for _, g := range q.groups {
 		g.selection = r.newSelection(&leg, g.backends)
 		if g.selection.writeOrder(costPolicy{r.cfg.Cost}) {
+			g.lacksRoom = !g.selection.limitOrder() && r.isAuto()
 			g.best = r.loads.Peek(&g.selection.order)
 			best := &g.selection.order.Candidates[g.best.Index]
 			g.bytes = float64(r.loads.Load(best.Slot).Novel+best.Novel) * best.Slowness
@@ -174,13 +176,16 @@ func (q *selection) splitFor(b *Backend, alone float64, novel int64) split {
 	s := split{group: g, handover: q.handoverCost(g, novel)}
 	s.maxScore = alone - s.handover
 	switch {
-	case transfer.Required || c.Mode == SplitAlways:
+	case q.router.alwaysSplits(transfer):
 		s.maxScore = math.Inf(1)
-	case c.Mode == SplitNever || g.bytes > c.MaxPrefill.Seconds()*q.input.Model.PrefillRate || g.best.Score >= s.maxScore:
+	case c.Mode == SplitNever || g.lacksRoom || g.bytes > c.MaxPrefill.Seconds()*q.input.Model.PrefillRate || g.best.Score >= s.maxScore:
 		return split{}
 	}
 	return s
 }
+
+// alwaysSplits reports whether an engine with that transfer computes no prompt for which it has a partner.
+func (r *Router) alwaysSplits(t Transfer) bool { return t.Required || r.cfg.Split.Mode == SplitAlways }
 
 // chargePrefill adds to the cost of the eligible backend i, under the term Prefill.
 func (q *selection) chargePrefill(i int, bytes float64) {
@@ -199,11 +204,11 @@ func (q *selection) splitOf(g ledger.Grant) split {
 }
 
 // reserve books the prefill leg. It returns nil, and holds nothing, if the engine has become
-// so busy that the pair is no longer the cheaper way.
+// full, or so busy that the pair is no longer the cheaper way.
 func (s split) reserve(ctx context.Context, m *model) *Ticket {
 	q := s.group.selection
 	grant := q.reserve(ctx)
-	if grant.Score > s.maxScore {
+	if grant.Full || grant.Score > s.maxScore {
 		q.router.loads.Release(q.order.ID)
 		return nil
 	}

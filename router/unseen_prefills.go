@@ -79,6 +79,13 @@ func (q *selection) expectPrefillEnd(i int, m *model, bytes int64) {
 	q.router.prefills.add(prefillEnd{at: q.now + time.Duration(min(seconds, unstreamedMemory.Seconds())*float64(time.Second)), id: q.order.ID})
 }
 
+// EndDuePrefills gives back the load of the unstreamed answers' prefills that should be over. Run does that by itself.
+func (r *Router) EndDuePrefills() {
+	if r.prefills.count.Load() > 0 {
+		r.releaseUnseenPrefills(r.now())
+	}
+}
+
 // releaseUnseenPrefills gives back the novel-block load of the prefills that should be over.
 func (r *Router) releaseUnseenPrefills(now time.Duration) {
 	for end, ok := r.prefills.popEnded(now); ok; end, ok = r.prefills.popEnded(now) {

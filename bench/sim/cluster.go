@@ -45,9 +45,7 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 		}
 		m.nodes[i] = l
 	}
-	if s.cfg.SessionWait > 0 {
-		s.held = newHeldTurns(s, func(number int) *node { return m.nodes[number].node }, m.settle)
-	}
+	s.openQueues(m)
 	m.busyUntil = readyAfter
 	m.meet()
 	for i, a := range m.nodes {
@@ -57,6 +55,9 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 	}
 	s.loop.every(scrapeInterval, func() { m.each(func(l *clusterNode) { l.node.scrape(s.engines.servers) }) })
 	s.loop.every(vacuumInterval, func() { m.each(func(l *clusterNode) { l.node.vacuum(s.loop.now) }) })
+	if s.cfg.MaxActive == router.AutoMaxActive && s.cfg.Unstreamed {
+		s.loop.every(pollInterval, func() { m.onAll(func(l *clusterNode) { l.node.router.EndDuePrefills() }) })
+	}
 	return m, nil
 }
 
@@ -107,9 +108,15 @@ func (m *productCluster) disconnect(a, b *clusterNode) {
 }
 
 func (m *productCluster) route(j *job, answer decided) {
+	m.run(j, func() { answer(m.nodeAt(j.node).route(context.Background(), j)) })
+}
+
+func (m *productCluster) nodeAt(number int) *node { return m.nodes[number].node }
+
+func (m *productCluster) run(j *job, code func()) {
 	m.wake()
 	l := m.nodes[j.node]
-	m.tasks.start(func() { answer(l.node.route(context.Background(), j)) })
+	m.tasks.start(code)
 	l.settle()
 }
 

@@ -65,6 +65,7 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	if l.node, err = newNode(cfg, l.step.Loads(), l.step.Locations()); err != nil {
 		return nil, err
 	}
+	l.node.router.SetMaxActive(s.cfg.MaxActive)
 	l.node.look(s.engines.servers)
 	s.loop.after(beatOffset(number), l.beat)
 	return l, nil

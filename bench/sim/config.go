@@ -51,7 +51,7 @@ type Config struct {
 	PrefillEngines int
 	// NoSessions hides from the product which session a request belongs to.
 	NoSessions bool
-	// MaxActive and QueueWait are the product's flags of these names, for one undisturbed node.
+	// MaxActive and QueueWait are the product's flags of these names, for a run without faults.
 	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival. See also router.AutoMaxActive.
 	MaxActive int
 	QueueWait time.Duration
@@ -186,9 +186,10 @@ func (c Config) Validate() error {
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
-	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
-		"max active: %d: want 0, or auto or more on one undisturbed node of the product", c.MaxActive)
-	want(c.SessionWait == 0 || c.SessionWait > 0 && !slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend }),
+	hasFaults := slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend })
+	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && !hasFaults,
+		"max active: %d: want 0, or auto or more with a policy of the product, in a run whose only disturbances add backends", c.MaxActive)
+	want(c.SessionWait == 0 || c.SessionWait > 0 && !hasFaults,
 		"session wait: %v: want 0s, or more in a run whose only disturbances add backends", c.SessionWait)
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)
 	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q can't split requests: want one of KVCA's own, such as cost", c.Policy)

@@ -3,6 +3,7 @@ package sim
 import (
 	"time"
 
+	"kvca/internal/admission"
 	"kvca/internal/waitlist"
 	"kvca/router"
 )
@@ -18,33 +19,26 @@ const releaseDelay = 250 * time.Millisecond
 // heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
 // when the next may go, by what it has heard from the others.
 type heldTurns struct {
-	sim  *simulation
-	node func(number int) *node
-	// changed tells that a node's places have changed.
-	changed func(j *job)
-	turns   waiters
-	// entering says that the deciding node does not know yet where the last turn went.
-	entering           bool
+	sim                *simulation
+	nodes              productNodes
+	scheduler          *admission.Scheduler
 	polling, releasing bool
-}
-
-func newHeldTurns(s *simulation, node func(number int) *node, changed func(*job)) *heldTurns {
-	return &heldTurns{sim: s, node: node, changed: changed, turns: newWaiters(s, s.cfg.SessionWait)}
 }
 
 // admit routes a request once it has a place, or has waited for Config.SessionWait.
 func (h *heldTurns) admit(j *job) {
-	s, n := h.sim, h.node(j.node)
+	s, n := h.sim, h.nodes.nodeAt(j.node)
 	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: s.tenantOf(j).owner()})
-	h.changed(j)
+	h.nodes.settle(j)
 	if j.place == nil || !j.place.Waits() {
 		s.enqueue(j)
 		return
 	}
-	e := h.turns.entryOf(j, j.place.Precedence())
-	h.turns.list.Add(e, h.turns.now())
+	w := s.newWaiter(j, waitlist.HeadStart(j.place.Precedence(), s.cfg.SessionWait))
+	w.Room = func() int { return h.room(j) }
+	h.scheduler.Add(w, s.clock())
 	s.later(j, s.cfg.SessionWait, func() {
-		if h.turns.list.Drop(e) {
+		if h.scheduler.List.Drop(&w.Entry) {
 			h.enter(j)
 		}
 	})
@@ -52,9 +46,9 @@ func (h *heldTurns) admit(j *job) {
 }
 
 func (h *heldTurns) enter(j *job) {
-	j.place.Enter(h.node(j.node).present)
+	j.place.Enter(h.nodes.nodeAt(j.node).present)
 	h.sim.figures.held.add((h.sim.loop.now - j.arrived).Seconds())
-	h.changed(j)
+	h.nodes.settle(j)
 	h.sim.enqueue(j)
 	h.releaseSharers()
 }
@@ -66,8 +60,8 @@ func (h *heldTurns) releaseSharers() {
 	}
 	h.releasing = true
 	h.sim.loop.after(releaseDelay, func() {
-		for _, e := range h.turns.list.Entries(model) {
-			if j := e.Owner.(*job); j.place.NeedsNoRoom() && h.turns.list.Drop(e) {
+		for _, e := range h.scheduler.List.Entries(model) {
+			if j := e.Owner.(*admission.Waiter).Request.(*job); j.place.NeedsNoRoom() && h.scheduler.List.Drop(e) {
 				h.enter(j)
 			}
 		}
@@ -77,7 +71,7 @@ func (h *heldTurns) releaseSharers() {
 
 // poll looks for room for as long as turns wait.
 func (h *heldTurns) poll() {
-	if h.polling || h.turns.list.Len() == 0 {
+	if h.polling || h.scheduler.List.Len() == 0 {
 		return
 	}
 	h.polling = true
@@ -88,29 +82,27 @@ func (h *heldTurns) poll() {
 	h.admitNext()
 }
 
+// room lets one turn enter at a time, since the deciding node must first hear where it went.
+func (h *heldTurns) room(j *job) int {
+	if first := h.nodes.nodeAt(0); first.router.HasPlace(model, first.present, j.place.Bytes()) {
+		return 1
+	}
+	return 0
+}
+
 // admitNext lets the next turn go if there is room.
 func (h *heldTurns) admitNext() {
-	s, first := h.sim, h.node(0)
-	if h.entering {
-		return
+	s := h.sim
+	for _, a := range h.scheduler.Schedule(model, s.clock(), nil) {
+		j := a.Request.(*job)
+		s.afterMessage(j, false, func() {
+			h.enter(j)
+			s.afterMessage(j, true, func() {
+				h.scheduler.Pending.Settle(model, a.ID)
+				h.admitNext()
+			})
+		})
 	}
-	e := h.turns.admitNext(nil, func(e *waitlist.Entry) bool {
-		return first.router.HasPlace(model, first.present, e.Owner.(*job).place.Bytes())
-	})
-	if e == nil {
-		return
-	}
-	j := e.Owner.(*job)
-	h.entering = true
-	var there, back time.Duration
-	if j.node != 0 {
-		there, back = s.cfg.Delay, s.cfg.Delay+max(s.cfg.News, productFlush)
-	}
-	s.loop.after(there, func() { h.enter(j) })
-	s.loop.after(there+back, func() {
-		h.entering = false
-		h.admitNext()
-	})
 }
 
 // productFlush is the default of Config.News.

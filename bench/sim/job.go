@@ -12,12 +12,13 @@ import (
 // job is one request of the trace on its way: from its client to a node, to an
 // engine, and back.
 type job struct {
-	// slots is how many it holds of the queue.
-	slots   int
-	request *trace.Request
-	session *session
-	index   int    // in the session
-	number  uint64 // in the order of sending, unique
+	// units is what it holds of the queue, which it has reached when it was enqueued.
+	units    int
+	enqueued time.Time
+	request  *trace.Request
+	session  *session
+	index    int    // in the session
+	number   uint64 // in the order of sending, unique
 	// conversation is the name that the proxy would derive from its tenant and its first message.
 	conversation sessions.Key
 

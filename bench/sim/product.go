@@ -24,21 +24,8 @@ func newProduct(s *simulation) (*product, error) {
 	if err := p.start(); err != nil {
 		return nil, err
 	}
-	if s.cfg.SessionWait > 0 {
-		s.held = newHeldTurns(s, func(int) *node { return p.node }, func(*job) {})
-	}
-	if s.cfg.MaxActive != 0 {
-		s.queue = newQueue(s, p.node)
-	}
-	if s.cfg.MaxActive == router.AutoMaxActive {
-		s.loop.every(pollInterval, s.queue.fillSlots)
-	}
-	s.loop.every(scrapeInterval, func() {
-		p.node.scrape(s.engines.servers)
-		if s.queue != nil { // the scrape may have ended a bypass
-			s.queue.fillSlots()
-		}
-	})
+	s.openQueues(p)
+	s.loop.every(scrapeInterval, func() { p.node.scrape(s.engines.servers) })
 	s.loop.every(vacuumInterval, func() { p.node.vacuum(s.loop.now) })
 	return p, nil
 }
@@ -73,6 +60,10 @@ func (s *simulation) nodeConfig(number int) nodeConfig {
 func (p *product) route(j *job, decided decided) { decided(p.node.route(context.Background(), j)) }
 func (p *product) begin(j *job)                  { begin(j) }
 func (p *product) end(j *job)                    { end(j) }
+
+func (p *product) nodeAt(int) *node        { return p.node }
+func (p *product) run(_ *job, code func()) { code() }
+func (p *product) settle(*job)             {}
 
 func (p *product) lost(backend int) { p.node.set(backend, router.Unhealthy) }
 

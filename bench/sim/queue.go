@@ -3,253 +3,230 @@ package sim
 import (
 	"context"
 	"errors"
-	"math"
-	"slices"
 	"time"
 
+	"kvca/internal/admission"
 	"kvca/internal/room"
 	"kvca/internal/waitlist"
 	"kvca/router"
 )
 
-// pollInterval is how often the product's queue looks for room that the end of a prefill has freed.
+// pollInterval is how often the product's queue looks for room that peers or the end of a prefill have freed.
 const pollInterval = 20 * time.Millisecond
 
-// waiters are requests that wait, in the order of the product's queues. Unlike those it has no bound.
-type waiters struct {
-	sim     *simulation
-	list    *waitlist.List
-	maxWait time.Duration
+// productNodes are the nodes of the product, one or many. Node 0 schedules the waiters of all.
+type productNodes interface {
+	nodeAt(number int) *node
+	// run runs code on j's node that may wait for peers.
+	run(j *job, code func())
+	// settle lets j's node tell its peers what has changed.
+	settle(j *job)
 }
 
-func newWaiters(s *simulation, maxWait time.Duration) waiters {
-	return waiters{sim: s, list: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), maxWait: maxWait}
-}
+func (s *simulation) clock() time.Time { return time.Unix(0, int64(s.loop.now)) }
 
-func (w *waiters) now() time.Time { return time.Unix(0, int64(w.sim.loop.now)) }
-
-// entryOf describes a request that begins to wait.
-func (w *waiters) entryOf(j *job, precedence float64) *waitlist.Entry {
-	t := w.sim.tenantOf(j)
-	return &waitlist.Entry{
-		Pool: model, Group: model, Tenant: t.Name, Class: t.Class, Weight: t.weight(),
-		Since: w.now(), HeadStart: waitlist.HeadStart(precedence, w.maxWait), Owner: j,
+// newWaiter describes a request that begins to wait. No request times out in the simulator.
+func (s *simulation) newWaiter(j *job, headStart time.Duration) *admission.Waiter {
+	t := s.tenantOf(j)
+	return &admission.Waiter{
+		Entry: waitlist.Entry{Pool: model, Group: model, Tenant: t.Name, Class: t.Class, Weight: t.weight(), Since: s.clock(), HeadStart: headStart},
+		ID:    admission.WaiterID{Number: j.number + 1}, AlwaysSettles: true, Request: j,
 	}
 }
 
-// admitNext removes and returns the first candidate that fits, or nil.
-func (w *waiters) admitNext(reserves []waitlist.Reserves, fits func(*waitlist.Entry) bool) *waitlist.Entry {
-	all := w.list.CandidatesWithRoom(model, w.now(), func(string) []waitlist.Reserves { return reserves }, fits)
-	if len(all) == 0 {
-		return nil
+// afterMessage lets something happen when a message has passed between j's node and the scheduler. One that reports a load
+// waits for the next flush.
+func (s *simulation) afterMessage(j *job, reportsLoad bool, do func()) {
+	switch {
+	case j.node == 0:
+		s.loop.after(0, do)
+	case reportsLoad:
+		s.loop.after(s.cfg.Delay+max(s.cfg.News, productFlush), do)
+	default:
+		s.loop.after(s.cfg.Delay, do)
 	}
-	w.list.Admit(all[0], w.now())
-	return all[0]
 }
 
-// queue holds the requests for which no backend has a free slot under Config.MaxActive, by the rules of package
-// kvca/proxy/internal/turn. No request times out in it.
+// queue carries requests to the product's scheduler and back, under Config.MaxActive. It implements admission.Fleet.
 type queue struct {
-	waiters
-	node     *node
-	reserved map[string]float64 // percent, by tenant
-	classes  room.Classes
-	// forAnySlot counts, by class, the waiters that take any slot.
-	forAnySlot [waitlist.Classes]int
+	sim       *simulation
+	nodes     productNodes
+	scheduler *admission.Scheduler
+	reserved  map[string]float64 // percent, by tenant
+	classes   room.Classes
+	isPolling bool
 }
 
-func newQueue(s *simulation, n *node) *queue {
-	q := &queue{waiters: newWaiters(s, s.cfg.QueueWait), node: n, reserved: make(map[string]float64)}
+// openQueues gives the product the queues that its settings ask for.
+func (s *simulation) openQueues(nodes productNodes) {
+	if s.cfg.SessionWait > 0 {
+		s.held = &heldTurns{sim: s, nodes: nodes, scheduler: admission.NewScheduler(admission.NoEngines{}, s.cfg.SessionWait)}
+	}
+	if s.cfg.MaxActive == 0 {
+		return
+	}
+	q := &queue{sim: s, nodes: nodes, reserved: make(map[string]float64)}
+	q.scheduler = admission.NewScheduler(q, s.cfg.QueueWait)
 	for _, t := range s.cfg.Tenants {
 		q.classes = q.classes.With(t.Class)
 		if t.ReservedPercent > 0 {
 			q.reserved[t.Name] = t.ReservedPercent
 		}
 	}
-	return q
+	s.queue = q
 }
 
-// slotWaiter is a request in the queue.
-type slotWaiter struct {
-	*job
-	entry waitlist.Entry // as it has arrived
-	// awaited is the backend that has its prompt, while it waits for just that one. It does so once.
-	awaited    *router.Backend
-	hasAwaited bool
-	// need is what it waits for under router.AutoMaxActive. It reckons with no shared prefix once it has foundNoRoom.
-	need        room.Need
-	foundNoRoom bool
+func (q *queue) AppendEngines(to []admission.Engine, _ string) (engines []admission.Engine, isLimited bool) {
+	n := q.nodes.nodeAt(0)
+	engines = n.router.AppendEngines(to, n.present, nil)
+	return engines, len(engines) > len(to)
 }
 
-// enqueue routes a request as soon as a backend has a slot for it.
+func (q *queue) Reserves(string) []waitlist.Reserves {
+	if len(q.reserved) == 0 {
+		return nil
+	}
+	n := q.nodes.nodeAt(0)
+	slots, free := n.router.Slots(n.present, q.sim.cfg.MaxActive)
+	return []waitlist.Reserves{{Slots: slots, Free: free, Percent: q.reserved}}
+}
+
+func (q *queue) ReserveScope(pool string) string { return pool }
+
+// enqueue routes a request as soon as an engine has room for it.
 func (s *simulation) enqueue(j *job) {
-	q := s.queue
-	if q == nil {
+	j.enqueued = s.clock()
+	switch q := s.queue; {
+	case q == nil:
 		s.route(j)
-		return
-	}
-	w := &slotWaiter{job: j, entry: *q.entryOf(j, q.node.router.CachedShare(q.node.routerRequest(j), q.node.present))}
-	w.entry.Timed = true
-	w.entry.Owner = w
-	q.add(w, model)
-	q.fillSlots()
-}
-
-// add lets a request wait in a pool, with the age that it has.
-func (q *queue) add(w *slotWaiter, pool string) *waitlist.Entry {
-	e := w.entry
-	e.Pool = pool
-	if q.isAuto() {
-		q.estimate(w, &e)
-	}
-	w.slots = max(e.Units, 1)
-	if w.awaited == nil {
-		q.forAnySlot[e.Class]++
-	}
-	q.list.Add(&e, q.now())
-	return &e
-}
-
-func (q *queue) isAuto() bool { return q.sim.cfg.MaxActive == router.AutoMaxActive }
-
-// estimate gives a waiter and its entry their size.
-func (q *queue) estimate(w *slotWaiter, e *waitlist.Entry) {
-	request := q.node.routerRequest(w.job)
-	request.Tenant = e.Tenant
-	request.Rank = q.classes.RankOf(e.Class)
-	estimate := q.node.router.Estimate(request, q.backendsOf(w))
-	e.Units = estimate.Units
-	e.HeadStart = waitlist.HeadStart(room.Precedence(estimate.Prefill, q.maxWait), q.maxWait)
-	w.need = estimate.Least
-	if w.foundNoRoom {
-		w.need = estimate.Most
-	}
-}
-
-func (q *queue) backendsOf(w *slotWaiter) []*router.Backend {
-	if w.awaited != nil {
-		return []*router.Backend{w.awaited}
-	}
-	return q.node.present
-}
-
-// release gives back the slot of a request that has ended.
-func (q *queue) release(j *job) {
-	q.list.AddHeld(model, q.sim.tenantOf(j).Name, -j.slots, q.now())
-	q.fillSlots()
-}
-
-// fillSlots books waiters while there are slots that they may take.
-func (q *queue) fillSlots() {
-	for q.list.Len() > 0 {
-		var reserves []waitlist.Reserves
-		if len(q.reserved) > 0 {
-			slots, free := q.node.router.Slots(q.node.present, q.sim.cfg.MaxActive)
-			reserves = []waitlist.Reserves{{Slots: slots, Free: free, Percent: q.reserved}}
-		}
-		e := q.admitNext(reserves, q.hasRoom)
-		if e == nil || !q.book(e.Owner.(*slotWaiter)) {
-			return
-		}
-	}
-}
-
-// hasRoom also sets the rank with which the waiter would be booked.
-func (q *queue) hasRoom(e *waitlist.Entry) bool {
-	w := e.Owner.(*slotWaiter)
-	if !q.isAuto() {
-		return q.node.router.Room(q.backendsOf(w), q.sim.cfg.MaxActive) > 0
-	}
-	w.need.Rank = q.classes.RankOf(e.Class)
-	if e.IsUrgent() {
-		w.need = w.need.Urgent()
-	}
-	return q.node.router.RoomForNeed(&router.Request{}, q.backendsOf(w), w.need) > 0
-}
-
-// book routes an admitted request, or lets it wait on. It returns false if that has found no slot at all.
-func (q *queue) book(w *slotWaiter) bool {
-	if w.awaited == nil {
-		q.forAnySlot[w.entry.Class]--
-	}
-	w.stopAwaiting()
-	request := q.node.routerRequest(w.job)
-	request.NeedsSlot = true
-	request.Tenant = w.entry.Tenant
-	request.Rank = w.need.Rank
-	request.MayWait = !w.hasAwaited
-	request.OthersWait = q.othersWait(w)
-	t, err := q.node.router.Route(context.Background(), request, q.node.present)
-	full, waitsOn := errors.AsType[*router.FullError](err)
-	if !waitsOn {
-		if q.maxWait > 0 && q.now().Sub(w.entry.Since) > q.maxWait {
-			q.sim.figures.overdue++
-		}
-		w.leg++
-		backend := none
-		if err == nil {
-			backend = q.node.numbers[t.Backend]
-			q.resize(w, max(t.Units(), 1))
-		}
-		q.sim.decided(w.job, backend, t)
-		return true
-	}
-	q.list.AddHeld(model, w.entry.Tenant, -w.slots, q.now())
-	if full.Backend == nil {
-		w.foundNoRoom = true
-		q.add(w, model)
-		return false
-	}
-	q.await(w, full)
-	return true
-}
-
-// resize replaces the estimate of a request's slots by what it has booked.
-func (q *queue) resize(w *slotWaiter, slots int) {
-	if slots != w.slots {
-		q.list.AddHeld(model, w.entry.Tenant, slots-w.slots, q.now())
-		w.slots = slots
-	}
-}
-
-// await lets a request wait for the backend that has its prompt, for as long as that pays.
-func (q *queue) await(w *slotWaiter, full *router.FullError) {
-	w.awaited = full.Backend
-	w.hasAwaited = true
-	w.awaited.AddWaiters(1)
-	e := q.add(w, model+" at "+w.awaited.ID)
-	left := router.MaxWaitRounds * full.Saves
-	if q.maxWait > 0 {
-		left = min(left, q.maxWait/2)
-	}
-	var nextRound func()
-	nextRound = func() {
-		round := min(full.Saves, left)
-		left -= round
-		q.sim.later(w.job, round, func() {
-			switch {
-			case !e.Waits():
-			case left > 0 && q.othersWait(w):
-				nextRound()
-			default:
-				q.list.Drop(e)
-				w.stopAwaiting()
-				q.add(w, model)
-				q.fillSlots()
+	case q.scheduler.List.Len() > 0 || len(q.reserved) > 0:
+		q.wait(j)
+	default:
+		q.nodes.run(j, func() {
+			if !q.book(j, nil) {
+				q.wait(j)
 			}
 		})
 	}
-	nextRound()
 }
 
-// othersWait is router.Request.OthersWait.
-func (q *queue) othersWait(w *slotWaiter) bool {
-	return slices.ContainsFunc(q.forAnySlot[:w.entry.Class+1], func(n int) bool { return n > 0 })
+func (q *queue) requestOf(j *job) (*node, *router.Request) {
+	n, t := q.nodes.nodeAt(j.node), q.sim.tenantOf(j)
+	r := n.routerRequest(j)
+	r.Tenant = t.Name
+	r.Rank = q.classes.RankOf(t.Class)
+	return n, r
 }
 
-func (w *slotWaiter) stopAwaiting() {
-	if w.awaited != nil {
-		w.awaited.AddWaiters(-1)
-		w.awaited = nil
+func (q *queue) estimate(j *job) router.Estimate {
+	n, r := q.requestOf(j)
+	return n.router.Estimate(r, n.present)
+}
+
+// wait sends a request to the scheduler, with the age that it has.
+func (q *queue) wait(j *job) {
+	q.hold(j, 0)
+	e, maxWait := q.estimate(j), q.sim.cfg.QueueWait
+	precedence := room.Precedence(e.Prefill, maxWait)
+	if e.Units == 0 {
+		n, r := q.requestOf(j)
+		precedence = n.router.CachedShare(r, n.present)
 	}
+	w := q.sim.newWaiter(j, waitlist.HeadStart(precedence, maxWait))
+	w.Since = j.enqueued
+	w.Timed = true
+	w.Units = e.Units
+	w.Demand = e.Demand
+	if maxWait > 0 {
+		w.GivesUp = w.Since.Add(maxWait)
+	}
+	q.sim.afterMessage(j, false, func() {
+		q.scheduler.Add(w, q.sim.clock())
+		q.schedule()
+		if w.Waits() && w.Demand.IsWorthReview() {
+			q.review(w, admission.FirstReview)
+		}
+	})
+}
+
+// review lets a waiter ask anew if its demand is outdated after a pause.
+func (q *queue) review(w *admission.Waiter, pause time.Duration) {
+	j := w.Request.(*job)
+	q.sim.later(j, pause, func() {
+		switch {
+		case !w.Waits():
+		case q.estimate(j).Demand.Outdates(w.Demand):
+			q.scheduler.List.Drop(&w.Entry)
+			q.wait(j)
+		default:
+			q.review(w, 2*pause)
+		}
+	})
+}
+
+// schedule sends the next waiters their grants, and polls while any are left.
+func (q *queue) schedule() {
+	for _, a := range q.scheduler.Schedule(model, q.sim.clock(), nil) {
+		j := a.Request.(*job)
+		j.units = max(a.Units, 1)
+		q.sim.afterMessage(j, false, func() { q.nodes.run(j, func() { q.bookAdmitted(j, a) }) })
+	}
+	if q.isPolling || q.scheduler.List.Len() == 0 {
+		return
+	}
+	q.isPolling = true
+	q.sim.loop.after(pollInterval, func() {
+		q.isPolling = false
+		q.schedule()
+	})
+}
+
+// bookAdmitted books a request on its grant, or lets it wait again after a pause.
+func (q *queue) bookAdmitted(j *job, a admission.Admission) {
+	losesHome := a.Demand.IsWorthReview() && q.estimate(j).Demand.LosesHome(a.Demand, a.Grant)
+	isBooked := !losesHome && q.book(j, a.Grant)
+	q.sim.afterMessage(j, true, func() {
+		q.scheduler.Pending.Settle(model, a.ID)
+		if !isBooked {
+			q.sim.later(j, hop, func() { q.wait(j) })
+		}
+		q.schedule()
+	})
+}
+
+// book routes a request. It returns false if that has found no room.
+func (q *queue) book(j *job, grant admission.Grant) bool {
+	n, r := q.requestOf(j)
+	r.NeedsSlot = true
+	r.Grant = grant
+	r.MayWait = grant == nil
+	t, err := n.router.Route(context.Background(), r, n.present)
+	if _, isFull := errors.AsType[*router.FullError](err); isFull {
+		return false
+	}
+	if maxWait := q.sim.cfg.QueueWait; maxWait > 0 && q.sim.clock().Sub(j.enqueued) > maxWait {
+		q.sim.figures.overdue++
+	}
+	j.leg++
+	backend := none
+	if err == nil {
+		backend = n.numbers[t.Backend]
+		q.hold(j, max(t.Units(), 1))
+	}
+	q.sim.decided(j, backend, t)
+	return true
+}
+
+// hold sets the units that a request holds for its tenant.
+func (q *queue) hold(j *job, units int) {
+	if units != j.units {
+		q.scheduler.List.AddHeld(model, q.sim.tenantOf(j).Name, units-j.units, q.sim.clock())
+		j.units = units
+	}
+}
+
+// release gives back the room of a request that has ended.
+func (q *queue) release(j *job) {
+	q.hold(j, 0)
+	q.sim.afterMessage(j, true, q.schedule)
 }

@@ -13,6 +13,8 @@ const (
 	urgentBit
 	needBit
 	userBit
+	demandBit
+	grantBit
 )
 
 // AppendQueueMessage appends a QueueMessage or SlotUsage frame.
@@ -21,12 +23,19 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
 	b = appendAmount(appendDuration(b, m.HeadStart), m.Size)
-	b = append(b, flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit)|flag(m.User != 0, userBit))
+	b = append(b, flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit)|
+		flag(m.User != 0, userBit)|flag(m.Demand != nil, demandBit)|flag(m.Grant != nil, grantBit))
 	if m.Need.Units > 0 {
 		b = appendNeed(b, &m.Need)
 	}
 	if m.User != 0 {
 		b = appendU64(b, m.User)
+	}
+	if m.Demand != nil {
+		b = appendDemand(b, m.Demand)
+	}
+	if m.Grant != nil {
+		b = appendGrantedEngines(b, *m.Grant)
 	}
 	if m.Op == queuemsg.SlotUsage {
 		b = appendUsage(b, m.Usage)
@@ -46,6 +55,47 @@ func (r *Reader) need() queuemsg.Need {
 		n.Sequences = int64(r.bounded(queuemsg.MaxRequests))
 	}
 	return n
+}
+
+func appendDemand(b []byte, d *queuemsg.Demand) []byte {
+	b = append(appendAmount(appendAmount(b, d.Prompt), d.Prefill), flag(d.MaySplit, 1))
+	b = appendAmount(b, int64(len(d.Homes)))
+	for _, h := range d.Homes {
+		b = appendDuration(appendAmount(appendU64(b, h.Key), h.Prefill), h.Saves)
+	}
+	b = appendAmount(b, int64(len(d.Prefixes)))
+	for _, p := range d.Prefixes {
+		b = appendAmount(appendU64(b, p.Hash), p.Bytes)
+	}
+	return b
+}
+
+func (r *Reader) demand() *queuemsg.Demand {
+	d := &queuemsg.Demand{Prompt: r.Amount(), Prefill: r.Amount(), MaySplit: r.U8()&1 != 0}
+	for range r.bounded(queuemsg.MaxHomes) {
+		d.Homes = append(d.Homes, queuemsg.Home{Key: r.U64(), Prefill: r.Amount(), Saves: r.longDuration()})
+	}
+	for range r.bounded(queuemsg.MaxPrefixes) {
+		d.Prefixes = append(d.Prefixes, queuemsg.Prefix{Hash: r.U64(), Bytes: r.Amount()})
+	}
+	return d
+}
+
+func appendGrantedEngines(b []byte, engines []queuemsg.GrantedEngine) []byte {
+	engines = engines[:min(len(engines), queuemsg.MaxGranted)]
+	b = binary.AppendUvarint(b, uint64(len(engines)))
+	for _, e := range engines {
+		b = appendAmount(appendU64(b, e.Key), int64(e.Limit))
+	}
+	return b
+}
+
+func (r *Reader) grantedEngines() (engines []queuemsg.GrantedEngine) {
+	const leastEngineBytes = 9
+	for range r.Count(leastEngineBytes) {
+		engines = append(engines, queuemsg.GrantedEngine{Key: r.U64(), Limit: r.bounded(queuemsg.MaxRequests)})
+	}
+	return engines
 }
 
 func appendUsage(b []byte, u *queuemsg.Usage) []byte {
@@ -77,6 +127,12 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		}
 		if flags&userBit != 0 {
 			m.User = r.U64()
+		}
+		if flags&demandBit != 0 {
+			m.Demand = r.demand()
+		}
+		if flags&grantBit != 0 {
+			m.Grant = new(r.grantedEngines())
 		}
 	}
 	if m.Op == queuemsg.SlotUsage {

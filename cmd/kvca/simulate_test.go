@@ -209,3 +209,15 @@ func TestSimulateTakesMaxActive(t *testing.T) {
 		t.Errorf("the first token takes %.2f s with one slot, and %.2f s with auto", one, auto)
 	}
 }
+
+func TestSimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
+	for _, limit := range []string{"auto", "8"} {
+		firstToken := func(more ...string) float64 {
+			return simulateOnce(t, append(more, "--workload", "long-answers", "--limit", "200", "--speed", "8", "--backends", "1", "--max-active", limit)...).TTFT.Mean
+		}
+		one, three, grown := firstToken(), firstToken("--nodes", "3"), firstToken("--nodes", "3", "--add-backends", "3", "--add-after", "5s")
+		if three < 0.9*one || three > 1.1*one || grown > 0.6*one {
+			t.Errorf("%s: the first token takes %.2f s on one node, %.2f s on three, and %.2f s with new backends", limit, one, three, grown)
+		}
+	}
+}

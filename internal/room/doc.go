@@ -7,7 +7,7 @@
 //
 // # The engine has the last word
 //
-// A request's Need is an estimate. Its tenant's History forecasts it, and its Demand is priced by the engine's Layout. A Learner
+// A request's Need is an estimate. Its tenant's History forecasts it, and its Size is priced by the engine's Layout. A Learner
 // compares the sum of those estimates with each Reading of the engine, and corrects each resource in both directions:
 //
 //	memory    gauge.go     the ratio of the memory in use to the booked one

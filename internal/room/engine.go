@@ -234,3 +234,11 @@ func (e *Engine) UsedMemory() float64 {
 	}
 	return (e.gauge.inUse(e.Prompts) + e.gauge.foreign) / float64(e.Memory)
 }
+
+// Add counts a request that is about to be booked.
+func (e *Engine) Add(n Need) {
+	e.Prompts += n.Prompt
+	e.Answers += n.Answer
+	e.Prefill += n.Prefill
+	e.Sequences += max(n.Sequences, 1)
+}

@@ -94,7 +94,7 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 }
 
 // AddBooking counts a request that this node has booked with so much prefill. isUnseen says that its answer will not show the end of its prefill.
-func (l *Learner) AddBooking(d *Demand, prefill int64, isUnseen bool) {
+func (l *Learner) AddBooking(d *Size, prefill int64, isUnseen bool) {
 	l.speed.mix.add(d, prefill, isUnseen)
 	if d.Rank.LeavesHeadroom() {
 		l.slots.setRequestTime(d.Forecast.Seconds)

@@ -39,7 +39,7 @@ func (w *watched) sendUnstreamed() int64 {
 	e := w.complete()
 	sent := max(int64(e.PrefillRate)-e.Prefill, 0)
 	w.booked += sent
-	w.AddBooking(&Demand{Prompt: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
+	w.AddBooking(&Size{Prompt: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
 	return sent
 }
 
@@ -120,7 +120,7 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 
 func TestLowerPrioritiesFindUntoldSlotsAndStayBelowThem(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6}}
-	w.AddBooking(&Demand{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
+	w.AddBooking(&Size{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
 	w.read(Reading{HasGauges: true})
 	for _, slots := range []int64{64, 200, 48} { // the engine is set up anew
 		var full, used int64
@@ -154,7 +154,7 @@ func TestLastingQueueStopsOnlyLowerPriorities(t *testing.T) {
 func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 	for seconds, want := range map[float64]int64{0: 5, 10: 21, 0.5: 101} {
 		w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 100}}
-		w.AddBooking(&Demand{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
+		w.AddBooking(&Size{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
 		w.read(Reading{HasGauges: true, Running: 100})
 		if got := w.room(Need{Rank: Last}); got != want {
 			t.Errorf("requests of %v s: %d more fit, want %d", seconds, got, want)

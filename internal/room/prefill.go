@@ -188,7 +188,7 @@ type promptMix struct {
 	unseen, unseenSequences float64
 }
 
-func (m *promptMix) add(d *Demand, prefill int64, isUnseen bool) {
+func (m *promptMix) add(d *Size, prefill int64, isUnseen bool) {
 	const keep = 1 - 1.0/16
 	m.booked = keep*m.booked + float64(prefill)
 	m.counted = keep*m.counted + float64(d.TruePrefill(prefill))

@@ -2,7 +2,7 @@
 // run it, for slots and for sessions' places. It has no clock and no lock.
 //
 // Requests wait in pools. Pools that have backends in common form a group, whose slots they share. The
-// caller asks for a group's Candidates, admits the first that has room, and reports with AddHeld when a
+// caller goes on a Walk through a group, admits the first that has room, and reports with AddHeld when a
 // slot is given back.
 //
 // # Order
@@ -21,8 +21,6 @@
 //   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused
 //     reserves are added up, and then rounded up. A tenant below its reserve may take any free slot, so it
 //     gets the next ones if others have overrun the reserve.
-//
-// Each pool offers its own first waiter, so a pool without room blocks no other.
 //
 // # Sizes
 //

@@ -47,7 +47,7 @@ type Entry struct {
 	flow *flow // where it waits, nil once it doesn't
 	lane *lane // its user's part of flow
 	// index is its position in each heap.
-	index struct{ turn, eviction, arrival, deadline int }
+	index struct{ turn, eviction, arrival, deadline, walk int }
 }
 
 // Waits reports whether the entry is in a List.

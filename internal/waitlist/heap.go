@@ -16,8 +16,18 @@ func (h *heap[T, O]) push(item T) {
 
 func (h *heap[T, O]) remove(item T) {
 	var o O
+	h.removeAt(*o.position(item))
+}
+
+func (h *heap[T, O]) pop() T {
+	first := (*h)[0]
+	h.removeAt(0)
+	return first
+}
+
+func (h *heap[T, O]) removeAt(i int) {
 	var none T
-	i, end := *o.position(item), len(*h)-1
+	end := len(*h) - 1
 	last := (*h)[end]
 	(*h)[end] = none
 	*h = (*h)[:end]
@@ -57,3 +67,6 @@ func (h heap[T, O]) set(i int, item T) {
 	h[i] = item
 	*o.position(item) = i
 }
+
+// children returns the items below position i.
+func (h heap[T, O]) children(i int) []T { return h[min(2*i+1, len(h)):min(2*i+3, len(h))] }

@@ -25,7 +25,7 @@ func TestAdmissionsInVainLetNoTenantTakeAllRoomThatBecomesFree(t *testing.T) {
 		l.AddHeld("m", "b", -100, now)
 	}
 	for range 80 {
-		next := l.Candidates("m", now, func(string) []Reserves { return nil })[0]
+		next := l.firstOfEachClass("m", now, func(string) []Reserves { return nil })[0]
 		wait(next.Tenant)
 		l.Admit(next, now)
 	}

@@ -191,3 +191,8 @@ func (l *List) count(e *Entry, n int) {
 		l.bytes += int64(n) * e.Bytes
 	}
 }
+
+// IsHalfFull reports whether a further entry of so many bytes would take the list beyond half of a bound.
+func (l *List) IsHalfFull(bytes int64) bool {
+	return l.bounded+1 > l.maxWaiting/2 || l.bytes+bytes > l.maxBytes/2
+}

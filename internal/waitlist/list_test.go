@@ -29,7 +29,7 @@ func (l *List) arrive(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 
 // first returns the first candidate of a group without reserves, or nil.
 func (l *List) first(group string, now time.Time) *Entry {
-	if all := l.Candidates(group, now, func(string) []Reserves { return nil }); len(all) > 0 {
+	if all := l.firstOfEachClass(group, now, func(string) []Reserves { return nil }); len(all) > 0 {
 		return all[0]
 	}
 	return nil
@@ -446,4 +446,14 @@ func TestOverdueWaitersGoLastAndAreEvictedFirst(t *testing.T) {
 	if want := []int{3, 4, 2, 1}; !slices.Equal(order, want) {
 		t.Errorf("admitted %v, want %v", order, want)
 	}
+}
+
+// firstOfEachClass walks a group as for waiters that have no room.
+func (l *List) firstOfEachClass(group string, now time.Time, reserves func(string) []Reserves) (all []*Entry) {
+	walk := l.Walk(group, now, reserves, func(*Entry) bool { return true })
+	for e := walk.Next(); e != nil; e = walk.Next() {
+		all = append(all, e)
+		walk.SkipClass()
+	}
+	return all
 }

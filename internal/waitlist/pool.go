@@ -7,9 +7,9 @@ type pool struct {
 	index   int // in group.pools
 	class   [Classes]line
 	waiting int
-	isSized bool // its latest waiter has Units
 	// reserves are those by which its flows are filed.
 	reserves []Reserves
+	bar      reserveBar // of the last Walk
 }
 
 // flows yields the pool's flows, in no particular order.
@@ -50,7 +50,6 @@ func (p *pool) insert(e *Entry, at moment) {
 	f.add(e)
 	f.refile()
 	p.waiting++
-	p.isSized = e.Units > 0
 }
 
 func (p *pool) remove(e *Entry) {
@@ -69,10 +68,10 @@ func (p *pool) remove(e *Entry) {
 	}
 }
 
-// next returns the pool's next waiter by class and share among those that bar allows, or nil.
-func (p *pool) next(bar reserveBar, at moment) *Entry {
+// next returns the pool's next waiter by class and share, whatever the reserves.
+func (p *pool) next(at moment) *Entry {
 	for c := range p.class {
-		if e := p.class[c].next(0, bar, at); e != nil {
+		if e := p.class[c].next(0, reserveBar{}, at); e != nil {
 			return e
 		}
 	}

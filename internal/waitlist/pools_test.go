@@ -126,7 +126,7 @@ func TestTurnWithoutARivalMakesNoDebt(t *testing.T) {
 func TestTurnWithinAReserveLessensNoDebt(t *testing.T) {
 	l, now := newDebtor(), start.Add(10*time.Second)
 	l.AddHeld("g", "job", -1, now)
-	next := l.Candidates("g", now, func(string) []Reserves {
+	next := l.firstOfEachClass("g", now, func(string) []Reserves {
 		return []Reserves{{Slots: 4, Free: 1, Percent: map[string]float64{"job": 25}}}
 	})
 	l.Admit(next[0], now)

@@ -11,7 +11,7 @@ import (
 
 // firstTenant returns the tenant of the first candidate of the group "g", or "".
 func (l *List) firstTenant(all ...Reserves) string {
-	if next := l.Candidates("g", start, func(string) []Reserves { return all }); len(next) > 0 {
+	if next := l.firstOfEachClass("g", start, func(string) []Reserves { return all }); len(next) > 0 {
 		return next[0].Tenant
 	}
 	return ""

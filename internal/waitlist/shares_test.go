@@ -72,7 +72,7 @@ func (f *fleet) add(n int, c client) {
 
 func (f *fleet) fill() {
 	for len(f.running) < f.slots {
-		next := f.list.Candidates("g", f.now, func(string) []Reserves {
+		next := f.list.firstOfEachClass("g", f.now, func(string) []Reserves {
 			return []Reserves{{Slots: f.slots, Free: f.slots - len(f.running), Percent: f.reserves}}
 		})
 		next = slices.DeleteFunc(next, func(e *Entry) bool { return e.Pool == fullPool })
@@ -274,7 +274,7 @@ func TestNoOtherTenantEntersAFullModelWhoseReserveIsInUse(t *testing.T) {
 		reserves := func(string) []Reserves {
 			return []Reserves{{Slots: 8, Free: free, Percent: map[string]float64{"team": 50}}}
 		}
-		if got := len(l.Candidates("g", start, reserves)); got != want {
+		if got := len(l.firstOfEachClass("g", start, reserves)); got != want {
 			t.Errorf("%d candidates at %d free slots, want %d", got, free, want)
 		}
 	}

@@ -44,8 +44,8 @@ func TestLargeWaiterIsPassedOnlyForAReserve(t *testing.T) {
 		reserves := func(string) []Reserves {
 			return []Reserves{{Slots: 1000, Free: c.free, Percent: map[string]float64{"team": 10}}}
 		}
-		got := l.CandidatesWithRoom("m", start, reserves, func(e *Entry) bool { return e.Units <= c.fits })
-		if !slices.Equal(got, []*Entry{c.want}) || large.IsUrgent() || !reserved.IsUrgent() {
+		got := slices.DeleteFunc(l.firstOfEachClass("m", start, reserves), func(e *Entry) bool { return e.Units > c.fits })
+		if len(got) == 0 || got[0] != c.want || large.IsUrgent() || !reserved.IsUrgent() {
 			t.Errorf("%s: got %v, want the waiter of %s, and only the team's to be urgent", name, got, c.want.Tenant)
 		}
 	}

@@ -1,5 +1,4 @@
-// Package tenant authenticates requests, enforces each tenant's limits, and queues requests while
-// their backends are full.
+// Package tenant authenticates requests and enforces each tenant's limits.
 //
 // # Keys
 //
@@ -31,47 +30,7 @@
 //
 // # Queue
 //
-// A Queue holds requests while their pool of backends is full. Package kvca/internal/waitlist decides
-// their order, and which of them a full queue evicts.
-//
-// All models and adapters of a backend share its slots. A retry that finds no slot waits again, in class 0 and for
-// another MaxWait. A full queue refuses no request for which a slot is free, or whose tenant is below its reserve.
-//
-// A reserve is a part of the slots that its tenant may use, and follows the number of healthy backends. Unused reserves
-// are added up before they are rounded up, and leave one slot to the other tenants. No request is admitted without a
-// free slot: a tenant whose reserve others have overrun gets the next ones. A request uses its tenant's reserve wherever
-// it runs in the group, also on a prefill engine or a draining backend. If the reserves add up to 100 %, none is added
-// or changed. While the scheduler is unreachable, or the cluster has nodes of 0.4.0 or earlier, reserves and weights
-// hold only in part.
-//
-// A request waits on its own goroutine. A timer runs while any request waits: each tick drops
-// expired waiters and checks for room, which other nodes may have freed. An admitted request does
-// not show in the pool's load until it is booked, so it counts as occupying a slot until Booked is
-// called or bookingTimeout has passed. One that TryEnter admits counts until its Slot is released.
-//
-// Pools that have backends in common form a group (SetGroups), with one order and one account for each tenant. A free
-// slot goes to the first waiter that can use it. An arrival passes waiters only if their pools have no room. A slot
-// is given away only while some pool has more room than the group has unbooked requests. The queue does not know
-// which backends two pools share, so the caller's booking decides if both have admitted a request for the same slot.
-//
-// An admitted request has a Lease until its answer ends. Every node knows each tenant's leases on all nodes
-// (queue_usage.go), so weights and reserves hold over the cluster. Where a pool has reserves, every request
-// passes its scheduler, even while slots are free.
-//
-// The queue has two lists. The local list holds this node's waiters and enforces the bounds and
-// deadlines. The scheduled list decides who is next in the pools that this node schedules. On a
-// single node both hold the same waiters.
-//
-// After Share, each group has one scheduler in the cluster, whose scheduled list holds the waiters
-// of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
-// node. That node schedules the waiter itself if the scheduler is unreachable, declines (for
-// example because it has other backends under the pool's name), or is silent for announceTTL. Two
-// nodes may then briefly schedule one pool and admit too many, but no waiter is lost. The scheduler
-// drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
-// within a tick that a pool has waiters; until then their requests can overtake.
-//
-// One mutex guards both lists. It is held for a whole step, with the calls of the waiters' Room, so no step is
-// repeated. Messages are sent under it to keep their order; sending never blocks.
+// Queue and the names around it forward to package kvca/proxy/internal/queue.
 //
 // # Bounds
 //
@@ -79,7 +38,4 @@
 //     longer file is refused; surplus tenants and keys are skipped. The first 50 faults are
 //     reported.
 //   - A key: 256 bytes.
-//   - The queue, over all pools: MaxWaiting requests (at most 16,384), MaxBytes of bodies, MaxWait
-//     each; 65,536 remote waiters; 4,096 contended pools; 65,536 counts of peers' leases. One
-//     waiter for each free slot of its pool, and for each reserved slot, comes on top.
 package tenant

@@ -8,6 +8,7 @@ import (
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/document"
+	"kvca/proxy/internal/queue"
 )
 
 const (
@@ -17,8 +18,6 @@ const (
 	maxModelBytes   = 512
 	lowestClass     = waitlist.FlexClass - 1
 	defaultClass    = 5
-	minWeight       = 0.01
-	maxWeight       = 1000
 	minPerSecond    = 1e-4
 	maxPerSecond    = 1e9
 	maxConcurrent   = 1_000_000
@@ -48,7 +47,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"class":            r.integer(&t.Class, 0, lowestClass),
 		"time_per_token":   inRange(&r.decoder, &t.TimePerToken, minTimePerToken, maxTimePerToken, "a duration from %v to %v, such as 80ms", document.Duration),
 		"priority":         r.scalar("0 or 100", t.setPriority),
-		"weight":           r.number(&t.Weight, minWeight, maxWeight),
+		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
 		"trusted":          r.boolean(&t.Trusted),
 		"limits":           func(n document.Value, p position) { t.Limits = r.limits(t, "", n, p) },

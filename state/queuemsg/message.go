@@ -82,6 +82,10 @@ type Message struct {
 	// User is a hash of the name of the tenant's end user, or 0. Releases up to 0.7.0 neither send nor read it, and take
 	// the Class 10 of a flex request for 9.
 	User uint64
+	// Demand, for Wait, completes the Need. Grant, for Admit, names the backends that have room; without one, the waiter's
+	// node has to find room itself. Releases up to 0.7.0 neither send nor read them.
+	Demand *Demand
+	Grant  *[]GrantedEngine
 
 	// Usage is for SlotUsage only.
 	Usage *Usage
@@ -95,6 +99,47 @@ type Need struct {
 	Rank                    uint8
 	// Sequences is 0 from releases up to 0.7.0, which stands for one.
 	Sequences int64
+}
+
+// The bounds on the lists of a message.
+const (
+	MaxHomes    = 8
+	MaxPrefixes = 2
+	MaxGranted  = 4096
+)
+
+// Demand says how a waiter's need differs between backends, as package kvca/internal/admission has it.
+type Demand struct {
+	// Prompt and Prefill are those of its Need on a backend that is no home and runs none of the prefixes.
+	Prompt, Prefill int64
+	Homes           []Home
+	Prefixes        []Prefix
+	MaySplit        bool
+}
+
+// Home is a backend on which a request starts sooner than on others, since it has the prompt cached or the model loaded.
+type Home struct {
+	// Key is ring.Key of the backend's ID.
+	Key uint64
+	// Prefill is what is left to compute there, in bytes of CBR.
+	Prefill int64
+	// Saves is the time that is worth waiting for it.
+	Saves time.Duration
+}
+
+// Prefix is a beginning of the prompt that other requests may keep in an engine's memory.
+type Prefix struct {
+	// Hash is that of its last block, and Bytes its length in CBR.
+	Hash  uint64
+	Bytes int64
+}
+
+// GrantedEngine is a backend that has room for an admitted request.
+type GrantedEngine struct {
+	// Key is ring.Key of the backend's ID.
+	Key uint64
+	// Limit is the number of the gateway's requests at which the backend's owner refuses this one. 0 is no limit.
+	Limit int
 }
 
 // MaxRequests bounds the counts of a TenantUsage.

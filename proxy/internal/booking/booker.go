@@ -138,6 +138,7 @@ func (b *Booker) Explain() (d router.Decision, room *int, err error) {
 	b.candidates.CheckSplitting()
 	q.NeedsSlot = b.needsSlot() && turns.LimitsSlots()
 	q.MayWait = true
+	turns.SetPriority(q, new(queueEntry{b}.Waiter()))
 	d, err = b.call.Env.Router.Explain(q, b.candidates.Backends)
 	if err == nil && q.NeedsSlot {
 		room = new(turns.RoomFor(queueEntry{b}))

@@ -10,8 +10,8 @@ import (
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/internal/turn"
-	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
@@ -35,11 +35,11 @@ func (e queueEntry) MustLeave() bool {
 }
 
 // Waiter puts a retry first, since the request has had its turn already.
-func (e queueEntry) Waiter() tenant.Waiter {
+func (e queueEntry) Waiter() queue.Waiter {
 	b := e.booker
-	w := tenant.Waiter{Class: DefaultClass, Weight: 1}
+	w := queue.Waiter{Class: DefaultClass, Weight: 1}
 	if t := b.call.Caller.Tenant; t != nil {
-		w = tenant.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
+		w = queue.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
 	}
 	w.User = b.call.Caller.UserKey
 	w.Model = b.prompt.Parsed.Model
@@ -68,17 +68,17 @@ func (e queueEntry) Book(ctx context.Context, terms turn.Terms) error {
 	q.Detail = q.Detail || node.Logger.Enabled(ctx, slog.LevelDebug) || node.WantsDetail != nil && node.WantsDetail()
 	q.NeedsSlot = terms.NeedsSlot
 	q.MayWait = terms.MayWait
-	q.OthersWait = terms.OthersWait
+	q.Grant = terms.Grant
+	defer func() { q.Grant = nil }()
 	node.Pool.AwaitReplacement(ctx, q.Model)
 	b.candidates.ReadPreferred()
-	b.candidates.ExcludeReserved(terms.Reserved)
 	return b.reserve(ctx)
 }
 
 // queueError turns an error of turn.Service.Take into the client's.
 func (b *Booker) queueError(ctx context.Context, err error) error {
 	q := &b.prompt.Request
-	isFull, isLate := errors.Is(err, tenant.ErrQueueFull), errors.Is(err, tenant.ErrWaited)
+	isFull, isLate := errors.Is(err, queue.ErrFull), errors.Is(err, queue.ErrWaited)
 	switch {
 	case err == turn.ErrLeave: // and not for another model
 		return prompt.ErrAborted

@@ -17,7 +17,6 @@ var (
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
-	excludedReserved   = router.Exclusion{Why: "its free slots are reserved for other tenants"}
 	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
 )
 
@@ -175,15 +174,6 @@ func (c *Candidates) excludeRefusing() {
 		return b == nil || !b.Refuses(c.prompt.Kind())
 	})
 	c.exclude(c.replaceable(refusing...), excludedRefusing)
-}
-
-// ExcludeReserved excludes the backends whose free slots are reserved, if the request has another backend. A backend that
-// looks full still counts, since this node's view may be stale and the backend's owner decides.
-func (c *Candidates) ExcludeReserved(reserved []*router.Backend) {
-	isOther := func(b *router.Backend) bool { return !slices.Contains(reserved, b) }
-	if len(reserved) > 0 && slices.ContainsFunc(c.prompt.Call.Env.Router.Choices(&c.Request, c.Backends), isOther) {
-		c.exclude(reserved, excludedReserved)
-	}
 }
 
 // replaceable returns the unwanted backends for which a wanted, eligible backend can stand in.

@@ -1,13 +1,13 @@
 package turn
 
 import (
-	"math"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"kvca/internal/room"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -72,23 +72,32 @@ func (s *Service) buildClassTable(roster *tenant.Roster, sharing *backend.Sharin
 	return table
 }
 
-// addNeed gives a waiter its size, its rank and its head start, and returns the request that is to be booked with that
-// rank.
-func (w *waiter) addNeed(described *tenant.Waiter, pool Pool) *router.Request {
-	q, _ := w.request.Candidates()
-	q.Rank = w.rankOf(described, q.Model)
-	q.Tenant = described.Tenant
-	estimate := w.cfg.Router.Estimate(q, w.Backends(pool))
-	described.Units = estimate.Units
-	described.Need = w.needOf(estimate)
-	precedence := room.Precedence(estimate.Prefill, w.cfg.Queue.MaxWait())
-	described.Cached = func() float64 { return precedence }
-	return q
+// estimate returns what the request would take at this moment.
+func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.request.Candidates()) }
+
+// addDemand completes a waiter by its demand, and under --max-active auto by its size and its head start.
+func (w *waiter) addDemand(described *queue.Waiter) {
+	e := w.estimate()
+	described.Demand = e.Demand
+	described.Units = e.Units
+	described.Need = e.Least
+	if e.Units > 0 {
+		precedence := room.Precedence(e.Prefill, w.cfg.Queue.MaxWait())
+		described.Cached = func() float64 { return precedence }
+	}
+}
+
+// SetPriority gives a request its tenant and its priority under --max-active auto.
+func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
+	if s.isAuto() {
+		q.Rank = s.rankOf(described, q.Model)
+		q.Tenant = described.Tenant
+	}
 }
 
 // rankOf returns the rank of a request, and notes a flex one. A retry goes first, but leaves the headroom of its class. Only
 // a lone tenant rises beside flex requests: one of several could send them to gain on the others.
-func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
+func (s *Service) rankOf(described *queue.Waiter, model string) room.Rank {
 	table, group := s.classTableFor(model)
 	if described.IsFlex {
 		if lastFlex := table.lastFlex[group]; lastFlex != nil { // nil for a model without backends
@@ -109,22 +118,6 @@ func (s *Service) rankOf(described *tenant.Waiter, model string) room.Rank {
 		return room.First
 	}
 	return rank
-}
-
-// needOf returns the need with which the request waits.
-func (w *waiter) needOf(e router.Estimate) room.Need {
-	if w.foundNoRoom { // the queue would admit it again and again for a backend that lacks its prefix
-		return e.Most
-	}
-	return e.Least
-}
-
-// roomForNeed is the function of tenant.Queue.SetRoomForNeed.
-func (s *Service) roomForNeed(pool string, n room.Need) int {
-	if !s.isAuto() {
-		return math.MaxInt // the waiter is to ask anew
-	}
-	return s.room(ParsePool(pool), n)
 }
 
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.

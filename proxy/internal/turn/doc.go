@@ -29,7 +29,7 @@
 // one side of a trial. A retry has fewer, and a stored conversation has one. Each pool has its own first waiter, so a
 // request that can't go blocks no other.
 //
-// Pools that have backends in common form a group. One node of the cluster schedules the group (tenant.Queue), by
+// Pools that have backends in common form a group. One node of the cluster schedules the group (queue.Queue), by
 // classes, weights and reserves (kvca/internal/waitlist).
 //
 // When a request's turn has come, the backend that has its prompt may be full. If the next slot there is sooner than

@@ -3,7 +3,7 @@ package turn
 import (
 	"time"
 
-	"kvca/proxy/tenant"
+	"kvca/proxy/internal/queue"
 	"kvca/state"
 )
 
@@ -40,7 +40,7 @@ type overdueWatch struct {
 	timer           *time.Timer // nil while nothing can change before the deadline
 }
 
-func (s *Service) watchOverdue(w *tenant.Waiter, changed chan struct{}) overdueWatch {
+func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
 	return overdueWatch{timeouts: s.timeouts, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
 }
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/tenant"
+	"kvca/proxy/internal/queue"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/session"
@@ -41,7 +41,7 @@ func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	return 0
 }
 
-// PlaceRoomForPeer is the function of tenant.Queue.ShareSized. Its results are like those of RoomForPeer.
+// PlaceRoomForPeer is the function of queue.Queue.ShareSized. Its results are like those of RoomForPeer.
 func (s *Service) PlaceRoomForPeer(name string, backends uint64, bytes int64) (free int, known bool) {
 	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
 	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 || backends != 0 && backends != s.cfg.Fleet.Fingerprint(pool.Model) {
@@ -136,10 +136,10 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Deadline = h.began.Add(h.limit)
 	described.Changed = changed
 	described.Requeue = func() bool { return h.mustEnd(lowered) }
-	described.Slot = new(tenant.Slot)
-	defer described.Slot.Release()
+	described.Admission = new(queue.Admission)
+	defer described.Admission.Release()
 	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
-	h.waited += waited
+	h.forPlace += waited
 	if waited > 0 || err != nil {
 		reason = h.reasonOf(err)
 	}
@@ -167,16 +167,16 @@ func (h *hold) mustEnd(lowered *time.Timer) bool {
 	return h.moves
 }
 
-// reasonOf names the result of tenant.Queue.Enter.
+// reasonOf names the result of queue.Queue.Enter.
 func (h *hold) reasonOf(err error) string {
 	switch {
-	case err == nil, errors.Is(err, tenant.ErrRequeue) && h.place.NeedsNoRoom():
+	case err == nil, errors.Is(err, queue.ErrRequeue) && h.place.NeedsNoRoom():
 		return waitPlace
-	case errors.Is(err, tenant.ErrWaited):
+	case errors.Is(err, queue.ErrWaited):
 		return waitLimit
-	case errors.Is(err, tenant.ErrQueueFull):
+	case errors.Is(err, queue.ErrFull):
 		return waitFull
-	case errors.Is(err, tenant.ErrRequeue):
+	case errors.Is(err, queue.ErrRequeue):
 		return waitReleased
 	}
 	return waitClientGone

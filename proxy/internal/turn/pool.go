@@ -107,37 +107,39 @@ func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
 	return p
 }
 
-// room returns the free slots of a pool. It follows the limit of the moment: under an earlier, lower one, later requests
-// would keep a waiter out for good. It is math.MaxInt where there is nothing to wait for. Under --max-active auto it
+// pinAmong returns the one backend of a pool with Only, or nil.
+func (p Pool) pinAmong(backends []*router.Backend) *router.Backend {
+	if p.Only == "" || len(backends) == 0 {
+		return nil
+	}
+	return backends[0]
+}
+
+// lacksEngines reports whether the pool's requests wait for an engine to start.
+func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEngine(p.Model) }
+
+// room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Under --max-active auto it
 // counts requests with that need.
 func (s *Service) room(p Pool, need room.Need) int {
 	most, backends := s.settings.Load().MaxActive, s.Backends(p)
-	request := router.Request{}
 	switch {
 	case most == 0:
 		return math.MaxInt
-	case p.Only != "" && len(backends) > 0:
-		request.Pin = backends[0]
-	case p.Only == "" && s.AwaitsEngine(p.Model):
+	case s.lacksEngines(p):
 		return 0
+	case most == router.AutoMaxActive:
+		return s.cfg.Router.RoomForNeed(&router.Request{Pin: p.pinAmong(backends)}, backends, need)
 	}
-	if most == router.AutoMaxActive {
-		return s.cfg.Router.RoomForNeed(&request, backends, need)
-	}
-	return s.cfg.Router.RoomFor(&request, backends, most)
+	return s.cfg.Router.RoomFor(&router.Request{Pin: p.pinAmong(backends)}, backends, most)
 }
 
-// RoomForPeer is the function of tenant.Queue.Share. known is false if there is no queue or no such pool here, or if the
+// RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here, or if the
 // model's backends differ from the peer's. backends is their fingerprint; 0 skips that check.
 func (s *Service) RoomForPeer(name string, backends uint64) (free int, known bool) {
-	p := ParsePool(name)
-	members, _ := s.cfg.Fleet.Model(p.Model)
-	sameFleet := len(members) > 0 && (backends == 0 || backends == s.fingerprint(p))
-	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
-	if s.settings.Load().MaxActive == 0 || !sameFleet || !hasOnly {
+	if !(fleet{s}).Matches(name, backends) {
 		return 0, false
 	}
-	return s.room(p, room.Need{}), true
+	return s.room(ParsePool(name), room.Need{}), true
 }
 
 // fingerprint is the same on the nodes that would find the same room in a pool. Each node judges the health of engines
@@ -153,12 +155,6 @@ func (s *Service) fingerprint(p Pool) uint64 {
 		}
 	}
 	return sum
-}
-
-// groupOf is the function of tenant.Queue.SetGroups.
-func (s *Service) groupOf(name string) string {
-	p := ParsePool(name)
-	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
 }
 
 // GroupName is how the queue and peers know a group of models on one side. Under --max-active auto it is another, since

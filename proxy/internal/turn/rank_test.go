@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"kvca/internal/room"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
 )
 
@@ -18,7 +19,7 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 		"equal classes": {tenant.NewRoster([]*tenant.Tenant{{Name: "a"}, {Name: "b"}}), room.Equal, room.Equal},
 	} {
 		s.cfg.Roster = func() *tenant.Roster { return c.roster }
-		rank := func(isFlex bool) room.Rank { return s.rankOf(&tenant.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
+		rank := func(isFlex bool) room.Rank { return s.rankOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
 		if got, want := [...]room.Rank{rank(false), rank(true), rank(false)}, [...]room.Rank{c.before, room.Last, c.after}; got != want {
 			t.Errorf("%s: the ranks before, of and after a flex request are %v, want %v", name, got, want)
 		}
@@ -28,7 +29,7 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
-	if got := s.rankOf(&tenant.Waiter{User: 1}, "m"); got != room.Equal {
+	if got := s.rankOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
 		t.Errorf("the rank is %d, want %d", got, room.Equal)
 	}
 }
@@ -37,7 +38,7 @@ func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
 	before := s.LastRank("m")
-	s.rankOf(&tenant.Waiter{IsFlex: true}, "m")
+	s.rankOf(&queue.Waiter{IsFlex: true}, "m")
 	if after := s.LastRank("m"); before != room.Alone || after != room.Last {
 		t.Errorf("the last rank is %d, and then %d", before, after)
 	}

@@ -5,8 +5,9 @@ import (
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/state/ring"
 )
 
 // reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has its reserve in the
@@ -23,6 +24,7 @@ type reserveTable struct {
 type reserveSet struct {
 	model    string
 	backends map[string]bool // by ID
+	keys     []uint64        // of the same
 	all      *waitlist.ReserveTable
 	// only has the tenants that may not use the group's first model, such as those of one adapter. It is nil for none.
 	only *waitlist.ReserveTable
@@ -65,6 +67,7 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 		members, _ := s.cfg.Fleet.Model(pool)
 		for _, b := range members {
 			set.backends[b.ID] = true
+			set.keys = append(set.keys, ring.Key(b.ID))
 		}
 		set.all = tables.of(roster, func(t *tenant.Tenant) bool { return mayUse(t, pool) })
 		set.only = tables.of(roster, func(t *tenant.Tenant) bool { return !mayUse(t, group) && mayUse(t, pool) })
@@ -144,7 +147,7 @@ func (s *Service) reserveSetOf(model string) *reserveSet {
 }
 
 // reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
-func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) tenant.Reserves {
+func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) waitlist.Reserves {
 	slots, free := s.cfg.Router.Slots(s.Backends(Pool{Model: model, Side: side}), s.settings.Load().MaxActive)
 	if table == nil {
 		table = noReserves
@@ -154,17 +157,17 @@ func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) t
 
 var noReserves = waitlist.NewReserveTable(nil)
 
-// reservesOf is the function of tenant.Queue.SetReserves. A request must leave free the reserves of its model, and
+// Reserves implements queue.Fleet. A request must leave free the reserves of its model, and
 // those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
 // some of its backends are Nested. Each side of a trial has its own.
-func (s *Service) reservesOf(pool string) []tenant.Reserves {
+func (s fleet) Reserves(pool string) []waitlist.Reserves {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
 	set := s.reserveSetOf(model)
 	if set == nil {
 		return nil
 	}
-	all := []tenant.Reserves{s.reservesIn(set.all, model, side)}
+	all := []waitlist.Reserves{s.reservesIn(set.all, model, side)}
 	for _, other := range set.apart {
 		all[0].Apart = append(all[0].Apart, s.partName(other.model, side))
 	}
@@ -174,11 +177,12 @@ func (s *Service) reservesOf(pool string) []tenant.Reserves {
 	for _, other := range set.nested {
 		r := s.reservesIn(other.only, other.model, side)
 		r.Nested = true
+		r.Engines = other.keys
 		r.Pinned = other.backends[pin]
 		all = append(all, r)
 	}
-	all = slices.DeleteFunc(all, func(r tenant.Reserves) bool { return r.Slots == 0 })
-	if !slices.ContainsFunc(all, func(r tenant.Reserves) bool { return len(r.Percent) > 0 }) {
+	all = slices.DeleteFunc(all, func(r waitlist.Reserves) bool { return r.Slots == 0 })
+	if !slices.ContainsFunc(all, func(r waitlist.Reserves) bool { return len(r.Percent) > 0 }) {
 		return nil
 	}
 	return all
@@ -190,7 +194,7 @@ func (s *Service) partName(model, side string) string {
 }
 
 // countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's group.
-func (s *Service) countForModel(lease *tenant.Lease, name string, pool Pool) {
+func (s *Service) countForModel(lease *queue.Lease, name string, pool Pool) {
 	if set := s.reserveSetOf(pool.Model); set != nil && len(set.apart) > 0 {
 		if t := s.cfg.Roster().Named(name); t != nil && t.ReservedPercent > 0 {
 			lease.CountIn(s.partName(set.model, pool.Side))
@@ -198,8 +202,8 @@ func (s *Service) countForModel(lease *tenant.Lease, name string, pool Pool) {
 	}
 }
 
-// reserveScope is the function of tenant.Queue.SetReserveScopes. It names all that reservesOf reads of a pool.
-func (s *Service) reserveScope(pool string) string {
+// ReserveScope implements queue.Fleet. It names all that Reserves reads of a pool.
+func (s fleet) ReserveScope(pool string) string {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
 	if set := s.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(other *reserveSet) bool { return other.backends[pin] }) {
@@ -208,30 +212,15 @@ func (s *Service) reserveScope(pool string) string {
 	return Pool{Model: model, Side: side}.Name()
 }
 
-// reservedBackends returns those of a pool's backends whose free slots are all kept for tenants that can use no others.
-// The queue leaves that many slots free, but can't choose which. So an admitted request tries the other backends first.
-func (s *Service) reservedBackends(pool Pool) (reserved []*router.Backend) {
-	side, set := pool.Side, s.reserveSetOf(pool.Model)
-	if set == nil {
-		return nil
-	}
-	for _, other := range set.nested {
-		if s.cfg.Queue.IsReserved(pool.Name(), s.reservesIn(other.only, other.model, side)) {
-			reserved = append(reserved, s.Backends(Pool{Model: other.model, Side: side})...)
-		}
-	}
-	return reserved
-}
-
 // GroupReserves returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
 // in several of its sets has the largest.
-func (s *Service) GroupReserves(group, side string, slots int) tenant.Reserves {
-	whole := tenant.Reserves{Slots: slots, Percent: make(map[string]float64)}
+func (s *Service) GroupReserves(group, side string, slots int) waitlist.Reserves {
+	whole := waitlist.Reserves{Slots: slots, Percent: make(map[string]float64)}
 	table := s.currentReserves()
 	if table == nil || table.sets[group] == nil || slots == 0 {
 		return whole
 	}
-	add := func(r tenant.Reserves) {
+	add := func(r waitlist.Reserves) {
 		for name, percent := range r.Percent {
 			whole.Percent[name] = max(whole.Percent[name], percent*float64(r.Slots)/float64(slots))
 		}

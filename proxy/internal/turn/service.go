@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/group"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state"
@@ -19,7 +20,7 @@ type Config struct {
 	Router *router.Router
 	Fleet  *backend.Pool
 	// Queue orders the waiters for slots, and SessionQueue those for places. Where one is nil, nothing waits for that.
-	Queue, SessionQueue *tenant.Queue
+	Queue, SessionQueue *queue.Queue
 	// HasTenants says that the slots are counted by tenant.
 	HasTenants bool
 	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
@@ -51,27 +52,16 @@ type Service struct {
 	mu sync.Mutex
 	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
 	waiters map[chan struct{}]struct{}
-	// counts has the number of those that wait for a slot in each line.
-	counts map[line]int
-}
-
-// line is where a request waits for a slot.
-type line struct {
-	pool  Pool
-	class int
 }
 
 // New returns a service without a limit, and connects it with the fleet and the queue.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{}), counts: make(map[line]int)}
+	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{})}
 	s.timeouts = newTimeoutTable()
 	s.settings.Store(new(Settings))
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {
-		cfg.Queue.SetGroups(s.groupOf)
-		cfg.Queue.SetRoomForNeed(s.roomForNeed)
-		cfg.Queue.SetReserves(s.reservesOf)
-		cfg.Queue.SetReserveScopes(s.reserveScope)
+		cfg.Queue.SetFleet(fleet{s})
 	}
 	return s
 }
@@ -110,27 +100,4 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.waiters, changed)
-}
-
-// addWaiters changes the count of a line by n.
-func (s *Service) addWaiters(at line, n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.counts[at] += n
-	if s.counts[at] == 0 {
-		delete(s.counts, at)
-	}
-}
-
-// othersWait reports whether this node has a waiter of that class or an earlier one for any backend of the pool's side.
-func (s *Service) othersWait(at line) bool {
-	side := Pool{Model: at.pool.Model, Side: at.pool.Side}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for class := range at.class + 1 {
-		if s.counts[line{side, class}] > 0 {
-			return true
-		}
-	}
-	return false
 }

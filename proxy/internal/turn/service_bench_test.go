@@ -17,6 +17,7 @@ import (
 	"kvca/internal/room"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/group"
+	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -103,7 +104,7 @@ type benchRequest struct {
 
 func (*benchRequest) MustLeave() bool { return false }
 
-func (r *benchRequest) Waiter() tenant.Waiter { return tenant.Waiter{Tenant: r.tenant, Weight: 1} }
+func (r *benchRequest) Waiter() queue.Waiter { return queue.Waiter{Tenant: r.tenant, Weight: 1} }
 
 func (r *benchRequest) Candidates() (*router.Request, []*router.Backend) {
 	q := &router.Request{Model: "m", Pin: r.pin}
@@ -118,6 +119,7 @@ func (r *benchRequest) Candidates() (*router.Request, []*router.Backend) {
 func (r *benchRequest) Book(ctx context.Context, terms Terms) (err error) {
 	q, backends := r.Candidates()
 	q.NeedsSlot = terms.NeedsSlot
+	q.Grant = terms.Grant
 	r.ticket, err = r.service.cfg.Router.Route(ctx, q, backends)
 	return err
 }

@@ -6,7 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/tenant"
+	"kvca/internal/admission"
+	"kvca/proxy/internal/queue"
 	"kvca/router"
 )
 
@@ -17,7 +18,7 @@ type Request interface {
 	// MustLeave reports whether the request waits in vain, because it is aborted or another model should serve it.
 	MustLeave() bool
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
-	Waiter() tenant.Waiter
+	Waiter() queue.Waiter
 	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
 	Book(ctx context.Context, t Terms) error
 }
@@ -32,11 +33,9 @@ type Needs struct {
 
 // Terms are those on which a request is admitted.
 type Terms struct {
-	// NeedsSlot, MayWait and OthersWait are for the fields of router.Request.
-	NeedsSlot, MayWait, OthersWait bool
-	// Reserved are backends whose free slots are kept for other tenants. The request must not take one unless it can use
-	// no other backend.
-	Reserved []*router.Backend
+	// These are for the fields of router.Request.
+	NeedsSlot, MayWait bool
+	Grant              admission.Grant
 }
 
 // ErrLeave is for a request whose Request.MustLeave is true.
@@ -44,9 +43,9 @@ var ErrLeave = errors.New("left the queue")
 
 // Turn is what a request holds of the queue while it has a slot. The zero value holds nothing.
 type Turn struct {
-	queue *tenant.Queue
+	queue *queue.Queue
 	pool  string
-	lease *tenant.Lease // nil on a node without tenants
+	lease *queue.Lease // nil on a node without tenants
 	// isSized says that the lease counts room.Units.
 	isSized bool
 }
@@ -63,8 +62,8 @@ func (t Turn) Release(unbook func()) {
 
 // Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero value has not begun.
 type Wait struct {
-	deadline time.Time
-	waited   time.Duration
+	deadline          time.Time
+	forPlace, forRoom time.Duration // so far
 	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for a slot.
 	queuedUntil atomic.Pointer[time.Time]
 }
@@ -81,15 +80,15 @@ func (w *Wait) SlotDeadline() (deadline time.Time, waits bool) {
 // Reset makes the wait one that has not begun.
 func (w *Wait) Reset() {
 	w.deadline = time.Time{}
-	w.waited = 0
+	w.forPlace, w.forRoom = 0, 0
 	w.queuedUntil.Store(nil)
 }
 
 // Waited is how long the request has waited so far.
-func (w *Wait) Waited() time.Duration { return w.waited }
+func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
 
-// Take waits for a place in a cache, then for a slot, and books the request. The errors are ErrLeave, tenant.ErrQueueFull,
-// tenant.ErrWaited, the context's and those of Request.Book. Without an error, the turn must be released.
+// Take waits for a place in a cache, then for a slot, and books the request. The errors are ErrLeave, queue.ErrFull,
+// queue.ErrWaited, the context's and those of Request.Book. Without an error, the turn must be released.
 // The place stays in router.Request.Place for the request's retries, and must be closed in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (Turn, error) {
 	w := waiter{Service: s, request: r, Wait: wait}
@@ -104,7 +103,7 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 func (s *Service) LimitsSlots() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
 func (w *waiter) take(ctx context.Context, needs Needs) (Turn, error) {
-	before := w.waited
+	before := w.forPlace
 	if needs.Place {
 		if err := w.takePlace(ctx, needs.MayBeHeld); err != nil {
 			return Turn{}, err
@@ -112,8 +111,8 @@ func (w *waiter) take(ctx context.Context, needs Needs) (Turn, error) {
 	}
 	switch {
 	case needs.Slot && w.LimitsSlots():
-		return w.takeSlot(ctx)
-	case w.waited > before && w.request.MustLeave():
+		return w.takeRoom(ctx)
+	case w.forPlace > before && w.request.MustLeave():
 		return Turn{}, ErrLeave
 	}
 	return Turn{}, w.request.Book(ctx, Terms{})
@@ -124,9 +123,7 @@ type waiter struct {
 	*Service
 	*Wait
 	request Request
-	awaited *cacheWait // nil until the router says so, which it does once
+	routing *router.Request // of the last findPool
 	overdue overdueWatch
-	need    needWatch
-	// foundNoRoom says that it was admitted in vain before.
-	foundNoRoom bool
+	demand  demandWatch
 }

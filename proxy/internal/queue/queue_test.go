@@ -1,4 +1,4 @@
-package tenant
+package queue
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/bench/simtest"
+	"kvca/internal/admission"
 )
 
 // fakePool is a pool with so many slots.
@@ -68,7 +69,7 @@ func (f *fakePool) leave(q *Queue) {
 
 func TestEntersAtOnceWhereThereIsRoom(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		f.free.Store(1)
 		if g := enter(t, q, &f, Waiter{}); g.waits() || g.err != nil || g.waited != 0 {
@@ -79,7 +80,7 @@ func TestEntersAtOnceWhereThereIsRoom(t *testing.T) {
 
 func TestEachThatEndsLetsOneIn(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		late := enter(t, q, &f, Waiter{Tenant: "a", Class: 5})
 		time.Sleep(5 * time.Millisecond)
@@ -107,7 +108,7 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 // it is used as fast as requests are booked, and no slot twice.
 func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		var all []*pendingEnter
 		for range 10 {
@@ -125,10 +126,10 @@ func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 	})
 }
 
-// Where nobody says Booked, a slot counts as taken until bookingTimeout is over.
+// Where nobody says Booked, a slot counts as taken until admission.GrantTimeout is over.
 func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		var f fakePool
 		for range 10 {
@@ -137,7 +138,7 @@ func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 		synctest.Wait()
 		f.free.Store(2)
 		for want := 8; want > 2; want -= 2 {
-			for range bookingTimeout / pollRoomEvery {
+			for range admission.GrantTimeout / pollRoomEvery {
 				time.Sleep(pollRoomEvery)
 				synctest.Wait()
 				if n := q.Waiting("p"); n != want {
@@ -152,7 +153,7 @@ func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 // A slot that becomes free between the look and the wait is not missed.
 func TestRoomInTheNickOfTime(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		looks := 0
 		waited, err := q.Enter(t.Context(), "p", Waiter{}, func() int { looks++; return min(looks-1, 1) })
 		if err != nil || waited > time.Microsecond {
@@ -163,7 +164,7 @@ func TestRoomInTheNickOfTime(t *testing.T) {
 
 func TestNobodyPassesThoseWhoWait(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		first := enter(t, q, &f, Waiter{Tenant: "a"})
 		f.free.Store(1)
@@ -177,7 +178,7 @@ func TestNobodyPassesThoseWhoWait(t *testing.T) {
 
 func TestOtherPoolsDoNotWait(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		g := enter(t, q, new(fakePool), Waiter{})
 		if waited, err := q.Enter(t.Context(), "other", Waiter{}, func() int { return 1 }); waited != 0 || err != nil {
 			t.Errorf("waited %v, %v", waited, err)
@@ -188,7 +189,7 @@ func TestOtherPoolsDoNotWait(t *testing.T) {
 
 func TestWaitEnds(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWait: 10 * time.Second}, nil)
+		q := New(Config{MaxWait: 10 * time.Second}, nil)
 		var f fakePool
 		now := time.Now()
 		for _, c := range []struct {
@@ -213,7 +214,7 @@ func TestWaitEnds(t *testing.T) {
 
 func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		gone, stays := enter(t, q, &f, Waiter{}), enter(t, q, &f, Waiter{})
 		gone.cancel()
@@ -236,9 +237,9 @@ func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 // The client leaves in the moment in which its turn comes: the turn is the next one's.
 func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
-		gone := q.newEntry("p", Waiter{}, f.room)
+		gone := newEntry("p", Waiter{}, f.room)
 		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
 		}
@@ -259,7 +260,7 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 
 func TestFullQueueTurnsTheFloodAway(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWaiting: 4}, nil)
+		q := New(Config{MaxWaiting: 4}, nil)
 		var f fakePool
 		var flood []*pendingEnter
 		for range 6 {
@@ -269,7 +270,7 @@ func TestFullQueueTurnsTheFloodAway(t *testing.T) {
 		var out []int
 		for i, g := range flood {
 			if !g.waits() {
-				if !errors.Is(g.err, ErrQueueFull) {
+				if !errors.Is(g.err, ErrFull) {
 					t.Errorf("%d: got %v", i, g.err)
 				}
 				out = append(out, i)
@@ -278,7 +279,7 @@ func TestFullQueueTurnsTheFloodAway(t *testing.T) {
 		if !slices.Equal(out, []int{3, 4, 5}) || !quiet.waits() {
 			t.Errorf("turned away %v, quiet waits: %v", out, quiet.waits())
 		}
-		if g := enter(t, q, &f, Waiter{Bytes: 1 << 40}); g.waits() || !errors.Is(g.err, ErrQueueFull) {
+		if g := enter(t, q, &f, Waiter{Bytes: 1 << 40}); g.waits() || !errors.Is(g.err, ErrFull) {
 			t.Errorf("a body beyond the bound: got %v", g.err)
 		}
 		for _, g := range append(flood, quiet) {
@@ -296,7 +297,7 @@ func (q *Queue) ticks() bool {
 
 func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		for range 3 {
 			g := enter(t, q, &f, Waiter{})
@@ -314,19 +315,18 @@ func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 }
 
 func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
-	q := NewQueue(QueueConfig{}, nil)
-	if c := (QueueConfig{MaxWaiting: 1 << 30, MaxBytes: -1}).withDefaults(); c != (QueueConfig{maxWaitingLimit, 256 << 20, 30 * time.Second}) {
+	if c := (Config{MaxWaiting: 1 << 30, MaxBytes: -1}).withDefaults(); c != (Config{maxWaitingLimit, 256 << 20, 30 * time.Second}) {
 		t.Errorf("got %+v", c)
 	}
 	nan := 0.0
 	for in, want := range map[*Waiter]Waiter{
 		{Class: -1, Weight: -3, Bytes: -1}:     {Class: 0, Weight: 1},
-		{Class: 10, Weight: 1e9}:               {Class: 9, Weight: maxWeight},
-		{Class: 3, Weight: 1e-9}:               {Class: 3, Weight: minWeight},
+		{Class: 10, Weight: 1e9}:               {Class: 9, Weight: MaxWeight},
+		{Class: 3, Weight: 1e-9}:               {Class: 3, Weight: MinWeight},
 		{Class: 3, Weight: nan / nan}:          {Class: 3, Weight: 1},
 		{Class: 3, Weight: 0.5, Bytes: 1 << 9}: {Class: 3, Weight: 0.5, Bytes: 1 << 9},
 	} {
-		if got := q.newEntry("p", *in, nil).Waiter; !reflect.DeepEqual(got, want) {
+		if got := newEntry("p", *in, nil).Waiter; !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v: got %+v", in, got)
 		}
 	}
@@ -335,7 +335,7 @@ func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
 func TestWaitingIsCounted(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		reg := prometheus.NewPedanticRegistry()
-		q := NewQueue(QueueConfig{MaxWaiting: 2, MaxWait: time.Second}, reg)
+		q := New(Config{MaxWaiting: 2, MaxWait: time.Second}, reg)
 		var f fakePool
 		enter(t, q, &f, Waiter{Class: 2})
 		enter(t, q, &f, Waiter{Class: 2})
@@ -369,7 +369,7 @@ func TestWaitingIsCounted(t *testing.T) {
 // twice by those who wait.
 func TestCrowdIsServed(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWaiting: 64}, nil)
+		q := New(Config{MaxWaiting: 64}, nil)
 		var f fakePool
 		f.free.Store(4)
 		var all sync.WaitGroup
@@ -381,7 +381,7 @@ func TestCrowdIsServed(t *testing.T) {
 				defer cancel()
 				waited, err := q.Enter(ctx, "p", Waiter{Tenant: fmt.Sprint(i % 5), Class: i % 3, Bytes: int64(i)}, f.room)
 				switch {
-				case errors.Is(err, ErrQueueFull):
+				case errors.Is(err, ErrFull):
 					full.Add(1)
 				case err != nil:
 					left.Add(1)

@@ -1,4 +1,4 @@
-package tenant
+package queue
 
 import (
 	"errors"
@@ -7,19 +7,20 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/waitlist"
 	"kvca/state/queuemsg"
 )
 
 func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWaiting: 2}, nil)
+		q := New(Config{MaxWaiting: 2}, nil)
 		var f fakePool
 		f.free.Store(4)
-		q.SetReserves(func(pool string) []Reserves {
+		q.SetReserves(func(pool string) []waitlist.Reserves {
 			if pool == "other" {
 				return nil
 			}
-			return []Reserves{{Slots: 4, Free: f.room(), Percent: map[string]float64{"team": 25}}}
+			return []waitlist.Reserves{{Slots: 4, Free: f.room(), Percent: map[string]float64{"team": 25}}}
 		})
 		for range 2 {
 			go q.Enter(t.Context(), "other", Waiter{Tenant: "important"}, new(fakePool).room)
@@ -34,7 +35,7 @@ func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 			}
 		}
 		ask("job")
-		if g := ask("job"); g.waits() || !errors.Is(g.err, ErrQueueFull) {
+		if g := ask("job"); g.waits() || !errors.Is(g.err, ErrFull) {
 			t.Errorf("the job has no slot, and got %+v", g)
 		}
 		if g := ask("team"); g.waits() || g.err != nil || q.Waiting("other") != 2 {
@@ -45,16 +46,16 @@ func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 
 func TestLeaseOfAWaiterThatLeftIsGivenBack(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
-		gone := q.newEntry("p", Waiter{Tenant: "a", Lease: new(Lease)}, f.room)
+		gone := newEntry("p", Waiter{Tenant: "a", Lease: new(Lease)}, f.room)
 		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 		f.leave(q)
-		admitted := q.scheduled.Held("p", "a")
+		admitted := q.scheduler.List.Held("p", "a")
 		q.cancelWaiter(gone, ErrRequeue)
-		if held := q.scheduled.Held("p", "a"); admitted != 1 || held != 0 {
+		if held := q.scheduler.List.Held("p", "a"); admitted != 1 || held != 0 {
 			t.Errorf("it held %d slots, and %d after it left", admitted, held)
 		}
 	})
@@ -62,7 +63,7 @@ func TestLeaseOfAWaiterThatLeftIsGivenBack(t *testing.T) {
 
 func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.Share(schedulerLog{}, nil)
 		report := func(node string, whole bool, tenants ...TenantUsage) {
 			q.HandleMessage(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: "p", Usage: &queuemsg.Usage{Whole: whole, Tenants: tenants}})
@@ -71,7 +72,7 @@ func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 			t.Helper()
 			q.mu.Lock()
 			defer q.mu.Unlock()
-			if gotA, gotB := q.scheduled.Held("p", "a"), q.scheduled.Held("p", "b"); gotA != a || gotB != b {
+			if gotA, gotB := q.scheduler.List.Held("p", "a"), q.scheduler.List.Held("p", "b"); gotA != a || gotB != b {
 				t.Errorf("%s: the tenants hold %d and %d, want %d and %d", why, gotA, gotB, a, b)
 			}
 		}
@@ -106,7 +107,7 @@ func (s promptScheduler) Send(node string, m *queuemsg.Message) bool {
 
 func TestAdmissionsShowThatTheSchedulerIsAlive(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.Share(promptScheduler{q}, nil)
 		var all sync.WaitGroup
 		for range 3 * announceTTL / (roundTrip / 2) {

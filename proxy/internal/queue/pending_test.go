@@ -1,17 +1,18 @@
-package tenant
+package queue
 
 import (
 	"testing"
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/admission"
 )
 
 // admitOn returns the slot of a request on a node of the cluster, whose scheduler is node 0.
-func admitOn(t *testing.T, s *queueCluster, node int) *Slot {
+func admitOn(t *testing.T, s *queueCluster, node int) *Admission {
 	t.Helper()
-	slot := new(Slot)
-	if _, err := s.nodes[node].Wait(t.Context(), "p", Waiter{Slot: slot}, s.room); err != nil {
+	slot := new(Admission)
+	if _, err := s.nodes[node].Wait(t.Context(), "p", Waiter{Admission: slot}, s.room); err != nil {
 		t.Fatal(err)
 	}
 	return slot
@@ -33,13 +34,13 @@ func TestAdmissionsThatOverlapDoNotExpireEarly(t *testing.T) {
 			next := admitOn(t, s, 1)
 			previous.Release()
 			previous = next
-			time.Sleep(bookingTimeout / 10)
+			time.Sleep(admission.GrantTimeout / 10)
 			if isLastSlotFree(s) {
 				t.Errorf("the slot of request %d is given away before its booking", i)
 			}
 		}
 		previous.Release()
-		time.Sleep(bookingTimeout / 10)
+		time.Sleep(admission.GrantTimeout / 10)
 		if !isLastSlotFree(s) {
 			t.Error("a slot stays taken after the last booking")
 		}
@@ -51,10 +52,10 @@ func TestLateBookingEndsNoOtherAdmission(t *testing.T) {
 		s := newQueueCluster(2, 2, time.Millisecond)
 		defer s.close(t)
 		late := admitOn(t, s, 1)
-		time.Sleep(bookingTimeout)
+		time.Sleep(admission.GrantTimeout)
 		defer admitOn(t, s, 1).Release()
 		late.Release()
-		time.Sleep(bookingTimeout / 10)
+		time.Sleep(admission.GrantTimeout / 10)
 		if isLastSlotFree(s) {
 			t.Error("the second request's slot is given away before its booking")
 		}

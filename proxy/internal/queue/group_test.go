@@ -1,4 +1,4 @@
-package tenant
+package queue
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/admission"
 	"kvca/state/queuemsg"
 )
 
@@ -17,7 +18,7 @@ func firstLetter(pool string) string { return pool[:min(len(pool), 1)] }
 
 func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.SetGroups(firstLetter)
 		var f fakePool
 		f.free.Store(1)
@@ -36,15 +37,15 @@ func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
 		slot.Release()
 		slot.Release()
 		synctest.Wait()
-		if waiter.waits() || len(q.unbooked.ofGroup.entered) != 1 || len(q.unbooked.ofPool.waited) != 0 {
-			t.Errorf("still waits: %t; counts %+v", waiter.waits(), q.unbooked)
+		if pending, _ := q.scheduler.Pending.Count("p", "p", time.Now()); waiter.waits() || pending != 0 {
+			t.Errorf("still waits: %t; %d are pending", waiter.waits(), pending)
 		}
 	})
 }
 
 func TestPoolsOfAGroupDoNotGiveAwayOneSlotTwice(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.SetGroups(firstLetter)
 		var f fakePool
 		admitted := make(chan int, 8)
@@ -57,7 +58,7 @@ func TestPoolsOfAGroupDoNotGiveAwayOneSlotTwice(t *testing.T) {
 			synctest.Wait()
 		}
 		f.free.Store(1)
-		time.Sleep(bookingTimeout)
+		time.Sleep(admission.GrantTimeout)
 		if n := len(admitted); n != 1 || <-admitted != 6 {
 			t.Errorf("%d admitted, want only the older one of the first class", n)
 		}
@@ -73,7 +74,7 @@ func (schedulerLog) Broadcast(*queuemsg.Message)         {}
 
 func TestGroupHasOneScheduler(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q, asked := NewQueue(QueueConfig{}, nil), schedulerLog{}
+		q, asked := New(Config{}, nil), schedulerLog{}
 		q.SetGroups(firstLetter)
 		q.Share(asked, nil)
 		q.Enter(t.Context(), "p2", Waiter{}, new(fakePool).room)
@@ -85,7 +86,7 @@ func TestGroupHasOneScheduler(t *testing.T) {
 
 func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		var leaves atomic.Bool
 		arrived := time.Now()
@@ -107,7 +108,7 @@ func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 
 func TestWaitHoldsFreeRoomUntilBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		f.free.Store(1)
 		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
@@ -126,7 +127,7 @@ func TestWaitHoldsFreeRoomUntilBooked(t *testing.T) {
 // A request may wait 250 ms for a copy of its prompt, and as long for a peer.
 func TestSlotStaysTakenWhileRoutingWaits(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		f.free.Store(1)
 		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
@@ -142,14 +143,14 @@ func TestSlotStaysTakenWhileRoutingWaits(t *testing.T) {
 // In a large burst, a node may take seconds to book what it has admitted.
 func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		f.free.Store(1)
-		var slot Slot
-		if _, err := q.Wait(t.Context(), "p", Waiter{Slot: &slot}, f.room); err != nil {
+		var slot Admission
+		if _, err := q.Wait(t.Context(), "p", Waiter{Admission: &slot}, f.room); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(5 * bookingTimeout)
+		time.Sleep(5 * admission.GrantTimeout)
 		if _, ok := q.TryEnter("p", f.room); ok {
 			t.Fatal("a second request got the slot")
 		}
@@ -162,7 +163,7 @@ func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
 
 func TestLostBookingExpiresInABusyPool(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		var f fakePool
 		f.free.Store(2)
 		for i := range 21 {
@@ -172,7 +173,7 @@ func TestLostBookingExpiresInABusyPool(t *testing.T) {
 			if i > 0 {
 				q.Booked("p")
 			}
-			time.Sleep(bookingTimeout / 10)
+			time.Sleep(admission.GrantTimeout / 10)
 		}
 		f.free.Store(1)
 		if _, ok := q.TryEnter("p", f.room); !ok {

@@ -6,16 +6,16 @@ func TestRequestCostsWhatItsEngineTakes(t *testing.T) {
 	hybrid, failing := Layout{BlockTokens: 500, StateTokens: 1500}, Layout{FailsWhenFull: true}
 	for name, c := range map[string]struct {
 		layout         Layout
-		demand         Demand
+		demand         Size
 		prompt, answer int64 // in tokens
 	}{
-		"plain":                   {Layout{}, Demand{}, 600, 100},
-		"blocks and a state":      {hybrid, Demand{}, 2500, 0},
-		"a state for each choice": {hybrid, Demand{Sequences: 3}, 6500, 0},
-		"large pictures":          {Layout{}, Demand{HasMedia: true}, 1200, 100},
-		"the worst case":          {failing, Demand{Limit: 900}, 2400, 900},
-		"with a known ratio":      {failing, Demand{KnowsBytesPerToken: true, Sequences: 2}, 1200, 400},
-		"with a denser script":    {failing, Demand{KnowsBytesPerToken: true, Forecast: Forecast{MostTokensPerByte: 0.75}}, 1800, 200},
+		"plain":                   {Layout{}, Size{}, 600, 100},
+		"blocks and a state":      {hybrid, Size{}, 2500, 0},
+		"a state for each choice": {hybrid, Size{Sequences: 3}, 6500, 0},
+		"large pictures":          {Layout{}, Size{HasMedia: true}, 1200, 100},
+		"the worst case":          {failing, Size{Limit: 900}, 2400, 900},
+		"with a known ratio":      {failing, Size{KnowsBytesPerToken: true, Sequences: 2}, 1200, 400},
+		"with a denser script":    {failing, Size{KnowsBytesPerToken: true, Forecast: Forecast{MostTokensPerByte: 0.75}}, 1800, 200},
 	} {
 		d := c.demand
 		d.Prompt = 2400

@@ -1,4 +1,4 @@
-package tenant
+package queue
 
 import (
 	"context"
@@ -81,7 +81,7 @@ func newQueueCluster(n, slots int, delay time.Duration) *queueCluster {
 	}
 	s.free.Store(int64(slots))
 	for i := range n {
-		q := NewQueue(QueueConfig{MaxWait: 20 * time.Second}, nil)
+		q := New(Config{MaxWait: 20 * time.Second}, nil)
 		q.Share(end{s, i}, func(pool string, backends uint64) (int, bool) {
 			return s.room(), pool == "p" && (backends == 0 || backends == 1)
 		})
@@ -128,18 +128,18 @@ func (s *queueCluster) part(a, b int, cut bool) {
 // audit finds what is left of those who don't wait any more.
 func (s *queueCluster) audit() error {
 	for i, q := range s.nodes {
-		if usage := q.Usage(); len(usage) > 0 || q.usage.peerCount != 0 || q.usage.reporting {
-			return fmt.Errorf("node %d: left is the usage %v, %+v", i, usage, q.usage)
+		if usage := q.Usage(); len(usage) > 0 || q.leases.peerCount != 0 || q.leases.reporting {
+			return fmt.Errorf("node %d: left is the usage %v, %+v", i, usage, q.leases)
 		}
 		for tenant := range 3 {
-			if n := q.scheduled.Held("p", fmt.Sprint(tenant)); n != 0 {
+			if n := q.scheduler.List.Held("p", fmt.Sprint(tenant)); n != 0 {
 				return fmt.Errorf("node %d: tenant %d still holds %d slots", i, tenant, n)
 			}
 		}
-		h := &q.remote
-		if q.local.Len()+q.scheduled.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced)+len(h.admittedBy) > 0 {
+		h := &q.cluster
+		if q.local.Len()+q.scheduler.List.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced)+len(h.admittedBy) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
-				i, q.local.Len(), q.scheduled.Len(), len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
+				i, q.local.Len(), q.scheduler.List.Len(), len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
 		}
 	}
 	return nil

@@ -1,4 +1,4 @@
-package tenant
+package queue
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/waitlist"
 )
 
 // waitIn calls Wait on a goroutine of its own and lets it come to rest. An admitted request stays unbooked.
@@ -52,7 +53,7 @@ func TestArrivalPassesOnlyWaitersWithoutRoomOnAnyNode(t *testing.T) {
 
 func TestWaitersForAFullBackendDoNotFillTheQueueForOthers(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWaiting: 1}, nil)
+		q := New(Config{MaxWaiting: 1}, nil)
 		q.SetGroups(firstLetter)
 		stuck := waitIn(t, q, "p-one", Waiter{}, roomOf(0))
 		if g := waitIn(t, q, "p-all", Waiter{Class: 9}, roomOf(1)); g.waits() || g.err != nil || !stuck.waits() {
@@ -63,7 +64,7 @@ func TestWaitersForAFullBackendDoNotFillTheQueueForOthers(t *testing.T) {
 
 func TestUnbookedRequestDoesNotLetOthersPassTheWaiterForOneBackend(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.SetGroups(firstLetter)
 		var one, all fakePool
 		first := waitIn(t, q, "p-one", Waiter{Class: 1}, one.room)
@@ -81,9 +82,9 @@ func TestUnbookedRequestDoesNotLetOthersPassTheWaiterForOneBackend(t *testing.T)
 
 func TestBacklogForOtherBackendsDoesNotCostATenantItsReserve(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{MaxWaiting: 2}, nil)
-		q.SetReserves(func(pool string) []Reserves {
-			return []Reserves{{Slots: 4, Free: map[string]int{"small": 1}[pool], Percent: map[string]float64{"team": 25}}}
+		q := New(Config{MaxWaiting: 2}, nil)
+		q.SetReserves(func(pool string) []waitlist.Reserves {
+			return []waitlist.Reserves{{Slots: 4, Free: map[string]int{"small": 1}[pool], Percent: map[string]float64{"team": 25}}}
 		})
 		for range 2 {
 			waitIn(t, q, "small", Waiter{Tenant: "job"}, roomOf(1))
@@ -99,7 +100,7 @@ func TestBacklogForOtherBackendsDoesNotCostATenantItsReserve(t *testing.T) {
 
 func TestArrivalDoesNotPassAWaiterOfItsNodeThatHasRoom(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := NewQueue(QueueConfig{}, nil)
+		q := New(Config{}, nil)
 		q.SetGroups(firstLetter)
 		var one fakePool
 		waitIn(t, q, "p-one", Waiter{}, one.room)

@@ -1,0 +1,187 @@
+package admission
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/internal/room"
+)
+
+// Grant has the engines among which the router chooses, sorted by key. Prefill engines are among them under --max-active auto.
+type Grant []GrantedEngine
+
+// Find returns an engine's limit, if the grant has the engine.
+func (g Grant) Find(key uint64) (limit int, isGranted bool) {
+	i, isGranted := slices.BinarySearchFunc(g, key, func(e GrantedEngine, key uint64) int { return cmp.Compare(e.Key, key) })
+	if !isGranted {
+		return 0, false
+	}
+	return g[i].Limit, true
+}
+
+// GrantAlone returns the grant of a request while no other one waits, or nil if no engine has room. awaited is a full home that should
+// have room within waitFactor times what it saves against the granted engines, or nil.
+func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *Home) {
+	r := request{Demand: d, pool: poolOf(engines)}
+	if home, saves := r.awaitedHome(waitFactor); home != nil {
+		awaited = &Home{Key: home.Key, Saves: saves}
+	}
+	return r.findRoom(nil).grant(), awaited
+}
+
+// CountRoom returns how many requests with that need the engines have room for.
+func CountRoom(n room.Need, engines []Engine) (requests int) {
+	r := request{Demand: &Demand{Need: n}, pool: poolOf(engines)}
+	for _, o := range r.listOptions(nil) {
+		requests += o.fits
+	}
+	return requests
+}
+
+// pool is the engines that some requests may use.
+type pool struct {
+	engines []*Engine
+	byKey   map[uint64]*Engine // nil until find needs it
+	// reserved are the keys of those whose free room is kept for tenants that can use no others.
+	reserved []uint64
+	// isUnlimited says that there is nothing to wait for.
+	isUnlimited bool
+}
+
+func poolOf(engines []Engine) *pool {
+	p := &pool{engines: make([]*Engine, len(engines))}
+	for i := range engines {
+		p.engines[i] = &engines[i]
+	}
+	return p
+}
+
+// find returns the engine with that key, or nil.
+func (p *pool) find(key uint64) *Engine {
+	if p.byKey == nil {
+		p.byKey = make(map[uint64]*Engine, len(p.engines))
+		for _, e := range p.engines {
+			p.byKey[e.Key] = e
+		}
+	}
+	return p.byKey[key]
+}
+
+// request is a demand before the engines of its pool.
+type request struct {
+	*Demand
+	pool *pool
+	// isUrgent lets it use blocked engines.
+	isUrgent bool
+	// hasRivals says that other requests wait.
+	hasRivals bool
+}
+
+func (r *request) mayUse(e *Engine) bool {
+	isBlocked := !r.isUrgent && e.isBlockedFor(r.Need.Rank)
+	return !isBlocked && (r.MaySplit || e.Role != Prefill) && !slices.Contains(r.pool.reserved, e.Key)
+}
+
+// option is an engine that a request may use.
+type option struct {
+	*Engine
+	need room.Need
+	// fits is how many such requests have room, and spare how many beside the grants that are likely to come.
+	fits, spare int
+}
+
+func (o *option) count(saved int64) {
+	o.fits = o.Engine.fits(o.need, nil, saved)
+	o.spare = o.fits
+	if len(o.likely) > 0 {
+		o.spare = o.Engine.fits(o.need, o.likely, saved)
+	}
+}
+
+type options []option
+
+// listOptions returns the engines that the request may use, full ones too, in the memory of scratch.
+func (r *request) listOptions(scratch options) options {
+	all := slices.Grow(scratch[:0], len(r.pool.engines))
+	lendSlots(r.pool.engines, r.Need)
+	for _, e := range r.pool.engines {
+		if r.mayUse(e) {
+			o := option{Engine: e, need: r.NeedOn(e)}
+			o.count(notQueued)
+			all = append(all, o)
+		}
+	}
+	var transfers []string // of the prefill engines with room
+	for _, o := range all {
+		if o.Role == Prefill && o.spare > 0 && !slices.Contains(transfers, o.Transfer) {
+			transfers = append(transfers, o.Transfer)
+		}
+	}
+	return slices.DeleteFunc(all, func(o option) bool { return r.isSplitOn(o.Engine) && !slices.Contains(transfers, o.Transfer) })
+}
+
+// findRoom returns the engines on which the request fits, or none if it has to wait. While any engine has room, the router may also
+// prefer the queue of a full one, as it does without a limit. Filling every engine to the brim would push all paused conversations
+// out of their caches.
+func (r *request) findRoom(scratch options) options {
+	all := r.listOptions(scratch)
+	best := all.likeliest(false)
+	if best == nil {
+		return all[:0]
+	}
+	for i := range all {
+		if o := &all[i]; o.fits == 0 && r.mayQueue(o.need) {
+			o.count(max(best.need.Prefill-o.need.Prefill, 0))
+		}
+	}
+	return slices.DeleteFunc(all, func(o option) bool { return o.fits == 0 })
+}
+
+// mayQueue reports whether the request may wait inside an engine on which it has that need: if the engine has most of its prompt,
+// or if it competes with no other waiter and no other class.
+func (r *request) mayQueue(n room.Need) bool {
+	isUncontested := (n.Rank == room.Alone || n.Rank == room.Equal) && !r.hasRivals
+	return isUncontested || n.Prefill > 0 && 2*n.Prefill < r.Need.Prompt
+}
+
+// likeliest returns the prefill engine or the other engine that the router will probably choose, or nil if none has spare room.
+func (all options) likeliest(isPrefill bool) (best *option) {
+	for i := range all {
+		o := &all[i]
+		if o.spare == 0 || (o.Role == Prefill) != isPrefill {
+			continue
+		}
+		if best == nil || cmp.Or(cmp.Compare(o.need.Prefill, best.need.Prefill), best.spare-o.spare) < 0 {
+			best = o
+		}
+	}
+	return best
+}
+
+// claims returns where a grant of these options counts while it is pending.
+func (all options) claims() (claims []claim) {
+	for _, isPrefill := range [...]bool{false, true} {
+		best := all.likeliest(isPrefill)
+		if best == nil {
+			continue
+		}
+		isAlternative := func(o option) bool { return o.Engine != best.Engine && (o.Role == Prefill) == isPrefill }
+		claims = append(claims, claim{key: best.Key, need: best.need, isCertain: !slices.ContainsFunc(all, isAlternative)})
+	}
+	return claims
+}
+
+// grant returns nil for no options. An engine with a certain claim needs no limit but its slots, or a smaller request that is booked
+// sooner would take the room away.
+func (all options) grant(claims ...claim) (g Grant) {
+	for _, o := range all {
+		limit := int(o.Requests) + o.fits
+		isCertain := slices.ContainsFunc(claims, func(c claim) bool { return c.isCertain && c.key == o.Key })
+		if isCertain && !o.HasSlotsOnly && !o.FailsWhenFull {
+			limit = int(o.Slots)
+		}
+		g = append(g, GrantedEngine{Key: o.Key, Limit: limit})
+	}
+	slices.SortFunc(g, func(a, b GrantedEngine) int { return cmp.Compare(a.Key, b.Key) })
+	return g
+}

@@ -1,0 +1,153 @@
+package waitlist
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// Walk goes through the waiters of a group in their order, and leaves out those that a reserve stops. It looks only at as
+// many as it returns. A change of the List ends it.
+type Walk struct {
+	// frontier has the waiters that may be next: those whose parents in the heaps have been returned.
+	frontier heap[candidate, inOrder]
+	last     candidate // its children are not in the frontier yet
+	skipped  []*line
+}
+
+// candidate is a waiter in a Walk.
+type candidate struct {
+	*Entry
+	isOldTurn bool
+}
+
+// Walk begins a walk. It leaves out the pools for whose first waiter isOpen is false, and asks only for the others' reserves, so
+// a full pool costs little.
+func (l *List) Walk(group string, now time.Time, reserves func(pool string) []Reserves, isOpen func(*Entry) bool) (w Walk) {
+	g := l.groups[group]
+	if g == nil {
+		return w
+	}
+	l.promote(now)
+	at := l.advance(g, now)
+	var roots []candidate // the heap must wait until all accounts are settled
+	for _, p := range g.pools {
+		if first := p.next(at); isOpen(first) {
+			p.setReserves(reserves(p.name))
+			p.bar = g.barOf(p.reserves, first.slots())
+			roots = p.appendRoots(roots, at)
+		}
+	}
+	for _, c := range roots {
+		w.frontier.push(c)
+	}
+	return w
+}
+
+// appendRoots appends the first waiter of each of the pool's heaps, and an old one of each class that is owed a turn.
+func (p *pool) appendRoots(roots []candidate, at moment) []candidate {
+	for c := range p.class {
+		l := &p.class[c]
+		if l.flows == 0 {
+			continue
+		}
+		for kind := range flowKinds {
+			l.settleFirst(kind, at)
+			if len(l.byKind[kind]) > 0 && (len(p.bar.tight) == 0 || kind&belowReserve != 0) {
+				roots = append(roots, candidate{Entry: l.byKind[kind][0].first()})
+			}
+		}
+		if !p.owesOldTurn(c) {
+			continue
+		}
+		if e := l.next(hasOld, p.bar, at); e != nil {
+			roots = append(roots, candidate{Entry: e, isOldTurn: true})
+		}
+	}
+	return roots
+}
+
+// Next returns the next waiter, or nil. A waiter with an old turn comes once more at its usual place.
+func (w *Walk) Next() *Entry {
+	for {
+		w.addChildren()
+		if len(w.frontier) == 0 {
+			return nil
+		}
+		w.last = w.frontier.pop()
+		if !w.isSkipped(w.last.Entry) && w.last.leavesReserves() {
+			return w.last.Entry
+		}
+	}
+}
+
+// IsOldTurn reports whether the waiter that Next has just returned has come out of order.
+func (w *Walk) IsOldTurn() bool { return w.last.isOldTurn }
+
+// SkipClass leaves out the other waiters of that waiter's class and pool, except the first of each tenant below its reserve.
+func (w *Walk) SkipClass() { w.skipped = append(w.skipped, w.last.flow.line) }
+
+func (w *Walk) isSkipped(e *Entry) bool {
+	isForReserve := e.flow.kind&belowReserve != 0 && e == e.flow.first()
+	return !isForReserve && slices.Contains(w.skipped, e.flow.line)
+}
+
+// leavesReserves reports whether the reserves allow a request of e's size, and one of the size of its pool's first waiter.
+func (e *Entry) leavesReserves() bool {
+	p, a := e.flow.pool, e.flow.account
+	return p.bar.allows(a) && (e.Units == 0 || p.group.barOf(p.reserves, e.Units).allows(a))
+}
+
+// addChildren adds the waiters that follow the last one in the heaps of flows, of lanes and of waiters.
+func (w *Walk) addChildren() {
+	e := w.last
+	w.last = candidate{}
+	if e.Entry == nil || e.isOldTurn || w.isSkipped(e.Entry) {
+		return
+	}
+	f := e.flow
+	if e.Entry == f.first() {
+		for _, child := range f.line.byKind[f.kind].children(f.index) {
+			w.frontier.push(candidate{Entry: child.first()})
+		}
+	}
+	if !e.leavesReserves() {
+		return
+	}
+	if e.index.turn == 0 {
+		for _, child := range f.lanes.children(e.lane.index) {
+			w.frontier.push(candidate{Entry: child.waiters[0]})
+		}
+	}
+	for _, child := range e.lane.waiters.children(e.index.turn) {
+		w.frontier.push(candidate{Entry: child})
+	}
+}
+
+// HasRoomForWaiter reports whether the first waiter of any pool of a group has room, whatever the reserves.
+func (l *List) HasRoomForWaiter(group string, now time.Time, hasRoom func(*Entry) bool) bool {
+	g := l.groups[group]
+	if g == nil {
+		return false
+	}
+	at := l.advance(g, now)
+	return slices.ContainsFunc(g.pools, func(p *pool) bool { return hasRoom(p.next(at)) })
+}
+
+// inOrder puts old turns first, and among them the class that has had no turn for longest. The rest is the order within a pool.
+type inOrder struct{}
+
+func (inOrder) position(c candidate) *int { return &c.index.walk }
+
+func (inOrder) before(a, b candidate) bool {
+	first, second := a.flow.account, b.flow.account
+	switch {
+	case a.isOldTurn != b.isOldTurn:
+		return a.isOldTurn
+	case a.isOldTurn && first.class.lastTurn != second.class.lastTurn:
+		return first.class.lastTurn < second.class.lastTurn
+	case first != second:
+		return cmp.Or(cmp.Compare(a.Class, b.Class), first.compare(second)) < 0
+	}
+	return a.goesBefore(b.Entry)
+}

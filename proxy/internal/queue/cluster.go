@@ -1,0 +1,395 @@
+package queue
+
+import (
+	"math"
+	"time"
+
+	"kvca/internal/admission"
+	"kvca/internal/random"
+	"kvca/internal/waitlist"
+	"kvca/state/queuemsg"
+)
+
+const (
+	// maxRemoteWaiters bounds the remote waiters that this node schedules.
+	maxRemoteWaiters = 65536
+	// maxContended bounds the pools with remote waiters that are tracked.
+	maxContended = 4096
+	// A scheduler announces a pool with waiters every announceEvery, valid for announceTTL. A
+	// scheduler that is silent for longer is avoided for fallbackFor.
+	announceEvery = 300 * time.Millisecond
+	announceTTL   = time.Second
+	fallbackFor   = 5 * time.Second
+	// remoteGrace is how long a remote waiter is kept past its deadline, if its node does not
+	// withdraw it.
+	remoteGrace = 5 * time.Second
+)
+
+// Peers are the other nodes of a cluster.
+type Peers interface {
+	// Scheduler returns the node that schedules a pool, or "" if that is this node or unreachable.
+	Scheduler(pool string) string
+	// Send queues a message without blocking, and reports whether it could.
+	Send(node string, m *queuemsg.Message) bool
+	// Broadcast sends a message to all reachable nodes.
+	Broadcast(m *queuemsg.Message)
+}
+
+// cluster is the queue's state about other nodes. Queue.mu guards it.
+type cluster struct {
+	queue *Queue
+	peers Peers // nil on a single node
+	// room returns the room of a pool with remote waiters; see Queue.Share.
+	room func(pool string, backends uint64, size int64) (int, bool)
+
+	// schedulers has the pools with local waiters; localByID has those waiters.
+	schedulers map[string]*schedulingNode
+	localByID  map[uint64]*entry
+	lastID     uint64
+	// admittedBy has, for each pool, the peers that have admitted a local waiter that has no Admission and is not booked yet, at most
+	// maxWaitingLimit. The pool's scheduler may have changed since.
+	admittedBy map[string][]string
+
+	// remoteWaiters are the remote waiters that this node schedules. announced is when each pool was last
+	// announced as having waiters.
+	remoteWaiters map[admission.WaiterID]*entry
+	announced     map[string]time.Time
+
+	// contended has the pools for which another scheduler has announced waiters.
+	contended map[string]announcement
+}
+
+// announcement is when a pool was last said to have waiters, and its group at that time.
+type announcement struct {
+	group string
+	at    time.Time
+}
+
+// schedulingNode is the node that decides who is next in a pool with local waiters.
+type schedulingNode struct {
+	node          string    // "" for this one
+	lastSeen      time.Time // its last announcement or admission, or when it was chosen
+	fallbackUntil time.Time // this node schedules the pool itself until then
+}
+
+func newCluster(owner *Queue) cluster {
+	return cluster{
+		queue:      owner,
+		schedulers: make(map[string]*schedulingNode), localByID: make(map[uint64]*entry), remoteWaiters: make(map[admission.WaiterID]*entry),
+		announced: make(map[string]time.Time), contended: make(map[string]announcement), admittedBy: make(map[string][]string),
+	}
+}
+
+// schedulerOf returns the pool's scheduler, choosing one if needed.
+func (c *cluster) schedulerOf(pool string, now time.Time) *schedulingNode {
+	p := c.schedulers[pool]
+	if p == nil {
+		p = &schedulingNode{node: c.lookupScheduler(pool), lastSeen: now}
+		c.schedulers[pool] = p
+	}
+	return p
+}
+
+// lookupScheduler returns the node that schedules the pool's group, "" for this one.
+func (c *cluster) lookupScheduler(pool string) string {
+	if c.peers == nil {
+		return ""
+	}
+	return c.peers.Scheduler(c.queue.fleet.Group(pool))
+}
+
+// submitWaiter registers the local waiter e with its scheduler.
+func (c *cluster) submitWaiter(e *entry, now time.Time) {
+	if e.id.Number == 0 {
+		c.lastID++
+		e.id.Number = c.lastID
+		c.localByID[e.id.Number] = e
+	}
+	p := c.schedulerOf(e.pool, now)
+	if p.node != "" && !c.peers.Send(p.node, e.waitMessage(now)) {
+		p.fallbackUntil = now.Add(fallbackFor)
+		c.switchScheduler(e.pool, p, "", now)
+		return
+	}
+	if p.node == "" && !e.scheduled.Waits() {
+		c.queue.scheduler.Add(e.forScheduler(c.queue.fleet.Group(e.pool), time.Hour), now) // it is removed together with e.listed
+	}
+}
+
+// withdrawWaiter removes e from its scheduler.
+func (c *cluster) withdrawWaiter(e *entry) {
+	if e.scheduled.Waits() {
+		c.queue.scheduler.List.Drop(&e.scheduled.Entry)
+	} else if p := c.schedulers[e.pool]; p != nil && p.node != "" {
+		c.peers.Send(p.node, &queuemsg.Message{Op: queuemsg.Leave, Pool: e.pool, ID: e.id.Number})
+	}
+	c.forgetWaiter(e)
+}
+
+// forgetWaiter forgets a local waiter that has left the queue, and the scheduler of a pool without any.
+func (c *cluster) forgetWaiter(e *entry) {
+	delete(c.localByID, e.id.Number)
+	if c.queue.local.CountInPool(e.pool) == 0 {
+		delete(c.schedulers, e.pool)
+	}
+}
+
+// switchScheduler moves a pool's local waiters to another scheduler, in order of arrival.
+func (c *cluster) switchScheduler(pool string, p *schedulingNode, node string, now time.Time) {
+	old := p.node
+	p.node, p.lastSeen = node, now
+	all := ownersOf(c.queue.local.Entries(pool))
+	for _, e := range all {
+		switch {
+		case e.scheduled.Waits():
+			c.queue.scheduler.List.Drop(&e.scheduled.Entry)
+		case old != "":
+			c.peers.Send(old, &queuemsg.Message{Op: queuemsg.Leave, Pool: pool, ID: e.id.Number})
+		}
+	}
+	for _, e := range all {
+		if c.submitWaiter(e, now); p.node != node {
+			return // the node was unreachable, so all waiters have moved again
+		}
+	}
+}
+
+// checkSchedulers replaces schedulers that changed or went silent.
+func (c *cluster) checkSchedulers(now time.Time) {
+	for pool, p := range c.schedulers {
+		if p.node != "" && now.Sub(p.lastSeen) > announceTTL {
+			p.fallbackUntil = now.Add(fallbackFor)
+		}
+		node := ""
+		if !now.Before(p.fallbackUntil) {
+			node = c.lookupScheduler(pool)
+		}
+		if node != p.node {
+			c.switchScheduler(pool, p, node, now)
+		}
+	}
+}
+
+// pollEvery returns the time until the next poll. It has jitter, because nodes in fallback compete
+// for room by polling.
+func (c *cluster) pollEvery() time.Duration {
+	if c.peers == nil {
+		return pollRoomEvery
+	}
+	return pollRoomEvery/2 + random.N(pollRoomEvery)
+}
+
+// inFallback reports whether this node schedules a pool in place of its scheduler. Free room then goes
+// to the node that polls first; otherwise a node that has all of it would keep it.
+func (c *cluster) inFallback(pool string) bool {
+	p := c.schedulers[pool]
+	return p != nil && p.node == "" && !p.fallbackUntil.IsZero() && time.Now().Before(p.fallbackUntil)
+}
+
+// noteAdmission records that a peer has admitted a local waiter.
+func (c *cluster) noteAdmission(pool, node string) {
+	if len(c.admittedBy[pool]) < maxWaitingLimit {
+		c.admittedBy[pool] = append(c.admittedBy[pool], node)
+	}
+}
+
+// bookedElsewhere tells a peer that has admitted a waiter of the pool that it is booked. It returns false if none has.
+func (c *cluster) bookedElsewhere(pool string) bool {
+	nodes := c.admittedBy[pool]
+	if len(nodes) == 0 {
+		return false
+	}
+	last := len(nodes) - 1
+	c.admittedBy[pool] = nodes[:last]
+	if last == 0 {
+		delete(c.admittedBy, pool)
+	}
+	c.reportBooking(nodes[last], pool, 0)
+	return true
+}
+
+// reportBooking tells a scheduler that the waiter with an id is booked, or for 0 any of this node.
+func (c *cluster) reportBooking(scheduler, pool string, id uint64) {
+	c.peers.Send(scheduler, &queuemsg.Message{Op: queuemsg.Started, Pool: pool, ID: id}) // if this fails, the admission expires
+}
+
+// notifyScheduler tells another node that a request has ended, if that schedules waiters of the pool's group.
+func (c *cluster) notifyScheduler(pool string) {
+	if node := c.lookupScheduler(pool); node != "" && c.queue.hasWaiters(c.queue.fleet.Group(pool), time.Now()) {
+		c.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool}) // if this fails, the scheduler's poll finds the room
+	}
+}
+
+// hasContended reports whether another scheduler has waiters in a pool of the group that passes a test.
+func (c *cluster) hasContended(group string, now time.Time, test func(pool string) bool) bool {
+	expired := now.Add(-announceTTL)
+	for pool, a := range c.contended {
+		if a.at.Before(expired) {
+			delete(c.contended, pool)
+		} else if a.group == group && test(pool) {
+			return true
+		}
+	}
+	return false
+}
+
+// announce broadcasts which of the pools scheduled here have waiters.
+func (c *cluster) announce(now time.Time) {
+	if c.peers == nil {
+		return
+	}
+	for pool := range c.queue.scheduler.List.Pools() {
+		if now.Sub(c.announced[pool]) >= announceEvery {
+			c.announced[pool] = now
+			c.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: pool})
+		}
+	}
+	for pool := range c.announced {
+		if c.queue.scheduler.List.CountInPool(pool) == 0 {
+			delete(c.announced, pool)
+			c.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueEmpty, Pool: pool})
+		}
+	}
+}
+
+// admitRemote admits a waiter on another node.
+func (c *cluster) admitRemote(a admission.Admission, group string, now time.Time) {
+	delete(c.remoteWaiters, a.ID)
+	if a.Timed {
+		c.queue.leases.addToPeer(peerGroup{a.ID.Node, group}, TenantUsage{Tenant: a.Tenant, Held: a.Request.(*entry).units()}, now)
+		c.queue.leases.scheduleReport()
+	}
+	m := &queuemsg.Message{Op: queuemsg.Admit, Pool: a.Pool, ID: a.ID.Number, Tenant: a.Tenant, Urgent: a.UsesHeadroom}
+	if a.Grant != nil {
+		m.Grant = (*[]queuemsg.GrantedEngine)(&a.Grant)
+	}
+	c.peers.Send(a.ID.Node, m) // if this fails, PeerDown follows
+}
+
+// expireWaiters drops the peers' waiters that were never withdrawn.
+func (c *cluster) expireWaiters(now time.Time) {
+	for _, e := range ownersOf(c.queue.scheduler.List.Expire(now)) {
+		delete(c.remoteWaiters, e.id)
+	}
+}
+
+// dropPeer drops a node's waiters, and takes over those that it has scheduled.
+func (c *cluster) dropPeer(node string, now time.Time) {
+	for id, e := range c.remoteWaiters {
+		if id.Node == node {
+			delete(c.remoteWaiters, id)
+			c.queue.scheduler.List.Drop(&e.scheduled.Entry)
+		}
+	}
+	for pool, p := range c.schedulers {
+		if p.node == node {
+			c.switchScheduler(pool, p, "", now)
+		}
+	}
+}
+
+// handleMessage reports whether a waiter of the message's group may have room afterwards.
+func (c *cluster) handleMessage(node string, m *queuemsg.Message, now time.Time) (mayAdmit bool) {
+	id := admission.WaiterID{Node: node, Number: m.ID}
+	switch m.Op {
+	case queuemsg.Wait:
+		return c.handleWait(id, m, now)
+	case queuemsg.Leave:
+		return c.handleLeave(id, m.Pool)
+	case queuemsg.Started:
+		c.queue.scheduler.Pending.Settle(m.Pool, id)
+		return true
+	case queuemsg.Finished:
+		return true
+	case queuemsg.Admit:
+		c.handleAdmit(node, m, now)
+	case queuemsg.SlotUsage:
+		c.queue.leases.handleUsage(peerGroup{node, m.Pool}, m.Usage, now)
+	case queuemsg.Decline:
+		if p := c.schedulers[m.Pool]; p != nil && p.node == node {
+			p.fallbackUntil = now.Add(fallbackFor)
+			c.switchScheduler(m.Pool, p, "", now)
+			return true
+		}
+	case queuemsg.QueueNonEmpty:
+		c.handleNonEmpty(node, m.Pool, now)
+	case queuemsg.QueueEmpty:
+		delete(c.contended, m.Pool)
+	}
+	return false
+}
+
+// handleWait schedules a remote waiter, or declines.
+func (c *cluster) handleWait(id admission.WaiterID, m *queuemsg.Message, now time.Time) bool {
+	if !c.matches(m) || len(c.remoteWaiters) >= maxRemoteWaiters || c.remoteWaiters[id] != nil {
+		c.peers.Send(id.Node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
+		return false
+	}
+	e := &entry{Waiter: waiterOf(m, now), id: id, pool: m.Pool, headStart: min(m.HeadStart, waitlist.HeadStart(1, c.queue.MaxWait()))}
+	e.Size = m.Size
+	e.room = func() int {
+		if free, known := c.room(e.pool, 0, e.Size); known {
+			return free
+		}
+		return math.MaxInt // there is nothing to wait for any more
+	}
+	if !c.queue.hasEngines {
+		e.Demand = nil
+	}
+	c.remoteWaiters[id] = e
+	w := e.forScheduler(c.queue.fleet.Group(e.pool), remoteGrace)
+	w.Timed = m.Leased
+	c.queue.scheduler.Add(w, now)
+	return true
+}
+
+// matches reports whether this node has the pool of a Wait, with the same backends.
+func (c *cluster) matches(m *queuemsg.Message) bool {
+	if c.queue.hasEngines {
+		return c.queue.fleet.Matches(m.Pool, m.Backends)
+	}
+	_, known := c.room(m.Pool, m.Backends, m.Size)
+	return known
+}
+
+// handleLeave removes a remote waiter. If it was already admitted, its room is freed.
+func (c *cluster) handleLeave(id admission.WaiterID, pool string) bool {
+	e := c.remoteWaiters[id]
+	if e == nil {
+		c.queue.scheduler.Pending.Settle(pool, id)
+		return true
+	}
+	delete(c.remoteWaiters, id)
+	c.queue.scheduler.List.Drop(&e.scheduled.Entry)
+	return false
+}
+
+// handleAdmit admits a local waiter on its scheduler's word, unless it has left. The scheduler has counted
+// a lease in either case, so it gets the true number.
+func (c *cluster) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
+	group := c.queue.fleet.Group(m.Pool)
+	e, p := c.localByID[m.ID], c.schedulers[m.Pool]
+	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
+		p.lastSeen = now
+		if e.Lease != nil {
+			c.queue.scheduler.List.AddHeld(group, e.Tenant, e.units(), now)
+		}
+		if e.Admission == nil {
+			c.noteAdmission(m.Pool, node)
+		}
+		c.queue.admitLocal(e, Admission{group: group, scheduler: node, grant: (*admission.Grant)(m.Grant), isUrgent: m.Urgent})
+	}
+	if e == nil || e.Lease != nil {
+		c.queue.leases.reportLeases(node, group, m.Tenant)
+	}
+}
+
+// handleNonEmpty records that a pool has waiters.
+func (c *cluster) handleNonEmpty(node, pool string, now time.Time) {
+	if p := c.schedulers[pool]; p != nil && p.node == node {
+		p.lastSeen = now
+	}
+	if _, ok := c.contended[pool]; ok || len(c.contended) < maxContended {
+		c.contended[pool] = announcement{group: c.queue.fleet.Group(pool), at: now}
+	}
+}

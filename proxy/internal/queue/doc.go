@@ -1,0 +1,44 @@
+// Package queue holds requests while their pool of backends is full. It is the lock, the timers and the peers' messages around
+// package kvca/internal/admission, which decides who is next and on which engines.
+//
+// All models and adapters of a backend share its slots. A retry that finds no slot waits again, in class 0 and for
+// another MaxWait. A full queue refuses no request for which a slot is free, or whose tenant is below its reserve.
+//
+// A reserve is a part of the slots that its tenant may use, and follows the number of healthy backends. Unused reserves
+// are added up before they are rounded up, and leave one slot to the other tenants. No request is admitted without a
+// free slot: a tenant whose reserve others have overrun gets the next ones. A request uses its tenant's reserve wherever
+// it runs in the group, also on a prefill engine or a draining backend. If the reserves add up to 100 %, none is added
+// or changed. While the scheduler is unreachable, or the cluster has nodes of 0.4.0 or earlier, reserves and weights
+// hold only in part.
+//
+// A request waits on its own goroutine. A timer runs while any request waits: each tick drops
+// expired waiters and checks for room, which other nodes may have freed. An admitted request does not show in the
+// pool's load until it is booked, so it takes room until its Admission is released.
+//
+// Pools that have backends in common form a group, with one order and one account for each tenant. An arrival passes the scheduler
+// if a waiter of its group could use its room.
+//
+// An admitted request has a Lease until its answer ends. Every node knows each tenant's leases on all nodes
+// (leases.go), so weights and reserves hold over the cluster. Where a pool has reserves, every request
+// passes its scheduler, even while slots are free.
+//
+// The queue has two lists. The local list holds this node's waiters and enforces the bounds and
+// deadlines. The scheduler has the waiters of the pools that this node schedules. On a
+// single node both hold the same waiters.
+//
+// After Share, each group has one scheduler in the cluster, which has the waiters
+// of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
+// node. That node schedules the waiter itself if the scheduler is unreachable, declines (for
+// example because it has other backends under the pool's name), or is silent for announceTTL. Two
+// nodes may then briefly schedule one pool and admit too many, but no waiter is lost. The scheduler
+// drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
+// within a tick that a pool has waiters; until then their requests can overtake.
+//
+// One mutex guards both lists. It is held for a whole step, with the calls of the Fleet, so no step is
+// repeated. Messages are sent under it to keep their order; sending never blocks.
+//
+// # Bounds
+//
+// Over all pools: MaxWaiting requests (at most 16,384), MaxBytes of bodies, MaxWait each; 65,536 remote waiters; 4,096 contended
+// pools; 65,536 counts of peers' leases. One waiter for each free slot of its pool, and for each reserved slot, comes on top.
+package queue

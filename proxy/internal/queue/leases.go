@@ -1,0 +1,200 @@
+package queue
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"kvca/state/queuemsg"
+)
+
+const (
+	// A node broadcasts its leases every reportEvery. A report that is not renewed ends after reportTTL.
+	reportEvery = time.Second
+	reportTTL   = 3 * time.Second
+	// maxPeerUsages bounds the counts that are kept for peers, one for each node, group and tenant. Further ones
+	// are ignored.
+	maxPeerUsages = 65536
+)
+
+// TenantUsage counts the units that a tenant holds, and its waiters.
+type TenantUsage = queuemsg.TenantUsage
+
+// usageTable has the use of one group by tenant. Tenants that have nothing are left out.
+type usageTable map[string]TenantUsage
+
+func (t usageTable) add(u TenantUsage) {
+	u.Held += t[u.Tenant].Held
+	u.Waiting += t[u.Tenant].Waiting
+	if u.Held == 0 && u.Waiting == 0 {
+		delete(t, u.Tenant)
+	} else {
+		t[u.Tenant] = u
+	}
+}
+
+// groupTables has a usageTable for each group.
+type groupTables map[string]usageTable
+
+func (g groupTables) add(group string, u TenantUsage) {
+	if g[group] == nil {
+		g[group] = make(usageTable)
+	}
+	g[group].add(u)
+	if len(g[group]) == 0 {
+		delete(g, group)
+	}
+}
+
+// leases is each node's part of the leases, whose sums Queue.scheduler has. Queue.mu guards it.
+type leases struct {
+	queue     *Queue
+	local     groupTables // only Held
+	peers     map[peerGroup]*peerUsage
+	peerCount int // of tenants, in all of peers
+
+	reported  []string // the groups of the last broadcast
+	reporting bool     // a timer is set for report
+}
+
+// peerGroup names a group at a peer.
+type peerGroup struct{ node, group string }
+
+// peerUsage is what a peer has reported of a group, and what this node has admitted there since.
+type peerUsage struct {
+	tenants usageTable
+	updated time.Time
+}
+
+func (l *leases) addLocal(group, tenant string, units int) {
+	l.local.add(group, TenantUsage{Tenant: tenant, Held: units})
+}
+
+// begin fills a lease that the scheduler has counted.
+func (l *leases) begin(lease *Lease, terms Lease) {
+	*lease = terms
+	lease.queue = l.queue
+	l.addLocal(terms.group, terms.tenant, terms.units)
+	l.scheduleReport()
+}
+
+// addToPeer changes a peer's counts of a tenant.
+func (l *leases) addToPeer(from peerGroup, change TenantUsage, now time.Time) {
+	p := l.peers[from]
+	if p == nil {
+		p = &peerUsage{tenants: make(usageTable)}
+		l.peers[from] = p
+	}
+	p.updated = now
+	l.peerCount -= len(p.tenants)
+	p.tenants.add(change)
+	l.peerCount += len(p.tenants)
+	if len(p.tenants) == 0 {
+		delete(l.peers, from)
+	}
+}
+
+// ofPeer returns a peer's table, which may be nil.
+func (l *leases) ofPeer(from peerGroup) usageTable {
+	if p := l.peers[from]; p != nil {
+		return p.tenants
+	}
+	return nil
+}
+
+// handleUsage applies a peer's report.
+func (l *leases) handleUsage(from peerGroup, report *queuemsg.Usage, now time.Time) {
+	if report == nil {
+		return
+	}
+	var unlisted usageTable
+	if report.Whole {
+		unlisted = maps.Clone(l.ofPeer(from))
+	}
+	for _, u := range report.Tenants {
+		delete(unlisted, u.Tenant)
+		if !report.Whole {
+			u.Waiting = l.ofPeer(from)[u.Tenant].Waiting
+		}
+		l.setPeerUsage(from, u, now)
+	}
+	for tenant := range unlisted {
+		l.setPeerUsage(from, TenantUsage{Tenant: tenant}, now)
+	}
+}
+
+// setPeerUsage replaces a peer's counts of a tenant.
+func (l *leases) setPeerUsage(from peerGroup, u TenantUsage, now time.Time) {
+	was, known := l.ofPeer(from)[u.Tenant]
+	if !known && l.peerCount >= maxPeerUsages {
+		return
+	}
+	u.Held -= was.Held
+	u.Waiting -= was.Waiting
+	l.addToPeer(from, u, now)
+	l.queue.scheduler.List.AddHeld(from.group, u.Tenant, u.Held, now)
+	l.scheduleReport()
+}
+
+// dropPeerUsage forgets the reports that have ended.
+func (l *leases) dropPeerUsage(now time.Time, ended func(peerGroup, *peerUsage) bool) {
+	for from, p := range l.peers {
+		if ended(from, p) {
+			l.handleUsage(from, &queuemsg.Usage{Whole: true}, now)
+		}
+	}
+}
+
+// reportLeases tells a scheduler how many leases a tenant has on this node.
+func (l *leases) reportLeases(node, group, tenant string) {
+	u := TenantUsage{Tenant: tenant, Held: min(l.local[group][tenant].Held, queuemsg.MaxRequests)}
+	l.queue.cluster.peers.Send(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: &queuemsg.Usage{Tenants: []TenantUsage{u}}})
+}
+
+// scheduleReport makes report run within reportEvery, in a cluster.
+func (l *leases) scheduleReport() {
+	if l.queue.cluster.peers != nil && !l.reporting {
+		l.reporting = true
+		time.AfterFunc(reportEvery, l.report)
+	}
+}
+
+// report broadcasts this node's use of each group, and forgets the reports of silent peers. It runs again
+// while any node has a lease.
+func (l *leases) report() {
+	now := time.Now()
+	l.queue.mu.Lock()
+	defer l.queue.mu.Unlock()
+	l.dropPeerUsage(now, func(_ peerGroup, p *peerUsage) bool { return now.Sub(p.updated) >= reportTTL })
+	tables := l.localUsage()
+	emptied := slices.DeleteFunc(l.reported, func(group string) bool { return tables[group] != nil })
+	l.reported = slices.Collect(maps.Keys(tables))
+	for _, group := range slices.Concat(emptied, l.reported) {
+		report := &queuemsg.Usage{Whole: true, Tenants: slices.Collect(maps.Values(tables[group]))}
+		for i, u := range report.Tenants {
+			report.Tenants[i].Held = min(u.Held, queuemsg.MaxRequests)
+		}
+		l.queue.cluster.peers.Broadcast(&queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: report})
+	}
+	l.reporting = false
+	if len(tables)+len(l.peers) > 0 {
+		l.scheduleReport()
+	}
+}
+
+// localUsage returns this node's leases, and the waiters that will have one.
+func (l *leases) localUsage() groupTables {
+	tables := make(groupTables, len(l.local))
+	for group, table := range l.local {
+		tables[group] = maps.Clone(table)
+	}
+	for pool := range l.queue.local.Pools() {
+		group := l.queue.fleet.Group(pool)
+		for _, e := range l.queue.local.Entries(pool) {
+			if e.Timed {
+				tables.add(group, TenantUsage{Tenant: e.Tenant, Waiting: 1})
+			}
+		}
+	}
+	return tables
+}

@@ -1,0 +1,44 @@
+package queue
+
+import (
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/waitlist"
+	"kvca/state/collect"
+)
+
+// Why a request lost its place in the queue, as label values.
+const (
+	shedFull       = "full"
+	shedDeadline   = "deadline"
+	shedClientGone = "client_gone"
+)
+
+// metrics count waiting. Each series is there before its first event.
+type metrics struct {
+	waiting    [waitlist.Classes]prometheus.Gauge
+	waited     prometheus.Histogram
+	shed       *prometheus.CounterVec // by reason
+	admissions *prometheus.CounterVec // by the waiter's node
+}
+
+func newMetrics(reg prometheus.Registerer) *metrics {
+	f := collect.With(reg)
+	waiting := f.GaugeVec("kvca_queue_waiting",
+		"Requests that wait for room in their pool, by their tenant's class, or flex.", "class")
+	m := &metrics{
+		shed: f.CounterBy("kvca_queue_shed_total",
+			"Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.", "reason", shedFull, shedDeadline, shedClientGone),
+		admissions: f.CounterBy("kvca_queue_turns_total",
+			"Waiters that this node admitted as scheduler, by their node: own or other.", "node", "own", "other"),
+		waited: f.Histogram("kvca_queue_wait_seconds", "Time in the queue of requests that waited and got a backend, once for each.",
+			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120}),
+	}
+	for c := range waitlist.FlexClass {
+		m.waiting[c] = waiting.WithLabelValues(strconv.Itoa(c))
+	}
+	m.waiting[waitlist.FlexClass] = waiting.WithLabelValues("flex")
+	return m
+}

@@ -1,0 +1,39 @@
+package turn
+
+import (
+	"slices"
+
+	"kvca/internal/admission"
+	"kvca/router"
+)
+
+// fleet is the queue's view of a Service: it implements queue.Fleet.
+type fleet struct{ *Service }
+
+func (s fleet) Group(pool string) string {
+	p := ParsePool(pool)
+	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
+}
+
+// AppendEngines follows the limit of the moment: under an earlier, lower one, later requests would keep a waiter out for good.
+func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
+	p := ParsePool(pool)
+	switch {
+	case s.settings.Load().MaxActive == 0:
+		return to, false
+	case s.lacksEngines(p):
+		return to, true
+	}
+	backends := s.Backends(p)
+	engines = s.cfg.Router.AppendEngines(to, backends, p.pinAmong(backends))
+	return engines, len(engines) > len(to)
+}
+
+// Matches takes a fingerprint of 0 for any.
+func (s fleet) Matches(pool string, backends uint64) bool {
+	p := ParsePool(pool)
+	members, _ := s.cfg.Fleet.Model(p.Model)
+	sameFleet := len(members) > 0 && (backends == 0 || backends == s.fingerprint(p))
+	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
+	return s.settings.Load().MaxActive != 0 && sameFleet && hasOnly
+}

@@ -1,0 +1,174 @@
+package turn
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"kvca/internal/room"
+	"kvca/proxy/internal/queue"
+	"kvca/proxy/timing"
+	"kvca/router"
+)
+
+const (
+	// settleTime is how long a request keeps its admission after it has found no room, before it tries once more. By then
+	// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about an engine.
+	settleTime = 10 * time.Millisecond
+	// noFleet is a fingerprint of backends that no peer has, so peers decline to schedule a waiter with it.
+	noFleet = math.MaxUint64
+)
+
+// takeRoom waits until the request is booked, for queue.Queue.MaxWait over all its models.
+func (w *waiter) takeRoom(ctx context.Context) (Turn, error) {
+	if w.deadline.IsZero() {
+		w.deadline = time.Now().Add(w.cfg.Queue.MaxWait())
+	}
+	for !w.request.MustLeave() {
+		t, err := w.try(ctx)
+		switch {
+		case isFull(err) && !time.Now().Before(w.deadline):
+			return Turn{}, queue.ErrWaited
+		case isFull(err), errors.Is(err, queue.ErrRequeue):
+			continue
+		case err == nil && w.forRoom > 0:
+			w.cfg.Queue.CountWait(w.forRoom)
+		}
+		return t, err
+	}
+	return Turn{}, ErrLeave
+}
+
+func isFull(err error) bool {
+	_, is := errors.AsType[*router.FullError](err)
+	return is
+}
+
+// RoomFor returns how many requests like r its pool has room for.
+func (s *Service) RoomFor(r Request) int {
+	w := waiter{Service: s, request: r}
+	pool, _ := w.findPool()
+	return s.room(pool, w.estimate().Least)
+}
+
+// findPool returns where the request belongs at this moment. waits is false if it has no backend to wait for.
+func (w *waiter) findPool() (pool Pool, waits bool) {
+	q, backends := w.request.Candidates()
+	w.routing = q
+	if q.Pin == nil && w.AwaitsEngine(q.Model) {
+		return Pool{Model: q.Model}, true
+	}
+	choices := w.cfg.Router.Choices(q, backends)
+	return w.poolOf(q.Model, choices), len(choices) > 0
+}
+
+// try books the request: at once if it has room and no waiter could use that, and else when the scheduler admits it. With an
+// error it holds nothing.
+func (w *waiter) try(ctx context.Context) (Turn, error) {
+	pool, waits := w.findPool()
+	t, described := Turn{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
+	w.SetPriority(w.routing, &described)
+	if !waits {
+		return w.book(ctx, t, Terms{NeedsSlot: true}) // for routing's error
+	}
+	if w.cfg.HasTenants {
+		t.lease = new(queue.Lease)
+	}
+	if booked, err := w.bookAtOnce(ctx, t, pool, described.Tenant); !isFull(err) {
+		return booked, err
+	}
+	return w.bookAfterWait(ctx, t, pool, described)
+}
+
+// bookAtOnce returns a *router.FullError if the request has to pass the scheduler.
+func (w *waiter) bookAtOnce(ctx context.Context, t Turn, pool Pool, tenant string) (Turn, error) {
+	admitted, ok := t.queue.TryLease(t.pool, tenant, t.lease, func() int {
+		if t.isSized && !w.lacksEngines(pool) {
+			return math.MaxInt // routing finds out
+		}
+		return w.room(pool, room.Need{})
+	})
+	if !ok {
+		return Turn{}, new(router.FullError)
+	}
+	defer admitted.Release()
+	w.countForModel(t.lease, tenant, pool)
+	return w.book(ctx, t, Terms{NeedsSlot: true, MayWait: true})
+}
+
+func (w *waiter) bookAfterWait(ctx context.Context, t Turn, pool Pool, described queue.Waiter) (Turn, error) {
+	var admitted queue.Admission
+	defer admitted.Release()
+	described.Admission = &admitted
+	described.Lease = t.lease
+	w.addDemand(&described)
+	if err := w.wait(ctx, pool, described); err != nil {
+		return Turn{}, err
+	}
+	losesHome := described.Demand.IsWorthReview() && w.estimate().Demand.LosesHome(described.Demand, admitted.Grant())
+	if losesHome || w.mustMove(pool) || w.isAuto() != t.isSized {
+		t.lease.Release()
+		return Turn{}, queue.ErrRequeue
+	}
+	if admitted.Grant() == nil && admitted.IsUrgent() {
+		w.routing.Rank = described.Need.Urgent().Rank
+	}
+	w.countForModel(t.lease, described.Tenant, pool)
+	return w.book(ctx, t, Terms{NeedsSlot: true, Grant: admitted.Grant()})
+}
+
+// mustMove reports whether the request waits in the wrong pool, or in vain.
+func (w *waiter) mustMove(from Pool) bool {
+	pool, waits := w.findPool()
+	return pool != from || !waits || w.request.MustLeave()
+}
+
+// wait returns once the queue has admitted the request. Its errors are those of queue.Queue.Wait.
+func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) error {
+	changed := w.subscribe()
+	defer w.unsubscribe(changed)
+	w.queuedUntil.Store(new(w.deadline))
+	described.Deadline = w.deadline
+	described.Changed = changed
+	w.overdue = w.watchOverdue(&described, changed)
+	defer w.overdue.stop()
+	isOverdue := w.overdue.check()
+	described.Overdue = isOverdue
+	w.demand = watchDemand(described.Demand, changed)
+	defer w.demand.stop()
+	fingerprint := w.fingerprint(pool)
+	described.Requeue = func() bool {
+		return w.mustMove(pool) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint || w.demand.isOutdated(w.estimate)
+	}
+	described.Backends = fingerprint
+	if w.lacksEngines(pool) {
+		described.Backends = noFleet
+	}
+	service, need := w.Service, described.Need
+	waited, err := w.cfg.Queue.Wait(ctx, pool.Name(), described, func() int { return service.room(pool, need) })
+	w.forRoom += waited
+	return err
+}
+
+// book lets an admitted request take its room. One that has waited tries once more after settleTime if the owners refuse. With an
+// error or a panic it ends the lease.
+func (w *waiter) book(ctx context.Context, t Turn, terms Terms) (booked Turn, err error) {
+	defer func() {
+		if booked.queue == nil {
+			t.lease.Release()
+		}
+	}()
+	err = w.request.Book(ctx, terms)
+	if isFull(err) && !terms.MayWait {
+		if !timing.Sleep(ctx, settleTime) {
+			return Turn{}, ctx.Err()
+		}
+		w.forRoom += settleTime
+		err = w.request.Book(ctx, terms)
+	}
+	if err != nil {
+		return Turn{}, err
+	}
+	return t, nil
+}
