@@ -34,11 +34,11 @@ type shape struct {
 // batch is a tenant whose clients each send one request after another. They are enough to fill the fleet by themselves.
 type batch struct {
 	shape
-	tenant, kind, limit string
-	weight              int
-	streams             bool
-	clients             int
-	rampSeconds         int // within which all clients start
+	tenant, model, kind, limit string
+	weight                     int
+	streams                    bool
+	clients                    int
+	rampSeconds                int // within which all clients start
 }
 
 func drawBatchKind(d dice, engineKind string) string {
@@ -49,7 +49,7 @@ func drawBatchKind(d dice, engineKind string) string {
 }
 
 func drawBatch(d dice, f fleet, tenant, kind string) batch {
-	b := batch{shape: drawShape(d, f, kind), tenant: tenant, kind: kind, weight: 1, limit: noLimit, rampSeconds: oneOf(d, 1, 1, 5)}
+	b := batch{shape: drawShape(d, f, kind), tenant: tenant, model: model, kind: kind, weight: 1, limit: noLimit, rampSeconds: oneOf(d, 1, 1, 5)}
 	if kind != embed {
 		b.streams = oneOf(d, true, false)
 		b.limit = oneOf(d, noLimit, exactLimit, looseLimit)
@@ -88,7 +88,7 @@ func drawShape(d dice, f fleet, kind string) shape {
 
 // next draws one request.
 func (b batch) next(d dice) request {
-	r := request{tenant: b.tenant, embeds: b.kind == embed, streams: b.streams, choices: b.choices}
+	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices}
 	r.answerTokens = d.around(b.answer)
 	r.text = d.text(d.around(b.prompt))
 	r.pictureTokens = d.around(b.picture)
@@ -110,6 +110,9 @@ func (b batch) String() string {
 		delivery = "streamed"
 	}
 	text := fmt.Sprintf("%s %s %s clients=%d in=%d out=%d", b.kind, delivery, b.limit, b.clients, b.prompt, b.answer)
+	if b.model == adapter {
+		text += " on-adapter"
+	}
 	switch b.kind {
 	case documents:
 		text += fmt.Sprintf(" shared=%dx%d", b.documents, b.document)

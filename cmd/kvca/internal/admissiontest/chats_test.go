@@ -20,13 +20,14 @@ type chats struct {
 	prompt, answer int     // mean tokens; the prompt is that of a first turn
 	rate           float64 // turns a second
 	from           float64 // seconds from the batch's start
-	limited        bool    // by max_tokens
+	model          string
+	limited        bool // by max_tokens
 }
 
 // drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on
 // an idle engine.
 func drawChats(d dice, f fleet) chats {
-	c := chats{prompt: d.between(100, min(2000, f.MaxModelLen/12)), answer: d.between(50, 200)}
+	c := chats{model: model, prompt: d.between(100, min(2000, f.MaxModelLen/12)), answer: d.between(50, 200)}
 	c.from = oneOf[float64](d, -leadSeconds, -leadSeconds, 15)
 	c.limited = f.kind == llamaCpp || oneOf(d, true, false)
 	if f.kind == embedder {
@@ -46,6 +47,9 @@ func (c chats) String() string {
 	start := "early"
 	if c.from > 0 {
 		start = "silent"
+	}
+	if c.model == adapter {
+		start += " on-adapter"
 	}
 	return fmt.Sprintf("%s rate=%.2f in=%d out=%d", start, c.rate, c.prompt, c.answer)
 }
@@ -78,7 +82,7 @@ func (w *world) sendTurn(d dice, paused chan conversation) {
 		default:
 		}
 	}
-	r := request{tenant: chatTenant, embeds: w.fleet.kind == embedder, streams: true, choices: 1, history: c.history}
+	r := request{tenant: chatTenant, model: w.chats.model, embeds: w.fleet.kind == embedder, streams: true, choices: 1, history: c.history}
 	r.answerTokens = d.around(w.chats.answer)
 	r.text = d.text(d.around(tokens))
 	if w.chats.limited {

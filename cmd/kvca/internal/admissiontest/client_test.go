@@ -14,12 +14,12 @@ import (
 	"kvca/bench/engine"
 )
 
-// tokensPerWrite is how many tokens a stream's later events have.
+// tokensPerWrite is how many tokens the later events of a batch's stream have. Those of a chat have one, since the gateway times them.
 const tokensPerWrite = 32
 
 // request is what a client asks for. Its texts need no escaping in JSON.
 type request struct {
-	tenant          string
+	tenant, model   string
 	history         string // messages, each followed by a comma
 	text            string
 	embeds, streams bool
@@ -33,9 +33,9 @@ func message(role, text string) string { return `{"role":"` + role + `","content
 
 func (r request) encode(d dice) (path, body string) {
 	if r.embeds {
-		return "/v1/embeddings", fmt.Sprintf(`{"model":%q,"dimensions":1,"input":"%s"}`, model, r.text)
+		return "/v1/embeddings", fmt.Sprintf(`{"model":%q,"dimensions":1,"input":"%s"}`, r.model, r.text)
 	}
-	options := fmt.Sprintf(`"model":%q,"stream":%t`, model, r.streams)
+	options := fmt.Sprintf(`"model":%q,"stream":%t`, r.model, r.streams)
 	if r.maxTokens > 0 {
 		options += fmt.Sprint(`,"max_tokens":`, r.maxTokens)
 	}
@@ -102,7 +102,9 @@ func (w *world) post(d dice, r request) (*http.Response, error) {
 	req.Header.Set(engine.OwnerHeader, r.tenant)
 	req.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(r.answerTokens))
 	req.Header.Set(engine.PictureTokensHeader, strconv.Itoa(r.pictureTokens))
-	req.Header.Set(engine.TokensPerWriteHeader, strconv.Itoa(tokensPerWrite))
+	if r.tenant != chatTenant {
+		req.Header.Set(engine.TokensPerWriteHeader, strconv.Itoa(tokensPerWrite))
+	}
 	return w.client.Do(req)
 }
 

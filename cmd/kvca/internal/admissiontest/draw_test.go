@@ -51,6 +51,7 @@ func newDraw(seed uint64) draw {
 		w.setWindow()
 		if w.hasOneScarceResource() && w.estimateCPU() <= budget {
 			w.end = max(w.end, min(math.Floor(w.end*cpuSeconds/w.estimateCPU()), longSeconds))
+			w.drawRoles(newDice(seed, 100))
 			return w
 		}
 	}
@@ -64,6 +65,28 @@ func (w *draw) drawTraffic(d dice, batchKind string) {
 	case twoTeams:
 		w.batches = append(w.batches, drawBatch(d, w.fleet, "other", drawBatchKind(d, w.fleet.kind)))
 		w.batches[d.IntN(2)].weight = oneOf(d, 1, 2, 3)
+	}
+}
+
+// drawRoles gives some fleets an adapter on a part of the engines, or prefill engines. Of two teams the lighter one uses the
+// adapter, so that its engines allow its share. Teams get no prefill engines, since a share would be of two resources.
+func (w *draw) drawRoles(d dice) {
+	f, b := &w.fleet, &w.batches[0]
+	maySplit := (f.kind == dense || f.kind == fewSlots || f.kind == gaugesOnly) && w.scenario != twoTeams && b.kind != choices
+	switch chance := d.IntN(4); {
+	case chance < 2 && maySplit:
+		f.prefillEngines = oneOf(d, 1, f.engines)
+		f.split = oneOf(d, "always", "cost")
+	case chance == 3 && f.engines > 1 && f.kind != llamaCpp && f.kind != sglang:
+		f.withAdapter = (f.engines + 1) / 2
+		switch {
+		case w.scenario == withChats && d.IntN(2) == 0:
+			w.chats.model = adapter
+		case w.scenario == twoTeams && w.batches[1].weight < b.weight:
+			w.batches[1].model = adapter
+		default:
+			b.model = adapter
+		}
 	}
 }
 

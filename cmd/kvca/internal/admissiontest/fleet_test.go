@@ -28,6 +28,11 @@ var engineKinds = []string{dense, fewSlots, ranked, linear, windows, sglang, gau
 type fleet struct {
 	kind    string
 	engines int
+	// withAdapter is how many of them have the adapter.
+	withAdapter int
+	// prefillEngines come on top, under that value of --split.
+	prefillEngines int
+	split          string
 	engine.ServerConfig
 }
 
@@ -105,6 +110,10 @@ func (f fleet) allRanks() float64 { return float64(f.engines * f.Ranks) }
 
 func (f fleet) String() string {
 	p := f.Profile
+	roles := ""
+	if f.prefillEngines > 0 {
+		roles = fmt.Sprintf(" split=%s prefill-engines=%d", f.split, f.prefillEngines)
+	}
 	return fmt.Sprintf("%s engines=%dx%d speed=%d step=%v/%d kv=%d/%d slots=%d",
-		f.kind, f.engines, f.Ranks, f.speed(), p.DecodeStep, p.MaxBatchedTokens, p.KVTokens, p.BlockTokens, p.MaxSeqs)
+		f.kind+roles, f.engines, f.Ranks, f.speed(), p.DecodeStep, p.MaxBatchedTokens, p.KVTokens, p.BlockTokens, p.MaxSeqs)
 }

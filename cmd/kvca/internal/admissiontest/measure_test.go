@@ -63,8 +63,9 @@ func (w *world) measureWindow(f *figures) {
 	w.addCounters(f, 1/rankSeconds)
 }
 
+// addCounters leaves out the prefill engines, since their prompts count where they are answered.
 func (w *world) addCounters(f *figures, factor float64) {
-	w.eachRank(func(e *engine.Engine) {
+	eachRankOf(w.servers[:w.fleet.engines], func(e *engine.Engine) {
 		for i, b := range w.batches {
 			a := e.Account(b.tenant)
 			f.Work += factor * usefulSeconds(w.fleet, b.shape, a)
@@ -91,8 +92,10 @@ func usefulSeconds(f fleet, s shape, a engine.Account) float64 {
 	return prompts*full.promptSeconds + float64(a.OutputTokens)*full.tokenSeconds
 }
 
-func (w *world) eachRank(visit func(*engine.Engine)) {
-	for _, s := range w.servers {
+func (w *world) eachRank(visit func(*engine.Engine)) { eachRankOf(w.servers, visit) }
+
+func eachRankOf(servers []*engine.Server, visit func(*engine.Engine)) {
+	for _, s := range servers {
 		s.Inspect(visit)
 	}
 }

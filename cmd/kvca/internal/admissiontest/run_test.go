@@ -21,6 +21,8 @@ const (
 	noQueue    = "no-queue"
 	chatsAlone = "chats-alone"
 	withAuto   = "auto"
+	// withGenerousGoal is auto for chats whose time_per_token holds no batch back.
+	withGenerousGoal = "generous"
 )
 
 const (

@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	model = "m"
+	model   = "m"
+	adapter = "m-adapter"
 	// settleTime lets the nodes find each other and read the engines.
 	settleTime = 6 * time.Second
 )
@@ -52,8 +53,9 @@ func newWorld(d draw, mode string) *world {
 	dial := func(ctx context.Context, _, to string) (net.Conn, error) { return host.Dial(ctx, to) }
 	w.client = &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4096, DisableCompression: true}}
 	var backends []object
-	for i := range d.fleet.engines {
-		backends = append(backends, w.startEngine(fmt.Sprint("gpu-", i)))
+	fabric := engine.NewFabric(engine.FabricConfig{})
+	for i := range d.fleet.engines + d.fleet.prefillEngines {
+		backends = append(backends, w.startEngine(i, fabric))
 	}
 	w.startNodes(backends)
 	w.start = time.Now().Add(settleTime + seconds(max(-d.chats.from, 0)))
@@ -66,14 +68,25 @@ func (w *world) now() float64 { return time.Since(w.start).Seconds() }
 func (w *world) sleepUntil(second float64) { time.Sleep(time.Until(w.start.Add(seconds(second)))) }
 
 // startEngine returns the engine's entry in the nodes' settings.
-func (w *world) startEngine(id string) object {
-	cfg := w.fleet.ServerConfig
+func (w *world) startEngine(number int, fabric *engine.Fabric) object {
+	id, cfg := fmt.Sprint("gpu-", number), w.fleet.ServerConfig
+	switch {
+	case number < w.fleet.withAdapter:
+		cfg.Models = []string{adapter}
+	case number >= w.fleet.engines:
+		cfg.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RolePrefill}
+	case w.fleet.prefillEngines > 0:
+		cfg.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RoleDecode}
+	}
 	cfg.Owners = w.tenants()
 	server := engine.NewServer(cfg)
 	server.Start(context.Background())
 	w.servers = append(w.servers, server)
 	host := w.network.Host(id)
 	entry := object{"id": id, "url": fmt.Sprintf("http://%s:8000", host.IP())}
+	if cfg.Transfer.Fabric != nil {
+		entry["role"] = cfg.Transfer.Role
+	}
 	mux := http.NewServeMux()
 	mux.Handle("/", server)
 	switch w.fleet.kind {
@@ -108,7 +121,10 @@ func (w *world) startNodes(backends []object) {
 	}
 	settings := object{"backend": backends, "keys_file": w.writeKeys(), "gossip": "off", "max_index_bytes": "32MiB"}
 	settings["admin_token_file"] = writeFile("admin.token", keyOf("admin"))
-	if w.mode == withAuto {
+	if w.fleet.split != "" {
+		settings["split"] = w.fleet.split
+	}
+	if w.mode == withAuto || w.mode == withGenerousGoal {
 		settings["max_active"] = "auto"
 		settings["queue_wait"] = "10m"
 		settings["queue_size"] = 8192
@@ -154,6 +170,8 @@ func (w *world) writeKeys() (path string) {
 		if name != chatTenant {
 			tenant["class"] = 9
 			tenant["weight"] = w.batches[i].weight
+		} else if w.mode == withGenerousGoal {
+			tenant["time_per_token"] = "10s"
 		}
 		tenants = append(tenants, tenant)
 	}
