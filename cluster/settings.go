@@ -151,3 +151,44 @@ func (c *Cluster) DifferingSettings() map[string][]string {
 	}
 	return names
 }
+
+// LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is
+// unset. peer is "" if this node leads. A peer that lacks the name follows among its further settings can't use another's value, so
+// it goes first. Apart from that the node that has run longest leads, so that a newcomer changes nothing.
+func (c *Cluster) LeadingSetting(name, follows string) (peer, value string) {
+	leader := settingHolder{name: c.cfg.Node, boot: c.cfg.Boot, follows: true}
+	for _, p := range c.peers.all() {
+		if other, isKnown := p.settingHolder(name, follows); isKnown && other.leads(leader) {
+			leader = other
+			peer = other.name
+		}
+	}
+	return peer, leader.value
+}
+
+// settingHolder is a node with its value of one setting.
+type settingHolder struct {
+	name, value string
+	boot        uint64
+	follows     bool
+}
+
+func (h settingHolder) leads(other settingHolder) bool {
+	if h.follows != other.follows {
+		return other.follows
+	}
+	return cmp.Or(cmp.Compare(h.boot, other.boot), strings.Compare(h.name, other.name)) < 0
+}
+
+// settingHolder is not known for a peer without a link, or of a version that may have the setting and not report it.
+func (p *Peer) settingHolder(name, follows string) (h settingHolder, isKnown bool) {
+	if p.connected() == nil {
+		return h, false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	h = settingHolder{name: p.name, boot: p.boot}
+	h.value, isKnown = p.settings[name]
+	_, h.follows = p.moreSettings[follows]
+	return h, isKnown || p.moreSettings != nil
+}

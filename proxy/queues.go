@@ -54,3 +54,6 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 
 // QueueProblem says why the tenants' reserves have no effect, or returns "".
 func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.config().MaxActive) }
+
+// MaxActive returns the Config.MaxActive that is in force.
+func (p *Proxy) MaxActive() int { return p.config().MaxActive }

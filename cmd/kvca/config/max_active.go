@@ -21,7 +21,8 @@ func ParseMaxActive(text string) (int, error) {
 	return n, nil
 }
 
-func formatMaxActive(n int) string {
+// FormatMaxActive is the reverse of ParseMaxActive.
+func FormatMaxActive(n int) string {
 	if n == router.AutoMaxActive {
 		return "auto"
 	}
@@ -29,6 +30,6 @@ func formatMaxActive(n int) string {
 }
 
 func (o *Option) maxActive(to *int) *Option {
-	o.current = func() string { return formatMaxActive(*to) }
+	o.current = func() string { return FormatMaxActive(*to) }
 	return o.value("N", store(to, ParseMaxActive))
 }

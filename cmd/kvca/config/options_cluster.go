@@ -238,7 +238,7 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 		settings["session-header"] = strings.ToLower(strings.Join(s.Proxy.SessionHeaders, ","))
 	}
 	if s.Proxy.MaxActive != 0 {
-		settings["max-active"] = formatMaxActive(s.Proxy.MaxActive)
+		settings["max-active"] = FormatMaxActive(s.Proxy.MaxActive)
 	}
 	return settings
 }

@@ -111,6 +111,7 @@ func (n *Node) compareWithPeers(ctx context.Context) {
 			n.peers.SetSettings(n.comparedSettings())
 			reloaded = current.settings.MoreComparedWithPeers()
 			maps.Copy(reloaded, n.secretSettings())
+			reloaded[followsMaxActive] = ""
 		}
 		more := maps.Clone(reloaded)
 		maps.Copy(more, n.fleetSettings())

@@ -78,6 +78,7 @@ type Node struct {
 	secretFiles []secretFile
 	differences differences
 
+	applying sync.Mutex    // makes one step of reading the settings and reconfiguring the proxy
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
 	started  chan struct{} // closed when the configured and the first discovered backends are known

@@ -36,7 +36,7 @@ func (n *Node) pollTap(cursors []byte) []byte {
 	}
 	s := &n.current.Load().Proxy
 	batch := n.observers.tap.Poll(byNode[s.Node])
-	batch.MaxActive, batch.SessionWait = s.MaxActive, s.SessionWait
+	batch.MaxActive, batch.SessionWait = n.proxy.MaxActive(), s.SessionWait
 	text, _ := json.Marshal(batch) // plain data: can't fail
 	return text
 }

@@ -38,11 +38,15 @@ func (n *Node) reload() (config.Changes, error) {
 
 // apply switches to next. Steps that can fail come first, so that an error changes nothing.
 func (n *Node) apply(next *config.Settings) error {
+	n.applying.Lock()
+	defer n.applying.Unlock()
 	was := n.current.Load()
 	if err := n.checkBackends(was.Backends, next.Backends); err != nil {
 		return err
 	}
-	if err := n.proxy.Reconfigure(next.Proxy); err != nil {
+	inForce := next.Proxy
+	inForce.MaxActive, _ = n.leadingMaxActive(inForce.MaxActive)
+	if err := n.proxy.Reconfigure(inForce); err != nil {
 		return err
 	}
 	if err := n.router.SetPolicies(next.Router.Policy, next.Router.Policies); err != nil {

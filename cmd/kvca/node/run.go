@@ -37,9 +37,11 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { follow(background) })
 	}
 	if n.peers != nil {
+		n.peers.SetMoreSettings(map[string]string{followsMaxActive: ""})
 		work.Go(func() { n.failed <- n.peers.run(background) })
 		work.Go(func() { n.reportReadiness(background) })
 		work.Go(func() { n.compareWithPeers(background) })
+		work.Go(func() { n.followMaxActive(background) })
 	}
 	if n.discovery != nil {
 		n.awaitDiscovery(ctx)
