@@ -80,6 +80,33 @@ var doorScenarios = []struct {
 		}
 		f.want(<-first, 200)
 	}},
+	{"the time per token goes by the engine's count", nil, func(f *virtualFleet) {
+		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			for range 5 {
+				io.WriteString(w, `data: {"choices":[{"index":0,"delta":{"content":"a b"}}]}`+"\n\n")
+				w.(http.Flusher).Flush()
+				time.Sleep(100 * time.Millisecond)
+			}
+			io.WriteString(w, `data: {"choices":[{"index":0,"finish_reason":"stop"}],"usage":{"prompt_tokens":9,"completion_tokens":11}}`+"\n\ndata: [DONE]\n\n")
+		})
+		f.want(f.ask(chatPath, chatWith(`"stream":true,`)), 200)
+		synctest.Wait()
+		if got := f.proxy.env.Accounts.SamplePaces(); len(got) != 1 || got[0].TimePerToken.Round(5*time.Millisecond) != 50*time.Millisecond {
+			f.Errorf("ten later tokens in half a second: got %+v", got)
+		}
+	}},
+	{"flex requests are counted apart", []rigOption{withQueue(1)}, func(f *virtualFleet) {
+		f.add("a", delayed(10*time.Second, chatAnswer))
+		for range 3 {
+			answer := f.begin(chatPath, chatWith(`"service_tier":"flex",`))
+			defer func() { f.want(<-answer, 200) }()
+		}
+		time.Sleep(15 * time.Second)
+		if got := f.proxy.env.Accounts.Overview(nil).Total.Flex; got.Answered != 1 || got.Running != 1 || got.Waiting != 1 {
+			f.Errorf("got %+v, want one of each", got)
+		}
+	}},
 	{"body guards", []rigOption{with(func(c *rigConfig) {
 		c.MaxBodyBytes, c.Steering = 1024, Steering{Strip: []string{"stripped"}, Refuse: []string{"refused"}}
 	})}, func(f *virtualFleet) {

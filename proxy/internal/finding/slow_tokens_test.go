@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/accounting"
 )
 
@@ -42,5 +43,15 @@ func TestTimePerTokenIsJudgedByTheGoalOrElseTheUsualTime(t *testing.T) {
 		if kinds != c.kind || !strings.Contains(fmt.Sprint(found), c.says) {
 			t.Errorf("%s: got %+v", name, found)
 		}
+	}
+}
+
+func TestSlowTokensAreLeftToTheFindingThatHasTheirCause(t *testing.T) {
+	f := Fleet{Overloads: []Overload{{Model: "thrashing"}}, Backends: []Backend{{Status: &backend.Status{ID: "a", Models: []string{"throttled"}}}}}
+	for _, model := range []string{"thrashing", "throttled", "unexplained"} {
+		f.Paces = append(f.Paces, Pace{Pace: accounting.Pace{Pair: accounting.Pair{Model: model}, Tokens: 900, TimePerToken: time.Second, Usual: time.Millisecond}})
+	}
+	if found := slowTokens(&f, []Finding{{Backend: "a"}}); len(found) != 1 || found[0].Model != "unexplained" {
+		t.Errorf("got %+v", found)
 	}
 }
