@@ -84,3 +84,51 @@ func TestUserFollowsAllThatEarlierReleasesRead(t *testing.T) {
 		t.Errorf("sent %+v as %x, read %+v", want, whole, got)
 	}
 }
+
+func drawDemand(t *rapid.T) queuemsg.Demand {
+	d := queuemsg.Demand{Prompt: amount(t, "prompt"), Prefill: amount(t, "prefill"), MaySplit: rapid.Bool().Draw(t, "may split")}
+	for range rapid.IntRange(0, queuemsg.MaxHomes).Draw(t, "homes") {
+		d.Homes = append(d.Homes, queuemsg.Home{Key: rapid.Uint64().Draw(t, "key"), Prefill: amount(t, "prefill"), Saves: drawSpan(t)})
+	}
+	for range rapid.IntRange(0, queuemsg.MaxPrefixes).Draw(t, "prefixes") {
+		d.Prefixes = append(d.Prefixes, queuemsg.Prefix{Hash: rapid.Uint64().Draw(t, "hash"), Bytes: amount(t, "bytes")})
+	}
+	return d
+}
+
+func drawGrantedEngines(t *rapid.T) (engines []queuemsg.GrantedEngine) {
+	for _, key := range rapid.SliceOf(rapid.Uint64()).Draw(t, "keys") {
+		engines = append(engines, queuemsg.GrantedEngine{Key: key, Limit: rapid.IntRange(0, queuemsg.MaxRequests).Draw(t, "limit")})
+	}
+	return engines
+}
+
+func TestDemandAndGrantAreReadWholeOrNotAtAll(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		want := queuemsg.Message{Op: queuemsg.Wait, Need: queuemsg.Need{Units: 3}, User: rapid.Uint64().Draw(t, "user")}
+		without := len(AppendQueueMessage(nil, &want))
+		want.Demand = rapid.Ptr(rapid.Custom(drawDemand), true).Draw(t, "demand")
+		want.Grant = rapid.Ptr(rapid.Custom(drawGrantedEngines), true).Draw(t, "grant")
+		whole := AppendQueueMessage(nil, &want)
+		for n := without; n <= len(whole); n++ {
+			r := NewReader(whole[:n])
+			got, isWhole := r.QueueMessage(), n == len(whole)
+			if r.Bad() == isWhole || isWhole && !reflect.DeepEqual(got, want) {
+				t.Fatalf("%d of %d bytes: read %+v and %+v, bad: %t", n, len(whole), got.Demand, got.Grant, r.Bad())
+			}
+		}
+	})
+}
+
+func TestDemandAndGrantStayWithinTheirBounds(t *testing.T) {
+	r := NewReader(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Admit, Grant: new(make([]queuemsg.GrantedEngine, queuemsg.MaxGranted+1))}))
+	if got := len(*r.QueueMessage().Grant); got != queuemsg.MaxGranted {
+		t.Errorf("read %d engines, want %d", got, queuemsg.MaxGranted)
+	}
+	for _, d := range []queuemsg.Demand{{Homes: make([]queuemsg.Home, queuemsg.MaxHomes+1)}, {Prefixes: make([]queuemsg.Prefix, queuemsg.MaxPrefixes+1)}} {
+		r := NewReader(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Demand: &d}))
+		if got := r.QueueMessage().Demand; len(got.Homes) > queuemsg.MaxHomes || len(got.Prefixes) > queuemsg.MaxPrefixes {
+			t.Errorf("read %d homes and %d prefixes", len(got.Homes), len(got.Prefixes))
+		}
+	}
+}

@@ -195,6 +195,9 @@ func FuzzRead(f *testing.F) {
 	f.Add(Reserve, AppendOffer(AppendAsk(nil, new(Ask), 1), new(Offer)))
 	f.Add(Changes, AppendChange(nil, OpHeld, new(Hold)))
 	f.Add(QueueMessage, AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"}))
+	demand := &queuemsg.Demand{Prompt: 9, Homes: []queuemsg.Home{{Key: 1}}, Prefixes: []queuemsg.Prefix{{Hash: 2}}}
+	f.Add(QueueMessage, AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Demand: demand}))
+	f.Add(QueueMessage, AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Admit, Grant: &[]queuemsg.GrantedEngine{{Key: 1, Limit: 2}}}))
 	f.Add(Subtotals, []byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
 	f.Fuzz(func(_ *testing.T, kind byte, body []byte) { read(kind, body) })
 }
