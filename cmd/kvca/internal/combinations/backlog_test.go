@@ -21,6 +21,8 @@ type team struct {
 	begins  time.Duration
 	// promptBytes is the length of its single questions, if they are long.
 	promptBytes int
+	// documents are the texts of which one comes before each single question.
+	documents []string
 	// followsUp says that it holds conversations, and stores that the engines keep them for it.
 	followsUp, stores bool
 }
@@ -162,7 +164,11 @@ func (w *world) runWorker(d dice, t *team, end time.Duration) {
 		case t.followsUp:
 			w.talk(d, c, d.words(40), tokens)
 		default:
-			w.talk(d, &conversation{sender: t.sender, tenant: t.tenantSpec, model: t.model}, d.words(max(t.promptBytes, 100)), tokens)
+			single := &conversation{sender: t.sender, tenant: t.tenantSpec, model: t.model}
+			if t.documents != nil {
+				single.system = oneOf(d, t.documents...)
+			}
+			w.talk(d, single, d.words(max(t.promptBytes, 100)), tokens)
 		}
 		time.Sleep(t.pause/2 + d.duration(10*time.Millisecond, 50*time.Millisecond+t.pause))
 	}

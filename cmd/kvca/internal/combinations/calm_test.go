@@ -24,7 +24,9 @@ var workloads = []workload{
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker"}},
 	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
 	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial"}},
-	{feature{"full-engines", 2, drawFullEngines}, []string{"chats-first", "team-weights", "idle-reserves", "policy", "picker"}},
+	{feature{"full-engines", 2, drawFullEngines}, []string{
+		"chats-first", "full-adapter", "shared-documents", "chat-time-per-token", "team-weights", "idle-reserves", "policy", "picker",
+	}},
 	{feature{"peak", 2, drawPeak}, []string{"named-timeouts", "patient-batch", "picker"}},
 }
 
@@ -48,6 +50,10 @@ var clashes = map[string][]string{
 	"flex-team": {"old-turns"},
 	// Together these could reserve all slots.
 	"adapter-team": {"reserved-team", "trial"},
+	// A known fault: a waiter that a reserve stops blocks no engine, so the base model keeps the adapter's engine too full for it.
+	"full-adapter": {"idle-reserves"},
+	// A known fault: beside shared documents, the adapter's team may get little more than half of its due.
+	"shared-documents": {"full-adapter"},
 }
 
 func workloadFeatures() (list []feature) {
@@ -141,6 +147,7 @@ type conversation struct {
 	tenant *tenantSpec
 	model  string
 	name   string // of its session; "" for none
+	system string // its system prompt; "" for none
 	turns  []string
 	last   *request
 }
@@ -150,6 +157,7 @@ func (w *world) talk(d dice, c *conversation, text string, tokens int) *request 
 	r := w.newRequest(d)
 	r.tenant, r.model, r.previous = c.tenant, c.model, c.last
 	r.sender = c.sender
+	r.system = c.system
 	if c.name != "" {
 		r.header.Set("X-Session-Id", c.name)
 	}

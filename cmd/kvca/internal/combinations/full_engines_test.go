@@ -9,6 +9,9 @@ import (
 // fullTokens is the memory of an engine that holds six long prompts. Each of them takes several steps to compute.
 const fullTokens = 24_000
 
+// documentBytes is the length of a document that a team's prompts share.
+const documentBytes = 6000
+
 // fullPlan is two teams that want more than the engines' memory and prefill, and far less than their slots.
 type fullPlan struct {
 	short, long *team
@@ -35,6 +38,21 @@ var fullFeatures = []feature{
 		s.full.chat = s.addTeam("chat", team{workers: 2, tokens: 4, pause: 3 * time.Second})
 		s.full.chat.Class = 1
 	}},
+	{"full-adapter", 1.3, func(s *scenario, _ dice) {
+		s.engines[0].adapters = []string{adapter}
+		s.full.long.model = adapter
+	}},
+	{"shared-documents", 1.3, func(s *scenario, d dice) {
+		t := oneOf(d, s.full.short, s.full.long)
+		for range d.between(1, 2) {
+			t.documents = append(t.documents, d.words(documentBytes))
+		}
+	}},
+	{"chat-time-per-token", 1.3, func(s *scenario, d dice) {
+		if s.full.chat != nil {
+			s.full.chat.TimePerToken = oneOf(d, "500ms", "1s", "10s") // two steps or more, which leaves the engines full
+		}
+	}},
 }
 
 // checkFullEngines judges the time in which both teams have a backlog, and their first answers have ended.
@@ -43,6 +61,9 @@ func (w *world) checkFullEngines() {
 	busy := span{began + backlogTime/4, began + backlogTime}
 	short, long := h.promptSeconds(w.full.short, busy), h.promptSeconds(w.full.long, busy)
 	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
+	if w.full.long.model == adapter { // it can have only the first engine
+		due = max(due, 1-1/float64(len(h.engines)))
+	}
 	w.expectAtMost(promiseRoomShares, math.Abs(short/(short+long)-due), 0.15, "the short prompts have %.2f of the memory, and are due %.2f", short/(short+long), due)
 	fill := (short + long) / busy.length().Seconds() / float64(4*fullTokens*len(h.engines))
 	w.expectAtMost(promiseRoom, fill, 1.3, "the prompts at an engine, as a multiple of its memory")
@@ -52,14 +73,28 @@ func (w *world) checkFullEngines() {
 	}
 }
 
-// promptSeconds is the bytes of a team's prompts at the engines, times their seconds within a span.
+// promptSeconds is the bytes of a team's prompts at the engines, times their seconds within a span. A document counts once on
+// each engine, while a request has it there.
 func (h *sideHistory) promptSeconds(of *team, s span) (sum float64) {
 	for _, t := range h.turns {
 		if t.tenant == of.tenantSpec {
 			sum += float64(of.promptBytes) * t.running.within(s)
 		}
 	}
-	return sum
+	return sum + documentBytes*h.documentSeconds(of, s)
+}
+
+func (h *sideHistory) documentSeconds(of *team, s span) (seconds float64) {
+	for at := s.from; at < s.to; at += calmStep {
+		copies := make(map[[2]string]bool)
+		for _, t := range h.turns {
+			if t.tenant == of.tenantSpec && t.system != "" && t.running.contains(at) {
+				copies[[2]string{t.engine.id, t.system}] = true
+			}
+		}
+		seconds += float64(len(copies)) * calmStep.Seconds()
+	}
+	return seconds
 }
 
 // checkChats allows a chat its own four steps, and those of two long prompts.

@@ -84,6 +84,8 @@ type tenantSpec struct {
 	Reserved int               `json:"reserved_percent,omitempty"`
 	Limits   limits            `json:"limits,omitzero"`
 	PerModel map[string]limits `json:"per_model,omitempty"`
+
+	TimePerToken string `json:"time_per_token,omitempty"`
 }
 
 type limits struct {
