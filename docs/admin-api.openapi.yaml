@@ -628,7 +628,7 @@ components:
           description: How full it is, under --max-active auto.
           required: [limit, full, prefill_s]
           properties:
-            limit: { type: string, enum: [memory, prefill, slots], description: The resource that lets the fewest further requests in. }
+            limit: { type: string, enum: [memory, prefill, slots, time_per_token], description: The resource that lets the fewest further requests in. }
             full: { type: boolean, description: The tenants of the last class have to wait. }
             memory: { type: number, description: "The part of its KV memory that is in use or booked, which may exceed 1. Absent if the size is unknown." }
             prefill_s: { type: number, description: Seconds of prefill that are outstanding. }
@@ -841,7 +841,7 @@ components:
       properties:
         backend: { type: string }
         eligible: { type: boolean }
-        why: { type: string, description: 'Such as "chosen", "costs more" or, with --max-active, "has no free slot".' }
+        why: { type: string, description: 'Such as "chosen", "costs more" or, with --max-active, "has no free slot" and "left to lower priorities".' }
         reason: { type: string, description: Why the backend is unhealthy or avoided. }
         matched_blocks: { type: integer }
         index: { type: string }

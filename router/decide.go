@@ -14,6 +14,7 @@ func (q *selection) writeOrder(p policy) bool {
 		return false
 	}
 	q.readLimits()
+	q.gathering.gather(q)
 	if q.req.Pin != nil {
 		if i := slices.Index(q.eligible, q.req.Pin); i >= 0 {
 			q.withFreeSlot = 0 // no other's counts
@@ -63,7 +64,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
-	q.bookContext(t, chosen)
+	q.bookContext(t, chosen, q.order.Candidates[g.Index].Novel)
 	t.bookSequences(req.Sequences)
 	_, contextBytes := m.expectedAnswer(req, q.now)
 	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
@@ -154,6 +155,8 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 	case q.req.excludes(b):
 		c.Why = q.req.Excluded[b].Why
 		c.Reason = q.req.Excluded[b].Reason
+	case offer == nil && q.indexOf(b.Slot) >= 0 && q.states[q.indexOf(b.Slot)].isLeftToLower:
+		c.Why = "left to lower priorities"
 	case offer == nil && q.indexOf(b.Slot) >= 0 && q.states[q.indexOf(b.Slot)].full:
 		c.Why = "has no free slot"
 	case offer == nil && !b.answersAlone():

@@ -19,6 +19,7 @@ type model struct {
 	policy   atomic.Pointer[policy]
 	survival [overwriteCauses]estimate.Mean // how often a conversation was cached in spite of each cause
 	repeats  repeats
+	pauses   modelPauses
 	// fastest is the estimate.Slowness.Excess of its fastest backend, as float64 bits.
 	fastest atomic.Uint64
 	// unstreamedUntil is the time up to which unstreamed answers may be running.

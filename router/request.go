@@ -2,6 +2,7 @@ package router
 
 import (
 	"slices"
+	"time"
 
 	"kvca/internal/admission"
 	"kvca/internal/room"
@@ -110,6 +111,8 @@ type Request struct {
 	Rank room.Rank
 	// Tenant names whose answers tell the length of this one under AutoMaxActive. It may be empty.
 	Tenant string
+	// TimePerToken is its tenant's goal under AutoMaxActive, beside lower priorities. 0 is twice the time without them.
+	TimePerToken time.Duration
 
 	prefillLeg bool // it stands for the prefill leg of another one
 }

@@ -20,6 +20,7 @@ type roomAccount struct {
 	prefixes runningPrefixes
 	prefills bookedPrefills
 	learner  room.Learner
+	pace     paceAccount
 	// extraSequences is as in ledger.Memory, for this node.
 	extraSequences int64
 
@@ -50,16 +51,20 @@ func (r *Router) occupancy(b *Backend) ledger.Occupancy {
 
 // readRoom returns b's state, with what its engine has taught.
 func (r *Router) readRoom(b *Backend) engineRoom {
-	e, now := r.bookedRoom(b), r.now()
 	a := &b.capacity.account
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	o, now := r.occupancy(b), r.now()
+	e := bookedRoom(b, &o)
 	a.learner.Complete(&e.Engine, now)
+	if o.Work != (ledger.Work{}) {
+		e.Pacing = a.pace.pacer.Limit(&e.Engine, &o.Work, now)
+	}
 	return e
 }
 
 // bookedRoom returns b's state by its description and the ledger alone.
-func (r *Router) bookedRoom(b *Backend) (e engineRoom) {
+func bookedRoom(b *Backend, o *ledger.Occupancy) (e engineRoom) {
 	m, c := b.capacity.account.lastModel(), b.described()
 	e.Memory = int64(float64(c.memoryTokens()) * m.BytesPerToken())
 	e.FailsWhenFull = b.roomLayout().FailsWhenFull
@@ -70,7 +75,6 @@ func (r *Router) bookedRoom(b *Backend) (e engineRoom) {
 	e.Replicas = b.Ranks()
 	e.PrefillRate = m.prefillSpeed().Value * b.Speed() * float64(e.Replicas)
 
-	o := r.occupancy(b)
 	e.Prompts = o.Prompts
 	e.Answers = o.Answers
 	e.Shared = o.Shared

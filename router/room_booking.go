@@ -20,10 +20,11 @@ type bookedContext struct {
 	// promptTokens is the engine's count, 0 until it has told one.
 	promptTokens atomic.Int64
 	prefill      *bookedPrefill
+	work         *bookedWork // may be nil
 }
 
-// bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive.
-func (q *selection) bookContext(t *Ticket, i int) {
+// bookContext adds the request to the memory of the eligible backend i, under AutoMaxActive. novel is its prefill there.
+func (q *selection) bookContext(t *Ticket, i int, novel int64) {
 	r := q.router
 	if !r.isAuto() || q.req.Work == WorkNone {
 		return
@@ -31,7 +32,7 @@ func (q *selection) bookContext(t *Ticket, i int) {
 	t.Backend.capacity.account.model.Store(t.model)
 	d := q.newSize(t.model)
 	n := d.NeedOn(t.Backend.roomLayout())
-	n.Prefill = q.novel(q.held[i])
+	n.Prefill = novel
 	prefill, prefillEnds := q.newPrefill(t, n, d.Forecast.SeenTokens)
 	c := &bookedContext{
 		Context: room.Context{Chain: slices.Clone(q.sharedChain(i, n)), Prompt: n.Prompt, Answer: n.Answer},
@@ -39,11 +40,16 @@ func (q *selection) bookContext(t *Ticket, i int) {
 	}
 	c.held.Prefill = d.TruePrefill(n.Prefill)
 	c.prefix = q.sharedPrefixOf(c.Chain)
+	c.work = q.newWork(t.Backend, n)
 	t.context = c
+	if t.TimesEvents() {
+		t.model.learnPause(q)
+	}
 	t.changeAccount(func(a *roomAccount) {
 		a.prefixes.add(c.prefix, 1)
 		a.contexts.Add(&c.Context)
 		a.prefills.add(prefill)
+		a.pace.begin(c.work, n.Prefill)
 		a.learner.AddBooking(&d, n.Prefill, prefill.isUnseen)
 	})
 	if prefill.isUnseen {
@@ -97,6 +103,7 @@ func (t *Ticket) releaseContext() {
 	}
 	t.changeAccount(func(a *roomAccount) {
 		a.prefixes.add(t.context.prefix, -1)
+		a.pace.end(t.context.work, t.timing.outputTokens)
 		a.contexts.Remove(&t.context.Context)
 		a.prefills.remove(t.context.prefill)
 	})
@@ -137,6 +144,6 @@ func (r *Router) publishAccount(a *roomAccount, id ledger.ID) {
 	prompts, answers := a.contexts.Sums(r.cfg.BlockSize)
 	r.memory.SetMemory(id, ledger.Memory{
 		Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(r.cfg.BlockSize),
-		PendingSequences: a.prefills.pending, LateRequests: a.prefills.late, PrefillingRanks: a.prefills.ranks(),
+		PendingSequences: a.prefills.pending, LateRequests: a.prefills.late, PrefillingRanks: a.prefills.ranks(), Work: a.pace.work,
 	})
 }

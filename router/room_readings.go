@@ -81,7 +81,7 @@ func (r *Router) learnFromAnswers(isReadingDue bool) {
 func (r *Router) takeReading(b *Backend, reading room.Reading) {
 	reading.At = r.now()
 	r.releaseUnseenPrefills(reading.At)
-	e := r.bookedRoom(b)
+	e := bookedRoom(b, new(r.occupancy(b)))
 	reading.Booked = r.batches.Totals(b.Slot, 0).Novel // the time is only for the other total
 	reading.Late = e.late
 	a := &b.capacity.account
@@ -91,4 +91,5 @@ func (r *Router) takeReading(b *Backend, reading room.Reading) {
 	if isPrefillOver {
 		r.endUnseenPrefills(b)
 	}
+	r.learnPace(b)
 }

@@ -9,7 +9,7 @@ import (
 
 // RoomLimits returns all values of RoomStatus.Limit. Metrics have a series for each.
 func RoomLimits() []string {
-	return []string{string(room.Memory), string(room.Prefill), string(room.Slots)}
+	return []string{string(room.Memory), string(room.Prefill), string(room.Slots), string(room.TimePerToken)}
 }
 
 // RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.

@@ -53,6 +53,7 @@ type selection struct {
 	order        ledger.Order
 	hint         sessionHint
 	slotView     slotView
+	gathering    gathering
 	// slotted says that one of the eligible has a cache of slots.
 	slotted bool
 	// input and prices are those of the cost policy, and the rest is scratch for reading the input.
@@ -74,20 +75,21 @@ type selection struct {
 }
 
 type backendState struct {
-	slowness float64
-	pressure uint64 // as Backend has it
-	bypass   int64
-	active   int64      // requests before this one; only readLoads sets it
-	room     int64      // requests that its cache holds at once, 0 for no limit
-	slots    int32      // requests that it runs at once, 0 unknown
-	limit    int32      // its slots under Router.SetMaxActive, 0 if the request is not bound by them
-	number   state.Slot // Backend.Slot
-	full     bool       // none of those is free, or it isDenied
-	isDenied bool       // the request's grant lacks it
-	mirrored bool       // its mirror has a bound, and may be full
-	precise  bool       // the index covers it
-	remote   bool       // in another zone
-	slotted  bool       // its kind of cache is CacheSlots
+	slowness      float64
+	pressure      uint64 // as Backend has it
+	bypass        int64
+	active        int64      // requests before this one; only readLoads sets it
+	room          int64      // requests that its cache holds at once, 0 for no limit
+	slots         int32      // requests that it runs at once, 0 unknown
+	limit         int32      // its slots under Router.SetMaxActive, 0 if the request is not bound by them
+	number        state.Slot // Backend.Slot
+	full          bool       // none of those is free, or one of the next two holds
+	isLeftToLower bool       // gathering keeps the request from it
+	isDenied      bool       // the request's grant lacks it
+	mirrored      bool       // its mirror has a bound, and may be full
+	precise       bool       // the index covers it
+	remote        bool       // in another zone
+	slotted       bool       // its kind of cache is CacheSlots
 }
 
 // priced reports whether input and prices are those of this decision.
@@ -276,5 +278,6 @@ func (q *selection) addEligible(b *Backend) {
 	f.limit = 0
 	f.full = false
 	f.isDenied = false
+	f.isLeftToLower = false
 	q.slotted = q.slotted || f.slotted
 }

@@ -20,6 +20,7 @@ const tierBytesPerSecond = 50e9
 func (s *simulation) newEngine(number int) *engine.Engine {
 	c := &s.cfg
 	e := engine.New(c.profileOf(number))
+	e.ReportTokens(c.pacesStreams())
 	e.UseCheckpoints(c.layout().Checkpoints)
 	tierBlocks := int(c.CPUTier * float64(c.Profile.KVTokens/trace.UnitTokens))
 	switch {

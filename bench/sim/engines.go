@@ -131,6 +131,8 @@ func (v *server) handleEvent(ev engine.Event) {
 		if !j.prefilling {
 			v.of.sim.firstToken(j)
 		}
+	case engine.Token:
+		v.of.sim.queue.noteTokens(j, ev.Tokens)
 	case engine.Done:
 		delete(v.live, ev.ID)
 		if j.prefilling {

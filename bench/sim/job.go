@@ -43,6 +43,7 @@ type job struct {
 	arrived    time.Duration // first, at a gateway
 	ttft       time.Duration // from then until the gateway saw the first token
 	firstToken time.Duration // when the engine made it
+	tokens     int           // that the engine has reported after the first
 	cached     int           // prompt tokens that the engine had
 	reported   int           // the same as its answer says, -1 if that does not
 }

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"kvca/internal/admission"
@@ -114,6 +115,7 @@ func (q *queue) requestOf(j *job) (*node, *router.Request) {
 	n, t := q.nodes.nodeAt(j.node), q.sim.tenantOf(j)
 	r := n.routerRequest(j)
 	r.Tenant = t.Name
+	r.TimePerToken = t.TimePerToken
 	r.Rank = q.classes.RankOf(t.Class)
 	return n, r
 }
@@ -229,4 +231,18 @@ func (q *queue) hold(j *job, units int) {
 func (q *queue) release(j *job) {
 	q.hold(j, 0)
 	q.sim.afterMessage(j, true, q.schedule)
+}
+
+// pacesStreams reports whether the product times streams. Engines then have to report each token, which is slow.
+func (c *Config) pacesStreams() bool {
+	return c.MaxActive == router.AutoMaxActive && slices.ContainsFunc(c.Tenants, func(t Tenant) bool { return t.Class != c.Tenants[0].Class })
+}
+
+// noteTokens passes so many further tokens of an answer to its node.
+func (q *queue) noteTokens(j *job, tokens int) {
+	j.tokens += tokens
+	if t := j.ticket.(*router.Ticket); t.TimesEvents() {
+		t.NoteEvents(int64(j.tokens))
+		q.nodes.settle(j)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"time"
 
 	"kvca/internal/waitlist"
 	sessions "kvca/state/session"
@@ -19,6 +20,8 @@ type Tenant struct {
 	Weight float64
 	// ReservedPercent needs Config.MaxActive. All tenants' together are below 100.
 	ReservedPercent float64
+	// TimePerToken is its goal beside later classes, or 0 for the default.
+	TimePerToken time.Duration
 }
 
 func (t Tenant) weight() float64 { return cmp.Or(t.Weight, 1) }

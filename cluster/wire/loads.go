@@ -62,7 +62,7 @@ func (r *Reader) Memory() ledger.Memory {
 // figures behind the memories. Releases up to 0.7.0 send none, and skip them.
 func AppendPrefills(b []byte, m ledger.Memory) []byte {
 	b = appendAmount(appendAmount(b, m.PendingSequences), m.LateRequests)
-	return binary.AppendUvarint(b, m.PrefillingRanks)
+	return appendWork(binary.AppendUvarint(b, m.PrefillingRanks), &m.Work)
 }
 
 // Prefills reads those fields into m.
@@ -70,6 +70,48 @@ func (r *Reader) Prefills(m *ledger.Memory) {
 	m.PendingSequences = r.Amount()
 	m.LateRequests = r.Amount()
 	m.PrefillingRanks = r.Uvarint()
+	m.Work = r.work()
+}
+
+// timesBit follows the flags of a work's priorities, which are their indexes. A part without its flag is zero.
+const timesBit = 1 << ledger.Priorities
+
+func appendWork(b []byte, w *ledger.Work) []byte {
+	flagsAt := len(b)
+	b = append(b, 0)
+	for i, p := range w.ByPriority {
+		if p == (ledger.PriorityWork{}) {
+			continue
+		}
+		b[flagsAt] |= 1 << i
+		for _, amount := range [...]int64{p.Sequences, p.Contexts, p.Prefill, p.Streams, p.Unstated, p.GatheredPercent} {
+			b = appendAmount(b, amount)
+		}
+		b = appendDuration(appendDuration(b, p.Goal), p.Pause)
+	}
+	if w.Events == 0 {
+		return b
+	}
+	b[flagsAt] |= timesBit
+	return appendAmount(appendAmount(appendAmount(b, w.Events), w.Micros), w.LogSteps)
+}
+
+func (r *Reader) work() (w ledger.Work) {
+	flags := r.U8()
+	for i := range w.ByPriority {
+		if flags&(1<<i) != 0 {
+			w.ByPriority[i] = ledger.PriorityWork{
+				Sequences: r.Amount(), Contexts: r.Amount(), Prefill: r.Amount(), Streams: r.Amount(), Unstated: r.Amount(),
+				GatheredPercent: r.Amount(), Goal: r.longDuration(), Pause: r.longDuration(),
+			}
+		}
+	}
+	if flags&timesBit != 0 {
+		w.Events = r.Amount()
+		w.Micros = r.Amount()
+		w.LogSteps = r.Amount()
+	}
+	return w
 }
 
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of

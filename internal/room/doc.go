@@ -2,7 +2,7 @@
 // run it. It has no clock and no lock.
 //
 // An engine has three resources: KV memory, prefill and slots. Engine.Fits returns how many requests like a given one all
-// three allow. The queue and the backends' owners use that number as they use a count of free slots. A resource that is
+// three allow. Pacing adds a fourth, for lower priorities. Package kvca/internal/admission makes grants of that number. A resource that is
 // unknown allows any number.
 //
 // # The engine has the last word
@@ -14,8 +14,8 @@
 //	prefill   prefill.go   the speed, which rises until the engine falls behind
 //	slots     slots.go     the running sequences, which rise until the engine has a lasting queue
 //
-// Each node has its own Learner for each engine. They read the same metrics and the same bookings, so they differ little. A request
-// needs room by the node that schedules it and by its own, so the more careful of the two decides.
+// Each node has its own Learner for each engine. They read the same metrics and the same bookings, so they differ little. While
+// requests wait, that of the scheduling node decides.
 //
 // The target "make admission" judges these rules and their constants on random fleets.
 //

@@ -14,6 +14,8 @@ const (
 	Memory  Resource = "memory"
 	Prefill Resource = "prefill"
 	Slots   Resource = "slots"
+	// TimePerToken is that of a higher priority's streams; see Pacing.
+	TimePerToken Resource = "time_per_token"
 )
 
 const (
@@ -56,6 +58,22 @@ func (r Rank) limits() *limits { return &limitsOf[min(r, Last)] }
 // LeavesHeadroom reports whether there are higher priorities, for which requests of that rank keep room free.
 func (r Rank) LeavesHeadroom() bool { return r.limits().fill < 1 }
 
+// Pacing is what lower priorities may add to an engine beside the streams of a higher one, as package kvca/internal/pace finds
+// it. The zero value limits nothing.
+type Pacing struct {
+	// Below is the priority of those streams.
+	Below Rank
+	// Prefill and Contexts may be negative or infinite. A request of any size fits while both are above 0.
+	Prefill, Contexts float64
+}
+
+func (p *Pacing) fits(n Need) float64 {
+	if p.Below == 0 || n.Rank <= p.Below {
+		return math.Inf(1)
+	}
+	return math.Ceil(min(p.Prefill/float64(max(n.Prefill, 1)), p.Contexts/float64(max(n.Prompt+n.Answer, 1))))
+}
+
 // Engine is the state of one engine, with the requests of all nodes.
 type Engine struct {
 	// Memory is the size of its KV memory, 0 if that is unknown.
@@ -77,6 +95,7 @@ type Engine struct {
 	Prefill, PendingSequences int64
 	// Sequences counts those of the gateway's requests, and Foreign those of requests that bypass the gateway.
 	Sequences, Foreign int64
+	Pacing             Pacing
 
 	// Learner.Complete sets the rest.
 
@@ -92,7 +111,7 @@ type Engine struct {
 }
 
 // Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
-// engine without a request of the gateway has room for one at least, whatever its metrics say.
+// engine without a request of the gateway has room for one at least, whatever its metrics say, unless Pacing keeps it empty.
 func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(n, n.Rank.limits()) }
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
@@ -119,6 +138,9 @@ func (e *Engine) fits(n Need, l *limits) (requests int, scarcest Resource) {
 	}
 	if e.Sequences == 0 {
 		least = max(least, 1)
+	}
+	if fits := e.Pacing.fits(n); max(fits, 0) <= max(least, 0) && !math.IsInf(fits, 1) {
+		least, scarcest = fits, TimePerToken
 	}
 	return int(min(max(least, 0), maxFits)), scarcest
 }
@@ -241,4 +263,27 @@ func (e *Engine) Add(n Need) {
 	e.Answers += n.Answer
 	e.Prefill += n.Prefill
 	e.Sequences += max(n.Sequences, 1)
+	if n.Rank > e.Pacing.Below {
+		e.Pacing.Prefill -= float64(n.Prefill)
+		e.Pacing.Contexts -= float64(n.Prompt + n.Answer)
+	}
+}
+
+// StartsAtOnce reports whether a prompt of that size would find memory and a slot, and no long queue of other prompts.
+func (e *Engine) StartsAtOnce(prompt int64) bool {
+	const longQueue = 2 * time.Second
+	hasMemory := e.Memory == 0 || e.UsedMemory()+float64(prompt)/float64(e.Memory) < 1
+	hasSlot := e.KnownSlots() == 0 || e.takenSlots() < float64(e.KnownSlots())
+	return hasMemory && hasSlot && e.PrefillTime(Last, 0, e.Prefill) < longQueue
+}
+
+// MemoryOrUsual returns Memory, or a usual size if that is unknown.
+func (e *Engine) MemoryOrUsual() float64 { return float64(cmp.Or(e.Memory, usualMemory)) }
+
+// WrittenAnswers returns how much of the answers is in memory, at the scale of Answers. Without a gauge it takes them to be half done.
+func (e *Engine) WrittenAnswers() float64 {
+	if e.gauge.prompts == 0 {
+		return float64(e.Answers) / 2
+	}
+	return e.gauge.inUse(e.Prompts)/e.gauge.scale(1) - float64(e.Prompts)
 }

@@ -1,7 +1,6 @@
 package room
 
 import (
-	"cmp"
 	"math"
 )
 
@@ -88,7 +87,7 @@ func (e *Engine) units(memory float64, sequences int64) int {
 		part = float64(sequences) / float64(slots)
 	}
 	if e.Memory > 0 || slots == 0 {
-		part = max(part, memory/float64(cmp.Or(e.Memory, usualMemory)))
+		part = max(part, memory/e.MemoryOrUsual())
 	}
 	return unitsOf(part)
 }

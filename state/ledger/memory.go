@@ -20,6 +20,7 @@ type Memory struct {
 	PendingSequences, LateRequests int64
 	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence. Those releases don't tell it either.
 	PrefillingRanks uint64
+	Work            Work
 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -108,6 +109,12 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum.LateRequests += m.LateRequests - was.LateRequests
 	if m.PrefillingRanks != was.PrefillingRanks {
 		sum.PrefillingRanks = l.prefillingRanks(s)
+	}
+	if m.Work != was.Work {
+		if was.Work != (Work{}) || t == l.holders[Self] {
+			sum.Work.addTotals(&was.Work, &m.Work)
+		}
+		l.sumRunningWork(s)
 	}
 	if !slices.Equal(m.Prefixes.All(), was.Prefixes.All()) {
 		l.row(s).prefixes = l.sumPrefixes(s)

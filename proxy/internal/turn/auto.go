@@ -87,11 +87,15 @@ func (w *waiter) addDemand(described *queue.Waiter) {
 	}
 }
 
-// SetPriority gives a request its tenant and its priority under --max-active auto.
+// SetPriority gives a request its tenant, its priority and its goal under --max-active auto.
 func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
-	if s.isAuto() {
-		q.Rank = s.rankOf(described, q.Model)
-		q.Tenant = described.Tenant
+	if !s.isAuto() {
+		return
+	}
+	q.Rank = s.rankOf(described, q.Model)
+	q.Tenant = described.Tenant
+	if t := s.cfg.Roster().Named(described.Tenant); t != nil {
+		q.TimePerToken = t.TimePerToken
 	}
 }
 

@@ -11,10 +11,16 @@ import (
 
 // The bounds that auto must keep.
 const (
-	// Throughput against no queue: the geometric mean and the worst of the batches beside chats, and the worst lone tenant.
+	// Throughput against no queue: the geometric mean and the worst of the batches beside chats with a generous goal, and the
+	// worst lone tenant.
 	leastBatchMean = 0.88
 	leastBatch     = 0.6
 	leastLone      = 0.9
+	// Without a goal, leastPacedMean is that mean on two engines or more. The chats' median token may take mostSlowdown times as long
+	// as alone, and longer in one of drawsPerCrawl draws that have tokens.
+	leastPacedMean = 0.78
+	mostSlowdown   = 2.5
+	drawsPerCrawl  = 10
 	// The p90 of the chats' first token may exceed theirs alone by mostDelaySeconds, and by more in one of drawsPerLate draws.
 	mostDelaySeconds = 2
 	drawsPerLate     = 20
@@ -34,13 +40,21 @@ func (rs results) of(scenario string) results {
 	return rs.where(func(r result) bool { return r.scenario == scenario })
 }
 
+func (rs results) onSeveralEngines() results {
+	return rs.where(func(r result) bool { return r.fleet.engines > 1 })
+}
+
+func (rs results) withTokens() results {
+	return rs.where(func(r result) bool { return r.fleet.kind != embedder })
+}
+
 // throughput returns the geometric mean, which is NaN without a draw, and the least.
-func (rs results) throughput() (mean, worst float64) {
+func (rs results) throughput(of func(result) float64) (mean, worst float64) {
 	logs := 0.0
 	worst = 1
 	for _, r := range rs {
-		logs += math.Log(r.throughput())
-		worst = min(worst, r.throughput())
+		logs += math.Log(of(r))
+		worst = min(worst, of(r))
 	}
 	return math.Exp(logs / float64(len(rs))), worst
 }
@@ -53,9 +67,13 @@ func (rs results) brokenBounds() (broken []string) {
 		}
 	}
 	chats := rs.of(withChats)
-	if mean, _ := chats.throughput(); mean < leastBatchMean {
+	if mean, _ := chats.throughput(result.throughput); mean < leastBatchMean {
 		broken = append(broken, fmt.Sprintf("the batches' mean throughput is %.3f, want at least %g", mean, leastBatchMean))
 	}
+	if mean, _ := chats.onSeveralEngines().throughput(result.pacedThroughput); mean < leastPacedMean {
+		broken = append(broken, fmt.Sprintf("the paced batches' mean throughput is %.3f, want at least %g", mean, leastPacedMean))
+	}
+	check("the chats crawl", chats.where(result.crawls), len(chats.withTokens())/drawsPerCrawl)
 	check("the batch is slow", chats.where(result.isSlow), 0)
 	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)
 	check("the shares miss the weights", rs.where(result.isUnfair), len(rs.of(twoTeams))/drawsPerUnfair)
@@ -74,7 +92,7 @@ func (rs results) seeds() string {
 
 func (rs results) printTable() {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nENGINE\tBATCH MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED")
+	fmt.Fprintln(table, "\nENGINE\tPACED MEAN/WORST\tCRAWLING CHATS\tGENEROUS MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED")
 	for _, kind := range engineKinds {
 		if some := rs.where(func(r result) bool { return r.fleet.kind == kind }); len(some) > 0 {
 			fmt.Fprintln(table, kind+"\t"+some.row())
@@ -88,16 +106,17 @@ func (rs results) row() string {
 	chats := rs.of(withChats)
 	teams := rs.of(twoTeams)
 	return strings.Join([]string{
-		chats.throughputCell(), chats.countCell(result.isLate), teams.countCell(result.isUnfair), teams.throughputCell(),
-		rs.of(lone).throughputCell(), rs.countCell(result.isOverfilled),
+		chats.onSeveralEngines().throughputCell(result.pacedThroughput), chats.withTokens().countCell(result.crawls),
+		chats.throughputCell(result.throughput), chats.countCell(result.isLate), teams.countCell(result.isUnfair), teams.throughputCell(result.throughput),
+		rs.of(lone).throughputCell(result.throughput), rs.countCell(result.isOverfilled),
 	}, "\t")
 }
 
-func (rs results) throughputCell() string {
+func (rs results) throughputCell(of func(result) float64) string {
 	if len(rs) == 0 {
 		return "-"
 	}
-	mean, worst := rs.throughput()
+	mean, worst := rs.throughput(of)
 	return fmt.Sprintf("%.2f/%.2f", mean, worst)
 }
 

@@ -11,6 +11,7 @@ const (
 	chatTurns = 3
 	// followUpTokens is the mean length of a user's later messages.
 	followUpTokens = 60
+	jumpFactor     = 10
 	// leadSeconds is how long before the batch the chats begin, unless they are silent at first.
 	leadSeconds = 15
 )
@@ -21,7 +22,11 @@ type chats struct {
 	rate           float64 // turns a second
 	from           float64 // seconds from the batch's start
 	model          string
-	limited        bool // by max_tokens
+	// From jumpAt on, unless that is 0, the rate is jumpFactor times as high.
+	jumpAt float64
+	// pause is the least time between an answer and its follow-up, in seconds.
+	pause   float64
+	limited bool // by max_tokens
 }
 
 // drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on
@@ -67,7 +72,11 @@ func (w *world) runChats() {
 	w.sleepUntil(w.chats.from)
 	for w.now() < w.end {
 		go w.sendTurn(d.fork(), paused)
-		time.Sleep(seconds(d.ExpFloat64() / w.chats.rate))
+		rate := w.chats.rate
+		if w.chats.jumpAt > 0 && w.now() > w.chats.jumpAt {
+			rate *= jumpFactor
+		}
+		time.Sleep(seconds(d.ExpFloat64() / rate))
 	}
 }
 
@@ -94,6 +103,7 @@ func (w *world) sendTurn(d dice, paused chan conversation) {
 	if !ok || r.embeds || c.turns == chatTurns {
 		return
 	}
+	time.Sleep(seconds(w.chats.pause))
 	select {
 	case paused <- c:
 	default:

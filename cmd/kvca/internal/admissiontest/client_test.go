@@ -36,6 +36,9 @@ func (r request) encode(d dice) (path, body string) {
 		return "/v1/embeddings", fmt.Sprintf(`{"model":%q,"dimensions":1,"input":"%s"}`, r.model, r.text)
 	}
 	options := fmt.Sprintf(`"model":%q,"stream":%t`, r.model, r.streams)
+	if r.tenant == chatTenant {
+		options += `,"stream_options":{"include_usage":true}`
+	}
 	if r.maxTokens > 0 {
 		options += fmt.Sprint(`,"max_tokens":`, r.maxTokens)
 	}
@@ -53,7 +56,7 @@ func (r request) encode(d dice) (path, body string) {
 type exchange struct {
 	tenant            string
 	sent, first, last float64 // first and last are of its tokens, if it has any
-	tokens            int
+	tokens, cached    int
 	ended             bool
 	failure           error
 }
@@ -122,6 +125,11 @@ func (w *world) readAnswer(resp *http.Response, x *exchange) (string, error) {
 		text, _, _ = bytes.Cut(text, []byte(`"`))
 		answer.Write(text)
 		w.noteTokens(x, len(text)/4+bytes.Count(line, []byte(`"embedding":`)))
+		if _, count, found := bytes.Cut(line, []byte(`"cached_tokens":`)); found {
+			w.mu.Lock()
+			fmt.Sscanf(string(count), "%d", &x.cached)
+			w.mu.Unlock()
+		}
 		if errors.Is(err, io.EOF) {
 			return answer.String(), nil
 		}

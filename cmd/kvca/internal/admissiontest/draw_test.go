@@ -20,6 +20,8 @@ const (
 	cpuSeconds = 1.2
 	// longSeconds is how long a cheap draw goes on, so that slow cycles of learning and forgetting show.
 	longSeconds = 120
+	// longestLegSeconds is well below the time after which a prefill leg is given up.
+	longestLegSeconds = 18
 	// leastChats is how many chats a p90 is to rest on.
 	leastChats = 40
 )
@@ -34,10 +36,15 @@ type draw struct {
 	chats    chats // with a rate of 0 in other scenarios
 	// Throughput and shares count from warm to end.
 	warm, end float64
+	// chatsFrom is from when the chats count.
+	chatsFrom float64
 }
 
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
+	if seed >= firstFixedFleet {
+		return eightEngines(seed)
+	}
 	d := newDice(seed, 0)
 	kinds := uint64(len(engineKinds))
 	engineKind := engineKinds[seed%kinds]
@@ -77,6 +84,10 @@ func (w *draw) drawRoles(d dice) {
 	case chance < 2 && maySplit:
 		f.prefillEngines = oneOf(d, 1, f.engines)
 		f.split = oneOf(d, "always", "cost")
+		// Without a queue, legs would else time out and be computed by the decode engines, which "always" does not ask for.
+		if backlog := float64(b.clients) * estimateFull(*f, b.shape).promptSeconds; f.split == "always" {
+			f.prefillEngines = max(f.prefillEngines, int(math.Ceil(backlog/longestLegSeconds)))
+		}
 	case chance == 3 && f.engines > 1 && f.kind != llamaCpp && f.kind != sglang:
 		f.withAdapter = (f.engines + 1) / 2
 		switch {

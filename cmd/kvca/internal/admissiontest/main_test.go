@@ -23,7 +23,7 @@ var (
 	workers   = flag.Int("workers", 1, "how many draws are played at a time")
 	keptFile  = flag.String("baselines", "", "a file that keeps the figures of the runs without auto")
 	timeline  = flag.Duration("timeline", 0, "print the engines and the chats of each run with auto at this interval")
-	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, no-queue or chats-alone")
+	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
 // fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds.
@@ -39,10 +39,10 @@ func TestAutoKeepsItsBounds(t *testing.T) {
 		for _, d := range draws {
 			fmt.Printf("%4d %v\n", d.seed, d)
 		}
-	case slices.Contains([]string{withAuto, noQueue, chatsAlone}, *onlyMode):
+	case slices.Contains([]string{withAuto, withGenerousGoal, noQueue, chatsAlone}, *onlyMode):
 		runHere(t, draws[0], *onlyMode)
 	case *onlyMode != "":
-		t.Fatalf("-mode %s: want auto, no-queue or chats-alone", *onlyMode)
+		t.Fatalf("-mode %s: want auto, generous, no-queue or chats-alone", *onlyMode)
 	default:
 		all := playDraws(t, draws)
 		all.printTable()
@@ -102,7 +102,7 @@ func playDraws(t *testing.T, draws []draw) (all results) {
 		busy <- struct{}{}
 		running.Go(func() {
 			defer func() { <-busy }()
-			r, err := playDraw(t.Context(), d, baselines(*keptFile))
+			r, err := playDraw(t.Context(), d, baselines(*keptFile), withGenerousGoal)
 			if err != nil {
 				t.Error(err)
 				return

@@ -23,8 +23,8 @@ type figures struct {
 	Work float64
 	// Held is each batch's mean part of the fleet's resources in the window, 0 to 1.
 	Held [][resources]float64
-	// Chats counts the turns that were sent from the batch's start on. The times are of these, in seconds.
-	Chats                                  int
+	// Chats counts the turns that were sent from draw.chatsFrom on. The rest is of these, and times are in seconds.
+	Chats, CachedTokens                    int
 	FirstMedian, FirstP90, SecondsPerToken float64
 	// These count over the whole run: sequences at the engines, and the clients' requests.
 	Overflowed, Preempted, Failed int
@@ -106,13 +106,14 @@ func (w *world) measureChats(f *figures) {
 	var firsts, paces []float64
 	for _, x := range w.exchanges {
 		switch {
-		case x.tenant != chatTenant || x.sent < 0:
+		case x.tenant != chatTenant || x.sent < w.chatsFrom:
 			continue
 		case x.tokens == 0:
 			firsts = append(firsts, neverSeconds)
 		default:
 			firsts = append(firsts, x.first-x.sent)
 		}
+		f.CachedTokens += x.cached
 		if x.tokens > 1 {
 			paces = append(paces, (x.last-x.first)/float64(x.tokens-1))
 		}

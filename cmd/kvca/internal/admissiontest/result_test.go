@@ -13,10 +13,12 @@ import (
 type result struct {
 	draw
 	noQueue, alone figures
-	auto           run
+	// generous is the same as auto in draws without chats.
+	auto, generous run
 }
 
-func playDraw(ctx context.Context, d draw, kept baselines) (r result, err error) {
+// playDraw plays withAuto in any case, and chats also withGenerousGoal if that is among the modes.
+func playDraw(ctx context.Context, d draw, kept baselines, modes ...string) (r result, err error) {
 	r.draw = d
 	r.noQueue, err = kept.get(ctx, d, noQueue)
 	if err == nil && d.scenario == withChats {
@@ -25,14 +27,23 @@ func playDraw(ctx context.Context, d draw, kept baselines) (r result, err error)
 	if err == nil {
 		r.auto, err = runChild(ctx, d, withAuto)
 	}
+	r.generous = r.auto
+	if err == nil && d.scenario == withChats && slices.Contains(modes, withGenerousGoal) {
+		r.generous, err = runChild(ctx, d, withGenerousGoal)
+	}
 	return r, err
 }
 
-// throughput is the batches' work against that without a queue. It is at most 1, so that an engine which collapses without a
+// throughput is that under a generous goal, and pacedThroughput that without a setting.
+func (r result) throughput() float64 { return r.partOf(r.generous) }
+
+func (r result) pacedThroughput() float64 { return r.partOf(r.auto) }
+
+// partOf is the batches' work against that without a queue. It is at most 1, so that an engine which collapses without a
 // queue makes up for no other draw.
-func (r result) throughput() float64 {
+func (r result) partOf(played run) float64 {
 	const nothing = 0.001
-	return min(max(r.auto.Work, nothing*nothing)/max(r.noQueue.Work, nothing), 1)
+	return min(max(played.Work, nothing*nothing)/max(r.noQueue.Work, nothing), 1)
 }
 
 // share returns the first team's percentage of what both hold of the scarce resource, and the percentage of its weight.
@@ -47,7 +58,11 @@ func (r result) isSlow() bool {
 }
 
 func (r result) isLate() bool {
-	return r.scenario == withChats && r.auto.FirstP90 > r.alone.FirstP90+mostDelaySeconds
+	return r.scenario == withChats && max(r.auto.FirstP90, r.generous.FirstP90) > r.alone.FirstP90+mostDelaySeconds
+}
+
+func (r result) crawls() bool {
+	return r.scenario == withChats && r.auto.SecondsPerToken > mostSlowdown*r.alone.SecondsPerToken
 }
 
 func (r result) isUnfair() bool {
@@ -60,13 +75,13 @@ func (r result) isUnfair() bool {
 
 // isOverfilled excuses a batch without max_tokens. Chats have it on every engine that can overflow.
 func (r result) isOverfilled() bool {
-	return r.auto.Overflowed > 0 && !slices.ContainsFunc(r.batches, func(b batch) bool { return b.limit == noLimit })
+	return r.auto.Overflowed+r.generous.Overflowed > 0 && !slices.ContainsFunc(r.batches, func(b batch) bool { return b.limit == noLimit })
 }
 
 // verdict has a word for each bound that the draw misses.
 func (r result) verdict() string {
 	var words []string
-	for word, missed := range map[string]bool{"SLOW": r.isSlow(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled()} {
+	for word, missed := range map[string]bool{"SLOW": r.isSlow(), "CRAWLS": r.crawls(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled()} {
 		if missed {
 			words = append(words, word)
 		}
@@ -77,11 +92,12 @@ func (r result) verdict() string {
 
 func (r result) String() string {
 	a := r.auto
-	text := fmt.Sprintf("%4d %-9s throughput=%.2f (%.2f/%.2f)", r.seed, r.verdict(), r.throughput(), a.Work, r.noQueue.Work)
+	text := fmt.Sprintf("%4d %-9s throughput=%.2f (%.2f/%.2f)", r.seed, r.verdict(), r.pacedThroughput(), a.Work, r.noQueue.Work)
 	switch r.scenario {
 	case withChats:
 		text += fmt.Sprintf(" first=%.2f/%.2fs of %d (p90 alone %.2f, no queue %.1f) token=%.0fms (alone %.0f)",
 			a.FirstMedian, a.FirstP90, a.Chats, r.alone.FirstP90, r.noQueue.FirstP90, 1000*a.SecondsPerToken, 1000*r.alone.SecondsPerToken)
+		text += fmt.Sprintf(" generous=%.2f/%.2fs", r.throughput(), r.generous.FirstP90)
 	case twoTeams:
 		got, want := r.share()
 		text += fmt.Sprintf(" share=%.0f%% (want %.0f)", got, want)

@@ -102,7 +102,7 @@ func TestChatsGoBeforeTheBatchOn70B(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		r := runOn70B(t, Load{Workload: chatsAndBatch}, 10*time.Minute)
 		ours, theirs := r.Sides[0], r.Sides[1]
-		if *ours.TTFT.P90 > *theirs.TTFT.P90/2 || r.Verdict == worse || ours.failedShare()+theirs.failedShare() > 0 {
+		if *ours.TTFT.P90 > *theirs.TTFT.P90/2 || r.Verdict != better || ours.failedShare()+theirs.failedShare() > 0 {
 			t.Error("want the chats' first tokens in half the time, and no failure")
 		}
 	})

@@ -1,0 +1,258 @@
+package pace
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"kvca/internal/room"
+	"kvca/state/ledger"
+)
+
+const (
+	// slowdown is the goal without a setting, as a multiple of the time per token without lower priorities. It is under 2,
+	// since the time swings around it.
+	slowdown = 1.8
+	// leastSlowdown replaces a stated goal that is lower, and leastDuty is the part of the time that lower priorities get for their
+	// prefill in any case. So no goal starves them.
+	leastSlowdown = 1.15
+	leastDuty     = 0.03
+	// A sample is clean after cleanReadings without prefill of lower priorities, since a prompt is computed for a while after its
+	// booking. An engine that is full of prompts shows no step at all. So they pause until the first clean sample, for
+	// probeReadings at most.
+	cleanReadings = 3
+	probeReadings = 8
+	// leastEvents is how many events make a sample of the step.
+	leastEvents = 8
+	// burstSeconds is for how long unused prefill is saved up. maxDebtSeconds is the longest pause that one prompt causes.
+	burstSeconds   = 0.25
+	maxDebtSeconds = 30
+	// linger is for how long after its last timed event an engine keeps its contexts low, since those take long to end.
+	linger = 15 * time.Second
+	// stallMemory is over how many seconds of streaming the stalls are measured.
+	stallMemory = 12.0
+	// assumedDuty is how much the assumed speed of prefill counts beside the measured stalls, as a part of the time.
+	assumedDuty = 0.03
+	// maxDuty bounds a part of the time in prefill.
+	maxDuty = 0.95
+)
+
+// Level returns the index of a priority in ledger.Work.ByPriority.
+func Level(p room.Rank) int { return int(min(max(p, room.First), room.Last) - room.First) }
+
+// Pacer limits the lower priorities on one engine. The zero value knows nothing, and limits nothing.
+type Pacer struct {
+	steps  stepModel
+	probed int // readings for which lower priorities have paused
+	stalls stalls
+	loads  [ledger.Priorities]Load
+
+	// level and streams are those of the highest priority that had streams of late, at streamedAt.
+	level      int
+	streams    ledger.PriorityWork
+	streamedAt time.Duration
+	// timedUntil is linger after the last reading with events. Answers of one token, for example, have none.
+	timedUntil time.Duration
+
+	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
+	debt, rate float64
+
+	last, lastRead moment
+	quietReadings  int // in a row, without prefill of lower priorities
+}
+
+// moment is an engine's work at one time.
+type moment struct {
+	ledger.Work
+	at    time.Duration
+	isSet bool
+}
+
+// prefillSince returns what the levels from that one on have booked since an earlier moment.
+func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
+	for i := level; i < ledger.Priorities; i++ {
+		bytes += float64(max(m.ByPriority[i].Prefill-earlier.ByPriority[i].Prefill, 0))
+	}
+	return bytes
+}
+
+// stalls has fading sums over the time in which streams ran.
+type stalls struct {
+	prefill, seconds float64
+	unread           float64 // the part of seconds since the last reading
+	// The others have a term for each event: the time before it, the measured step, and the load.
+	events, streamSeconds, stepSeconds, loads float64
+}
+
+// prefillSpeed returns the bytes of prefill that stall the streams for one second.
+func (s *stalls) prefillSpeed(steps *stepModel, assumed float64) float64 {
+	if s.seconds == 0 || s.streamSeconds == 0 || steps.idle == 0 {
+		return assumed
+	}
+	inSteps := min(s.stepSeconds, s.events*steps.at(s.loads/s.events))
+	duty := max(1-inSteps/s.streamSeconds, 0)
+	return (s.prefill/s.seconds + assumedDuty*assumed) / (duty + assumedDuty)
+}
+
+func (s *stalls) fade() {
+	keep := math.Exp(-s.unread / stallMemory)
+	for _, sum := range []*float64{&s.prefill, &s.seconds, &s.events, &s.streamSeconds, &s.stepSeconds, &s.loads} {
+		*sum *= keep
+	}
+	s.unread = 0
+}
+
+// Limit returns what lower priorities may add to an engine with that work. Calls must come in the order of their work and times.
+func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
+	p.advance(moment{Work: *w, at: now, isSet: true})
+	p.rate = 0
+	limit := room.Pacing{Below: room.First + room.Rank(p.level)}
+	if p.isProbing(now) {
+		return limit
+	}
+	if p.steps.idle == 0 || now >= p.timedUntil && !p.keepsCache(now) || p.isFarBelowGoal() {
+		return room.Pacing{}
+	}
+	_, booked := loadOf(e, w)
+	goal, own := p.goal(), &p.loads[p.level]
+	duty := 1 - own.Duty - p.steps.at(booked)/goal
+	limit.Contexts = duty * goal / max(p.steps.perLoad, p.steps.idle/1000) * e.MemoryOrUsual()
+	if SequencesBelow(w, p.level) == 0 {
+		limit.Contexts = max(limit.Contexts, 1)
+	}
+
+	speed := p.stalls.prefillSpeed(&p.steps, e.PrefillRate)
+	if p.keepsCache(now) {
+		duty = min(duty, (1/p.streams.Pause.Seconds()-own.Turnover)*e.MemoryOrUsual()/speed)
+	}
+	p.rate = max(duty, leastDuty) * speed
+	limit.Prefill = math.Inf(1)
+	if w.ByPriority[p.level].Streams > 0 || p.keepsCache(now) {
+		limit.Prefill = -p.debt
+	}
+	return limit
+}
+
+func (p *Pacer) isProbing(now time.Duration) bool {
+	return p.steps.idle == 0 && p.probed < probeReadings && now < p.timedUntil && !p.isFarBelowGoal()
+}
+
+// keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
+func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }
+
+// SequencesBelow counts the running sequences of the priorities below a level.
+func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
+	for _, lower := range w.ByPriority[level+1:] {
+		sequences += lower.Sequences
+	}
+	return sequences
+}
+
+// advance counts the time since the last call. A debt stands still between two streams, or each short stream would meet a long prompt.
+func (p *Pacer) advance(now moment) {
+	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
+	if hadStreams || p.keepsCache(now.at) {
+		p.debt = max(p.debt-p.rate*seconds, -p.rate*burstSeconds) + now.prefillSince(&p.last, p.level+1)
+		p.debt = min(p.debt, p.rate*maxDebtSeconds)
+	}
+	if hadStreams {
+		p.stalls.prefill += now.prefillSince(&p.last, 0)
+		p.stalls.seconds += seconds
+		p.stalls.unread += seconds
+	}
+	p.last = now
+	for level, work := range now.ByPriority {
+		if work.Streams > 0 && (level <= p.level || p.streams.Streams == 0 || now.at-p.streamedAt > linger) {
+			p.level, p.streams, p.streamedAt = level, work, now.at
+			return
+		}
+	}
+}
+
+// isFarBelowGoal reports whether all streams have stated a goal that needs no care.
+func (p *Pacer) isFarBelowGoal() bool {
+	return p.streams.Unstated == 0 && 3*p.stalls.streamSeconds < p.streams.Goal.Seconds()*p.stalls.events
+}
+
+// goal returns the seconds that an event may take. Without lower priorities the streams would have all engines.
+func (p *Pacer) goal() float64 {
+	spread := float64(cmp.Or(p.streams.GatheredPercent, 100)) / 100
+	alone := p.steps.idle * p.loads[p.level].slowdownOf(spread)
+	stated := max(p.streams.Goal.Seconds(), leastSlowdown*alone)
+	switch {
+	case p.streams.Unstated == 0:
+		return stated
+	case p.streams.Goal == 0:
+		return slowdown * alone
+	}
+	return min(stated, slowdown*alone)
+}
+
+// loadOf returns an engine's load as stepModel has it: at this moment, and when its answers will have grown.
+func loadOf(e *room.Engine, w *ledger.Work) (current, booked float64) {
+	prompts := 0.0
+	for _, p := range w.ByPriority {
+		prompts += float64(p.Contexts)
+	}
+	written := e.WrittenAnswers()
+	return (prompts + written) / e.MemoryOrUsual(), (prompts + max(written, float64(e.Answers))) / e.MemoryOrUsual()
+}
+
+// Read learns from the work since its last call. It expects about one call a second, after Limit with the same engine.
+func (p *Pacer) Read(e *room.Engine) {
+	now, before := &p.last, &p.lastRead
+	if before.isSet && now.at > before.at {
+		p.readEvents(e, now, before)
+		p.readLoads(e, now, before)
+	}
+	p.lastRead = p.last
+}
+
+func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
+	if p.isProbing(now.at) {
+		p.probed++
+	}
+	p.quietReadings++
+	if now.prefillSince(before, p.level+1) > 0 {
+		p.quietReadings = 0
+	}
+	events := float64(now.Events - before.Events)
+	if events <= 0 {
+		return
+	}
+	p.timedUntil = now.at + linger
+	load, _ := loadOf(e, &now.Work)
+	seconds := float64(now.Micros-before.Micros) / 1e6
+	step := min(math.Exp(float64(now.LogSteps-before.LogSteps)/events/ledger.StepScale)/1e6, seconds/events)
+	if isClean := p.quietReadings >= cleanReadings; isClean || events >= leastEvents && (p.steps.idle > 0 || p.probed >= probeReadings) {
+		p.steps.add(stepSample{load: load, seconds: step}, isClean)
+	}
+	p.stalls.fade()
+	p.stalls.events += events
+	p.stalls.streamSeconds += seconds
+	p.stalls.stepSeconds += events * step
+	p.stalls.loads += events * load
+}
+
+func (p *Pacer) readLoads(e *room.Engine, now, before *moment) {
+	seconds, speed := (now.at - before.at).Seconds(), p.stalls.prefillSpeed(&p.steps, e.PrefillRate)
+	growth := assumedGrowth
+	if p.steps.idle > 0 {
+		growth = p.steps.perLoad / p.steps.idle
+	}
+	all, _ := loadOf(e, &now.Work)
+	for level, work := range now.ByPriority {
+		prefill := now.prefillSince(before, level) - now.prefillSince(before, level+1)
+		load := float64(work.Contexts) / e.MemoryOrUsual()
+		fill := load * min(e.UsedMemory()/max(all, 1e-9), 1)
+		if slots := e.KnownSlots(); slots > 0 {
+			fill = max(fill, float64(work.Sequences)/float64(slots))
+		}
+		p.loads[level].follow(Load{Duty: prefill / seconds / speed, Steps: growth * load, Fill: fill, Turnover: prefill / seconds / e.MemoryOrUsual()}, seconds)
+	}
+}
+
+// State returns what Gather needs to know.
+func (p *Pacer) State() State {
+	return State{Loads: p.loads, IdleStep: p.steps.idle, KeepsCache: p.keepsCache(p.last.at)}
+}

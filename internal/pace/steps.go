@@ -1,0 +1,74 @@
+package pace
+
+import "math"
+
+const (
+	// A load is the sum of the running contexts, divided by the engine's memory. It exceeds 1 where prefixes are shared.
+	// There are loadLevels levels of it, of which the first ends near firstLevel and each is about 1.4 times as wide as the last.
+	loadLevels = 24
+	firstLevel = 0.05
+	// assumedGrowth is by how many idle steps a load of 1 slows a step until two loads were seen. It is that of a small model on
+	// a large GPU. maxGrowth bounds what is learned.
+	assumedGrowth = 3.0
+	maxGrowth     = 6.0
+	// leastDistance is how far two loads must be apart to tell the growth.
+	leastDistance = 0.08
+	// stepNoise is the factor up to which a longer step is taken for chance, and not for prefill in most steps.
+	stepNoise = 1.15
+)
+
+// stepModel is the time of an engine's step without prefill, as a line over its load. The zero value knows nothing.
+type stepModel struct {
+	levels [loadLevels]stepSample
+	// The line, in seconds.
+	idle, perLoad float64
+}
+
+type stepSample struct{ load, seconds float64 }
+
+func (m *stepModel) at(load float64) float64 { return m.idle + m.perLoad*load }
+
+// add learns from a sample. Prefill can only make it longer, so shorter ones count more. isClean says that lower priorities had no
+// prefill in its time: the engine itself has then become slower if the sample is long.
+func (m *stepModel) add(s stepSample, isClean bool) {
+	const quickly, slowly = 0.4, 0.1
+	if isClean && s.seconds > stepNoise*stepNoise*m.at(s.load) {
+		for i := range m.levels {
+			m.levels[i].seconds *= 1 + slowly/4
+		}
+	}
+	level := &m.levels[min(int(2*math.Log2(1+s.load/(2*firstLevel))), loadLevels-1)]
+	weight := 0.0
+	switch expected := level.seconds + m.perLoad*(s.load-level.load); {
+	case level.seconds == 0 || 2*s.seconds < expected:
+		weight = 1
+	case s.seconds < expected:
+		weight = quickly
+	case isClean || s.seconds < stepNoise*expected:
+		weight = slowly
+	}
+	level.load += weight * (s.load - level.load)
+	level.seconds += weight * (s.seconds - level.seconds)
+	m.fitLine(*level)
+}
+
+// fitLine draws the line from the quickest level through the current one, or through a higher one if those two are close.
+func (m *stepModel) fitLine(current stepSample) {
+	low := current
+	for _, l := range m.levels {
+		if l.seconds > 0 && l.seconds*(1+l.load/10) < low.seconds*(1+low.load/10) { // of two equal ones the emptier
+			low = l
+		}
+	}
+	growthFrom := func(growth float64) float64 { return low.seconds * growth / (1 + growth*low.load) }
+	m.perLoad = math.Inf(1)
+	for _, l := range m.levels {
+		if l.seconds > 0 && l.load >= max(low.load+leastDistance, current.load) {
+			m.perLoad = min(m.perLoad, max(l.seconds-low.seconds, 0)/(l.load-low.load), growthFrom(maxGrowth))
+		}
+	}
+	if math.IsInf(m.perLoad, 1) {
+		m.perLoad = growthFrom(assumedGrowth)
+	}
+	m.idle = low.seconds - m.perLoad*low.load
+}
