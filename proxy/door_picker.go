@@ -22,7 +22,7 @@ type pickerDoor struct {
 	// routePath is the client's path if it has a prefix that the data plane's route removes, and else "".
 	routePath string
 
-	moved   bool // the data plane has sent the request to another backend than the granted one
+	moved   bool // the data plane has sent the request to another backend than the reserved one
 	foreign bool // see foreignResponse
 	started bool // the client's status has been sent
 }
@@ -67,7 +67,7 @@ func (d *pickerDoor) prepare(p *prompt.Prompt) error {
 
 // send names the backend to the data plane, and waits for the response's headers.
 func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
-	b := t.Call.Env.Pool.Of(t.Grant.Ticket.Backend)
+	b := t.Call.Env.Pool.Of(t.Reservation.Ticket.Backend)
 	if b == nil {
 		return relay.ClientError(t.Prompt, attempt.RemovedBackend().Err)
 	}

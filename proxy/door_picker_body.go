@@ -20,7 +20,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	if backend.IsIncompleteError(o.Response) {
 		return relay.IncompleteRefusal(o.Response)
 	}
-	if o.Cause == backend.NoSuchRank && t.Grant.NamedRank() { // the client is not to blame, and its next try is served
+	if o.Cause == backend.NoSuchRank && t.Reservation.NamedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
 	a := answer.NewReader(o.Response, t.AnswerAPI(), nil)
@@ -80,7 +80,7 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 		t.ReleaseRequest()
 	}
 	t.Feedback.NoteChunk(&a.Scanner)
-	t.Grant.Ticket.NoteEvents(a.TextEvents())
+	t.Reservation.Ticket.NoteEvents(a.TextEvents())
 	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
 		err = d.passPiece(a.Take())
 		t.Judge()

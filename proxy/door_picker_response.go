@@ -35,8 +35,8 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 	d.noteResponse(t)
 }
 
-// followDataPlane moves the grant to the backend at the address that has served the request, and returns that backend. If there
-// is none, it only releases the grant, and returns the picked backend.
+// followDataPlane moves the reservation to the backend at the address that has served the request, and returns that backend. If there
+// is none, it only releases the reservation, and returns the picked backend.
 func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *backend.Backend, address string) *backend.Backend {
 	d.moved = true
 	var served *backend.Backend
@@ -46,7 +46,7 @@ func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *
 		served.ReportReached(t.Call.Client.CredentialScope())
 		t.CountAttempt()
 	}
-	if d.request.model.booker.MoveGrant(ctx, served) {
+	if d.request.model.booker.MoveReservation(ctx, served) {
 		return served
 	}
 	return picked

@@ -18,7 +18,7 @@ const (
 func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	wait, pool := p.config().SessionWait, p.env.Pool.SlotSharing(model).Pool
 	members, _ := p.env.Pool.Model(pool)
-	lastAtLimit, lastFull := p.env.Turns.ServedWithoutPlace()
+	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {
 	case time.Since(lastFull) < cutShortMemory:
 		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or bodies of a quarter of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)

@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/internal/retry"
 	"kvca/proxy/internal/setup"
 	"kvca/proxy/internal/split"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 )
 
 // Proxy serves the client API. It is an http.Handler; its methods may be called
@@ -63,7 +63,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 func (p *Proxy) apply(cfg Config) {
 	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
-	p.env.Turns.Apply(turn.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
+	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 
 // InFlight is the number of requests that are being served.

@@ -1,7 +1,7 @@
 package proxy
 
 import (
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/tenant"
 	"kvca/state/queuemsg"
 )
@@ -24,7 +24,7 @@ type Queues struct{ Requests, Sessions *tenant.Queue }
 
 // HandleMessage receives a message from a node.
 func (q Queues) HandleMessage(node string, m *queuemsg.Message) {
-	if turn.IsPlacePool(m.Pool) {
+	if waiting.IsPlacePool(m.Pool) {
 		q.Sessions.HandleMessage(node, m)
 	} else {
 		q.Requests.HandleMessage(node, m)
@@ -38,18 +38,18 @@ func (q Queues) PeerDown(node string) {
 }
 
 // ReleaseSessions serves all held turns, and holds no further one. Call it as a drain begins.
-func (p *Proxy) ReleaseSessions() { p.env.Turns.ReleaseSessions() }
+func (p *Proxy) ReleaseSessions() { p.env.Waiting.ReleaseSessions() }
 
 // SessionRoom is the function of tenant.Queue.ShareSized for Services.SessionQueue. It lets one session of
 // so many bytes of CBR enter at a time.
 func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (free int, known bool) {
-	return p.env.Turns.PlaceRoomForPeer(queuePool, backends, bytes)
+	return p.env.Waiting.PlaceRoomForPeer(queuePool, backends, bytes)
 }
 
 // Room returns the free slots of a pool. known is false if there is no queue or no such pool here, or if its
 // backends differ from the caller's. backends is their fingerprint; 0 skips that check.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
-	return p.env.Turns.RoomForPeer(pool, backends)
+	return p.env.Waiting.RoomForPeer(pool, backends)
 }
 
 // QueueProblem says why the tenants' reserves have no effect, or returns "".

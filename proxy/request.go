@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/internal/retry"
 	"kvca/proxy/internal/setup"
 	"kvca/proxy/internal/split"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -88,7 +88,7 @@ func (r *request) run(ctx context.Context, d door) error {
 	for {
 		p := &r.model.prompt
 		granted, err := r.model.booker.Book(ctx, &r.wait) // waits in the queue
-		if err == turn.ErrLeave {
+		if err == waiting.ErrLeave {
 			r.past.LeaveModel(p)
 			err = r.switchModel()
 			if err == nil {

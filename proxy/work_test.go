@@ -47,7 +47,7 @@ func (f *virtualFleet) admit(line, contentType, body string) *request {
 }
 
 // book books a backend for an admitted request.
-func (f *virtualFleet) book(x *request) *booking.Grant {
+func (f *virtualFleet) book(x *request) *booking.Reservation {
 	f.Helper()
 	x.model.booker.Open(&x.model.prompt, &x.past)
 	g, err := x.model.booker.Book(f.Context(), &x.wait)
@@ -148,7 +148,7 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 			}
 			x.try.FinishAnswer(nil)
 			o.Close()
-			got := reflect.ValueOf(x.try.Grant.Ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
+			got := reflect.ValueOf(x.try.Reservation.Ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
 			x.close()
 			if got != c.want {
 				f.Errorf("%s, ended by %s and %v: %d tokens, want %d", c.path, c.reason, c.end, got, c.want)

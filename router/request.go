@@ -108,7 +108,7 @@ type Request struct {
 	// with a queue of their own.
 	OthersWait bool
 	// Rank decides how much headroom it leaves under AutoMaxActive.
-	Rank room.Rank
+	Rank room.Priority
 	// Tenant names whose answers tell the length of this one under AutoMaxActive. It may be empty.
 	Tenant string
 	// TimePerToken is its tenant's goal under AutoMaxActive, beside lower priorities. 0 is twice the time without them.

@@ -47,7 +47,7 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 
 func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
 	g := newAutoRig(t, 1)
-	of := func(tenant string, rank room.Rank) *Request {
+	of := func(tenant string, rank room.Priority) *Request {
 		req := ofRank(rank, "a")
 		req.Tenant = tenant
 		return req

@@ -27,7 +27,7 @@ type RoomStatus struct {
 }
 
 // RoomStatus returns the room on b for a request of that rank that is like the running ones. It is nil without AutoMaxActive.
-func (r *Router) RoomStatus(b *Backend, rank room.Rank) *RoomStatus {
+func (r *Router) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
 	if !r.isAuto() {
 		return nil
 	}

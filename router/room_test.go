@@ -19,7 +19,7 @@ func newAutoRig(t *testing.T, backends int) *rig {
 	return g
 }
 
-func ofRank(rank room.Rank, prompt string) *Request {
+func ofRank(rank room.Priority, prompt string) *Request {
 	req := needingSlot(prompt)
 	req.Rank = rank
 	req.MaxOutputTokens = 300

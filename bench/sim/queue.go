@@ -116,7 +116,7 @@ func (q *queue) requestOf(j *job) (*node, *router.Request) {
 	r := n.routerRequest(j)
 	r.Tenant = t.Name
 	r.TimePerToken = t.TimePerToken
-	r.Rank = q.classes.RankOf(t.Class)
+	r.Rank = q.classes.PriorityOf(t.Class)
 	return n, r
 }
 

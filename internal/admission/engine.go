@@ -42,7 +42,7 @@ type Engine struct {
 	// isTaken says that it fails when full, and has a pending grant. Its owner counts requests, whatever their size.
 	isTaken bool
 	// blockedFor is the highest priority that has to keep off it, or 0 for none. See rivalOf.
-	blockedFor room.Rank
+	blockedFor room.Priority
 }
 
 // notQueued is the saving of a request that must not wait inside the engine.
@@ -81,18 +81,18 @@ func (e *Engine) with(n room.Need, further []room.Need) room.Engine {
 }
 
 // isOpen reports whether the smallest request of that priority would fit.
-func (e *Engine) isOpen(p room.Rank) bool {
+func (e *Engine) isOpen(p room.Priority) bool {
 	return e.Role != Prefill && e.fits(room.Need{Rank: p}, e.likely, notQueued) > 0
 }
 
 // rivalOf makes one priority of all that leave no headroom.
-func rivalOf(p room.Rank) room.Rank { return max(p, room.First) }
+func rivalOf(p room.Priority) room.Priority { return max(p, room.First) }
 
-func (e *Engine) isBlockedFor(p room.Rank) bool {
+func (e *Engine) isBlockedFor(p room.Priority) bool {
 	return e.blockedFor != 0 && rivalOf(p) >= e.blockedFor
 }
 
-func (e *Engine) block(p room.Rank) {
+func (e *Engine) block(p room.Priority) {
 	if !e.isBlockedFor(p) {
 		e.blockedFor = rivalOf(p)
 	}

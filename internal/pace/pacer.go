@@ -38,7 +38,7 @@ const (
 )
 
 // Level returns the index of a priority in ledger.Work.ByPriority.
-func Level(p room.Rank) int { return int(min(max(p, room.First), room.Last) - room.First) }
+func Level(p room.Priority) int { return int(min(max(p, room.First), room.Last) - room.First) }
 
 // Pacer limits the lower priorities on one engine. The zero value knows nothing, and limits nothing.
 type Pacer struct {
@@ -106,7 +106,7 @@ func (s *stalls) fade() {
 func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
 	p.advance(moment{Work: *w, at: now, isSet: true})
 	p.rate = 0
-	limit := room.Pacing{Below: room.First + room.Rank(p.level)}
+	limit := room.Pacing{Below: room.First + room.Priority(p.level)}
 	if p.isProbing(now) {
 		return limit
 	}

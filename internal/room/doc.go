@@ -25,7 +25,7 @@
 // starts it at the first moment, as it would without a queue, and no large request is passed by small ones for good.
 //
 // Any other request must fit, and so must every request on an engine that FailsWhenFull. One of a later class also leaves a
-// part of each resource to the earlier classes. See Rank.
+// part of each resource to the earlier classes. See Priority.
 //
 // Shared prefixes stay in memory while requests come and go, so that part is of the remaining memory. Prefixes reduce it by
 // half at most. Requests with several choices seldom fill an engine's slots evenly, so one may take slots of the headroom while

@@ -33,7 +33,7 @@ const (
 	queuedMemory = 0.5
 )
 
-// limits is how far the requests of one rank may fill an engine.
+// limits is how far the requests of one priority may fill an engine.
 type limits struct {
 	// fill is the part of the memory and of the slots.
 	fill float64
@@ -53,16 +53,16 @@ var limitsOf = [...]limits{
 	Last:   {fill: 0.8, mustFit: true, prefillSeconds: 0.2},
 }
 
-func (r Rank) limits() *limits { return &limitsOf[min(r, Last)] }
+func (r Priority) limits() *limits { return &limitsOf[min(r, Last)] }
 
-// LeavesHeadroom reports whether there are higher priorities, for which requests of that rank keep room free.
-func (r Rank) LeavesHeadroom() bool { return r.limits().fill < 1 }
+// LeavesHeadroom reports whether there are higher priorities, for which requests of that priority keep room free.
+func (r Priority) LeavesHeadroom() bool { return r.limits().fill < 1 }
 
 // Pacing is what lower priorities may add to an engine beside the streams of a higher one, as package kvca/internal/pace finds
 // it. The zero value limits nothing.
 type Pacing struct {
 	// Below is the priority of those streams.
-	Below Rank
+	Below Priority
 	// Prefill and Contexts may be negative or infinite. A request of any size fits while both are above 0.
 	Prefill, Contexts float64
 }
@@ -188,9 +188,9 @@ func (e *Engine) rateFor(l *limits) float64 {
 	return cmp.Or(e.modelRate, e.PrefillRate)
 }
 
-// PrefillTime returns how long the engine takes for a prompt of that rank with so much prefill, behind so much in all. The result is an
+// PrefillTime returns how long the engine takes for a prompt of that priority with so much prefill, behind so much in all. The result is an
 // hour at most.
-func (e *Engine) PrefillTime(r Rank, own, all int64) time.Duration {
+func (e *Engine) PrefillTime(r Priority, own, all int64) time.Duration {
 	return duration(float64(max(own*int64(max(e.Replicas, 1)), all)) / e.rateFor(r.limits()))
 }
 
@@ -221,7 +221,7 @@ func (e *Engine) fitsSlots(n Need) float64 {
 	return fits
 }
 
-func (e *Engine) allowedSlots(r Rank) float64 {
+func (e *Engine) allowedSlots(r Priority) float64 {
 	if e.Slots > 0 {
 		return min(e.untold.allowed(r), math.Floor(r.limits().fill*float64(e.Slots)))
 	}
@@ -230,7 +230,7 @@ func (e *Engine) allowedSlots(r Rank) float64 {
 
 func (e *Engine) takenSlots() float64 { return float64(e.Sequences + e.foreignSequences()) }
 
-// SpareSlots returns how many slots are left for the need's rank, which is negative if its headroom is in use, and 0 if the slots
+// SpareSlots returns how many slots are left for the need's priority, which is negative if its headroom is in use, and 0 if the slots
 // are unknown. couldBorrow says that the request fits only with a part of that headroom.
 func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 	if e.KnownSlots() == 0 {

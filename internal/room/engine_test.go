@@ -23,7 +23,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Sequences: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
 		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},
 		"prefill holds the last class":     {Engine{Prefill: 300, Sequences: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
-		"each rank gets a prompt":          {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
+		"each priority gets a prompt":      {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
 		"each choice takes a slot":         {Engine{Slots: 48, Sequences: 16}, Need{Sequences: 8, Rank: Last}, 2, Slots},
 		"more choices than slots":          {Engine{Slots: 48, Sequences: 2}, Need{Sequences: 99, Rank: Last}, 1, Slots},
 		"foreign load counts as half":      {Engine{Slots: 8, Sequences: 1, Foreign: 50}, Need{}, 3, Slots},
@@ -36,7 +36,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"slots":                            {Engine{Memory: 1000, Slots: 4, Sequences: 3}, Need{Prompt: 1}, 1, Slots},
 		"slots with headroom":              {Engine{Slots: 4, Sequences: 3}, Need{Rank: Last}, 0, Slots},
 		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{Rank: Equal}, 2, Slots},
-		"a later release's rank":           {Engine{Slots: 4, Sequences: 3}, Need{Rank: 200}, 0, Slots},
+		"a later release's priority":       {Engine{Slots: 4, Sequences: 3}, Need{Rank: 200}, 0, Slots},
 	} {
 		c.engine.PrefillRate = 1000
 		if got, by := c.engine.Fits(c.need); got != c.want || by != c.by {
@@ -57,8 +57,8 @@ func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
 
 func TestRankDependsOnTheOtherClasses(t *testing.T) {
 	three := Classes{}.With(1).With(5).With(9)
-	got := [...]Rank{Classes{}.With(5).RankOf(5), three.RankOf(1), three.RankOf(5), three.LastRank(), Classes{}.LastRank(), Classes{}.With(5).With(5).RankOf(5)}
-	if want := [...]Rank{Alone, First, Middle, Last, Alone, Equal}; got != want {
+	got := [...]Priority{Classes{}.With(5).PriorityOf(5), three.PriorityOf(1), three.PriorityOf(5), three.LastPriority(), Classes{}.LastPriority(), Classes{}.With(5).With(5).PriorityOf(5)}
+	if want := [...]Priority{Alone, First, Middle, Last, Alone, Equal}; got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
@@ -72,7 +72,7 @@ func TestLessPrefillHasMorePrecedence(t *testing.T) {
 
 func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) {
 	for _, c := range []struct {
-		rank            Rank
+		priority        Priority
 		learned, queues bool
 	}{{Alone, true, true}, {Alone, false, false}, {Equal, true, false}} {
 		e := Engine{Memory: 1000, Slots: 4, Sequences: 8, PrefillRate: 1000}
@@ -80,7 +80,7 @@ func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) 
 			e.Slots = 0
 			e.untold.ceiling = 4
 		}
-		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.rank}, 0); (got > 0) != c.queues {
+		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.priority}, 0); (got > 0) != c.queues {
 			t.Errorf("%+v: %d fit", c, got)
 		}
 	}

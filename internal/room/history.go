@@ -88,12 +88,12 @@ func limitOrInfinity(limit int64) float64 {
 	return float64(limit)
 }
 
-// Expect forecasts a request of that rank with the client's limit in tokens, which is 0 for none. usual is the length of the
+// Expect forecasts a request of that priority with the client's limit in tokens, which is 0 for none. usual is the length of the
 // model's other answers. Only a request that need not fit is taken to be like those.
-func (h *History) Expect(rank Rank, limit int64, usual float64, now time.Duration) (f Forecast) {
+func (h *History) Expect(priority Priority, limit int64, usual float64, now time.Duration) (f Forecast) {
 	most := limitOrInfinity(limit)
 	guess := usual
-	if rank.limits().mustFit {
+	if priority.limits().mustFit {
 		guess = max(usual, unknownTokens)
 	}
 	guess = min(guess, most)

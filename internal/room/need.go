@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Rank is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
+// Priority is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
-type Rank uint8
+type Priority uint8
 
-// The ranks.
+// The priorities.
 const (
-	Alone  Rank = iota // there is no other tenant
-	Equal              // all others have the same class
-	First              // all others are later
-	Middle             // some are earlier, and some later
-	Last               // all others are earlier
+	Alone  Priority = iota // there is no other tenant
+	Equal                  // all others have the same class
+	First                  // all others are later
+	Middle                 // some are earlier, and some later
+	Last                   // all others are earlier
 )
 
 // Classes has the classes of some tenants, 0 to 15. The zero value has none.
@@ -27,8 +27,8 @@ type Classes struct {
 // With adds the class of another tenant.
 func (c Classes) With(class int) Classes { return Classes{c.bits | 1<<class, c.bits != 0} }
 
-// RankOf returns the rank of a class beside these.
-func (c Classes) RankOf(class int) Rank {
+// PriorityOf returns the priority of a class beside these.
+func (c Classes) PriorityOf(class int) Priority {
 	hasEarlier, hasLater := c.bits&(1<<class-1) != 0, c.bits>>(class+1) != 0
 	switch {
 	case hasEarlier && hasLater:
@@ -43,8 +43,8 @@ func (c Classes) RankOf(class int) Rank {
 	return Alone
 }
 
-// LastRank returns the rank of the last of these classes.
-func (c Classes) LastRank() Rank { return c.RankOf(max(bits.Len16(c.bits)-1, 0)) }
+// LastPriority returns the priority of the last of these classes.
+func (c Classes) LastPriority() Priority { return c.PriorityOf(max(bits.Len16(c.bits)-1, 0)) }
 
 // Need is what a request would take of an engine.
 type Need struct {
@@ -55,7 +55,8 @@ type Need struct {
 	Prefill int64
 	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
 	Sequences int64
-	Rank      Rank
+	// Rank has a released name, as in router.Request.
+	Rank Priority
 }
 
 // Urgent returns the need of a request that may use the headroom of all classes.

@@ -11,7 +11,7 @@ type Size struct {
 	Limit int64
 	// Sequences is at least 1.
 	Sequences int64
-	Rank      Rank
+	Rank      Priority
 	Forecast  Forecast
 	// BytesPerToken is its model's, above 0. It is an assumption unless an answer has taught it.
 	BytesPerToken      float64

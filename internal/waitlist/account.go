@@ -19,7 +19,7 @@ const (
 // account is what one tenant has had of a group's slots, in one class.
 //
 // Its tag grows by the tenant's charged slots, each second, divided by its weight. Nothing tells how long an answer
-// will last, so its rank adds a usual duration for each slot that the tenant holds. Otherwise a tenant that is a little
+// will last, so its score adds a usual duration for each slot that the tenant holds. Otherwise a tenant that is a little
 // behind would get every slot that becomes free, and the tenants would have the whole fleet in turns.
 type account struct {
 	tenant string
@@ -33,8 +33,8 @@ type account struct {
 	weight  float64
 	holding holding
 	tag     float64   // slot-seconds for each unit of weight, on the scale of class.clock
-	rank    float64   // the lowest goes next
-	settled time.Time // up to when tag and rank count
+	score   float64   // the lowest goes next
+	settled time.Time // up to when tag and score count
 	// chargedTurns is how many charged slots its last turns in a row took.
 	chargedTurns int
 }
@@ -54,7 +54,7 @@ type class struct {
 type moment struct {
 	now       time.Time
 	usualHold float64 // seconds
-	// horizon is for how many seconds a rank counts the slots that are held. Below the time of an answer, shares swing. Above
+	// horizon is for how many seconds a score counts the slots that are held. Below the time of an answer, shares swing. Above
 	// it, debts are only paid back more slowly.
 	horizon float64
 	// A tenant is at most maxLead slot-seconds ahead of the clock. One that waits for full backends while others are
@@ -63,8 +63,8 @@ type moment struct {
 }
 
 func (a *account) compare(b *account) int {
-	if a.rank != b.rank {
-		return cmp.Compare(a.rank, b.rank)
+	if a.score != b.score {
+		return cmp.Compare(a.score, b.score)
 	}
 	return cmp.Or(a.since.Compare(b.since), cmp.Compare(a.seq, b.seq))
 }
@@ -73,7 +73,7 @@ func (a *account) isStale(at moment) bool {
 	return at.now.Sub(a.settled).Seconds() > at.usualHold/settlesPerHold
 }
 
-// settle brings the tag up to date. A call of rerank must follow.
+// settle brings the tag up to date. A call of rescore must follow.
 func (a *account) settle(at moment) {
 	used := float64(a.holding.charged) * max(at.now.Sub(a.settled).Seconds(), 0)
 	a.tag = min(a.tag+used/a.weight, max(a.tag, a.class.clock+at.maxLead/a.weight))
@@ -81,9 +81,9 @@ func (a *account) settle(at moment) {
 	a.settled = at.now
 }
 
-// rerank moves the tenant to its place in each pool where it waits.
-func (a *account) rerank(at moment) {
-	a.rank = a.tag + float64(a.holding.slots)*at.horizon/a.weight
+// rescore moves the tenant to its place in each pool where it waits.
+func (a *account) rescore(at moment) {
+	a.score = a.tag + float64(a.holding.slots)*at.horizon/a.weight
 	for _, f := range a.flows {
 		f.refile()
 	}
@@ -131,7 +131,7 @@ func (c *class) open(e *Entry, h holding, at moment) *account {
 		a.tag = max(a.tag, c.clock)
 		a.since, a.seq = e.Since, e.seq
 	}
-	a.rerank(at)
+	a.rescore(at)
 	return a
 }
 

@@ -22,10 +22,10 @@ type flow struct {
 	index   int // in line.byKind[kind]
 }
 
-type byRank struct{}
+type byScore struct{}
 
-func (byRank) before(a, b *flow) bool { return a.account.compare(b.account) < 0 }
-func (byRank) position(f *flow) *int  { return &f.index }
+func (byScore) before(a, b *flow) bool { return a.account.compare(b.account) < 0 }
+func (byScore) position(f *flow) *int  { return &f.index }
 
 func (f *flow) first() *Entry { return f.lanes[0].waiters[0] }
 
@@ -77,7 +77,7 @@ func (f *flow) refile() {
 // line is the flows of one class of a pool. Each kind has its own heap, so that the search for an old request or for a
 // tenant below its reserve passes over no others.
 type line struct {
-	byKind   [flowKinds]heap[*flow, byRank]
+	byKind   [flowKinds]heap[*flow, byScore]
 	flows    int
 	lastTurn uint64 // the group's count of turns at the last admission
 }
@@ -104,12 +104,12 @@ func (l *line) next(kind flowKind, bar reserveBar, at moment) *Entry {
 	return best.first()
 }
 
-// settleFirst brings accounts up to date until the first of a kind is. Time only raises a rank, so the others can wait.
+// settleFirst brings accounts up to date until the first of a kind is. Time only raises a score, so the others can wait.
 func (l *line) settleFirst(kind flowKind, at moment) {
 	for len(l.byKind[kind]) > 0 && l.byKind[kind][0].account.isStale(at) {
 		a := l.byKind[kind][0].account
 		a.settle(at)
-		a.rerank(at)
+		a.rescore(at)
 	}
 }
 

@@ -185,7 +185,7 @@ func (g *group) setHolding(tenant string, h holding, at moment) {
 		if a := g.class[c].accounts[tenant]; a != nil {
 			a.settle(at)
 			a.holding = h
-			a.rerank(at)
+			a.rescore(at)
 		}
 	}
 }

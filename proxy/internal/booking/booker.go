@@ -8,14 +8,14 @@ import (
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/retry"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/kvtransfer"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
 
-// Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current grant,
+// Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current reservation,
 // the session's place in a cache, the KV index's answer, and its count in the model's demand.
 type Booker struct {
 	call   *intake.Call
@@ -23,7 +23,7 @@ type Booker struct {
 	past   *retry.History
 
 	candidates     retry.Candidates
-	grant          Grant
+	reservation    Reservation
 	demands        [2]*backend.Demand // of the prompt's model, and of the model that the client asked for
 	askedIndex     bool
 	owesRetryCount bool // the attempt that is being booked is a retry, and not yet in the metric
@@ -31,13 +31,13 @@ type Booker struct {
 
 // Wait is a call's state in the queue, which spans its models. The zero value has not waited.
 type Wait struct {
-	current turn.Wait // begins anew for each attempt
+	current waiting.Wait // begins anew for each attempt
 	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
 	hasAsked bool
 }
 
-// SlotDeadline is that of turn.Wait. Any goroutine may call it.
-func (w *Wait) SlotDeadline() (deadline time.Time, waits bool) { return w.current.SlotDeadline() }
+// RoomDeadline is that of waiting.Wait. Any goroutine may call it.
+func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) { return w.current.RoomDeadline() }
 
 // Open begins a booker in a zero value, which must not be copied afterwards. Until the booker is closed, the request
 // counts for autoscalers. A request at a fallback model also counts for its own model, which would otherwise stay at zero.
@@ -46,7 +46,7 @@ func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
 	b.prompt = p
 	b.past = past
 	b.candidates.Open(p, past)
-	b.grant.Routing = &b.candidates.Request
+	b.reservation.Routing = &b.candidates.Request
 	if b.call.DryRun {
 		return
 	}
@@ -56,27 +56,27 @@ func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
 	}
 }
 
-// Book releases the grant of the attempt before, waits for a place in a cache and for a slot, and reserves a backend. The
-// grant is valid until the next call that succeeds.
+// Book releases the reservation of the attempt before, waits for a place in a cache and for a slot, and reserves a backend. The
+// reservation is valid until the next call that succeeds.
 //
-// The error is turn.ErrLeave if another model should serve the request. The other errors are router.ErrNoBackend,
+// The error is waiting.ErrLeave if another model should serve the request. The other errors are router.ErrNoBackend,
 // intake.ErrClientGone and an *apierror.Error.
-func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
-	b.grant.release()
-	if b.grant.Ticket == nil {
+func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
+	b.reservation.release()
+	if b.reservation.Ticket == nil {
 		b.candidates.CheckSplitting()
 	} else {
 		b.candidates.ReadFleet()
 	}
 	b.owesRetryCount = !b.past.IsEmpty()
-	needs := turn.Needs{Slot: b.needsSlot(), Place: b.candidates.Request.Place == nil, MayBeHeld: !w.hasAsked}
+	needs := waiting.Needs{Room: b.needsRoom(), Place: b.candidates.Request.Place == nil, MayBeHeld: !w.hasAsked}
 	w.hasAsked = true
 
 	before := w.current.Waited()
 	b.call.Account.BeginWait()
-	t, err := b.call.Env.Turns.Take(ctx, queueEntry{b}, needs, &w.current)
+	t, err := b.call.Env.Waiting.Take(ctx, queueEntry{b}, needs, &w.current)
 	b.call.Record.Queued += w.current.Waited() - before
-	if err == turn.ErrLeave && !b.prompt.IsAborted() {
+	if err == waiting.ErrLeave && !b.prompt.IsAborted() {
 		return nil, err // the wait goes on at the next model
 	}
 	b.call.Account.EndWait()
@@ -84,17 +84,17 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Grant, error) {
 		return nil, b.queueError(ctx, err)
 	}
 	w.current.Reset()
-	t.Charge(b.grant.Ticket.Units()) // in place of the estimate with which the request has waited
-	b.grant.turn = t
-	return &b.grant, nil
+	t.Charge(b.reservation.Ticket.Units()) // in place of the estimate with which the request has waited
+	b.reservation.use = t
+	return &b.reservation, nil
 }
 
-func (b *Booker) needsSlot() bool {
+func (b *Booker) needsRoom() bool {
 	return b.call.Client.Endpoint.Computes || b.call.Client.Endpoint.Socket
 }
 
-// reserve routes among the candidates, and puts the ticket into the grant. The errors are router.ErrNoBackend, a
-// *router.FullError and prompt.ErrAborted. With an error the grant has no new ticket.
+// reserve routes among the candidates, and puts the ticket into the reservation. The errors are router.ErrNoBackend, a
+// *router.FullError and prompt.ErrAborted. With an error the reservation has no new ticket.
 func (b *Booker) reserve(ctx context.Context) error {
 	ticket, err := b.call.Env.Router.Route(ctx, &b.candidates.Request, b.candidates.Backends)
 	if b.prompt.IsAborted() { // checked afterwards, since routing may wait
@@ -106,8 +106,8 @@ func (b *Booker) reserve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.grant.Ticket = ticket
-	b.grant.held = true
+	b.reservation.Ticket = ticket
+	b.reservation.held = true
 	b.call.Record.Decision = &ticket.Decision
 	b.call.Record.Backend = ticket.Backend
 	return nil
@@ -123,7 +123,7 @@ func (b *Booker) lookupKVIndex() {
 	if c.Env.Pool.MayHaveGuarded() && !c.Caller.Trusted && kvtransfer.HasFields(c.Body.Data) {
 		return // a lookup may send the body to an engine's tokenizer
 	}
-	b.grant.Query = c.Env.KVIndex.Lookup(c.Client.Request.Context(), kvlookup.Prompt{
+	b.reservation.Query = c.Env.KVIndex.Lookup(c.Client.Request.Context(), kvlookup.Prompt{
 		Path: c.Client.Endpoint.Path, Endpoint: c.Client.Endpoint.CBR, Body: c.Body.Data, Parsed: &p.Parsed, Hasher: p.Hasher,
 		Backends: b.candidates.Backends, DryRun: c.DryRun,
 	}, &b.candidates.Request)
@@ -132,32 +132,32 @@ func (b *Booker) lookupKVIndex() {
 // Explain returns the decision that the first attempt would get, and books nothing. room is the free slots of the request's
 // pool, nil without a queue. The error is that of router.Router.Explain.
 func (b *Booker) Explain() (d router.Decision, room *int, err error) {
-	q, turns := &b.candidates.Request, b.call.Env.Turns
+	q, service := &b.candidates.Request, b.call.Env.Waiting
 	b.lookupKVIndex()
 	b.candidates.ReadPreferred()
 	b.candidates.CheckSplitting()
-	q.NeedsSlot = b.needsSlot() && turns.LimitsSlots()
+	q.NeedsSlot = b.needsRoom() && service.LimitsRoom()
 	q.MayWait = true
-	turns.SetPriority(q, new(queueEntry{b}.Waiter()))
+	service.SetPriority(q, new(queueEntry{b}.Waiter()))
 	d, err = b.call.Env.Router.Explain(q, b.candidates.Backends)
 	if err == nil && q.NeedsSlot {
-		room = new(turns.RoomFor(queueEntry{b}))
+		room = new(service.RoomFor(queueEntry{b}))
 	}
 	return d, room, err
 }
 
-// Close gives back all that the booker holds. The grant goes first, so that a waiter which is woken finds the load gone. The
+// Close gives back all that the booker holds. The reservation goes first, so that a waiter which is woken finds the load gone. The
 // other steps are deferred, so that a panic in one step skips no other. It does nothing the second time, or on a zero value.
 func (b *Booker) Close() {
 	defer b.closeQuery()
 	defer b.endDemand()
 	defer b.releasePlace()
-	b.grant.release()
+	b.reservation.release()
 }
 
 func (b *Booker) closeQuery() {
-	query := b.grant.Query
-	b.grant.Query, b.candidates.Request.Index = nil, nil
+	query := b.reservation.Query
+	b.reservation.Query, b.candidates.Request.Index = nil, nil
 	query.Close()
 }
 

@@ -1,5 +1,5 @@
-// Package booking gets a prompt its backend. A [Booker] lets the request wait in the queue (package turn), asks the KV
-// index and the router, and returns a [Grant] for one attempt.
+// Package booking gets a prompt its backend. A [Booker] lets the request wait in the queue (package waiting), asks the KV
+// index and the router, and returns a [Reservation] for one attempt.
 //
 // A request waits here and not in an engine, since engines' queues know neither tenants nor deadlines.
 package booking

@@ -11,14 +11,14 @@ import (
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/queue"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
 // DefaultClass is the class of clients without a tenant.
 const DefaultClass = 5
 
-// queueEntry is the queue's view of a booker: it implements turn.Request.
+// queueEntry is the queue's view of a booker: it implements waiting.Request.
 type queueEntry struct{ booker *Booker }
 
 func (e queueEntry) Candidates() (*router.Request, []*router.Backend) {
@@ -46,7 +46,7 @@ func (e queueEntry) Waiter() queue.Waiter {
 	w.IsFlex = b.call.Caller.IsFlex
 	w.Bytes = b.call.Body.Booked
 	w.Since = b.prompt.ParsedAt
-	w.Timeout = turn.NamedTimeout(b.call.Client.Request.Header)
+	w.Timeout = waiting.NamedTimeout(b.call.Client.Request.Header)
 	b.call.Record.NamedTimeout = w.Timeout
 	w.Cached = func() float64 { return b.call.Env.Router.CachedShare(&b.candidates.Request, b.candidates.Backends) }
 	if !b.past.IsEmpty() {
@@ -57,7 +57,7 @@ func (e queueEntry) Waiter() queue.Waiter {
 	return w
 }
 
-func (e queueEntry) Book(ctx context.Context, terms turn.Terms) error {
+func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 	b := e.booker
 	node, q := b.call.Env, &b.candidates.Request
 	if b.owesRetryCount {
@@ -75,16 +75,16 @@ func (e queueEntry) Book(ctx context.Context, terms turn.Terms) error {
 	return b.reserve(ctx)
 }
 
-// queueError turns an error of turn.Service.Take into the client's.
+// queueError service an error of waiting.Service.Take into the client's.
 func (b *Booker) queueError(ctx context.Context, err error) error {
 	q := &b.prompt.Request
 	isFull, isLate := errors.Is(err, queue.ErrFull), errors.Is(err, queue.ErrWaited)
 	switch {
-	case err == turn.ErrLeave: // and not for another model
+	case err == waiting.ErrLeave: // and not for another model
 		return prompt.ErrAborted
 	case errors.Is(err, ctx.Err()):
 		return intake.ErrClientGone
-	case (isFull || isLate) && q.Pin == nil && b.call.Env.Turns.AwaitsEngine(q.Model):
+	case (isFull || isLate) && q.Pin == nil && b.call.Env.Waiting.AwaitsEngine(q.Model):
 		return prompt.NoBackend(b.prompt.CurrentBackends())
 	case isFull:
 		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")

@@ -56,12 +56,12 @@ func (s *Sources) QueueStatus() queueStatus {
 	var shares []SlotShare
 	for group, members := range backends {
 		for _, side := range s.Shares.Divide(slices.Collect(maps.Keys(members))) {
-			used := usage[s.Turns.GroupName(group, side.Name)]
+			used := usage[s.Waiting.GroupName(group, side.Name)]
 			if side.Percent == 0 && len(used) == 0 {
 				continue
 			}
 			slots, _ := s.Router.Slots(side.Backends, s.MaxActive)
-			shares = append(shares, s.slotShares(group, side.Name, s.Turns.GroupReserves(group, side.Name, slots), used)...)
+			shares = append(shares, s.slotShares(group, side.Name, s.Waiting.GroupReserves(group, side.Name, slots), used)...)
 		}
 	}
 	slices.SortFunc(shares, func(a, b SlotShare) int {

@@ -43,7 +43,7 @@ func (s *Sources) Sessions() SessionsStatus {
 
 func (s *Sources) modelSessions() (list []ModelSessions) {
 	for _, model := range s.Pool.Models() {
-		places, overload := s.Turns.PlaceCounts(model), s.Router.Overload(model)
+		places, overload := s.Waiting.PlaceCounts(model), s.Router.Overload(model)
 		m := ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
 			Recomputed: overload.Recomputed,

@@ -7,7 +7,7 @@ import (
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/group"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state"
@@ -19,7 +19,7 @@ import (
 type Sources struct {
 	Pool     *backend.Pool
 	Router   *router.Router
-	Turns    *turn.Service
+	Waiting  *waiting.Service
 	Stats    *backendstats.Tracker
 	Accounts *accounting.Book
 	// Queue and Roster may be nil.

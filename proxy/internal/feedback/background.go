@@ -10,15 +10,15 @@ import (
 
 // NoteJobStatus passes on what an answer that has ended shows of a background response.
 func (f *Reporter) NoteJobStatus(a *answer.Scanner) {
-	if !f.Grant.HasJob() && !f.Call.Client.Endpoint.HasResponseID {
+	if !f.Reservation.HasJob() && !f.Call.Client.Endpoint.HasResponseID {
 		return
 	}
-	b := f.Call.Env.Pool.Of(f.Grant.Ticket.Backend)
+	b := f.Call.Env.Pool.Of(f.Reservation.Ticket.Backend)
 	id, below := f.Call.Client.ResponsePath()
 	switch status := a.ResponseStatus(); {
 	case b == nil:
-	case f.Grant.HasJob() && status != answer.Running:
-		f.Grant.EndJob(b, a.ResponseID)
+	case f.Reservation.HasJob() && status != answer.Running:
+		f.Reservation.EndJob(b, a.ResponseID)
 	case status == answer.Running:
 		b.RenewJob(id)
 	case status == answer.Completed:
@@ -36,7 +36,7 @@ func showsDeletion(method string, status int) bool {
 // noteUncountedJob tells all nodes of a background response whose request has ended before any output.
 func (f *Reporter) noteUncountedJob(a *answer.Scanner) {
 	if f.Prompt.Parsed.Background && a.ResponseStatus() == answer.Running && !(a.Events && a.HadOutput()) {
-		f.Call.Env.Router.PutNote(jobNote(f.Call.Config.Key, "uncounted", a.ResponseID), f.Grant.Ticket.Backend)
+		f.Call.Env.Router.PutNote(jobNote(f.Call.Config.Key, "uncounted", a.ResponseID), f.Reservation.Ticket.Backend)
 	}
 }
 
@@ -49,7 +49,7 @@ func (f *Reporter) recordJobOutput(a *answer.Scanner) {
 	notes, key := f.Call.Env.Router, f.Call.Config.Key
 	_, wasUncounted := notes.FindNote(jobNote(key, "uncounted", id))
 	if _, counted := notes.FindNote(jobNote(key, "counted", id)); wasUncounted && !counted {
-		notes.PutNote(jobNote(key, "counted", id), f.Grant.Ticket.Backend)
+		notes.PutNote(jobNote(key, "counted", id), f.Reservation.Ticket.Backend)
 		f.Call.Record.OutputTokens = a.ReportedOutputTokens()
 	}
 }

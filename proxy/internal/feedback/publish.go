@@ -34,7 +34,7 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	s.env.Metrics.CountUsage(public)
 	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != router.WorkNone, IsFlex: r.IsFlex})
 	s.countForBackend(r)
-	s.env.Turns.Ended(public, r.NamedTimeout)
+	s.env.Waiting.Ended(public, r.NamedTimeout)
 	if span != nil {
 		span.End(public)
 	}

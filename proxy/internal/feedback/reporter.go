@@ -17,23 +17,23 @@ import (
 // Reporter tells the pool, the router, the KV index and the call's record what one attempt shows. It decides nothing about
 // the request.
 type Reporter struct {
-	service *Service
-	Call    *intake.Call
-	Prompt  *prompt.Prompt
-	Grant   *booking.Grant
-	Past    *retry.History
+	service     *Service
+	Call        *intake.Call
+	Prompt      *prompt.Prompt
+	Reservation *booking.Reservation
+	Past        *retry.History
 }
 
-// NewReporter returns the reporter of the attempt that has the grant.
-func (s *Service) NewReporter(p *prompt.Prompt, g *booking.Grant, past *retry.History) Reporter {
-	return Reporter{service: s, Call: p.Call, Prompt: p, Grant: g, Past: past}
+// NewReporter returns the reporter of the attempt that has the reservation.
+func (s *Service) NewReporter(p *prompt.Prompt, g *booking.Reservation, past *retry.History) Reporter {
+	return Reporter{service: s, Call: p.Call, Prompt: p, Reservation: g, Past: past}
 }
 
 // NoteSent counts an attempt that is sent at a time. The first attempt ends the gateway's own time.
 func (f *Reporter) NoteSent(at time.Time) {
 	r := &f.Call.Record
 	f.Prompt.RecordHashes()
-	r.WritingSince = f.service.readTrialLoad(f.Grant.Ticket.Backend, 1)
+	r.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 1)
 	r.Attempts++
 	if r.Attempts == 1 {
 		r.Gateway = at.Sub(r.Began) - r.Queued
@@ -60,10 +60,10 @@ func (f *Reporter) NoteHeaders(a *answer.Scanner) {
 		a.WantsStatus = f.Prompt.Parsed.Background || f.Call.Client.Endpoint.HasResponseID
 	}
 	if a.Events == f.Prompt.Request.Unstreamed || f.Prompt.Parsed.Background && !a.Events {
-		f.Grant.Ticket.IgnoreTimes()
+		f.Reservation.Ticket.IgnoreTimes()
 	}
 	if a.Success && !a.Events {
-		f.Grant.Ticket.Begin()
+		f.Reservation.Ticket.Begin()
 	}
 }
 
@@ -73,10 +73,10 @@ func (f *Reporter) noteResponseID(id string) {
 		f.Call.Env.Responses.Put(id, "", f.Call.Caller.Name())
 		return
 	}
-	f.Call.Env.Responses.Put(id, f.Grant.Ticket.Backend.ID, f.Call.Caller.Name())
-	f.Grant.Ticket.NameResponse(prompt.ResponseKey(f.Call.Config.Key, id))
+	f.Call.Env.Responses.Put(id, f.Reservation.Ticket.Backend.ID, f.Call.Caller.Name())
+	f.Reservation.Ticket.NameResponse(prompt.ResponseKey(f.Call.Config.Key, id))
 	if f.Prompt.Parsed.Background && f.Call.Client.Endpoint.Computes {
-		f.Grant.HoldJob(f.servingBackend(), id)
+		f.Reservation.HoldJob(f.servingBackend(), id)
 	}
 }
 
@@ -86,7 +86,7 @@ func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 		backend.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
 	}
 	if o.Answer.WritesUnseen() && !o.DecodeLeg { // a decode engine sends the role also if its transfer has failed
-		f.Grant.Ticket.EndPrefill()
+		f.Reservation.Ticket.EndPrefill()
 	}
 }
 
@@ -104,9 +104,9 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	}
 	f.Call.Record.HadOutput = true
 	f.Call.Record.FirstByte = time.Since(f.Call.Record.Began)
-	f.Grant.Ticket.Begin()
+	f.Reservation.Ticket.Begin()
 	if o.Answer.Events {
-		f.Call.Record.WritingSince = f.service.readTrialLoad(f.Grant.Ticket.Backend, 0)
+		f.Call.Record.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 0)
 	}
 	if !f.HasUnknownSource() {
 		backend.MarkOutput(o.RawBody)
@@ -121,7 +121,7 @@ func (f *Reporter) servingBackend() *backend.Backend {
 	if f.HasUnknownSource() {
 		return nil
 	}
-	return f.Call.Env.Pool.Of(f.Grant.Ticket.Backend)
+	return f.Call.Env.Pool.Of(f.Reservation.Ticket.Backend)
 }
 
 // ReportToBreaker tells the breaker of the ticket's backend how the request went.
@@ -147,7 +147,7 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 		b.ReportComputed()
 	}
 	b.ReportServed(f.Prompt.Kind())
-	if leg := f.Grant.Ticket.Prefill; leg != nil {
+	if leg := f.Reservation.Ticket.Prefill; leg != nil {
 		if prefill := f.Call.Env.Pool.Of(leg.Backend); prefill != nil {
 			prefill.ReportServed(f.Prompt.Kind())
 		}

@@ -84,14 +84,14 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 		cached = -1
 	}
 	if o.DecodeLeg { // the cached tokens are not this engine's
-		f.Grant.Ticket.Observe(prompt, -1)
+		f.Reservation.Ticket.Observe(prompt, -1)
 		return
 	}
 	if !e.Native || cached >= 0 { // Ollama may count only what it computed
-		f.Grant.Ticket.Observe(prompt, cached)
+		f.Reservation.Ticket.Observe(prompt, cached)
 	}
-	f.Grant.Ticket.ObservePrefill(a.Prefill())
-	f.Grant.Query.Observe(f.Grant.Ticket, prompt, cached)
+	f.Reservation.Ticket.ObservePrefill(a.Prefill())
+	f.Reservation.Query.Observe(f.Reservation.Ticket, prompt, cached)
 }
 
 // isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
@@ -108,7 +108,7 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	f.Call.Record.Empty = a.LacksText() && f.Prompt.Request.MaxOutputTokens != 1
 	choices := max(f.Prompt.Parsed.Choices, a.Answers())
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
-		f.Grant.Ticket.ObserveOutput(tokens)
+		f.Reservation.Ticket.ObserveOutput(tokens)
 		if f.Prompt.HasPermit {
 			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)
 		}

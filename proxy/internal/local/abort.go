@@ -85,5 +85,5 @@ func (h *handler) abortAtPeers(abort control.Abort) (silent []string) {
 func (s *Service) addAbort(abort control.Abort) {
 	s.env.Enforcer.Begin()
 	s.env.Aborts.Add(abort)
-	s.env.Turns.Wake()
+	s.env.Waiting.Wake()
 }

@@ -6,7 +6,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/intake"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/observe"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -27,7 +27,7 @@ type Prompt struct {
 	// Hasher owns the chain. It is nil unless a JSON body was parsed, and once the prompt is closed.
 	Hasher *chain.Hasher
 	// SideKey decides the conversation's side in a trial.
-	SideKey turn.SideKey
+	SideKey waiting.SideKey
 	// PrefixChange says where a dry run's prompt parts from its conversation's last turn, "" if it does not.
 	PrefixChange string
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/preamble"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -14,19 +14,19 @@ import (
 func (r *reader) identifySide() {
 	cfg, s := r.client.Config, r.Request.Session
 	if len(cfg.GroupShares) == 0 { // hashing would be in vain, unless a share is set while the request waits
-		r.SideKey = turn.SideKey{Hash: rand.Uint64(), OfOneTurn: true}
+		r.SideKey = waiting.SideKey{Hash: rand.Uint64(), OfOneTurn: true}
 		return
 	}
 	scope := sessionScope(cfg.Key, r.models.caller.Name(), r.Parsed.Model)
 	switch {
 	case s.Key != 0 && r.sessionName() != "":
-		r.SideKey = turn.SideKey{Hash: uint64(cmp.Or(s.Parent, s.Key))}
+		r.SideKey = waiting.SideKey{Hash: uint64(cmp.Or(s.Parent, s.Key))}
 	case r.parser != nil && len(r.parser.outline.Ends) > 0:
-		r.SideKey = turn.SideKey{Hash: r.conversationKey(scope)}
+		r.SideKey = waiting.SideKey{Hash: r.conversationKey(scope)}
 	case len(r.body.Data) > 0:
-		r.SideKey = turn.SideKey{Hash: scope.with(r.body.Data).K0, OfOneTurn: true}
+		r.SideKey = waiting.SideKey{Hash: scope.with(r.body.Data).K0, OfOneTurn: true}
 	default:
-		r.SideKey = turn.SideKey{Hash: scope.with([]byte(r.client.ID)).K0, OfOneTurn: true}
+		r.SideKey = waiting.SideKey{Hash: scope.with([]byte(r.client.ID)).K0, OfOneTurn: true}
 	}
 }
 

@@ -161,7 +161,7 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 // waiterOf is the reverse of waitMessage. A waiter of a release up to 0.7.0 has the same need on every engine.
 func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 	n := &m.Need
-	demand := admission.Demand{Need: room.Need{Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: room.Rank(n.Rank)}}
+	demand := admission.Demand{Need: room.Need{Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: room.Priority(n.Rank)}}
 	if d := m.Demand; d != nil {
 		demand = admission.Demand{Need: demand.Need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 		demand.Need.Prompt = d.Prompt

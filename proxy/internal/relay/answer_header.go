@@ -28,13 +28,13 @@ func (t *Try) setRoutingHeaders(h http.Header) {
 	if !t.Call.Config.DebugHeaders {
 		return
 	}
-	d := &t.Grant.Ticket.Decision
+	d := &t.Reservation.Ticket.Decision
 	h["X-Kvca-Node"] = []string{t.Call.Config.Node}
 	h["X-Kvca-Backend"] = []string{d.Backend}
 	h["X-Kvca-Reason"] = []string{string(d.Reason)}
 	h["X-Kvca-Matched-Blocks"] = []string{strconv.Itoa(d.MatchedBlocks)}
 	h["X-Kvca-Chain-Blocks"] = []string{strconv.Itoa(d.ChainBlocks)}
-	if tokens, ok := t.Grant.Ticket.Predicted(); ok {
+	if tokens, ok := t.Reservation.Ticket.Predicted(); ok {
 		h["X-Kvca-Predicted-Tokens"] = []string{strconv.FormatInt(tokens, 10)}
 	}
 	if d.Rank != nil {

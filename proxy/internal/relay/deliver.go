@@ -71,7 +71,7 @@ func (c *Responder) copyBody(t *Try) error {
 			t.Feedback.NoteOutput(o)
 			t.releaseSpentChain()
 		}
-		t.Grant.ChargeText(a.StreamedText())
+		t.Reservation.ChargeText(a.StreamedText())
 		err = c.sendChunk(t, out)
 	}
 	c.keepalive.stop()
@@ -87,7 +87,7 @@ func (c *Responder) copyBody(t *Try) error {
 func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	a := t.Outcome.Answer
 	t.Feedback.NoteChunk(&a.Scanner)
-	t.Grant.Ticket.NoteEvents(a.TextEvents())
+	t.Reservation.Ticket.NoteEvents(a.TextEvents())
 	err := c.sendPiece(a, out)
 	if err != nil || !a.Suspended() {
 		return err

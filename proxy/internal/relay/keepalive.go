@@ -99,7 +99,7 @@ func (k *keepalive) tick() {
 
 // waitsForQueue reports whether the queue may still refuse the request with a status of its own. The lock is held.
 func (k *keepalive) waitsForQueue() bool {
-	deadline, waits := k.queued.SlotDeadline()
+	deadline, waits := k.queued.RoomDeadline()
 	return waits && !k.sent && deadline.Before(k.silenceEnds) && time.Now().Before(k.silenceEnds)
 }
 

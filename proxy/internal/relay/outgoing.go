@@ -31,8 +31,8 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 	if out.Body, err = t.Call.WithBodyPriority(out.Body, b); err != nil {
 		return out, err
 	}
-	t.Grant.Query.SetBackend(b)
-	out = rank.Attempt{Ticket: t.Grant.Ticket, Backend: b, Routing: t.Grant.Routing, Path: t.Call.Client.Endpoint.Path}.Name(out)
+	t.Reservation.Query.SetBackend(b)
+	out = rank.Attempt{Ticket: t.Reservation.Ticket, Backend: b, Routing: t.Reservation.Routing, Path: t.Call.Client.Endpoint.Path}.Name(out)
 	return out, t.Call.Body.BookVariant(out.Body)
 }
 
@@ -53,7 +53,7 @@ func (t *Try) attemptHeader(b *backend.Backend) http.Header {
 		delete(t.Call.Client.Request.Header, "X-Request-Id")
 	}
 	if t.Call.Span != nil {
-		t.Call.Span.Attempt(t.Grant.Ticket.Backend.ID, t.Call.Client.Request.Header)
+		t.Call.Span.Attempt(t.Reservation.Ticket.Backend.ID, t.Call.Client.Request.Header)
 	}
 	return t.Call.Client.Request.Header
 }

@@ -18,11 +18,11 @@ type Sender struct {
 	splitter *split.Splitter // nil until the prompt is split
 }
 
-// Send makes the attempt that the try's grant asks for, whole or as two legs. It returns at the first output or at the
+// Send makes the attempt that the try's reservation asks for, whole or as two legs. It returns at the first output or at the
 // failure. The client has had nothing by then, so the request can still be retried.
 func (s *Sender) Send(ctx context.Context, splits *split.Service, t *Try) {
 	o := &t.Outcome
-	if s.splitter == nil && t.Grant.Ticket.Prefill != nil {
+	if s.splitter == nil && t.Reservation.Ticket.Prefill != nil {
 		s.splitter = newSplitter(splits, t)
 	}
 	if s.splitter == nil {
@@ -50,13 +50,13 @@ func (t *Try) NoteFailure() {
 	}
 }
 
-// Close waits up to a second for a prefill leg that still runs. Call it before the grant is released.
+// Close waits up to a second for a prefill leg that still runs. Call it before the reservation is released.
 func (s *Sender) Close() { s.splitter.Close() }
 
 // sendWhole sends the request to the ticket's backend, and waits for the response's headers.
 func (t *Try) sendWhole(ctx context.Context) {
 	o := &t.Outcome
-	b := t.Call.Env.Pool.Of(t.Grant.Ticket.Backend)
+	b := t.Call.Env.Pool.Of(t.Reservation.Ticket.Backend)
 	if b == nil {
 		*o = attempt.RemovedBackend()
 		return

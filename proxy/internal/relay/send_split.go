@@ -14,13 +14,13 @@ func newSplitter(splits *split.Service, t *Try) *split.Splitter {
 	return splits.New(c.Client.Request.Context(), split.Request{
 		ID: c.Client.ID, Path: e.Path, Target: t.Prompt.Target(), API: e.API(), Stream: t.Prompt.Parsed.Stream, Origin: t.Prompt.Origin(),
 		Lease: c.Config.KVLease, Attempts: c.Config.Attempts,
-		Routing: t.Grant.Routing, Record: &c.Record.Record, Query: t.Grant.Query, Span: c.Span,
+		Routing: t.Reservation.Routing, Record: &c.Record.Record, Query: t.Reservation.Query, Span: c.Span,
 	})
 }
 
 // sendSplit makes an attempt with a prompt that is split, or was split in an earlier attempt.
 func (s *Sender) sendSplit(ctx context.Context, t *Try) {
-	if s.splitter.Begin(t.Grant.Ticket) {
+	if s.splitter.Begin(t.Reservation.Ticket) {
 		t.recovery = s.sendPair(ctx, t)
 	} else {
 		t.sendWhole(ctx)
@@ -35,7 +35,7 @@ func (s *Sender) sendSplit(ctx context.Context, t *Try) {
 // sendPair sends the prefill leg and the decode leg, and reads the answer up to its first output.
 func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 	o := &t.Outcome
-	_, transfer := t.Grant.Ticket.Backend.Role()
+	_, transfer := t.Reservation.Ticket.Backend.Role()
 	out, release, err := guardedRequest(t)
 	defer release()
 	if err != nil || transfer.Group == "" { // the latter if the backend's role has just changed
@@ -71,12 +71,12 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 // which is never nil.
 func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	c := t.Call
-	if err := t.prepareUsage(c.Env.Pool.Of(t.Grant.Ticket.Backend)); err != nil {
+	if err := t.prepareUsage(c.Env.Pool.Of(t.Reservation.Ticket.Backend)); err != nil {
 		return out, func() {}, err
 	}
 	out, err = c.Caller.GuardTransfers(&c.Client, attempt.Request{Header: c.Client.Request.Header, Body: c.Body.Data})
 	if err == nil {
-		out.Body, err = c.WithBodyPriority(out.Body, c.Env.Pool.Of(t.Grant.Ticket.Backend))
+		out.Body, err = c.WithBodyPriority(out.Body, c.Env.Pool.Of(t.Reservation.Ticket.Backend))
 	}
 	if err != nil {
 		return out, func() {}, err

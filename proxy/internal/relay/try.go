@@ -12,13 +12,13 @@ import (
 	"kvca/proxy/internal/retry"
 )
 
-// Try is one attempt at a backend, from its grant to the end of its answer. It owns the backend's response.
+// Try is one attempt at a backend, from its reservation to the end of its answer. It owns the backend's response.
 type Try struct {
-	Call     *intake.Call
-	Prompt   *prompt.Prompt
-	Grant    *booking.Grant
-	Feedback feedback.Reporter
-	Outcome  attempt.Outcome
+	Call        *intake.Call
+	Prompt      *prompt.Prompt
+	Reservation *booking.Reservation
+	Feedback    feedback.Reporter
+	Outcome     attempt.Outcome
 	// End is attempt.Open until NoteEnd has found another one.
 	End attempt.End
 
@@ -32,7 +32,7 @@ type Try struct {
 
 // Open begins an attempt in a value that is zero or closed. The caller must close the try.
 func (t *Try) Open(f feedback.Reporter) {
-	*t = Try{Call: f.Call, Prompt: f.Prompt, Grant: f.Grant, past: f.Past, Feedback: f}
+	*t = Try{Call: f.Call, Prompt: f.Prompt, Reservation: f.Reservation, past: f.Past, Feedback: f}
 	t.setEnd(attempt.Open)
 }
 
@@ -42,8 +42,8 @@ func (t *Try) Close() { t.Outcome.Close() }
 // Result describes the attempt for the decision on a retry. It is valid until the try is closed.
 func (t *Try) Result() retry.Result {
 	return retry.Result{
-		Prompt: t.Prompt, Ticket: t.Grant.Ticket, Outcome: &t.Outcome, End: t.End, Recovery: t.recovery, SentAt: t.sentAt,
-		HadRank: t.Grant.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage,
+		Prompt: t.Prompt, Ticket: t.Reservation.Ticket, Outcome: &t.Outcome, End: t.End, Recovery: t.recovery, SentAt: t.sentAt,
+		HadRank: t.Reservation.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage,
 	}
 }
 
@@ -84,7 +84,7 @@ func (t *Try) ReleaseRequest() {
 
 // releaseSpentChain releases the chain if it has been learned. No attempt may follow.
 func (t *Try) releaseSpentChain() {
-	if t.Grant.Ticket.Spent() {
+	if t.Reservation.Ticket.Spent() {
 		t.Prompt.Close()
 	}
 }

@@ -18,12 +18,12 @@ func (c *Responder) tunnel(t *Try) error {
 	end, ok := resp.Body.(io.ReadWriteCloser)
 	if !ok || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
 		t.Feedback.ReportToBreaker(backend.BrokenConnection)
-		return ClientError(t.Prompt, &backend.Error{Backend: t.Grant.Ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
+		return ClientError(t.Prompt, &backend.Error{Backend: t.Reservation.Ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
 	}
 	c.call.Env.Metrics.Sockets.Inc()
 	defer c.call.Env.Metrics.Sockets.Dec()
-	t.Grant.Ticket.IgnoreTimes() // a handshake computes nothing
-	t.Grant.Ticket.Begin()
+	t.Reservation.Ticket.IgnoreTimes() // a handshake computes nothing
+	t.Reservation.Ticket.Begin()
 	t.Feedback.ReportToBreaker(backend.NoFailure)
 	c.call.Record.FirstByte = time.Since(c.call.Record.Began)
 	c.call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())

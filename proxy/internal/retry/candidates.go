@@ -6,7 +6,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -55,7 +55,7 @@ func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
 	c.applyHistory()
 	c.excludeOutOfReach()
 	c.excludeWithoutPath()
-	c.prompt.Call.Env.Turns.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
+	c.prompt.Call.Env.Waiting.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
 }
 
 // ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get the request only if no
@@ -65,7 +65,7 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 	c.excludeAvoided()
 	c.keepAtRefuser()
 	c.excludeRefusing()
-	c.prompt.Call.Env.Turns.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
+	c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
 }
 
 func (c *Candidates) exclude(backends []*router.Backend, why router.Exclusion) {
@@ -185,7 +185,7 @@ func (c *Candidates) replaceable(unwanted ...*router.Backend) (list []*router.Ba
 		return !c.isEligible(b) || slices.Contains(unwanted, b)
 	})
 	for _, b := range unwanted {
-		if slices.ContainsFunc(others, func(other *router.Backend) bool { return turn.CanReplace(other, b) }) {
+		if slices.ContainsFunc(others, func(other *router.Backend) bool { return waiting.CanReplace(other, b) }) {
 			list = append(list, b)
 		}
 	}

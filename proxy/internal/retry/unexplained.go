@@ -7,7 +7,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -93,7 +93,7 @@ func (d *decision) othersNotRefusing(b *backend.Backend) (list []*backend.Backen
 	d.fleet.ReadFleet()
 	for _, facts := range d.fleet.Backends {
 		other := d.call.Env.Pool.Of(facts)
-		if other != nil && other != b && d.fleet.isEligible(facts) && turn.SameRole(facts, b.Facts()) && !other.Refuses(d.Prompt.Kind()) {
+		if other != nil && other != b && d.fleet.isEligible(facts) && waiting.SameRole(facts, b.Facts()) && !other.Refuses(d.Prompt.Kind()) {
 			list = append(list, other)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/panics"
 	"kvca/proxy/internal/stored"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/tenant"
 )
 
@@ -21,8 +21,8 @@ import (
 type Env struct {
 	Services
 	Metrics *Metrics
-	// Turns lets requests wait for a place in a cache and for a slot.
-	Turns *turn.Service
+	// Waiting lets requests wait for a place in a cache and for a slot.
+	Waiting *waiting.Service
 	// Accounts counts requests and tokens by tenant and model.
 	Accounts *accounting.Book
 	// Responses knows which backend has each stored response.
@@ -37,7 +37,7 @@ func NewEnv(s Services) *Env {
 	s.Logger = cmp.Or(s.Logger, slog.Default())
 	e := &Env{Services: s, Metrics: newMetrics(s.Registerer), Accounts: accounting.NewBook(), Aborts: control.NewAbortLog()}
 	e.Responses = stored.NewLocator(s.Pool, e.Metrics.searches)
-	e.Turns = turn.New(turn.Config{
+	e.Waiting = waiting.New(waiting.Config{
 		Router: s.Router, Fleet: s.Pool, Queue: s.Queue, SessionQueue: s.SessionQueue, Registerer: s.Registerer,
 		HasTenants: s.Tenants != nil, Roster: e.Roster, Allows: e.Allows,
 	})

@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"sync"
@@ -19,9 +19,9 @@ import (
 type Config struct {
 	Router *router.Router
 	Fleet  *backend.Pool
-	// Queue orders the waiters for slots, and SessionQueue those for places. Where one is nil, nothing waits for that.
+	// Queue orders the waiters for room, and SessionQueue those for places. Where one is nil, nothing waits for that.
 	Queue, SessionQueue *queue.Queue
-	// HasTenants says that the slots are counted by tenant.
+	// HasTenants says that room is counted by tenant.
 	HasTenants bool
 	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
 	Roster func() *tenant.Roster
@@ -39,7 +39,7 @@ type Settings struct {
 	Shares      group.Shares
 }
 
-// Service gives the requests of one node their turns. Its methods may be called from any goroutine.
+// Service lets the requests of one node wait. Its methods may be called from any goroutine.
 type Service struct {
 	cfg       Config
 	settings  atomic.Pointer[Settings]

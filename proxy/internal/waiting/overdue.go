@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"time"

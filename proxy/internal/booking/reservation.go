@@ -4,21 +4,21 @@ import (
 	"sync/atomic"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/turn"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 )
 
-// Grant is the reservation of one attempt: load on a backend, and a slot if the queue is on.
-type Grant struct {
-	// Ticket names the backend. Its decision stays readable after the grant is released.
+// Reservation is the reservation of one attempt: load on a backend, and a slot if the queue is on.
+type Reservation struct {
+	// Ticket names the backend. Its decision stays readable after the reservation is released.
 	Ticket *router.Ticket
 	// Routing is the request as the router got it.
 	Routing *router.Request
 	// Query is nil unless the KV index was asked. Its methods may be called on nil.
 	Query *kvlookup.Query
 
-	turn turn.Turn
+	use  waiting.RoomUse
 	held bool           // release is due
 	job  *backgroundJob // nil unless the reservation may outlast the request
 	// chargedText is up to how many bytes of its answer the tenant's charge holds.
@@ -30,66 +30,66 @@ const chargeStep = 256
 
 // ChargeText renews the tenant's charge for a stream with so many bytes of text. The stream may have outgrown its expected
 // answer, and other requests may have come to share its prefix.
-func (g *Grant) ChargeText(bytes int64) {
-	if g.turn.PaysBySize() && bytes > g.chargedText {
-		g.chargeStepFrom(bytes)
+func (r *Reservation) ChargeText(bytes int64) {
+	if r.use.PaysBySize() && bytes > r.chargedText {
+		r.chargeStepFrom(bytes)
 	}
 }
 
-func (g *Grant) chargeStepFrom(bytes int64) {
-	g.chargedText = bytes + chargeStep
-	g.turn.Charge(g.Ticket.UnitsAt(bytes + chargeStep/2))
+func (r *Reservation) chargeStepFrom(bytes int64) {
+	r.chargedText = bytes + chargeStep
+	r.use.Charge(r.Ticket.UnitsAt(bytes + chargeStep/2))
 }
 
 // NamedRank reports whether the gateway has named a data-parallel rank in the attempt.
-func (g *Grant) NamedRank() bool {
-	_, named := g.Ticket.Rank()
-	if !named && g.Ticket.Prefill != nil {
-		_, named = g.Ticket.Prefill.Rank()
+func (r *Reservation) NamedRank() bool {
+	_, named := r.Ticket.Rank()
+	if !named && r.Ticket.Prefill != nil {
+		_, named = r.Ticket.Prefill.Rank()
 	}
 	return named
 }
 
 // release gives back the load and the slot, unless a background job goes on with them. A second call does nothing.
-func (g *Grant) release() {
-	if !g.held {
+func (r *Reservation) release() {
+	if !r.held {
 		return
 	}
-	g.held = false
-	job := g.job
+	r.held = false
+	job := r.job
 	if job == nil {
-		g.turn.Release(g.Ticket.Close)
+		r.use.Release(r.Ticket.Close)
 		return
 	}
-	g.job = nil
-	g.Ticket.IgnoreTimes() // the job's end will be noticed late
-	g.Ticket.Begin()       // the ticket then needs the chain no longer
+	r.job = nil
+	r.Ticket.IgnoreTimes() // the job's end will be noticed late
+	r.Ticket.Begin()       // the ticket then needs the chain no longer
 	job.release(0)
 }
 
 // HoldJob lets the reservation outlast the request, for the background response with that id at b. Call it before the client
 // learns the id, so that no cancellation can overtake it. b may be nil.
-func (g *Grant) HoldJob(b *backend.Backend, id string) {
-	job := &backgroundJob{ticket: g.Ticket, turn: g.turn}
+func (r *Reservation) HoldJob(b *backend.Backend, id string) {
+	job := &backgroundJob{ticket: r.Ticket, use: r.use}
 	if b != nil && b.HoldJob(id, job.release) {
-		g.job = job
+		r.job = job
 	}
 }
 
 // HasJob reports whether a background response shares the reservation.
-func (g *Grant) HasJob() bool { return g.job != nil }
+func (r *Reservation) HasJob() bool { return r.job != nil }
 
 // EndJob undoes HoldJob, for a background response that has ended within its request.
-func (g *Grant) EndJob(b *backend.Backend, id string) {
+func (r *Reservation) EndJob(b *backend.Backend, id string) {
 	b.EndJob(id, 0)
-	g.job = nil
+	r.job = nil
 }
 
 // backgroundJob is the reservation of a background response. It has two holders, the request that made
 // it and the backend's list of jobs, and ends when both have let go.
 type backgroundJob struct {
 	ticket   *router.Ticket
-	turn     turn.Turn
+	use      waiting.RoomUse
 	released atomic.Int32 // by how many holders
 }
 
@@ -101,5 +101,5 @@ func (j *backgroundJob) release(outputTokens int64) {
 	if j.released.Add(1) < 2 {
 		return
 	}
-	j.turn.Release(j.ticket.Close)
+	j.use.Release(j.ticket.Close)
 }

@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"cmp"
@@ -139,7 +139,7 @@ func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time)
 
 // Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
 func (s *Service) Ended(r *observe.Record, named time.Duration) {
-	if r.Queued > 0 && s.LimitsSlots() && s.timeouts.add(r, named, time.Now()) {
+	if r.Queued > 0 && s.LimitsRoom() && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}
 }

@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"context"
@@ -21,23 +21,23 @@ const (
 )
 
 // takeRoom waits until the request is booked, for queue.Queue.MaxWait over all its models.
-func (w *waiter) takeRoom(ctx context.Context) (Turn, error) {
+func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	if w.deadline.IsZero() {
 		w.deadline = time.Now().Add(w.cfg.Queue.MaxWait())
 	}
 	for !w.request.MustLeave() {
-		t, err := w.try(ctx)
+		use, err := w.try(ctx)
 		switch {
 		case isFull(err) && !time.Now().Before(w.deadline):
-			return Turn{}, queue.ErrWaited
+			return RoomUse{}, queue.ErrWaited
 		case isFull(err), errors.Is(err, queue.ErrRequeue):
 			continue
 		case err == nil && w.forRoom > 0:
 			w.cfg.Queue.CountWait(w.forRoom)
 		}
-		return t, err
+		return use, err
 	}
-	return Turn{}, ErrLeave
+	return RoomUse{}, ErrLeave
 }
 
 func isFull(err error) bool {
@@ -65,57 +65,57 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 
 // try books the request: at once if it has room and no waiter could use that, and else when the scheduler admits it. With an
 // error it holds nothing.
-func (w *waiter) try(ctx context.Context) (Turn, error) {
+func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	pool, waits := w.findPool()
-	t, described := Turn{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
+	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
 	w.SetPriority(w.routing, &described)
 	if !waits {
-		return w.book(ctx, t, Terms{NeedsSlot: true}) // for routing's error
+		return w.book(ctx, use, Terms{NeedsSlot: true}) // for routing's error
 	}
 	if w.cfg.HasTenants {
-		t.lease = new(queue.Lease)
+		use.lease = new(queue.Lease)
 	}
-	if booked, err := w.bookAtOnce(ctx, t, pool, described.Tenant); !isFull(err) {
+	if booked, err := w.bookAtOnce(ctx, use, pool, described.Tenant); !isFull(err) {
 		return booked, err
 	}
-	return w.bookAfterWait(ctx, t, pool, described)
+	return w.bookAfterWait(ctx, use, pool, described)
 }
 
 // bookAtOnce returns a *router.FullError if the request has to pass the scheduler.
-func (w *waiter) bookAtOnce(ctx context.Context, t Turn, pool Pool, tenant string) (Turn, error) {
-	admitted, ok := t.queue.TryLease(t.pool, tenant, t.lease, func() int {
-		if t.isSized && !w.lacksEngines(pool) {
+func (w *waiter) bookAtOnce(ctx context.Context, use RoomUse, pool Pool, tenant string) (RoomUse, error) {
+	admitted, ok := use.queue.TryLease(use.pool, tenant, use.lease, func() int {
+		if use.isSized && !w.lacksEngines(pool) {
 			return math.MaxInt // routing finds out
 		}
 		return w.room(pool, room.Need{})
 	})
 	if !ok {
-		return Turn{}, new(router.FullError)
+		return RoomUse{}, new(router.FullError)
 	}
 	defer admitted.Release()
-	w.countForModel(t.lease, tenant, pool)
-	return w.book(ctx, t, Terms{NeedsSlot: true, MayWait: true})
+	w.countForModel(use.lease, tenant, pool)
+	return w.book(ctx, use, Terms{NeedsSlot: true, MayWait: true})
 }
 
-func (w *waiter) bookAfterWait(ctx context.Context, t Turn, pool Pool, described queue.Waiter) (Turn, error) {
+func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, described queue.Waiter) (RoomUse, error) {
 	var admitted queue.Admission
 	defer admitted.Release()
 	described.Admission = &admitted
-	described.Lease = t.lease
+	described.Lease = use.lease
 	w.addDemand(&described)
 	if err := w.wait(ctx, pool, described); err != nil {
-		return Turn{}, err
+		return RoomUse{}, err
 	}
 	losesHome := described.Demand.IsWorthReview() && w.estimate().Demand.LosesHome(described.Demand, admitted.Grant())
-	if losesHome || w.mustMove(pool) || w.isAuto() != t.isSized {
-		t.lease.Release()
-		return Turn{}, queue.ErrRequeue
+	if losesHome || w.mustMove(pool) || w.isAuto() != use.isSized {
+		use.lease.Release()
+		return RoomUse{}, queue.ErrRequeue
 	}
 	if admitted.Grant() == nil && admitted.IsUrgent() {
 		w.routing.Rank = described.Need.Urgent().Rank
 	}
-	w.countForModel(t.lease, described.Tenant, pool)
-	return w.book(ctx, t, Terms{NeedsSlot: true, Grant: admitted.Grant()})
+	w.countForModel(use.lease, described.Tenant, pool)
+	return w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
 }
 
 // mustMove reports whether the request waits in the wrong pool, or in vain.
@@ -153,22 +153,22 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 
 // book lets an admitted request take its room. One that has waited tries once more after settleTime if the owners refuse. With an
 // error or a panic it ends the lease.
-func (w *waiter) book(ctx context.Context, t Turn, terms Terms) (booked Turn, err error) {
+func (w *waiter) book(ctx context.Context, use RoomUse, terms Terms) (booked RoomUse, err error) {
 	defer func() {
 		if booked.queue == nil {
-			t.lease.Release()
+			use.lease.Release()
 		}
 	}()
 	err = w.request.Book(ctx, terms)
 	if isFull(err) && !terms.MayWait {
 		if !timing.Sleep(ctx, settleTime) {
-			return Turn{}, ctx.Err()
+			return RoomUse{}, ctx.Err()
 		}
 		w.forRoom += settleTime
 		err = w.request.Book(ctx, terms)
 	}
 	if err != nil {
-		return Turn{}, err
+		return RoomUse{}, err
 	}
-	return t, nil
+	return use, nil
 }

@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"testing"
@@ -12,15 +12,15 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 	s := newService(t, 1)
 	for name, c := range map[string]struct {
 		roster        *tenant.Roster
-		before, after room.Rank
+		before, after room.Priority
 	}{
 		"no keys file":  {nil, room.Alone, room.First},
 		"a later class": {tenant.NewRoster([]*tenant.Tenant{{Name: "a", Class: 9}, {Name: "b"}}), room.Last, room.Last},
 		"equal classes": {tenant.NewRoster([]*tenant.Tenant{{Name: "a"}, {Name: "b"}}), room.Equal, room.Equal},
 	} {
 		s.cfg.Roster = func() *tenant.Roster { return c.roster }
-		rank := func(isFlex bool) room.Rank { return s.rankOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
-		if got, want := [...]room.Rank{rank(false), rank(true), rank(false)}, [...]room.Rank{c.before, room.Last, c.after}; got != want {
+		priority := func(isFlex bool) room.Priority { return s.priorityOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
+		if got, want := [...]room.Priority{priority(false), priority(true), priority(false)}, [...]room.Priority{c.before, room.Last, c.after}; got != want {
 			t.Errorf("%s: the ranks before, of and after a flex request are %v, want %v", name, got, want)
 		}
 	}
@@ -29,17 +29,17 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
-	if got := s.rankOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
-		t.Errorf("the rank is %d, want %d", got, room.Equal)
+	if got := s.priorityOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
+		t.Errorf("the priority is %d, want %d", got, room.Equal)
 	}
 }
 
 func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
-	before := s.LastRank("m")
-	s.rankOf(&queue.Waiter{IsFlex: true}, "m")
-	if after := s.LastRank("m"); before != room.Alone || after != room.Last {
-		t.Errorf("the last rank is %d, and then %d", before, after)
+	before := s.LastPriority("m")
+	s.priorityOf(&queue.Waiter{IsFlex: true}, "m")
+	if after := s.LastPriority("m"); before != room.Alone || after != room.Last {
+		t.Errorf("the last priority is %d, and then %d", before, after)
 	}
 }

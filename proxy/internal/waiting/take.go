@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"kvca/router"
 )
 
-// Request is a request that asks for its turn with one model. Take calls it on the caller's goroutine.
+// Request is a request that asks for room with one model. Take calls it on the caller's goroutine.
 type Request interface {
 	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
 	Candidates() (*router.Request, []*router.Backend)
@@ -20,13 +20,13 @@ type Request interface {
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() queue.Waiter
 	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
-	Book(ctx context.Context, t Terms) error
+	Book(ctx context.Context, use Terms) error
 }
 
 // Needs are what a request asks for. It gets each only if the settings limit it.
 type Needs struct {
-	// Slot is false for a request that computes nothing, such as a cancellation.
-	Slot bool
+	// Room is false for a request that computes nothing, such as a cancellation.
+	Room bool
 	// Place is false once it has one. MayBeHeld is false once it has been let in, if only for another model.
 	Place, MayBeHeld bool
 }
@@ -41,8 +41,8 @@ type Terms struct {
 // ErrLeave is for a request whose Request.MustLeave is true.
 var ErrLeave = errors.New("left the queue")
 
-// Turn is what a request holds of the queue while it has a slot. The zero value holds nothing.
-type Turn struct {
+// RoomUse is what a request holds of the queue while it runs. The zero value holds nothing.
+type RoomUse struct {
 	queue *queue.Queue
 	pool  string
 	lease *queue.Lease // nil on a node without tenants
@@ -50,13 +50,13 @@ type Turn struct {
 	isSized bool
 }
 
-// Release gives the turn back. It calls unbook, which takes the request out of its backend's load: after the tenant's
-// lease has ended, or another tenant could take a reserved slot, and before the next waiter is woken.
-func (t Turn) Release(unbook func()) {
-	t.lease.Release()
+// Release gives the room back. It calls unbook, which takes the request out of its backend's load: after the tenant's
+// lease has ended, or another tenant could take reserved room, and before the next waiter is woken.
+func (use RoomUse) Release(unbook func()) {
+	use.lease.Release()
 	unbook()
-	if t.queue != nil {
-		t.queue.Freed(t.pool)
+	if use.queue != nil {
+		use.queue.Freed(use.pool)
 	}
 }
 
@@ -64,13 +64,13 @@ func (t Turn) Release(unbook func()) {
 type Wait struct {
 	deadline          time.Time
 	forPlace, forRoom time.Duration // so far
-	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for a slot.
+	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for room.
 	queuedUntil atomic.Pointer[time.Time]
 }
 
-// SlotDeadline returns when the queue refuses the request. waits is true from the request's first wait for a slot until Reset.
+// RoomDeadline returns when the queue refuses the request. waits is true from the request's first wait for room until Reset.
 // Any goroutine may call it.
-func (w *Wait) SlotDeadline() (deadline time.Time, waits bool) {
+func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	if until := w.queuedUntil.Load(); until != nil {
 		return *until, true
 	}
@@ -87,35 +87,35 @@ func (w *Wait) Reset() {
 // Waited is how long the request has waited so far.
 func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
 
-// Take waits for a place in a cache, then for a slot, and books the request. The errors are ErrLeave, queue.ErrFull,
-// queue.ErrWaited, the context's and those of Request.Book. Without an error, the turn must be released.
+// Take waits for a place in a cache, then for room, and books the request. The errors are ErrLeave, queue.ErrFull,
+// queue.ErrWaited, the context's and those of Request.Book. Without an error, the room must be released.
 // The place stays in router.Request.Place for the request's retries, and must be closed in any case.
-func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (Turn, error) {
+func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
 	w := waiter{Service: s, request: r, Wait: wait}
-	t, err := w.take(ctx, needs)
+	use, err := w.take(ctx, needs)
 	if err == router.ErrNoBackend && r.MustLeave() { // its last backend may go during routing
-		return Turn{}, ErrLeave
+		return RoomUse{}, ErrLeave
 	}
-	return t, err
+	return use, err
 }
 
-// LimitsSlots reports whether requests need slots.
-func (s *Service) LimitsSlots() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
+// LimitsRoom reports whether requests need room.
+func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
-func (w *waiter) take(ctx context.Context, needs Needs) (Turn, error) {
+func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 	before := w.forPlace
 	if needs.Place {
 		if err := w.takePlace(ctx, needs.MayBeHeld); err != nil {
-			return Turn{}, err
+			return RoomUse{}, err
 		}
 	}
 	switch {
-	case needs.Slot && w.LimitsSlots():
+	case needs.Room && w.LimitsRoom():
 		return w.takeRoom(ctx)
 	case w.forPlace > before && w.request.MustLeave():
-		return Turn{}, ErrLeave
+		return RoomUse{}, ErrLeave
 	}
-	return Turn{}, w.request.Book(ctx, Terms{})
+	return RoomUse{}, w.request.Book(ctx, Terms{})
 }
 
 // waiter is one call of Take.

@@ -1,4 +1,4 @@
-package turn
+package waiting
 
 import (
 	"slices"
@@ -31,13 +31,13 @@ func (t *classTable) hasFlex(group string) bool {
 	return last != nil && time.Since(time.Unix(last.Load(), 0)) < flexMemory
 }
 
-// LastRank returns the rank of the least important requests for a model's backends.
-func (s *Service) LastRank(model string) room.Rank {
+// LastPriority returns the priority of the least important requests for a model's backends.
+func (s *Service) LastPriority(model string) room.Priority {
 	table, group := s.classTableFor(model)
 	if table.hasFlex(group) {
 		return room.Last
 	}
-	return table.byGroup[group].LastRank()
+	return table.byGroup[group].LastPriority()
 }
 
 // classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or the
@@ -92,16 +92,16 @@ func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
 	if !s.isAuto() {
 		return
 	}
-	q.Rank = s.rankOf(described, q.Model)
+	q.Rank = s.priorityOf(described, q.Model)
 	q.Tenant = described.Tenant
 	if t := s.cfg.Roster().Named(described.Tenant); t != nil {
 		q.TimePerToken = t.TimePerToken
 	}
 }
 
-// rankOf returns the rank of a request, and notes a flex one. A retry goes first, but leaves the headroom of its class. Only
+// priorityOf returns the priority of a request, and notes a flex one. A retry goes first, but leaves the headroom of its class. Only
 // a lone tenant rises beside flex requests: one of several could send them to gain on the others.
-func (s *Service) rankOf(described *queue.Waiter, model string) room.Rank {
+func (s *Service) priorityOf(described *queue.Waiter, model string) room.Priority {
 	table, group := s.classTableFor(model)
 	if described.IsFlex {
 		if lastFlex := table.lastFlex[group]; lastFlex != nil { // nil for a model without backends
@@ -113,23 +113,23 @@ func (s *Service) rankOf(described *queue.Waiter, model string) room.Rank {
 	if t := table.roster.Named(described.Tenant); t != nil {
 		class = t.Class
 	}
-	rank := table.byGroup[group].RankOf(class)
+	priority := table.byGroup[group].PriorityOf(class)
 	switch {
-	case rank != room.Alone:
+	case priority != room.Alone:
 	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
 		return room.Equal
 	case table.hasFlex(group):
 		return room.First
 	}
-	return rank
+	return priority
 }
 
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.
-func (t Turn) PaysBySize() bool { return t.isSized && t.lease != nil }
+func (use RoomUse) PaysBySize() bool { return use.isSized && use.lease != nil }
 
 // Charge makes the tenant pay for so many room.Units from here on. It does nothing for 0.
-func (t Turn) Charge(units int) {
-	if t.PaysBySize() && units > 0 {
-		t.lease.Resize(units)
+func (use RoomUse) Charge(units int) {
+	if use.PaysBySize() && units > 0 {
+		use.lease.Resize(units)
 	}
 }

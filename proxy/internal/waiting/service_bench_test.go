@@ -1,6 +1,6 @@
 //go:build unix
 
-package turn
+package waiting
 
 import (
 	"context"
@@ -130,7 +130,7 @@ func take(ctx context.Context, s *Service, n int, tenant string) (release func()
 	if n%10 == 0 {
 		r.pin = s.cfg.Fleet.All()[n/10%benchEngines]
 	}
-	t, err := s.Take(ctx, r, Needs{Slot: true}, new(Wait))
+	t, err := s.Take(ctx, r, Needs{Room: true}, new(Wait))
 	return func() { t.Release(r.ticket.Close) }, err
 }
 
