@@ -129,8 +129,8 @@ PACE_SETUPS = {
     "reasoning": replace(
         CLASSIFICATION,
         batch=BATCHES["reasoning"],
-        warm_seconds=50,  # until the answers have filled the memory
-        seconds=70,
+        warm_seconds=130,  # until the first answers, whose length was guessed, have ended
+        seconds=60,
         least_throughput=0.75,
         token_ms=(0, 75),
         baseline="reasoning",

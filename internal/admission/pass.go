@@ -45,7 +45,21 @@ func newPass(s *Scheduler, group string, now time.Time, isPaused func(pool strin
 	p.walk = s.List.Walk(group, now, p.reservesOf, func(first *waitlist.Entry) bool {
 		return (isPaused == nil || !isPaused(first.Pool)) && p.hasAnyRoom(first.Owner.(*Waiter))
 	})
+	p.walk.OnStopped = p.blockForStopped
 	return p
+}
+
+// blockForStopped blocks an engine for a waiter that its pool's reserves stop. Later waiters of a wider pool would else keep that
+// engine too full for it, since they may leave the reserves free on other engines.
+func (p *pass) blockForStopped(stopped *waitlist.Entry) {
+	w := stopped.Owner.(*Waiter)
+	if w.Demand == nil {
+		return
+	}
+	r := p.requestOf(w)
+	if e := r.emptiest(false); e != nil {
+		e.block(w.Demand.Need.Rank)
+	}
 }
 
 // findNext returns the waiter that goes next, and the engines that have room for it. It returns nil if all have to wait on.

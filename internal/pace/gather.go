@@ -64,8 +64,8 @@ func (l Load) fitsOn(engines int, goal float64) bool {
 // State is what a Pacer knows of its engine.
 type State struct {
 	Loads [ledger.Priorities]Load
-	// IdleStep is in seconds, and 0 until a stream has run there.
-	IdleStep float64
+	// IdleStep is in seconds, and EventSeconds is the mean time of the last events. Both are 0 until a stream has run there.
+	IdleStep, EventSeconds float64
 	// KeepsCache says that lower priorities are held back for the sake of paused conversations.
 	KeepsCache bool
 }
@@ -120,15 +120,16 @@ type Split struct {
 // streams stay where they are, and those of a base model join those of its adapters.
 func Gather(all []Candidate, s Stream) (split Split) {
 	var own Load
-	lower, unused := 0.0, 0
+	lower, slowest, unused := 0.0, 0.0, 0
 	for _, c := range all {
 		own.add(c.Loads[s.Level], 1)
+		slowest = max(slowest, c.EventSeconds)
 		lower += c.loadBelow(s.Level)
 		if c.loadBelow(s.Level) == 0 && !c.KeepsCache {
 			unused++
 		}
 	}
-	if lower == 0 {
+	if lower == 0 || farBelow*slowest < s.Goal.Seconds() { // a choice of engines gives sooner first tokens
 		return Split{Needed: len(all)}
 	}
 	slices.SortFunc(all, s.compare)

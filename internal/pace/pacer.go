@@ -22,8 +22,13 @@ const (
 	// probeReadings at most.
 	cleanReadings = 3
 	probeReadings = 8
+	// A stated goal needs no care while it is farBelow times the measured time.
+	farBelow = 3
 	// leastEvents is how many events make a sample of the step.
 	leastEvents = 8
+	// answerGrowth bounds the growth of the step that is expected from answers that are still to be written, as in assumedGrowth. A
+	// step also depends on the number of sequences, and some answers end while others grow.
+	answerGrowth = 0.5
 	// burstSeconds is for how long unused prefill is saved up. maxDebtSeconds is the longest pause that one prompt causes.
 	burstSeconds   = 0.25
 	maxDebtSeconds = 30
@@ -84,12 +89,17 @@ type stalls struct {
 	events, streamSeconds, stepSeconds, loads float64
 }
 
+// stepAt returns the step at a load, by a line that passes no higher than the steps of late. It needs an event.
+func (s *stalls) stepAt(steps *stepModel, load float64) float64 {
+	return min(steps.at(load), s.stepSeconds/s.events+steps.perLoad*(load-s.loads/s.events))
+}
+
 // prefillSpeed returns the bytes of prefill that stall the streams for one second.
 func (s *stalls) prefillSpeed(steps *stepModel, assumed float64) float64 {
 	if s.seconds == 0 || s.streamSeconds == 0 || steps.idle == 0 {
 		return assumed
 	}
-	inSteps := min(s.stepSeconds, s.events*steps.at(s.loads/s.events))
+	inSteps := s.events * s.stepAt(steps, s.loads/s.events)
 	duty := max(1-inSteps/s.streamSeconds, 0)
 	return (s.prefill/s.seconds + assumedDuty*assumed) / (duty + assumedDuty)
 }
@@ -113,9 +123,10 @@ func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pa
 	if p.steps.idle == 0 || now >= p.timedUntil && !p.keepsCache(now) || p.isFarBelowGoal() {
 		return room.Pacing{}
 	}
-	_, booked := loadOf(e, w)
+	current, booked := loadOf(e, w)
+	step := p.stalls.stepAt(&p.steps, current) + min(p.steps.perLoad, answerGrowth*p.steps.idle)*(booked-current)
 	goal, own := p.goal(), &p.loads[p.level]
-	duty := 1 - own.Duty - p.steps.at(booked)/goal
+	duty := 1 - own.Duty - step/goal
 	limit.Contexts = duty * goal / max(p.steps.perLoad, p.steps.idle/1000) * e.MemoryOrUsual()
 	if SequencesBelow(w, p.level) == 0 {
 		limit.Contexts = max(limit.Contexts, 1)
@@ -171,7 +182,7 @@ func (p *Pacer) advance(now moment) {
 
 // isFarBelowGoal reports whether all streams have stated a goal that needs no care.
 func (p *Pacer) isFarBelowGoal() bool {
-	return p.streams.Unstated == 0 && 3*p.stalls.streamSeconds < p.streams.Goal.Seconds()*p.stalls.events
+	return p.streams.Unstated == 0 && farBelow*p.stalls.streamSeconds < p.streams.Goal.Seconds()*p.stalls.events
 }
 
 // goal returns the seconds that an event may take. Without lower priorities the streams would have all engines.
@@ -227,6 +238,10 @@ func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
 	if isClean := p.quietReadings >= cleanReadings; isClean || events >= leastEvents && (p.steps.idle > 0 || p.probed >= probeReadings) {
 		p.steps.add(stepSample{load: load, seconds: step}, isClean)
 	}
+	if p.steps.isOutdated() {
+		p.steps = stepModel{}
+		p.probed = 0
+	}
 	p.stalls.fade()
 	p.stalls.events += events
 	p.stalls.streamSeconds += seconds
@@ -254,5 +269,9 @@ func (p *Pacer) readLoads(e *room.Engine, now, before *moment) {
 
 // State returns what Gather needs to know.
 func (p *Pacer) State() State {
-	return State{Loads: p.loads, IdleStep: p.steps.idle, KeepsCache: p.keepsCache(p.last.at)}
+	s := State{Loads: p.loads, IdleStep: p.steps.idle, KeepsCache: p.keepsCache(p.last.at)}
+	if p.stalls.events > 0 {
+		s.EventSeconds = p.stalls.streamSeconds / p.stalls.events
+	}
+	return s
 }

@@ -15,6 +15,8 @@ const (
 	leastDistance = 0.08
 	// stepNoise is the factor up to which a longer step is taken for chance, and not for prefill in most steps.
 	stepNoise = 1.15
+	// maxMisfits is about two minutes of samples.
+	maxMisfits = 120
 )
 
 // stepModel is the time of an engine's step without prefill, as a line over its load. The zero value knows nothing.
@@ -22,20 +24,23 @@ type stepModel struct {
 	levels [loadLevels]stepSample
 	// The line, in seconds.
 	idle, perLoad float64
+	misfits       int // samples in a row that were far above it
 }
 
 type stepSample struct{ load, seconds float64 }
 
 func (m *stepModel) at(load float64) float64 { return m.idle + m.perLoad*load }
 
+// isOutdated reports whether the engine may have become slower. Only a new measurement tells that from prefill in most steps.
+func (m *stepModel) isOutdated() bool { return m.misfits >= maxMisfits }
+
 // add learns from a sample. Prefill can only make it longer, so shorter ones count more. isClean says that lower priorities had no
-// prefill in its time: the engine itself has then become slower if the sample is long.
+// prefill in its time.
 func (m *stepModel) add(s stepSample, isClean bool) {
 	const quickly, slowly = 0.4, 0.1
-	if isClean && s.seconds > stepNoise*stepNoise*m.at(s.load) {
-		for i := range m.levels {
-			m.levels[i].seconds *= 1 + slowly/4
-		}
+	m.misfits++
+	if s.seconds < stepNoise*stepNoise*m.at(s.load) {
+		m.misfits = 0
 	}
 	level := &m.levels[min(int(2*math.Log2(1+s.load/(2*firstLevel))), loadLevels-1)]
 	weight := 0.0

@@ -9,6 +9,8 @@ import (
 // Walk goes through the waiters of a group in their order, and leaves out those that a reserve stops. It looks only at as
 // many as it returns. A change of the List ends it.
 type Walk struct {
+	// OnStopped is called in place of returning the first waiter of a pool, if it has Units and a reserve stops it. It may be nil.
+	OnStopped func(*Entry)
 	// frontier has the waiters that may be next: those whose parents in the heaps have been returned.
 	frontier heap[candidate, inOrder]
 	last     candidate // its children are not in the frontier yet
@@ -19,6 +21,7 @@ type Walk struct {
 type candidate struct {
 	*Entry
 	isOldTurn bool
+	isStopped bool // it is only for OnStopped
 }
 
 // Walk begins a walk. It leaves out the pools for whose first waiter isOpen is false, and asks only for the others' reserves, so
@@ -36,6 +39,9 @@ func (l *List) Walk(group string, now time.Time, reserves func(pool string) []Re
 			p.setReserves(reserves(p.name))
 			p.bar = g.barOf(p.reserves, first.slots())
 			roots = p.appendRoots(roots, at)
+			if first.Units > 0 && !first.leavesReserves() {
+				roots = append(roots, candidate{Entry: first, isStopped: true})
+			}
 		}
 	}
 	for _, c := range roots {
@@ -75,6 +81,9 @@ func (w *Walk) Next() *Entry {
 			return nil
 		}
 		w.last = w.frontier.pop()
+		if w.last.isStopped && w.OnStopped != nil {
+			w.OnStopped(w.last.Entry)
+		}
 		if !w.isSkipped(w.last.Entry) && w.last.leavesReserves() {
 			return w.last.Entry
 		}
@@ -102,7 +111,7 @@ func (e *Entry) leavesReserves() bool {
 func (w *Walk) addChildren() {
 	e := w.last
 	w.last = candidate{}
-	if e.Entry == nil || e.isOldTurn || w.isSkipped(e.Entry) {
+	if e.Entry == nil || e.isOldTurn || e.isStopped || w.isSkipped(e.Entry) {
 		return
 	}
 	f := e.flow

@@ -50,10 +50,6 @@ var clashes = map[string][]string{
 	"flex-team": {"old-turns"},
 	// Together these could reserve all slots.
 	"adapter-team": {"reserved-team", "trial"},
-	// A known fault: a waiter that a reserve stops blocks no engine, so the base model keeps the adapter's engine too full for it.
-	"full-adapter": {"idle-reserves"},
-	// A known fault: beside shared documents, the adapter's team may get little more than half of its due.
-	"shared-documents": {"full-adapter"},
 }
 
 func workloadFeatures() (list []feature) {

@@ -1,0 +1,43 @@
+package pace
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
+	for name, c := range map[string]struct {
+		own       Load // on engine 5
+		stream    Stream
+		withBatch int // of eight engines
+		want      []int
+	}{
+		"no batch":               {want: []int{0, 1, 2, 3, 4, 5, 6, 7}},
+		"the first stream":       {withBatch: 8, want: []int{0}},
+		"where the others are":   {own: Load{Duty: 0.2}, withBatch: 8, want: []int{5}},
+		"where the batch is not": {own: Load{Duty: 0.2}, withBatch: 6, want: []int{6, 7}},
+		"too much prefill":       {own: Load{Duty: 1.2}, withBatch: 8, want: []int{0, 1}},
+		"too few slots":          {own: Load{Fill: 0.9}, withBatch: 8, want: []int{0}},
+		"a low goal":             {own: Load{Duty: 0.2}, stream: Stream{Goal: 40 * time.Millisecond}, withBatch: 8, want: []int{0}},
+		"a generous goal":        {stream: Stream{Goal: 10 * time.Second}, withBatch: 8, want: []int{0, 1, 2, 3, 4, 5, 6, 7}},
+		"long conversations":     {own: Load{Duty: 0.2, Turnover: 0.1}, stream: Stream{Pause: time.Minute}, withBatch: 8, want: []int{5, 0}},
+	} {
+		var all []Candidate
+		for i := range 8 {
+			all = append(all, Candidate{State: &State{IdleStep: 0.03, EventSeconds: 0.05}, Key: uint64(i), Ref: i})
+			if i < c.withBatch {
+				all[i].Loads[2].Duty = 0.9
+			}
+		}
+		all[5].Loads[0] = c.own
+		split := Gather(all, c.stream)
+		var got []int
+		for _, c := range all[split.Overloaded:split.Needed] {
+			got = append(got, c.Ref)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: it may use %v, want %v", name, got, c.want)
+		}
+	}
+}
