@@ -15,7 +15,7 @@ import (
 // Tests may look further: a test of the proxy may run a simulated engine.
 var mayImport = map[string][]string{
 	"state":    {},
-	"internal": {},
+	"internal": {"state"},
 	"router":   {"state", "internal"},
 	"cluster":  {"state", "internal"},
 	"proxy":    {"router", "state", "internal"},
@@ -54,7 +54,8 @@ var mayImportInRoom = map[string][]string{
 	"proxy/observe":            {},
 	"proxy/observe/accesslog":  {"proxy/observe"},
 	"proxy/observe/trace":      {"proxy/observe", "proxy/document", "proxy/filewatch", "proxy/timing"},
-	"proxy/tenant":             {"proxy/document", "proxy/filewatch"},
+	"proxy/tenant":             {"proxy/document", "proxy/filewatch", "proxy/internal/queue"},
+	"proxy/internal/queue":     {},
 }
 
 // The stages of the request path, in their order. A stage imports only earlier ones, and only package proxy knows them all.
