@@ -10,7 +10,7 @@ import (
 	"kvca/bench/report"
 )
 
-const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run on one node with one seed,
+const autoIntro = `Is --max-active auto safe to leave on for a single tenant? The draws of the section "random" run with one seed,
 with it and without a queue. The ratio is that of their mean times to the last token. A request is overdue if it waits in the queue
 for longer than the default --queue-wait: the product would refuse it. A draw is below capacity if the p99 of its first tokens is within
 that time without a queue. Waits in overload are longer than that default, so those rows have --queue-wait 10m.`
@@ -25,7 +25,6 @@ type autoMatch struct {
 }
 
 func (r *runner) playAuto(name string, s setup, queueWait time.Duration) autoMatch {
-	s.Nodes = 1
 	queued := s.with(autoMaxActive)
 	queued.QueueWait = queueWait
 	return autoMatch{name, s, r.run(queued), r.run(s)}

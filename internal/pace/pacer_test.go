@@ -152,6 +152,10 @@ func TestTimerLeavesOutStallsAndTheLastEvent(t *testing.T) {
 func TestIdleStepFollowsFromTwoLoads(t *testing.T) {
 	var m stepModel
 	m.add(stepSample{load: 0.8, seconds: 0.026}, true)
+	m.add(stepSample{load: 1.6, seconds: 0.042}, false)
+	if m.idle > 0.008 {
+		t.Errorf("two full engines have taught an idle step of %v s", m.idle)
+	}
 	m.add(stepSample{load: 0.4, seconds: 0.018}, false)
 	m.add(stepSample{load: 0.4, seconds: 0.1}, false) // with prefill
 	if math.Abs(m.idle-0.01) > 1e-4 {

@@ -13,6 +13,11 @@ const (
 	maxGrowth     = 6.0
 	// leastDistance is how far two loads must be apart to tell the growth.
 	leastDistance = 0.08
+	// Steps that were all seen above the load nearIdle say little of an idle one, since sequences count too. The assumed growth then
+	// holds lower priorities back until the engine has been that empty once.
+	nearIdle = 0.4
+	// Below that, mostAssumed idle steps at most are put down to the load. So lower priorities may add more, which shows the true growth.
+	mostAssumed = 0.2
 	// stepNoise is the factor up to which a longer step is taken for chance, and not for prefill in most steps.
 	stepNoise = 1.15
 	// maxMisfits is about two minutes of samples.
@@ -72,8 +77,11 @@ func (m *stepModel) fitLine(current stepSample) {
 			m.perLoad = min(m.perLoad, max(l.seconds-low.seconds, 0)/(l.load-low.load), growthFrom(maxGrowth))
 		}
 	}
-	if math.IsInf(m.perLoad, 1) {
+	switch {
+	case low.load > nearIdle:
 		m.perLoad = growthFrom(assumedGrowth)
+	case math.IsInf(m.perLoad, 1):
+		m.perLoad = growthFrom(min(assumedGrowth, mostAssumed/low.load))
 	}
 	m.idle = low.seconds - m.perLoad*low.load
 }

@@ -23,7 +23,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Sequences: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
 		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},
 		"prefill holds the last class":     {Engine{Prefill: 300, Sequences: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
-		"each priority gets a prompt":      {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
+		"each rank gets a prompt":          {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
 		"each choice takes a slot":         {Engine{Slots: 48, Sequences: 16}, Need{Sequences: 8, Rank: Last}, 2, Slots},
 		"more choices than slots":          {Engine{Slots: 48, Sequences: 2}, Need{Sequences: 99, Rank: Last}, 1, Slots},
 		"foreign load counts as half":      {Engine{Slots: 8, Sequences: 1, Foreign: 50}, Need{}, 3, Slots},

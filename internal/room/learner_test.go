@@ -174,12 +174,12 @@ func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
 		growth  int64
 		want    int64
 	}{
-		"slots":                  {want: 20},
-		"embeddings":             {engine: Engine{Sequences: 200}},
-		"one of many priorities": {engine: Engine{Replicas: 8}},
-		"memory":                 {reading: Reading{Usage: 0.99}},
-		"prefill":                {reading: Reading{PromptsFillSteps: true}},
-		"it still takes more":    {growth: 10},
+		"slots":               {want: 20},
+		"embeddings":          {engine: Engine{Sequences: 200}},
+		"one of many ranks":   {engine: Engine{Replicas: 8}},
+		"memory":              {reading: Reading{Usage: 0.99}},
+		"prefill":             {reading: Reading{PromptsFillSteps: true}},
+		"it still takes more": {growth: 10},
 	} {
 		w, r := watched{Engine: c.engine}, c.reading
 		w.PrefillRate = 1e6

@@ -8,7 +8,7 @@ import (
 const (
 	// On an engine whose slots are unknown, lower priorities begin with firstSequences for each data-parallel rank. With each
 	// reading they go beyond the most that it has run by as many as end in entrySeconds. One step too many then keeps higher
-	// priorities out for that long. The step is leastEntry to mostEntry of those sequences, and one for each priority.
+	// priorities out for that long. The step is leastEntry to mostEntry of those sequences, and one for each rank.
 	firstSequences = 13
 	entrySeconds   = 2
 	leastEntry     = 0.04
@@ -117,7 +117,7 @@ func (s *slotSearch) readBlind(e *Engine, r *Reading) {
 	s.readRoom(e)
 }
 
-// isQueue reports whether sequences wait for room on all priorities. Some gauges also count arrivals that only wait for the next step,
+// isQueue reports whether sequences wait for room on all ranks. Some gauges also count arrivals that only wait for the next step,
 // which must set no ceiling. So a queue as short as that counts only at the known slots, or from shortQueueReadings on.
 func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 	const (
