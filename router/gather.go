@@ -68,7 +68,7 @@ func (g *gathering) withRoom(q *selection, from, to int) (chosen []int) {
 			return false
 		}
 		e := q.router.readRoom(q.eligible[c.Ref])
-		return e.StartsAtOnce(q.novel(q.held[c.Ref]))
+		return !e.isSilent && e.StartsAtOnce(q.novel(q.held[c.Ref]))
 	}
 	for _, c := range g.candidates[from:to] {
 		if startsAtOnce(c) {

@@ -3,6 +3,7 @@ package router
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"kvca/internal/pace"
 	"kvca/internal/room"
@@ -36,6 +37,12 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 			other := ofRank(room.First, text(2, 70_000))
 			other.Pin = g.members[2]
 			g.decoding(other)
+		}, []string{"a", "c"}},
+		"not on an engine that hangs": {func(g *rig, _ *Request) {
+			other := ofRank(room.First, "hi")
+			other.Pin = g.members[2]
+			g.decoding(other).Units()
+			g.clock += 5 * time.Second
 		}, []string{"a", "c"}},
 		"no stream": {func(_ *rig, req *Request) { req.Unstreamed = true }, nil},
 		"the batch": {func(_ *rig, req *Request) { req.Rank = room.Last }, nil},

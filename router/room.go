@@ -38,8 +38,9 @@ type engineRoom struct {
 	// requests is what the backend's owner compares with a limit: those of all nodes, and those that bypass the gateway.
 	requests int64
 	// unsized are requests that have just been booked, whose memory is not known yet.
-	unsized int64
-	late    int64 // as in ledger.Memory
+	unsized  int64
+	late     int64 // as in ledger.Memory
+	isSilent bool  // as in pace.Pacer
 }
 
 func (r *Router) occupancy(b *Backend) ledger.Occupancy {
@@ -59,6 +60,7 @@ func (r *Router) readRoom(b *Backend) engineRoom {
 	a.learner.Complete(&e.Engine, now)
 	if o.Work != (ledger.Work{}) {
 		e.Pacing = a.pace.pacer.Limit(&e.Engine, &o.Work, now)
+		e.isSilent = a.pace.pacer.IsSilent()
 	}
 	return e
 }

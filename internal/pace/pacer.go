@@ -34,6 +34,10 @@ const (
 	maxDebtSeconds = 30
 	// linger is for how long after its last timed event an engine keeps its contexts low, since those take long to end.
 	linger = 15 * time.Second
+	// timedMemory is for how long after that a new stream is paced from its start.
+	timedMemory = time.Hour
+	// maxSilence is longer than a prefill and the first sample behind it.
+	maxSilence = 4 * time.Second
 	// stallMemory is over how many seconds of streaming the stalls are measured.
 	stallMemory = 12.0
 	// assumedDuty is how much the assumed speed of prefill counts beside the measured stalls, as a part of the time.
@@ -48,7 +52,7 @@ func Level(p room.Priority) int { return int(min(max(p, room.First), room.Last) 
 // Pacer limits the lower priorities on one engine. The zero value knows nothing, and limits nothing.
 type Pacer struct {
 	steps  stepModel
-	probed int // readings for which lower priorities have paused
+	probed int // readings with streams for which lower priorities have paused; probeReadings after a clean one
 	stalls stalls
 	loads  [ledger.Priorities]Load
 
@@ -56,8 +60,10 @@ type Pacer struct {
 	level      int
 	streams    ledger.PriorityWork
 	streamedAt time.Duration
-	// timedUntil is linger after the last reading with events. Answers of one token, for example, have none.
-	timedUntil time.Duration
+	// timedAt is the last reading with events, or 0. Answers of one token, for example, have none.
+	timedAt time.Duration
+	// silentSince is from when streams have run without an event.
+	silentSince time.Duration
 
 	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
 	debt, rate float64
@@ -120,7 +126,7 @@ func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pa
 	if p.isProbing(now) {
 		return limit
 	}
-	if p.steps.idle == 0 || now >= p.timedUntil && !p.keepsCache(now) || p.isFarBelowGoal() {
+	if p.steps.idle == 0 || !p.hasStreams(now, linger) && !p.keepsCache(now) || p.isFarBelowGoal() {
 		return room.Pacing{}
 	}
 	current, booked := loadOf(e, w)
@@ -145,8 +151,19 @@ func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pa
 }
 
 func (p *Pacer) isProbing(now time.Duration) bool {
-	return p.steps.idle == 0 && p.probed < probeReadings && now < p.timedUntil && !p.isFarBelowGoal()
+	return p.probed < probeReadings && p.hasStreams(now, cleanReadings*time.Second) && !p.isFarBelowGoal()
 }
+
+// hasStreams reports whether the engine has had events within some time, or has a stream that will probably have some.
+func (p *Pacer) hasStreams(now, within time.Duration) bool {
+	if p.last.ByPriority[p.level].Streams > 0 {
+		within = timedMemory
+	}
+	return p.timedAt > 0 && now-p.timedAt < within
+}
+
+// IsSilent reports whether the engine's streams had got nothing for seconds at the last call of Limit. It may hang.
+func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > maxSilence }
 
 // keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
 func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }
@@ -170,6 +187,9 @@ func (p *Pacer) advance(now moment) {
 		p.stalls.prefill += now.prefillSince(&p.last, 0)
 		p.stalls.seconds += seconds
 		p.stalls.unread += seconds
+	}
+	if !hadStreams || now.Events != p.last.Events {
+		p.silentSince = now.at
 	}
 	p.last = now
 	for level, work := range now.ByPriority {
@@ -220,7 +240,7 @@ func (p *Pacer) Read(e *room.Engine) {
 }
 
 func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
-	if p.isProbing(now.at) {
+	if p.isProbing(now.at) && (now.ByPriority[p.level].Streams > 0 || now.Events > before.Events) {
 		p.probed++
 	}
 	p.quietReadings++
@@ -231,11 +251,18 @@ func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
 	if events <= 0 {
 		return
 	}
-	p.timedUntil = now.at + linger
+	p.timedAt = now.at
 	load, _ := loadOf(e, &now.Work)
 	seconds := float64(now.Micros-before.Micros) / 1e6
 	step := min(math.Exp(float64(now.LogSteps-before.LogSteps)/events/ledger.StepScale)/1e6, seconds/events)
-	if isClean := p.quietReadings >= cleanReadings; isClean || events >= leastEvents && (p.steps.idle > 0 || p.probed >= probeReadings) {
+	isClean := p.quietReadings >= cleanReadings
+	if p.probed < probeReadings && (isClean || events >= leastEvents && step < p.steps.at(load)) {
+		p.steps = stepModel{} // its samples had prefill
+	}
+	if isClean {
+		p.probed = probeReadings
+	}
+	if isClean || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
 		p.steps.add(stepSample{load: load, seconds: step}, isClean)
 	}
 	if p.steps.isOutdated() {

@@ -162,3 +162,25 @@ func TestIdleStepFollowsFromTwoLoads(t *testing.T) {
 		t.Errorf("an idle step takes %v s, want 0.01", m.idle)
 	}
 }
+
+func TestRareShortStreamsAreQuickFromTheirStart(t *testing.T) {
+	r := newRig(0)
+	r.chunk = 2500
+	var tokens int64
+	for i := range 30 {
+		r.work.ByPriority[0].Streams = 0
+		if _, batch := r.run(24 * time.Second); batch < 0.5 {
+			t.Fatalf("the batch gets %.2f between two streams", batch)
+		}
+		r.work.ByPriority[0].Streams = 1
+		r.timer, r.events = Timer{}, 0
+		r.run(1500 * time.Millisecond)
+		r.timer.MoveSample(&r.work)
+		if i >= 10 {
+			tokens += r.events
+		}
+	}
+	if ms := 20 * 1500 / tokens; ms > 60 {
+		t.Errorf("a token takes %d ms, want 60 at most", ms)
+	}
+}
