@@ -51,12 +51,16 @@ func explain(c *cli.Context) error {
 	var d struct {
 		router.Decision
 		Note string
+		Room *int
 	}
 	if err := readAnswer(answer, &d); err != nil {
 		return fmt.Errorf("explain: %w", err)
 	}
 	if d.Note != "" {
 		fmt.Fprintf(c.App.Writer, "%s\n\n", d.Note)
+	}
+	if d.Room != nil && *d.Room == 0 {
+		fmt.Fprint(c.App.Writer, "No backend has room, so this request would wait in the queue. The choice below is that without a limit.\n\n")
 	}
 	return writeDecision(c.App.Writer, &d.Decision)
 }
