@@ -7,7 +7,10 @@ import (
 
 // Priority is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
-type Priority uint8
+type Priority = Rank
+
+// Rank is the name under which released signatures have Priority.
+type Rank uint8
 
 // The priorities.
 const (

@@ -3,6 +3,12 @@ package waitlist
 // maxEvictions bounds the waiters that one arrival can evict.
 const maxEvictions = 8
 
+// backlogs has the waiters by tenant, in the order of eviction.
+type backlogs struct {
+	tenants map[string]*backlog
+	victims heap[*evictable, worstFirst]
+}
+
 // backlog is one tenant's waiters in all pools.
 type backlog struct {
 	waiting int
@@ -15,7 +21,7 @@ type evictable struct {
 	class   int
 	sources map[sourceKey]*source
 	largest heap[*source, largestFirst]
-	index   int // in List.victims
+	index   int // in backlogs.victims
 }
 
 // source is the part of an evictable that one user has sent for one model.
@@ -83,17 +89,17 @@ func (worstFirst) before(a, b *evictable) bool {
 	return a.victim().seq > b.victim().seq
 }
 
-// evictionVictim returns the waiter to evict: in the last class, the victim of the tenant with the most
+// victim returns the waiter to evict: in the last class, the victim of the tenant with the most
 // waiters.
-func (l *List) evictionVictim() *Entry { return l.victims[0].victim() }
+func (all *backlogs) victim() *Entry { return all.victims[0].victim() }
 
-func (l *List) addToBacklog(e *Entry) {
-	b := l.tenants[e.Tenant]
+func (all *backlogs) add(e *Entry) {
+	b := all.tenants[e.Tenant]
 	if b == nil {
 		b = new(backlog)
-		l.tenants[e.Tenant] = b
+		all.tenants[e.Tenant] = b
 	}
-	l.changeBacklog(b, 1, func() {
+	all.change(b, 1, func() {
 		if e.Exempt {
 			return
 		}
@@ -104,9 +110,9 @@ func (l *List) addToBacklog(e *Entry) {
 	})
 }
 
-func (l *List) removeFromBacklog(e *Entry) {
-	b := l.tenants[e.Tenant]
-	l.changeBacklog(b, -1, func() {
+func (all *backlogs) remove(e *Entry) {
+	b := all.tenants[e.Tenant]
+	all.change(b, -1, func() {
 		if e.Exempt {
 			return
 		}
@@ -116,23 +122,23 @@ func (l *List) removeFromBacklog(e *Entry) {
 		}
 	})
 	if b.waiting == 0 {
-		delete(l.tenants, e.Tenant)
+		delete(all.tenants, e.Tenant)
 	}
 }
 
-// changeBacklog adds to a tenant's count of waiters, which moves it among the victims of all its classes. They are out
+// change adds to a tenant's count of waiters, which moves it among the victims of all its classes. They are out
 // of that heap while change runs.
-func (l *List) changeBacklog(b *backlog, waiters int, change func()) {
+func (all *backlogs) change(b *backlog, waiters int, change func()) {
 	for _, v := range b.class {
 		if v != nil {
-			l.victims.remove(v)
+			all.victims.remove(v)
 		}
 	}
 	b.waiting += waiters
 	change()
 	for _, v := range b.class {
 		if v != nil {
-			l.victims.push(v)
+			all.victims.push(v)
 		}
 	}
 }

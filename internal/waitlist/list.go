@@ -16,7 +16,6 @@ type List struct {
 
 	pools   map[string]*pool // those that have waiters
 	groups  map[string]*group
-	tenants map[string]*backlog
 	byClass [Classes]int // how many wait
 	waiting int
 	bounded int   // those that are not Exempt
@@ -25,7 +24,7 @@ type List struct {
 
 	deadlines heap[*Entry, byDeadline]
 	young     heap[*Entry, byArrival] // the waiters that are not old
-	victims   heap[*evictable, worstFirst]
+	backlogs  backlogs
 }
 
 // New returns a list for at most maxWaiting entries of maxBytes together. maxWait is the longest wait that
@@ -33,7 +32,7 @@ type List struct {
 func New(maxWaiting int, maxBytes int64, maxWait time.Duration) *List {
 	return &List{
 		maxWaiting: maxWaiting, maxBytes: maxBytes, maxWait: maxWait,
-		pools: make(map[string]*pool), groups: make(map[string]*group), tenants: make(map[string]*backlog),
+		pools: make(map[string]*pool), groups: make(map[string]*group), backlogs: backlogs{tenants: make(map[string]*backlog)},
 	}
 }
 
@@ -59,7 +58,7 @@ func (l *List) CountInPool(pool string) int {
 
 // CountOfTenant returns the number of a tenant's waiters, in all pools.
 func (l *List) CountOfTenant(tenant string) int {
-	if b := l.tenants[tenant]; b != nil {
+	if b := l.backlogs.tenants[tenant]; b != nil {
 		return b.waiting
 	}
 	return 0
@@ -105,7 +104,7 @@ func (l *List) Add(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 	e.seq = l.seq
 	l.insert(e, e.Group, now)
 	for l.bounded > l.maxWaiting || l.bytes > l.maxBytes {
-		victim := l.evictionVictim()
+		victim := l.backlogs.victim()
 		if victim == e || len(evicted) == maxEvictions {
 			l.remove(e)
 			for _, victim := range evicted {
@@ -162,7 +161,7 @@ func (l *List) insert(e *Entry, group string, now time.Time) {
 	if !e.old {
 		l.young.push(e)
 	}
-	l.addToBacklog(e)
+	l.backlogs.add(e)
 	l.count(e, 1)
 }
 
@@ -178,7 +177,7 @@ func (l *List) remove(e *Entry) {
 	if !e.old {
 		l.young.remove(e)
 	}
-	l.removeFromBacklog(e)
+	l.backlogs.remove(e)
 	l.count(e, -1)
 }
 

@@ -59,16 +59,16 @@ func (l *List) audit() error {
 			return fmt.Errorf("group %s is left over", name)
 		}
 	}
-	if !l.victims.isOrdered() || !l.young.isOrdered() || !l.deadlines.isOrdered() || len(l.deadlines) != waiting {
+	if !l.backlogs.victims.isOrdered() || !l.young.isOrdered() || !l.deadlines.isOrdered() || len(l.deadlines) != waiting {
 		return errors.New("a heap of the list is out of order")
 	}
-	for _, v := range l.victims {
+	for _, v := range l.backlogs.victims {
 		if !v.largest.isOrdered() || len(v.largest) != len(v.sources) {
 			return errors.New("a tenant's sources are out of order")
 		}
 	}
 	counted := make(map[string]int)
-	for tenant := range l.tenants {
+	for tenant := range l.backlogs.tenants {
 		counted[tenant] = l.CountOfTenant(tenant)
 	}
 	if waiting != l.waiting || bounded != l.bounded || bytes != l.bytes || byClass != l.byClass || !maps.Equal(tenants, counted) {

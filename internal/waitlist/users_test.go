@@ -103,7 +103,7 @@ func TestUsersWithoutWaitersAreForgotten(t *testing.T) {
 			q.serve(1)
 		}
 	}
-	users, sources := len(q.groups["m"].class[5].accounts["team"].rounds.users), len(q.victims[0].sources)
+	users, sources := len(q.groups["m"].class[5].accounts["team"].rounds.users), len(q.backlogs.victims[0].sources)
 	if users > size || sources > size {
 		t.Errorf("%d users and %d sources are kept for %d waiters", users, sources, size)
 	}

@@ -61,7 +61,7 @@ func (s *Sources) QueueStatus() queueStatus {
 				continue
 			}
 			slots, _ := s.Router.Slots(side.Backends, s.MaxActive)
-			shares = append(shares, s.slotShares(group, side.Name, s.Waiting.GroupReserves(group, side.Name, slots), used)...)
+			shares = append(shares, s.slotShares(group, side.Name, s.Waiting.Reserves.OfGroup(group, side.Name, slots), used)...)
 		}
 	}
 	slices.SortFunc(shares, func(a, b SlotShare) int {

@@ -20,7 +20,7 @@ func (s *Sources) roomOf(b *BackendStatus) *router.RoomStatus {
 	if s.MaxActive != router.AutoMaxActive || own == nil || len(b.Models) == 0 {
 		return nil
 	}
-	return s.Router.RoomStatus(own.Facts(), s.Waiting.LastPriority(b.Models[0]))
+	return s.Router.RoomStatus(own.Facts(), s.Waiting.Priorities.Last(b.Models[0]))
 }
 
 // backendRoom is a backend's row of RoomCollector.

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"kvca/internal/admission"
+	"kvca/internal/waitlist"
 	"kvca/router"
 )
 
@@ -37,3 +38,7 @@ func (s fleet) Matches(pool string, backends uint64) bool {
 	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
 	return s.settings.Load().MaxActive != 0 && sameFleet && hasOnly
 }
+
+func (s fleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }
+
+func (s fleet) ReserveScope(pool string) string { return s.Service.Reserves.scopeOf(pool) }

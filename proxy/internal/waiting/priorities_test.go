@@ -19,7 +19,9 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 		"equal classes": {tenant.NewRoster([]*tenant.Tenant{{Name: "a"}, {Name: "b"}}), room.Equal, room.Equal},
 	} {
 		s.cfg.Roster = func() *tenant.Roster { return c.roster }
-		priority := func(isFlex bool) room.Priority { return s.priorityOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m") }
+		priority := func(isFlex bool) room.Priority {
+			return s.Priorities.priorityOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m")
+		}
 		if got, want := [...]room.Priority{priority(false), priority(true), priority(false)}, [...]room.Priority{c.before, room.Last, c.after}; got != want {
 			t.Errorf("%s: the ranks before, of and after a flex request are %v, want %v", name, got, want)
 		}
@@ -29,7 +31,7 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
-	if got := s.priorityOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
+	if got := s.Priorities.priorityOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
 		t.Errorf("the priority is %d, want %d", got, room.Equal)
 	}
 }
@@ -37,9 +39,9 @@ func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
 func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
-	before := s.LastPriority("m")
-	s.priorityOf(&queue.Waiter{IsFlex: true}, "m")
-	if after := s.LastPriority("m"); before != room.Alone || after != room.Last {
+	before := s.Priorities.Last("m")
+	s.Priorities.priorityOf(&queue.Waiter{IsFlex: true}, "m")
+	if after := s.Priorities.Last("m"); before != room.Alone || after != room.Last {
 		t.Errorf("the last priority is %d, and then %d", before, after)
 	}
 }

@@ -2,6 +2,7 @@ package waiting
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/backend"
@@ -9,6 +10,12 @@ import (
 	"kvca/proxy/tenant"
 	"kvca/state/ring"
 )
+
+// Reserves finds the tenants' reserves that bind a pool.
+type Reserves struct {
+	service *Service
+	table   atomic.Pointer[reserveTable] // see currentReserves
+}
 
 // reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has its reserve in the
 // sets of the models that it may use. The table is immutable.
@@ -37,20 +44,20 @@ type reserveSet struct {
 
 // currentReserves returns the table, or nil if no tenant has a reserve. The first call after a change of the tenants or
 // the models builds it.
-func (s *Service) currentReserves() *reserveTable {
-	roster := s.cfg.Roster()
+func (x *Reserves) currentReserves() *reserveTable {
+	roster := x.service.cfg.Roster()
 	if len(roster.Reserving()) == 0 {
 		return nil
 	}
-	table, sharing := s.reserves.Load(), s.cfg.Fleet.SharingTable()
+	table, sharing := x.table.Load(), x.service.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
-		table = s.buildReserveTable(roster, sharing)
-		s.reserves.Store(table)
+		table = x.buildReserveTable(roster, sharing)
+		x.table.Store(table)
 	}
 	return table
 }
 
-func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.SharingTable) *reserveTable {
+func (x *Reserves) buildReserveTable(roster *tenant.Roster, sharing *backend.SharingTable) *reserveTable {
 	table := &reserveTable{roster: roster, sharing: sharing, sets: make(map[string]*reserveSet), narrow: make(map[string][]*reserveSet)}
 	models := make(map[string][]string) // by pool
 	for model, shared := range *sharing {
@@ -59,12 +66,12 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 	tables := make(reserveTables)
 	bases := make(map[string][]*reserveSet) // the sets of base models, by group
 	mayUse := func(t *tenant.Tenant, pool string) bool {
-		return slices.ContainsFunc(models[pool], func(model string) bool { return s.cfg.Allows(t, model) })
+		return slices.ContainsFunc(models[pool], func(model string) bool { return x.service.cfg.Allows(t, model) })
 	}
 	for pool := range models {
 		group := (*sharing)[pool].Group
 		set := &reserveSet{model: pool, backends: make(map[string]bool)}
-		members, _ := s.cfg.Fleet.Model(pool)
+		members, _ := x.service.cfg.Fleet.Model(pool)
 		for _, b := range members {
 			set.backends[b.ID] = true
 			set.keys = append(set.keys, ring.Key(b.ID))
@@ -72,7 +79,7 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 		set.all = tables.of(roster, func(t *tenant.Tenant) bool { return mayUse(t, pool) })
 		set.only = tables.of(roster, func(t *tenant.Tenant) bool { return !mayUse(t, group) && mayUse(t, pool) })
 		table.sets[pool] = set
-		if s.cfg.Fleet.Adapter(pool) == "" {
+		if x.service.cfg.Fleet.Adapter(pool) == "" {
 			bases[group] = append(bases[group], set)
 		}
 		if set.only != nil {
@@ -86,7 +93,7 @@ func (s *Service) buildReserveTable(roster *tenant.Roster, sharing *backend.Shar
 			set.relateTo(other)
 		}
 		for _, other := range bases[group] {
-			if s.cfg.Fleet.Adapter(pool) == "" && !set.isPartOf(other) && !other.isPartOf(set) {
+			if x.service.cfg.Fleet.Adapter(pool) == "" && !set.isPartOf(other) && !other.isPartOf(set) {
 				set.apart = append(set.apart, other)
 			}
 		}
@@ -138,17 +145,17 @@ func (s *reserveSet) isPartOf(other *reserveSet) bool {
 
 // reserveSetOf returns the reserves in a model's backends. It returns nil if no tenant has a reserve, no backend serves
 // the model, or slots are not limited.
-func (s *Service) reserveSetOf(model string) *reserveSet {
-	table := s.currentReserves()
-	if table == nil || s.settings.Load().MaxActive == 0 {
+func (x *Reserves) reserveSetOf(model string) *reserveSet {
+	table := x.currentReserves()
+	if table == nil || x.service.settings.Load().MaxActive == 0 {
 		return nil
 	}
 	return table.sets[(*table.sharing)[model].Pool]
 }
 
 // reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
-func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) waitlist.Reserves {
-	slots, free := s.cfg.Router.Slots(s.Backends(Pool{Model: model, Side: side}), s.settings.Load().MaxActive)
+func (x *Reserves) reservesIn(table *waitlist.ReserveTable, model, side string) waitlist.Reserves {
+	slots, free := x.service.cfg.Router.Slots(x.service.Backends(Pool{Model: model, Side: side}), x.service.settings.Load().MaxActive)
 	if table == nil {
 		table = noReserves
 	}
@@ -157,25 +164,25 @@ func (s *Service) reservesIn(table *waitlist.ReserveTable, model, side string) w
 
 var noReserves = waitlist.NewReserveTable(nil)
 
-// Reserves implements queue.Fleet. A request must leave free the reserves of its model, and
+// ofPool is queue.Fleet.Reserves. A request must leave free the reserves of its model, and
 // those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
 // some of its backends are Nested. Each side of a trial has its own.
-func (s fleet) Reserves(pool string) []waitlist.Reserves {
+func (x *Reserves) ofPool(pool string) []waitlist.Reserves {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
-	set := s.reserveSetOf(model)
+	set := x.reserveSetOf(model)
 	if set == nil {
 		return nil
 	}
-	all := []waitlist.Reserves{s.reservesIn(set.all, model, side)}
+	all := []waitlist.Reserves{x.reservesIn(set.all, model, side)}
 	for _, other := range set.apart {
-		all[0].Apart = append(all[0].Apart, s.partName(other.model, side))
+		all[0].Apart = append(all[0].Apart, x.partName(other.model, side))
 	}
 	for _, other := range set.within {
-		all = append(all, s.reservesIn(other.all, other.model, side))
+		all = append(all, x.reservesIn(other.all, other.model, side))
 	}
 	for _, other := range set.nested {
-		r := s.reservesIn(other.only, other.model, side)
+		r := x.reservesIn(other.only, other.model, side)
 		r.Nested = true
 		r.Engines = other.keys
 		r.Pinned = other.backends[pin]
@@ -189,34 +196,34 @@ func (s fleet) Reserves(pool string) []waitlist.Reserves {
 }
 
 // partName names the leases of one model within its group.
-func (s *Service) partName(model, side string) string {
-	return s.GroupName(model, side) + idSeparator + "model"
+func (x *Reserves) partName(model, side string) string {
+	return x.service.GroupName(model, side) + idSeparator + "model"
 }
 
 // countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's group.
-func (s *Service) countForModel(lease *queue.Lease, name string, pool Pool) {
-	if set := s.reserveSetOf(pool.Model); set != nil && len(set.apart) > 0 {
-		if t := s.cfg.Roster().Named(name); t != nil && t.ReservedPercent > 0 {
-			lease.CountIn(s.partName(set.model, pool.Side))
+func (x *Reserves) countForModel(lease *queue.Lease, name string, pool Pool) {
+	if set := x.reserveSetOf(pool.Model); set != nil && len(set.apart) > 0 {
+		if t := x.service.cfg.Roster().Named(name); t != nil && t.ReservedPercent > 0 {
+			lease.CountIn(x.partName(set.model, pool.Side))
 		}
 	}
 }
 
-// ReserveScope implements queue.Fleet. It names all that Reserves reads of a pool.
-func (s fleet) ReserveScope(pool string) string {
+// scopeOf names all that ofPool reads of a pool.
+func (x *Reserves) scopeOf(pool string) string {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
-	if set := s.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(other *reserveSet) bool { return other.backends[pin] }) {
+	if set := x.reserveSetOf(model); set != nil && slices.ContainsFunc(set.nested, func(other *reserveSet) bool { return other.backends[pin] }) {
 		return pool
 	}
 	return Pool{Model: model, Side: side}.Name()
 }
 
-// GroupReserves returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
+// OfGroup returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
 // in several of its sets has the largest.
-func (s *Service) GroupReserves(group, side string, slots int) waitlist.Reserves {
+func (x *Reserves) OfGroup(group, side string, slots int) waitlist.Reserves {
 	whole := waitlist.Reserves{Slots: slots, Percent: make(map[string]float64)}
-	table := s.currentReserves()
+	table := x.currentReserves()
 	if table == nil || table.sets[group] == nil || slots == 0 {
 		return whole
 	}
@@ -225,9 +232,9 @@ func (s *Service) GroupReserves(group, side string, slots int) waitlist.Reserves
 			whole.Percent[name] = max(whole.Percent[name], percent*float64(r.Slots)/float64(slots))
 		}
 	}
-	add(s.reservesIn(table.sets[group].all, group, side))
+	add(x.reservesIn(table.sets[group].all, group, side))
 	for _, set := range table.narrow[group] {
-		add(s.reservesIn(set.only, set.model, side))
+		add(x.reservesIn(set.only, set.model, side))
 	}
 	return whole
 }

@@ -93,7 +93,7 @@ func (w *waiter) bookAtOnce(ctx context.Context, use RoomUse, pool Pool, tenant 
 		return RoomUse{}, new(router.FullError)
 	}
 	defer admitted.Release()
-	w.countForModel(use.lease, tenant, pool)
+	w.Reserves.countForModel(use.lease, tenant, pool)
 	return w.book(ctx, use, Terms{NeedsSlot: true, MayWait: true})
 }
 
@@ -114,7 +114,7 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	if admitted.Grant() == nil && admitted.IsUrgent() {
 		w.routing.Rank = described.Need.Urgent().Rank
 	}
-	w.countForModel(use.lease, described.Tenant, pool)
+	w.Reserves.countForModel(use.lease, described.Tenant, pool)
 	return w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
 }
 

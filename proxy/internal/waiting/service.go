@@ -41,11 +41,12 @@ type Settings struct {
 
 // Service lets the requests of one node wait. Its methods may be called from any goroutine.
 type Service struct {
+	Reserves   Reserves
+	Priorities Priorities
+
 	cfg       Config
 	settings  atomic.Pointer[Settings]
-	reserves  atomic.Pointer[reserveTable] // see currentReserves
-	classes   atomic.Pointer[classTable]   // see classTableFor
-	released  atomic.Bool                  // see ReleaseSessions
+	released  atomic.Bool // see ReleaseSessions
 	heldTurns *heldTurns
 	timeouts  *timeoutTable
 
@@ -57,6 +58,8 @@ type Service struct {
 // New returns a service without a limit, and connects it with the fleet and the queue.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{})}
+	s.Reserves.service = s
+	s.Priorities.cfg = &s.cfg
 	s.timeouts = newTimeoutTable()
 	s.settings.Store(new(Settings))
 	cfg.Fleet.ObserveChoices(s.Wake)
