@@ -623,6 +623,7 @@ components:
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
         last_minute: { $ref: "#/components/schemas/LastMinute" }
+        stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         room:
           type: object
           description: How full it is, under --max-active auto.
@@ -771,6 +772,19 @@ components:
         cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
         first_token_p50_ms: { type: [number, "null"], description: "Of streams, waits included." }
         first_token_p90_ms: { type: [number, "null"] }
+        tpot_ms: { type: [number, "null"], description: "The mean time per token of streams, running ones included and flex ones left out." }
+        room_share: { type: number, description: "With a queue, a tenant's part of what all tenants hold of its models' engines, 0 to 1." }
+        due_share: { type: number, description: The part that the settings give it. }
+        behind_higher_priority: { type: boolean, description: It waits while a tenant of a higher priority uses the same model. }
+        flex:
+          type: object
+          description: The row's flex requests, while some of them wait.
+          required: [answered, running, waiting, others_longest_wait_s]
+          properties:
+            answered: { type: integer }
+            running: { type: integer }
+            waiting: { type: integer }
+            others_longest_wait_s: { type: number, description: The longest wait of the row's other requests. }
         running: { type: integer, description: Requests that are at an engine. }
         waiting: { type: integer, description: Requests that have waited in the gateway for 0.1 s or more. }
         longest_wait_s: { type: number }

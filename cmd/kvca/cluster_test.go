@@ -205,7 +205,7 @@ func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
 	late := runMember(t, "late", nodes, nil)
 	late.eventually(t, "showing the role", func() bool {
 		var out strings.Builder
-		return statusview.Write(&out, late.status(t), statusview.Options{}) == nil && strings.Contains(strings.Join(strings.Fields(out.String()), " "), "IN EFFECT p prefill nixl")
+		return statusview.Write(&out, late.status(t), statusview.Options{Details: true}) == nil && strings.Contains(strings.Join(strings.Fields(out.String()), " "), "IN EFFECT p prefill nixl")
 	})
 }
 

@@ -41,3 +41,26 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 		}
 	}
 }
+
+func TestEnginesThatKeepConversationsAreGivenBack(t *testing.T) {
+	all := make([]Candidate, 8)
+	for i := range all {
+		all[i].State = &State{KeepsCache: i < 2}
+		if i >= 2 {
+			all[i].Loads[2].Duty = 0.9
+		}
+	}
+	if split := Gather(all, Stream{Pause: time.Minute}); split.Needed != 1 {
+		t.Errorf("streams without a load need %d engines", split.Needed)
+	}
+}
+
+func TestPausesFollowHitsAndMissesUntilConversationsStop(t *testing.T) {
+	var p Pauses
+	p.AddHit(10*time.Second, 0)
+	afterHit := p.Longest(0)
+	p.AddMiss(0)
+	if afterHit != 15*time.Second || p.Longest(0) != firstPause || p.Longest(time.Hour) != 0 {
+		t.Errorf("%v after a hit, %v after a miss, and %v an hour later", afterHit, p.Longest(0), p.Longest(time.Hour))
+	}
+}

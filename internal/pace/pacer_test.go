@@ -184,3 +184,32 @@ func TestRareShortStreamsAreQuickFromTheirStart(t *testing.T) {
 		t.Errorf("a token takes %d ms, want 60 at most", ms)
 	}
 }
+
+func TestStreamsThatMissTheirGoalByThemselvesStarveNoBatch(t *testing.T) {
+	r := newRig(0)
+	r.ownDuty = 0.7
+	r.work.ByPriority[0].GatheredPercent = 10
+	r.run(time.Minute)
+	if _, batch := r.run(5 * time.Minute); batch < 0.02 || batch > 0.1 {
+		t.Errorf("the batch gets %.3f, want a few percent", batch)
+	}
+}
+
+func TestAnswersCountBeforeTheyAreWritten(t *testing.T) {
+	r := newRig(0)
+	r.engine.Answers = r.engine.Memory * 4 / 5
+	r.run(time.Minute)
+	if ms, _ := r.run(time.Minute); ms < 34 || ms > 42 {
+		t.Errorf("a token takes %.0f ms, want time left for the answers' growth, and some for the batch", ms)
+	}
+}
+
+func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
+	r := newRig(80 * time.Millisecond)
+	r.work.ByPriority[0].Pause = time.Minute
+	r.run(time.Minute)
+	r.work.ByPriority[0].Goal = 10 * time.Second
+	if limit := r.Limit(&r.engine, &r.work, r.now); limit != (room.Pacing{}) {
+		t.Errorf("the limit is %+v", limit)
+	}
+}

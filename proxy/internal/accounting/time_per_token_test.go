@@ -2,9 +2,9 @@ package accounting
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/internal/waitlist"
 )
 
@@ -28,7 +28,7 @@ func streamFor(e *Entry, length, step time.Duration, choices int64) *Entry {
 }
 
 func TestTimePerTokenHasRunningAndEndedStreamsOfAllNodesWithoutFlex(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		here, peer := NewBook(), NewBook()
 		streamFor(opened(here, "chat", waitlist.FlexClass), 5*time.Second, time.Second, 1).Close()
 		ended := streamFor(opened(peer, "chat", 1), time.Second, 50*time.Millisecond, 1)
@@ -46,7 +46,7 @@ func TestTimePerTokenHasRunningAndEndedStreamsOfAllNodesWithoutFlex(t *testing.T
 }
 
 func TestUsualPaceIsTheQuickestOfADayWithoutLowerPriorities(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		const ms = time.Millisecond
 		b := NewBook()
 		want := func(step, usual time.Duration, besideLower bool) {
@@ -68,7 +68,7 @@ func TestUsualPaceIsTheQuickestOfADayWithoutLowerPriorities(t *testing.T) {
 }
 
 func TestFlexWaitsAreKeptApartAlsoBesideAnEarlierRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		b := NewBook()
 		opened(b, "app", waitlist.FlexClass)
 		opened(b, "app", waitlist.FlexClass).BeginWait()

@@ -75,7 +75,7 @@ func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 	return b.reserve(ctx)
 }
 
-// queueError service an error of waiting.Service.Take into the client's.
+// queueError turns an error of waiting.Service.Take into the client's.
 func (b *Booker) queueError(ctx context.Context, err error) error {
 	q := &b.prompt.Request
 	isFull, isLate := errors.Is(err, queue.ErrFull), errors.Is(err, queue.ErrWaited)

@@ -9,7 +9,7 @@ import (
 	"kvca/router"
 )
 
-// Reservation is the reservation of one attempt: load on a backend, and a slot if the queue is on.
+// Reservation is what one attempt holds: load on a backend, and room if the queue is on.
 type Reservation struct {
 	// Ticket names the backend. Its decision stays readable after the reservation is released.
 	Ticket *router.Ticket

@@ -26,8 +26,8 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
-// fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds.
-var fixedSeeds = []uint64{8, 13, 15, 29, 31, 32}
+// fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds but those on means.
+var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
 
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
