@@ -602,6 +602,7 @@ components:
         cache_tokens: { type: integer }
         block_tokens: { type: integer }
         lora_adapters: { type: array, items: { type: string } }
+        stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }
@@ -623,7 +624,6 @@ components:
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
         last_minute: { $ref: "#/components/schemas/LastMinute" }
-        stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         room:
           type: object
           description: How full it is, under --max-active auto.
@@ -727,6 +727,7 @@ components:
         cache_tokens: { type: integer }
         block_tokens: { type: integer }
         lora_adapters: { type: array, items: { type: string } }
+        stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }

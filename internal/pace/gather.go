@@ -18,6 +18,8 @@ const (
 	// keepingPart is the part of the engines for Split.Keeping. On eight engines a third one cost the batch 7 points, and gained as
 	// many of the hits.
 	keepingPart = 0.25
+	// From leastSlack on, the streams cost lower priorities so little that gathering would only delay first tokens.
+	leastSlack = 0.25
 	// loadMemory is over how many seconds a Load is a mean.
 	loadMemory = 8.0
 	// Lower priorities count from leastLowerLoad of an engine on. They are left lowerSpread times as many engines as
@@ -66,6 +68,8 @@ type State struct {
 	Loads [ledger.Priorities]Load
 	// IdleStep is in seconds, and EventSeconds is the mean time of the last events. Both are 0 until a stream has run there.
 	IdleStep, EventSeconds float64
+	// Slack is the part of the time in which pacing has not held running lower priorities back, 0 to 1.
+	Slack float64
 	// KeepsCache says that lower priorities are held back for the sake of paused conversations.
 	KeepsCache bool
 }
@@ -133,6 +137,9 @@ func Gather(all []Candidate, s Stream) (split Split) {
 		return Split{Needed: len(all)}
 	}
 	slices.SortFunc(all, s.compare)
+	if all[0].Slack > leastSlack && s.Pause == 0 {
+		return Split{Needed: len(all)}
+	}
 	goal := slowdown * own.slowdownOf(1/float64(len(all)))
 	if s.Goal > 0 && all[0].IdleStep > 0 {
 		goal = s.Goal.Seconds() / all[0].IdleStep

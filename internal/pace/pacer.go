@@ -40,7 +40,7 @@ const (
 	maxSilence = 4 * time.Second
 	// stallMemory is over how many seconds of streaming the stalls are measured.
 	stallMemory = 12.0
-	// assumedDuty is how much the assumed speed of prefill counts beside the measured stalls, as a part of the time.
+	// assumedDuty is how much the assumed speed of prefill counts without any stall, as a part of the time. It counts less beside longer ones.
 	assumedDuty = 0.03
 	// maxDuty bounds a part of the time in prefill.
 	maxDuty = 0.95
@@ -67,6 +67,9 @@ type Pacer struct {
 
 	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
 	debt, rate float64
+	// slack is the part of the streams' recent time in which lower priorities ran and left their allowance unused.
+	slack   float64
+	hadRoom bool // they ran at the last call, and could add contexts
 
 	last, lastRead moment
 	quietReadings  int // in a row, without prefill of lower priorities
@@ -107,7 +110,8 @@ func (s *stalls) prefillSpeed(steps *stepModel, assumed float64) float64 {
 	}
 	inSteps := s.events * s.stepAt(steps, s.loads/s.events)
 	duty := max(1-inSteps/s.streamSeconds, 0)
-	return (s.prefill/s.seconds + assumedDuty*assumed) / (duty + assumedDuty)
+	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
+	return (s.prefill/s.seconds + weight*assumed) / (duty + weight)
 }
 
 func (s *stalls) fade() {
@@ -121,6 +125,7 @@ func (s *stalls) fade() {
 // Limit returns what lower priorities may add to an engine with that work. Calls must come in the order of their work and times.
 func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
 	p.advance(moment{Work: *w, at: now, isSet: true})
+	p.hadRoom = false
 	p.rate = 0
 	limit := room.Pacing{Below: room.First + room.Priority(p.level)}
 	if p.isProbing(now) {
@@ -138,6 +143,7 @@ func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pa
 		limit.Contexts = max(limit.Contexts, 1)
 	}
 
+	p.hadRoom = duty > leastDuty && SequencesBelow(w, p.level) > 0
 	speed := p.stalls.prefillSpeed(&p.steps, e.PrefillRate)
 	if p.keepsCache(now) {
 		duty = min(duty, (1/p.streams.Pause.Seconds()-own.Turnover)*e.MemoryOrUsual()/speed)
@@ -180,8 +186,7 @@ func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
 func (p *Pacer) advance(now moment) {
 	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
 	if hadStreams || p.keepsCache(now.at) {
-		p.debt = max(p.debt-p.rate*seconds, -p.rate*burstSeconds) + now.prefillSince(&p.last, p.level+1)
-		p.debt = min(p.debt, p.rate*maxDebtSeconds)
+		p.settleDebt(now.prefillSince(&p.last, p.level+1), seconds)
 	}
 	if hadStreams {
 		p.stalls.prefill += now.prefillSince(&p.last, 0)
@@ -197,6 +202,16 @@ func (p *Pacer) advance(now moment) {
 			p.level, p.streams, p.streamedAt = level, work, now.at
 			return
 		}
+	}
+}
+
+// settleDebt counts the prefill that lower priorities have booked in so many seconds.
+func (p *Pacer) settleDebt(prefill, seconds float64) {
+	debt := p.debt + prefill - p.rate*seconds
+	p.debt = min(max(debt, -p.rate*burstSeconds), p.rate*maxDebtSeconds)
+	p.slack *= math.Exp(-seconds / stallMemory)
+	if p.hadRoom && p.debt > debt {
+		p.slack += min((p.debt-debt)/p.rate, seconds) / (stallMemory + seconds)
 	}
 }
 
@@ -296,7 +311,7 @@ func (p *Pacer) readLoads(e *room.Engine, now, before *moment) {
 
 // State returns what Gather needs to know.
 func (p *Pacer) State() State {
-	s := State{Loads: p.loads, IdleStep: p.steps.idle, KeepsCache: p.keepsCache(p.last.at)}
+	s := State{Loads: p.loads, IdleStep: p.steps.idle, Slack: p.slack, KeepsCache: p.keepsCache(p.last.at)}
 	if p.stalls.events > 0 {
 		s.EventSeconds = p.stalls.streamSeconds / p.stalls.events
 	}

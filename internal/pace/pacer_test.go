@@ -88,7 +88,7 @@ func TestTokensMeetTheirGoalAndTheBatchGetsTheRest(t *testing.T) {
 		"a generous goal":             {goal: 10 * time.Second, ms: 280, batch: 0.88},
 		"a generous goal beside none": {goal: 10 * time.Second, change: func(r *rig) { r.work.ByPriority[0].Unstated = 1 }, ms: 54, batch: 0.4},
 		"prefill in every step":       {change: func(r *rig) { r.chunk = 2500 }, ms: 54, batch: 0.4},
-		"slow by their own load":      {change: func(r *rig) { r.ownDuty = 0.5 }, ms: 100, batch: 0.15},
+		"slow by their own load":      {change: func(r *rig) { r.ownDuty = 0.5 }, ms: 108, batch: 0.15},
 		"slow by being gathered": {change: func(r *rig) {
 			r.ownDuty = 0.3
 			r.work.ByPriority[0].GatheredPercent = 10
@@ -211,5 +211,19 @@ func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
 	r.work.ByPriority[0].Goal = 10 * time.Second
 	if limit := r.Limit(&r.engine, &r.work, r.now); limit != (room.Pacing{}) {
 		t.Errorf("the limit is %+v", limit)
+	}
+}
+
+func TestStreamsGatherOnlyWhileTheyHoldTheBatchBack(t *testing.T) {
+	for prompt, want := range map[int64]int{10_000: 1, 300: 2} {
+		r := newRig(0)
+		r.prompt = prompt
+		r.work.ByPriority[2].Sequences = 1
+		r.run(time.Minute)
+		s := r.State()
+		s.Loads[2].Fill = 0.8
+		if got := Gather([]Candidate{{State: &s}, {State: &s}}, Stream{}).Needed; got != want {
+			t.Errorf("beside prompts of %d bytes they use %d engines, want %d", prompt, got, want)
+		}
 	}
 }

@@ -17,10 +17,9 @@ func (p *Pauses) AddHit(pause, now time.Duration) {
 	p.learnedAt = now
 }
 
-// AddMiss counts a follow-up that has lost its cache. Nothing tells its pause, but each hit near the
-// longest one lets the next be half as long again.
+// AddMiss counts a follow-up that has lost its cache. Nothing tells its pause.
 func (p *Pauses) AddMiss(now time.Duration) {
-	p.longest = max(p.longest, firstPause)
+	p.longest = min(max(p.longest+p.longest/16, firstPause), maxPause)
 	p.learnedAt = now
 }
 

@@ -14,7 +14,8 @@ const (
 	// leastDistance is how far two loads must be apart to tell the growth.
 	leastDistance = 0.08
 	// Steps that were all seen above the load nearIdle say little of an idle one, since sequences count too. The assumed growth then
-	// holds lower priorities back until the engine has been that empty once.
+	// holds lower priorities back until the engine has been that empty once, or farRatio times as empty as before.
+	farRatio = 3
 	nearIdle = 0.4
 	// Below that, mostAssumed idle steps at most are put down to the load. So lower priorities may add more, which shows the true growth.
 	mostAssumed = 0.2
@@ -72,15 +73,20 @@ func (m *stepModel) fitLine(current stepSample) {
 	}
 	growthFrom := func(growth float64) float64 { return low.seconds * growth / (1 + growth*low.load) }
 	m.perLoad = math.Inf(1)
+	second := low.load + leastDistance
+	if low.load > nearIdle {
+		second = farRatio * low.load
+	}
 	for _, l := range m.levels {
-		if l.seconds > 0 && l.load >= max(low.load+leastDistance, current.load) {
+		if l.seconds > 0 && l.load >= max(second, current.load) {
 			m.perLoad = min(m.perLoad, max(l.seconds-low.seconds, 0)/(l.load-low.load), growthFrom(maxGrowth))
 		}
 	}
 	switch {
+	case !math.IsInf(m.perLoad, 1):
 	case low.load > nearIdle:
 		m.perLoad = growthFrom(assumedGrowth)
-	case math.IsInf(m.perLoad, 1):
+	default:
 		m.perLoad = growthFrom(min(assumedGrowth, mostAssumed/low.load))
 	}
 	m.idle = low.seconds - m.perLoad*low.load

@@ -61,8 +61,12 @@ func (w *world) checkFullEngines() {
 	busy := span{began + backlogTime/4, began + backlogTime}
 	short, long := h.promptSeconds(w.full.short, busy), h.promptSeconds(w.full.long, busy)
 	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
-	if w.full.long.model == adapter { // it can have only the first engine
-		due = max(due, 1-1/float64(len(h.engines)))
+	if w.full.long.model == adapter { // it can have only what the idle reserves leave of the first engine
+		open, others := 1.0, float64(len(h.engines)-1)
+		for _, t := range w.tenants {
+			open -= float64(t.Reserved) / 100
+		}
+		due = max(due, others/(others+open))
 	}
 	w.expectAtMost(promiseRoomShares, math.Abs(short/(short+long)-due), 0.15, "the short prompts have %.2f of the memory, and are due %.2f", short/(short+long), due)
 	fill := (short + long) / busy.length().Seconds() / float64(4*fullTokens*len(h.engines))
