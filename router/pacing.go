@@ -94,7 +94,8 @@ func (a *paceAccount) end(w *bookedWork, tokens int64) {
 	}
 	w.timer.MoveSample(&a.work)
 	if events := w.timer.Events(); tokens >= minStepTokens && events > 1 {
-		a.tokensPerEvent.AddRatio(tokensPerEvent, float64(tokens-1), float64(events-1), 1)
+		const ends = 1.5 // the first event has one token, and the last is half full
+		a.tokensPerEvent.AddRatio(tokensPerEvent, float64(tokens)-ends, float64(events)-ends, 1)
 	}
 }
 

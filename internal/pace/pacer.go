@@ -42,6 +42,9 @@ const (
 	stallMemory = 12.0
 	// assumedDuty is how much the assumed speed of prefill counts without any stall, as a part of the time. It counts less beside longer ones.
 	assumedDuty = 0.03
+	// speedRise bounds the growth of that speed with each reading. A stall shows seconds after its prompt was booked, so
+	// a batch that begins would else seem to cost nothing.
+	speedRise = 1.08
 	// maxDuty bounds a part of the time in prefill.
 	maxDuty = 0.95
 )
@@ -54,6 +57,7 @@ type Pacer struct {
 	steps  stepModel
 	probed int // readings with streams for which lower priorities have paused; probeReadings after a clean one
 	stalls stalls
+	speed  float64 // of prefill, by the stalls; 0 before any event
 	loads  [ledger.Priorities]Load
 
 	// level and streams are those of the highest priority that had streams of late, at streamedAt.
@@ -144,7 +148,7 @@ func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pa
 	}
 
 	p.hadRoom = duty > leastDuty && SequencesBelow(w, p.level) > 0
-	speed := p.stalls.prefillSpeed(&p.steps, e.PrefillRate)
+	speed := cmp.Or(p.speed, e.PrefillRate)
 	if p.keepsCache(now) {
 		duty = min(duty, (1/p.streams.Pause.Seconds()-own.Turnover)*e.MemoryOrUsual()/speed)
 	}
@@ -289,10 +293,11 @@ func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
 	p.stalls.streamSeconds += seconds
 	p.stalls.stepSeconds += events * step
 	p.stalls.loads += events * load
+	p.speed = min(p.stalls.prefillSpeed(&p.steps, e.PrefillRate), speedRise*cmp.Or(p.speed, e.PrefillRate))
 }
 
 func (p *Pacer) readLoads(e *room.Engine, now, before *moment) {
-	seconds, speed := (now.at - before.at).Seconds(), p.stalls.prefillSpeed(&p.steps, e.PrefillRate)
+	seconds, speed := (now.at - before.at).Seconds(), cmp.Or(p.speed, e.PrefillRate)
 	growth := assumedGrowth
 	if p.steps.idle > 0 {
 		growth = p.steps.perLoad / p.steps.idle

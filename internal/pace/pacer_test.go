@@ -19,6 +19,7 @@ type rig struct {
 	events int64
 
 	step                   time.Duration
+	tokensPerEvent         int64
 	ownDuty                float64 // of the stream's priority
 	prompt, chunk, pending int64
 	batchSeconds           float64
@@ -56,7 +57,7 @@ func (r *rig) takeStep() {
 		r.now += time.Duration(own) * time.Second / trueSpeed
 	}
 	r.events += r.work.ByPriority[0].Streams
-	if r.timer.Add(r.events, r.now) {
+	if r.timer.Add(r.events/max(r.tokensPerEvent, 1), r.now) {
 		r.timer.MoveSample(&r.work)
 	}
 	if r.now/time.Second != before/time.Second {
@@ -225,5 +226,17 @@ func TestStreamsGatherOnlyWhileTheyHoldTheBatchBack(t *testing.T) {
 		if got := Gather([]Candidate{{State: &s}, {State: &s}}, Stream{}).Needed; got != want {
 			t.Errorf("beside prompts of %d bytes they use %d engines, want %d", prompt, got, want)
 		}
+	}
+}
+
+func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
+	r := newRig(0)
+	r.engine.PrefillRate = trueSpeed
+	r.tokensPerEvent = 16
+	r.prompt = 0
+	r.run(20 * time.Second)
+	r.prompt = 30_000
+	if ms, _ := r.run(10 * time.Second); ms > 70 {
+		t.Errorf("a token takes %.0f ms at the batch's start, want 70 at most", ms)
 	}
 }
