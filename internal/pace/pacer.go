@@ -24,11 +24,13 @@ const (
 	probeReadings = 8
 	// A stated goal needs no care while it is farBelow times the measured time.
 	farBelow = 3
-	// leastEvents is how many events make a sample of the step.
+	// leastEvents is how many events make a sample of the step, unless it is clean or shorter than expected.
 	leastEvents = 8
 	// answerGrowth bounds the growth of the step that is expected from answers that are still to be written, as in assumedGrowth. A
 	// step also depends on the number of sequences, and some answers end while others grow.
 	answerGrowth = 0.5
+	// fewSequences of lower priorities may run however far they are held back.
+	fewSequences = 2
 	// burstSeconds is for how long unused prefill is saved up. maxDebtSeconds is the longest pause that one prompt causes.
 	burstSeconds   = 0.25
 	maxDebtSeconds = 30
@@ -281,7 +283,8 @@ func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
 	if isClean {
 		p.probed = probeReadings
 	}
-	if isClean || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
+	if isClean || step < p.steps.at(load) || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
+		p.steps.wasNearIdle = p.steps.wasNearIdle || SequencesBelow(&now.Work, p.level) <= fewSequences
 		p.steps.add(stepSample{load: load, seconds: step}, isClean)
 	}
 	if p.steps.isOutdated() {

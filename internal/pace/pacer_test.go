@@ -240,3 +240,13 @@ func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
 		t.Errorf("a token takes %.0f ms at the batch's start, want 70 at most", ms)
 	}
 }
+
+func TestBatchOfFewLargeRequestsIsNotHeldBackForGood(t *testing.T) {
+	r := newRig(0)
+	r.work.ByPriority[2].Sequences = 1
+	r.work.ByPriority[2].Contexts = r.engine.Memory / 2
+	r.run(30 * time.Second)
+	if _, batch := r.run(time.Minute); batch < 0.25 {
+		t.Errorf("the batch gets %.2f", batch)
+	}
+}

@@ -31,6 +31,8 @@ type stepModel struct {
 	// The line, in seconds.
 	idle, perLoad float64
 	misfits       int // samples in a row that were far above it
+	// wasNearIdle says that a sample had the load nearIdle at most, or that lower priorities could hardly give way any further.
+	wasNearIdle bool
 }
 
 type stepSample struct{ load, seconds float64 }
@@ -44,6 +46,7 @@ func (m *stepModel) isOutdated() bool { return m.misfits >= maxMisfits }
 // prefill in its time.
 func (m *stepModel) add(s stepSample, isClean bool) {
 	const quickly, slowly = 0.4, 0.1
+	m.wasNearIdle = m.wasNearIdle || s.load <= nearIdle
 	m.misfits++
 	if s.seconds < stepNoise*stepNoise*m.at(s.load) {
 		m.misfits = 0
@@ -74,7 +77,7 @@ func (m *stepModel) fitLine(current stepSample) {
 	growthFrom := func(growth float64) float64 { return low.seconds * growth / (1 + growth*low.load) }
 	m.perLoad = math.Inf(1)
 	second := low.load + leastDistance
-	if low.load > nearIdle {
+	if !m.wasNearIdle {
 		second = farRatio * low.load
 	}
 	for _, l := range m.levels {
@@ -84,7 +87,7 @@ func (m *stepModel) fitLine(current stepSample) {
 	}
 	switch {
 	case !math.IsInf(m.perLoad, 1):
-	case low.load > nearIdle:
+	case !m.wasNearIdle:
 		m.perLoad = growthFrom(assumedGrowth)
 	default:
 		m.perLoad = growthFrom(min(assumedGrowth, mostAssumed/low.load))
