@@ -626,7 +626,7 @@ components:
         last_minute: { $ref: "#/components/schemas/LastMinute" }
         room:
           type: object
-          description: How full it is, under --max-active auto.
+          description: How full it is, under --max-active auto and while it takes requests.
           required: [limit, full, prefill_s]
           properties:
             limit: { type: string, enum: [memory, prefill, slots, time_per_token], description: The resource that lets the fewest further requests in. }

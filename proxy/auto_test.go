@@ -58,3 +58,15 @@ func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
 		}
 	}, withQueue(router.AutoMaxActive), withRoster(tenant.Tenant{Name: "job"}, tenant.Tenant{Name: "other"}))
 }
+
+func TestOnlyAvailableBackendsShowWhatLimitsThem(t *testing.T) {
+	g := newRig(t, 1, withQueue(router.AutoMaxActive))
+	b := g.pool.All()[0]
+	for _, standing := range []router.Standing{router.Available, router.Unhealthy, router.Broken, router.Draining} {
+		g.await("the status of a backend that is "+standing.String(), func() bool {
+			b.SetStanding(standing) // a health check may reset it
+			_, status := g.adminDo("GET", "/cluster/status", "")
+			return strings.Contains(status, `"prefill_s"`) == (standing == router.Available)
+		})
+	}
+}

@@ -14,10 +14,11 @@ import (
 // unfairWait is the wait inside an engine from which tenants notice that their classes and weights don't hold.
 const unfairWait = 2 * time.Second
 
-// roomOf returns a backend's room for the last class that may use it, or nil without --max-active auto.
+// roomOf returns a backend's room for the last class that may use it. It is nil without --max-active auto, and for a
+// backend that takes no requests, whatever room it has.
 func (s *Sources) roomOf(b *BackendStatus) *router.RoomStatus {
 	own := s.Pool.Get(b.ID)
-	if s.MaxActive != router.AutoMaxActive || own == nil || len(b.Models) == 0 {
+	if s.MaxActive != router.AutoMaxActive || own == nil || own.Facts().Standing() != router.Available || len(b.Models) == 0 {
 		return nil
 	}
 	return s.Router.RoomStatus(own.Facts(), s.Waiting.Priorities.Last(b.Models[0]))
