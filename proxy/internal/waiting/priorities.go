@@ -22,23 +22,36 @@ type classTable struct {
 	roster  *tenant.Roster
 	sharing *backend.SharingTable
 	byGroup map[string]room.Classes // by SlotSharing.Group
-	// lastFlex has the Unix time of each group's latest flex request at this node, or 0.
-	lastFlex map[string]*atomic.Int64
+	// flex has the flex requests, and users those in which a lone tenant names an end user.
+	flex, users latestRequests
 }
 
-// flexMemory is for how long after a flex request its engines are taken to have such work.
-const flexMemory = 5 * time.Minute
+// latestRequests has the Unix time of each group's latest request of one kind at this node, or 0. It lacks the group of a
+// model without backends.
+type latestRequests map[string]*atomic.Int64
 
-func (t *classTable) hasFlex(group string) bool {
-	last := t.lastFlex[group]
-	return last != nil && time.Since(time.Unix(last.Load(), 0)) < flexMemory
+// recentTime is for how long after a request its engines are taken to have work of that kind.
+const recentTime = 5 * time.Minute
+
+func (l latestRequests) note(group string) {
+	if latest := l[group]; latest != nil {
+		latest.Store(time.Now().Unix())
+	}
+}
+
+func (l latestRequests) hasRecent(group string) bool {
+	latest := l[group]
+	return latest != nil && time.Since(time.Unix(latest.Load(), 0)) < recentTime
 }
 
 // Last returns the priority of the least important requests for a model's backends.
 func (p *Priorities) Last(model string) room.Priority {
 	table, group := p.classTableFor(model)
-	if table.hasFlex(group) {
+	switch {
+	case table.flex.hasRecent(group):
 		return room.Last
+	case table.users.hasRecent(group):
+		return room.Equal
 	}
 	return table.byGroup[group].LastPriority()
 }
@@ -55,7 +68,7 @@ func (p *Priorities) classTableFor(model string) (table *classTable, group strin
 }
 
 func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
-	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), lastFlex: make(map[string]*atomic.Int64)}
+	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), flex: latestRequests{}, users: latestRequests{}}
 	modelsOf := make(map[string][]string) // by group
 	for model, shared := range *sharing {
 		modelsOf[shared.Group] = append(modelsOf[shared.Group], model)
@@ -70,19 +83,18 @@ func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.Sha
 			}
 		}
 		table.byGroup[group] = classes
-		table.lastFlex[group] = new(atomic.Int64)
+		table.flex[group] = new(atomic.Int64)
+		table.users[group] = new(atomic.Int64)
 	}
 	return table
 }
 
-// priorityOf returns the priority of a request, and notes a flex one. A retry goes first, but leaves the headroom of its class. Only
+// priorityOf returns the priority of a request, and notes its kind. A retry goes first, but leaves the headroom of its class. Only
 // a lone tenant rises beside flex requests: one of several could send them to gain on the others.
 func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Priority {
 	table, group := p.classTableFor(model)
 	if described.IsFlex {
-		if lastFlex := table.lastFlex[group]; lastFlex != nil { // nil for a model without backends
-			lastFlex.Store(time.Now().Unix())
-		}
+		table.flex.note(group)
 		return room.Last
 	}
 	class := described.Class
@@ -93,8 +105,9 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 	switch {
 	case priority != room.Alone:
 	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
+		table.users.note(group)
 		return room.Equal
-	case table.hasFlex(group):
+	case table.flex.hasRecent(group):
 		return room.First
 	}
 	return priority

@@ -45,3 +45,12 @@ func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 		t.Errorf("the last priority is %d, and then %d", before, after)
 	}
 }
+
+func TestStatusJudgesRoomForEndUsersOnceThereAreAny(t *testing.T) {
+	s := newService(t, 1)
+	s.cfg.Roster = func() *tenant.Roster { return nil }
+	want := s.Priorities.priorityOf(&queue.Waiter{User: 1}, "m")
+	if got := s.Priorities.Last("m"); got != want {
+		t.Errorf("the last priority is %d, want that of the user's request, %d", got, want)
+	}
+}
