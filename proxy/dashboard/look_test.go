@@ -99,6 +99,10 @@ func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
 	if got := b.text(`document.querySelectorAll('#backend-list th')[1].getAttribute('aria-sort')`); got != "ascending" {
 		t.Errorf("aria-sort is %s", got)
 	}
+	b.js(`document.querySelector('#backend-list .num .sort').click()`, nil)
+	if got := b.text(`document.querySelector('#backend-list .num').getAttribute('aria-sort')`); got != "descending" {
+		t.Errorf("with the most answers first, aria-sort is %s", got)
+	}
 	b.do(chromedp.SendKeys(chromedp.CSS("#find"), "gpu-77 owner:gw-2"))
 	b.await(rows + `.length === 3 || ` + rows + `.length === 4`)
 	b.do(chromedp.SendKeys(chromedp.CSS("#find"), " nothing-like-it"))

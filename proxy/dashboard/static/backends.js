@@ -18,7 +18,7 @@ const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
  */
 function figure(id, title, format, { minor = false, lowIsBad = false } = {}) {
   const of = (b) => b.last_minute?.[id] ?? undefined;
-  return { id, title, num: true, minor, text: (b) => format(of(b)), value: (b) => (of(b) === undefined ? Number.MAX_VALUE : lowIsBad ? of(b) : -of(b)) };
+  return { id, title, num: true, minor, lowIsBad, text: (b) => format(of(b)), value: (b) => (of(b) === undefined ? Number.MAX_VALUE : lowIsBad ? of(b) : -of(b)) };
 }
 
 // A figure that the engine does not report comes as 0.
@@ -98,7 +98,10 @@ export class Backends {
   }
 
   showSort() {
-    columns.forEach((c, i) => setAttr(this.heads[i], 'aria-sort', c === this.sort.column ? (this.sort.down ? 'descending' : 'ascending') : null));
+    const { column, down } = this.sort;
+    const startsHigh = Boolean(column.num) && !column.lowIsBad;
+    const order = down === startsHigh ? 'ascending' : 'descending';
+    columns.forEach((c, i) => setAttr(this.heads[i], 'aria-sort', c === column ? order : null));
   }
 
   restart() {

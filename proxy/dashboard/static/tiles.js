@@ -44,8 +44,8 @@ function hitNote(total) {
 
 const firstTokenNote = (total) => (total.first_token_p90_ms === null ? 'no streamed answer' : `90th percentile ${millis(total.first_token_p90_ms)}`);
 
-// Labels less than a minute apart need their seconds.
-const times = (_chart, splits, _axis, _space, step) => splits.map((s) => (step < 60 ? timeOf : minuteOf)(new Date(s * 1000)));
+// Labels less than a minute apart need their seconds. If no round time is in range, uPlot offers one in the future.
+const times = (chart, splits, _axis, _space, step) => splits.map((s) => (s > chart.scales.x.max ? null : (step < 60 ? timeOf : minuteOf)(new Date(s * 1000))));
 
 class Tile {
   constructor(kind) {
