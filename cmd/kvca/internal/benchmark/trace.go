@@ -23,7 +23,7 @@ const (
 // traceWorkload plays the peak of a file at its recorded times. With a number of sessions, or in a file without
 // times, so many of its conversations run at once.
 func traceWorkload(r *recording.Recording, sessions int, f fleet, sideTime time.Duration) (*workload, error) {
-	c := &converter{fleet: f, longestAnswer: max(f.tokensWritten(sideTime/5), 1)}
+	c := &converter{fleet: f, longestAnswer: max(f.tokensWritten(sideTime/5), 1), addsSessionIDs: lacksSessionIDs(r)}
 	var w *workload
 	switch {
 	case r.Sessions != nil:
@@ -42,6 +42,12 @@ func traceWorkload(r *recording.Recording, sessions int, f fleet, sideTime time.
 	w.description += fmt.Sprintf("; the trace's prompts have about %d tokens, and %d %% of them continue a conversation", c.promptTokens/c.requests, 100*c.followUps/c.requests)
 	w.warnings = c.warnings(r)
 	return w, nil
+}
+
+// lacksSessionIDs reports whether a file has conversations whose lines carry no IDs. Only kvca record and files of
+// agent sessions say for each request whether it had one.
+func lacksSessionIDs(r *recording.Recording) bool {
+	return slices.ContainsFunc(r.Lines, func(l *recording.Line) bool { return l.FollowUp && l.Version == 0 })
 }
 
 func peakOf(r *recording.Recording) []*recording.Line {

@@ -15,8 +15,9 @@ const looseUnits = 4
 
 // converter turns a trace, which names the units of each prompt, into sessions that repeat real answers.
 type converter struct {
-	fleet         fleet
-	longestAnswer int // tokens
+	fleet          fleet
+	longestAnswer  int  // tokens
+	addsSessionIDs bool // each conversation gets an X-Session-Id
 
 	// These count over all calls of sessions.
 	requests, promptTokens       int
@@ -32,6 +33,7 @@ type converter struct {
 type placedRequest struct {
 	*trace.Request
 	session, turn int
+	sessionID     uint64         // 0 for none
 	continues     *placedRequest // or nil
 }
 
@@ -60,7 +62,7 @@ func (c *converter) sessions(t *trace.Trace) []load.Session {
 // place adds a request's turn. after is the request that it waits for, or nil.
 func (c *converter) place(r *trace.Request, after *placedRequest, start time.Duration) *placedRequest {
 	p := &placedRequest{Request: r, continues: c.continued(r, after), session: len(c.converted)}
-	turn := load.Turn{After: load.NoTurn, Continues: load.NoTurn, Pause: r.Think, Agent: r.Agent, AnswerTokens: min(r.OutputTokens, c.longestAnswer)}
+	turn := load.Turn{After: load.NoTurn, Continues: load.NoTurn, Pause: r.Think, AnswerTokens: min(r.OutputTokens, c.longestAnswer)}
 	if after == nil {
 		turn.Earliest = start
 		after = p.continues
@@ -70,6 +72,8 @@ func (c *converter) place(r *trace.Request, after *placedRequest, start time.Dur
 	} else {
 		p.session, turn.After = after.session, after.turn
 	}
+	p.sessionID = c.sessionID(r, after)
+	turn.Agent = p.sessionID
 	c.writePrompt(&turn, p)
 	p.turn = len(c.converted[p.session])
 	c.converted[p.session] = append(c.converted[p.session], turn)
@@ -80,6 +84,20 @@ func (c *converter) place(r *trace.Request, after *placedRequest, start time.Dur
 		}
 	}
 	return p
+}
+
+// sessionID returns the seed of a request's X-Session-Id, or 0 for none. after is the turn before it, or nil.
+func (c *converter) sessionID(r *trace.Request, after *placedRequest) uint64 {
+	if !c.addsSessionIDs {
+		return r.Agent
+	}
+	if after == nil && r.FollowUp && len(r.Names) > 0 { // a prompt that has not grown ends within an earlier turn
+		after = c.authors[r.Names[len(r.Names)-1]]
+	}
+	if after != nil {
+		return after.sessionID
+	}
+	return ring.Mix(uint64(c.requests) + 1)
 }
 
 // continued returns the request whose prompt and answer begin r's prompt, or nil.

@@ -2,8 +2,11 @@ package benchmark
 
 import (
 	"context"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -89,4 +92,36 @@ func promptTokens(s load.Session, i int) (tokens int) {
 		tokens += promptTokens(s, earlier) + int(float64(s[earlier].AnswerTokens)*(1-s[i].DroppedShare)) + templateTokens
 	}
 	return tokens
+}
+
+// The answers' lengths tell the sessions apart. The prompts of b don't grow.
+const namedSessionsCSV = `timestamp,session_id,prompt_tokens,completion_tokens
+2026-01-01T10:00:00Z,a,256,5
+2026-01-01T10:00:01Z,b,384,6
+2026-01-01T10:00:02Z,c,256,7
+2026-01-01T10:00:10Z,a,384,5
+2026-01-01T10:00:11Z,b,384,6
+`
+
+func TestEachConversationOfATraceSendsItsOwnSessionID(t *testing.T) {
+	for column, want := range map[string][]int{"session_id": {7, 5 + 5, 6 + 6}, "note": nil} {
+		file := openTrace(t, simtest.WriteFile(t, "trace.csv", strings.Replace(namedSessionsCSV, "session_id", column, 1)))
+		inWorld(t, func(t *testing.T, w *world) {
+			var mu sync.Mutex
+			tokens := make(map[string]int)
+			w.Trace = file
+			w.setSide(1, func(ctx context.Context, c chat) (*http.Response, error) {
+				mu.Lock()
+				defer mu.Unlock()
+				if id := c.header.Get("X-Session-Id"); id != "" && w.playing.Load().round == 0 {
+					tokens[id] += c.MaxTokens
+				}
+				return w.roundRobin(ctx, c)
+			})
+			w.run(t)
+			if !slices.Equal(slices.Sorted(maps.Values(tokens)), want) {
+				t.Errorf("column %s: answer tokens by session are %v, want %v", column, tokens, want)
+			}
+		})
+	}
 }

@@ -28,6 +28,7 @@ type chat struct {
 	Salt      string `json:"cache_salt"`
 	Tier      string `json:"service_tier"`
 
+	header   http.Header
 	slowdown float64 // the share by which its engine takes longer
 }
 
@@ -35,7 +36,7 @@ type chat struct {
 type handler func(context.Context, chat) (*http.Response, error)
 
 func (h handler) RoundTrip(r *http.Request) (*http.Response, error) {
-	var c chat
+	c := chat{header: r.Header}
 	if err := json.NewDecoder(r.Body).Decode(&c); err != nil {
 		return nil, err
 	}
