@@ -301,3 +301,22 @@ func TestChatsAreJudgedAndTheBatchStandsBesideTheVerdict(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyTheBatchSendsItsHeaderOnBothSides(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		var wrong atomic.Int64
+		w.Workload = chatsAndBatch
+		for side := range w.Sides {
+			w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
+				if (c.header.Get("X-Workload") == "batch") != (c.Tier == "flex") {
+					wrong.Add(1)
+				}
+				return w.roundRobin(ctx, c)
+			})
+		}
+		w.run(t)
+		if wrong.Load() > 0 {
+			t.Errorf("header and body disagree in %d requests", wrong.Load())
+		}
+	})
+}

@@ -62,6 +62,8 @@ const (
 	batchStartGap = time.Millisecond
 	// batchMembers gives the batch the lowest priority. Both sides get it.
 	batchMembers = `"service_tier":"flex",`
+	// This header marks the batch for a balancer that reads no bodies. It means nothing to KVCA.
+	batchHeader, batchHeaderValue = "X-Workload", "batch"
 	// Alone, the batch takes minBatchTime, or on slow engines as long as minBatchSteps of its prompts or of a chat's answers.
 	minBatchTime, minBatchSteps = time.Minute, 8
 	// With fewer than enoughChats, chance decides a round. On a small fleet the batch is up to twice as long for them.

@@ -85,6 +85,7 @@ func play(ctx context.Context, sender *load.SessionClient, w *workload, t *tally
 // playBatch counts a prompt at its first token, since a full engine may write the rest much later.
 func playBatch(ctx context.Context, sender load.SessionClient, w *workload, t *tally) {
 	sender.Members += batchMembers
+	sender.HTTP = withHeader(*sender.HTTP, batchHeader, batchHeaderValue)
 	began := time.Now()
 	t.batch.elapsed = playClients(ctx, &sender, w.batch, func(o load.Outcome) {
 		t.add(&t.batch, o, ctx.Err())

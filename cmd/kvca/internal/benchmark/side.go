@@ -54,3 +54,21 @@ func (t keyedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	return t.Transport.RoundTrip(r)
 }
+
+// withHeader returns a client that adds a header to each request, and shares the connections of c.
+func withHeader(c http.Client, name, value string) *http.Client {
+	c.Transport = headerTransport{c.Transport, name, value}
+	return &c
+}
+
+// headerTransport sets one header.
+type headerTransport struct {
+	next        http.RoundTripper
+	name, value string
+}
+
+func (t headerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Header.Set(t.name, t.value)
+	return t.next.RoundTrip(r)
+}
