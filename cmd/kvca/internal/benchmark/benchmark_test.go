@@ -320,3 +320,31 @@ func TestOnlyTheBatchSendsItsHeaderOnBothSides(t *testing.T) {
 		}
 	})
 }
+
+func TestProgressCountsTheBatch(t *testing.T) {
+	played := tally{side: "kvca", batch: sums{answered: 7, failed: 24}}
+	if got, want := played.progress(), "round 1, kvca: 0 answers, mean -, 0 failed; batch: 7 answers, 24 failed"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestOutageEndsARoundAtOnceAndLeavesTheBatchWithoutATime(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		crash := time.Now().Add(time.Minute)
+		w.Workload = chatsAndBatch
+		w.Engines[1].Outage = func() string {
+			if time.Now().After(crash) {
+				return "is unhealthy"
+			}
+			return ""
+		}
+		r := w.run(t)
+		ours := r.Sides[0]
+		if time.Since(crash) > 2*time.Second || !warns(r, "e1 is unhealthy") || r.Interrupted || ours.failedShare() > 0 {
+			t.Errorf("%v after the crash: %q", time.Since(crash), r.Warnings)
+		}
+		if ours.Batch.PromptRate == nil || ours.Batch.Elapsed != nil {
+			t.Errorf("want a rate, and no time for all: %s", r.sidesText())
+		}
+	})
+}

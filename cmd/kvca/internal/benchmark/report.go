@@ -54,7 +54,7 @@ type Batch struct {
 	Failed   int `json:"failed"`
 	// PromptRate is in tokens a second, while chats began.
 	PromptRate *float64 `json:"prompt_tokens_per_s"`
-	// Elapsed is the mean of the seconds that a round's whole batch took.
+	// Elapsed is the mean of the seconds that a round's whole batch took. It is nil if the round was cut short.
 	Elapsed *float64 `json:"elapsed_s"`
 }
 
@@ -70,7 +70,11 @@ func batchOf(rounds []round, side int) Batch {
 	if window == 0 {
 		return Batch{}
 	}
-	return Batch{Requests: s.answered + s.failed, Failed: s.failed, PromptRate: ratio(tokens, window), Elapsed: ratio(s.elapsed.Seconds(), float64(len(rounds)))}
+	batch := Batch{Requests: s.answered + s.failed, Failed: s.failed, PromptRate: ratio(tokens, window)}
+	if rounds[len(rounds)-1][side].complete {
+		batch.Elapsed = ratio(s.elapsed.Seconds(), float64(len(rounds)))
+	}
+	return batch
 }
 
 // Side has one side's figures. Times are in seconds, and of the answered requests. Only HitRate and Batch

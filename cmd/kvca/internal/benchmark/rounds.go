@@ -1,6 +1,7 @@
 package benchmark
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -12,6 +13,9 @@ import (
 
 // lagInterval is the period of the timer whose delay shows a lack of CPU.
 const lagInterval = 50 * time.Millisecond
+
+// outageInterval is how often a round looks at the engines' health. That sends no request.
+const outageInterval = time.Second
 
 // round has the tallies of KVCA and of the other side.
 type round [2]*tally
@@ -34,8 +38,7 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 		for _, side := range []int{n % 2, 1 - n%2} { // KVCA begins, so that it is the one to meet cold engines
 			t := r[side]
 			b.playing.Store(t)
-			play(ctx, b.newClient(b.Sides[side]), w, t)
-			outage = b.outageAfter(t)
+			outage = b.playSide(ctx, b.Sides[side], w, t)
 			t.complete = ctx.Err() == nil && outage == nil
 			t.before = before
 			t.after = b.readEngines(context.WithoutCancel(ctx), settling)
@@ -53,14 +56,36 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 	return rounds, nil
 }
 
-// outageAfter returns an error if an engine or the side that has just played is out of service. Further rounds
-// would then compare how the sides fail.
-func (b *Benchmark) outageAfter(t *tally) error {
+// playSide plays one side of a round, and cancels it when an engine goes down. It returns an error if an engine or
+// the side is out of service, since further load would compare how the sides fail.
+func (b *Benchmark) playSide(ctx context.Context, side Endpoint, w *workload, t *tally) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var outage error
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer cancel()
+		for outage == nil && timing.Sleep(ctx, outageInterval) {
+			outage = b.engineOutage()
+		}
+	})
+	play(ctx, b.newClient(side), w, t)
+	cancel()
+	watching.Wait()
+	return cmp.Or(outage, b.engineOutage(), sideOutage(t))
+}
+
+// engineOutage returns an error if an engine is out of service, or has restarted.
+func (b *Benchmark) engineOutage() error {
 	for _, e := range b.Engines {
 		if why := e.Outage(); why != "" {
 			return fmt.Errorf("the engine %s %s", e.Name, why)
 		}
 	}
+	return nil
+}
+
+// sideOutage returns an error if a side has failed all of its judged requests, or all of its batch.
+func sideOutage(t *tally) error {
 	if most := t.errors.commonest(); t.answered == 0 && most.n > 0 {
 		return fmt.Errorf("%s answered no request of round %d: %w", t.side, t.round+1, most.example)
 	}

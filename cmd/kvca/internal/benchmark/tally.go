@@ -46,8 +46,8 @@ type sums struct {
 	answerTimes, ttft, lag load.Histogram
 }
 
-// add counts a request in s, which is one of t's sums. cut is the error of its context: a request that the user has
-// cancelled counts against no side.
+// add counts a request in s, which is one of t's sums. cut is the error of its context: a request that the user or an
+// outage has cancelled counts against no side.
 func (t *tally) add(s *sums, o load.Outcome, cut error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -83,8 +83,12 @@ func (s *sums) addAnswer(o load.Outcome) {
 func (t *tally) progress() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return fmt.Sprintf("round %d, %s: %d answers, mean %s, %d failed",
+	text := fmt.Sprintf("round %d, %s: %d answers, mean %s, %d failed",
 		t.round+1, t.side, t.answered, showSeconds(ratio(t.answerTime.Seconds(), float64(t.answered))), t.failed)
+	if t.batch.answered+t.batch.failed > 0 {
+		text += fmt.Sprintf("; batch: %d answers, %d failed", t.batch.answered, t.batch.failed)
+	}
+	return text
 }
 
 // sumOf adds up one side's judged requests of all rounds.
