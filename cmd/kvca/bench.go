@@ -129,7 +129,7 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	report, err = b.Run(ctx)
 	switch {
 	case errors.Is(err, context.Canceled):
-		return nil, errors.New("interrupted during the check of the engines")
+		return nil, errors.New("interrupted before the first round")
 	case err != nil:
 		return nil, errors.New(printable(err.Error()))
 	}

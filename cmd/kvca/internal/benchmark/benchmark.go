@@ -9,6 +9,7 @@
 package benchmark
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -45,7 +46,8 @@ type Benchmark struct {
 	Secrets []string
 
 	refusesIgnoreEOS atomic.Bool
-	playing          atomic.Pointer[tally] // nil during the check
+	checked          atomic.Bool           // the check has ended
+	playing          atomic.Pointer[tally] // nil before the first round
 }
 
 // Run runs the benchmark. If ctx ends during the rounds, it cancels its requests and reports what it has. It
@@ -57,11 +59,12 @@ func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
+	b.checked.Store(true)
 	fmt.Fprintln(b.Log, enginesText(checks))
 
 	fleet := fleetOf(checks)
-	work, duration, err := planner{b.Load, fleet, time.Since(began)}.plan(b.Duration)
-	if err != nil {
+	work, duration, err := planner{b.Load, fleet, time.Since(began)}.plan(ctx, b.Duration)
+	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return nil, err
 	}
 	fmt.Fprintln(b.Log, planText(work, fleet.roundTime(work), duration))
@@ -84,6 +87,9 @@ func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
 func (b *Benchmark) Progress() string {
 	if t := b.playing.Load(); t != nil {
 		return t.progress()
+	}
+	if b.checked.Load() {
+		return "sizing the load"
 	}
 	return "checking the engines"
 }

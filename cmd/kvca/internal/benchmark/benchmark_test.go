@@ -2,6 +2,7 @@ package benchmark
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -345,6 +346,29 @@ func TestOutageEndsARoundAtOnceAndLeavesTheBatchWithoutATime(t *testing.T) {
 		}
 		if ours.Batch.PromptRate == nil || ours.Batch.Elapsed != nil {
 			t.Errorf("want a rate, and no time for all: %s", r.sidesText())
+		}
+	})
+}
+
+// logFunc is a log that calls a function with each text.
+type logFunc func(text string)
+
+func (f logFunc) Write(text []byte) (int, error) {
+	f(string(text))
+	return len(text), nil
+}
+
+func TestInterruptEndsTheSizingOfTheLoad(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		w.Log = logFunc(func(text string) {
+			if strings.HasPrefix(text, "ENGINE") {
+				interrupt()
+			}
+		})
+		if _, err := w.Run(ctx); !errors.Is(err, context.Canceled) || w.Progress() != "sizing the load" {
+			t.Errorf("%v, at %q", err, w.Progress())
 		}
 	})
 }

@@ -33,7 +33,7 @@ func advisedDuration(t *testing.T, text string) time.Duration {
 
 func mustPlan(t *testing.T, p planner, duration time.Duration) *workload {
 	t.Helper()
-	w, _, err := p.plan(duration)
+	w, _, err := p.plan(t.Context(), duration)
 	must(t, err)
 	return w
 }
@@ -58,7 +58,7 @@ func TestLoadShrunkByTheContextAdvisesNoDuration(t *testing.T) {
 
 func TestTooManySessionsOfATraceNameALoadThatFits(t *testing.T) {
 	p := planner{Load: Load{Trace: openTrace(t, "../../../../bench/trace/testdata/agents_5.jsonl.gz"), Sessions: 100}, fleet: two70B}
-	_, _, err := p.plan(0)
+	_, _, err := p.plan(t.Context(), 0)
 	if err == nil {
 		t.Fatal("the load is accepted")
 	}
@@ -89,7 +89,7 @@ func TestLoadIsSizedByTheCachesUnlessItIsGiven(t *testing.T) {
 	} {
 		p := planner{Load: c.load, fleet: two70B}
 		p.fleet.cacheTokens = c.cacheTokens
-		w, _, err := p.plan(time.Hour)
+		w, _, err := p.plan(t.Context(), time.Hour)
 		if err != nil {
 			w = &workload{description: err.Error()}
 		}
@@ -105,7 +105,7 @@ func TestTooManyAgentsFit30MinutesOnFull70BCaches(t *testing.T) {
 
 func TestTraceThatOutrunsTheEnginesNamesSessions(t *testing.T) {
 	p := planner{Load: Load{Trace: openTrace(t, "../../../../bench/trace/testdata/mooncake_500.jsonl.gz")}, fleet: two70B}
-	_, _, err := p.plan(5 * time.Minute)
+	_, _, err := p.plan(t.Context(), 5*time.Minute)
 	if err == nil {
 		t.Fatal("the load is accepted")
 	}
