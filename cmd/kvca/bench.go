@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"slices"
@@ -124,6 +125,9 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	defer sides.close()
 	if err := sides.open(ctx, c, b); err != nil {
 		return nil, err
+	}
+	if note := sides.setup.ReplacedText(); note != "" {
+		fmt.Fprint(log, note)
 	}
 	defer showProgress(log.progressWriter(), b.Progress)()
 	report, err = b.Run(ctx)

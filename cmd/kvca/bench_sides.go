@@ -96,14 +96,16 @@ func (s *benchSides) chooseSettings(c *cli.Context) config.Sources {
 	}
 	settings, _ := config.Load(src) // the first node reports the faults
 	inFile := settings.FileOptions()
-	var flags []string
+	var flags, replaced []string
 	for _, setting := range benchmark.SettingsFor(c.String("workload")) {
-		if !slices.Contains(inFile, setting.Name) {
+		if slices.Contains(inFile, setting.Name) {
+			replaced = append(replaced, "--"+setting.Name, setting.Value)
+		} else {
 			src.Flags[setting.Name] = []string{setting.Value}
 			flags = append(flags, "--"+setting.Name, setting.Value)
 		}
 	}
-	s.setup = benchmark.Setup{Version: src.Version, Config: src.File, ServeFlags: strings.Join(flags, " ")}
+	s.setup = benchmark.Setup{Version: src.Version, Config: src.File, ServeFlags: strings.Join(flags, " "), ReplacedFlags: strings.Join(replaced, " ")}
 	for _, name := range inFile {
 		if src.Flags[name] != nil || slices.ContainsFunc(src.Ignored, func(o *config.Option) bool { return o.Name == name }) {
 			s.setup.IgnoredConfig = append(s.setup.IgnoredConfig, strings.ReplaceAll(name, "-", "_"))

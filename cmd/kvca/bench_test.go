@@ -112,6 +112,10 @@ func TestBenchNodesFormAClusterWithTheWorkloadsSettings(t *testing.T) {
 		if sides.setup.ServeFlags != "--max-active auto" || src.Flags["max-active"] == nil || src.Flags["queue-wait"] != nil || sides.setup.IgnoredConfig != nil {
 			t.Errorf("want only what the file does not set: %+v, %v", sides.setup, src.Flags)
 		}
+		report := benchmark.Report{Setup: sides.setup}
+		if !strings.Contains(strings.Join(strings.Fields(report.Text()), " "), "kvca.yaml replace the workload's --queue-wait 10m.") {
+			t.Errorf("want a note on queue_wait: %s", report.Text())
+		}
 		nodes, err := sides.startCluster(t.Context(), c, src)
 		engines := make(map[string]int)
 		for _, n := range nodes {

@@ -45,6 +45,8 @@ type Setup struct {
 	IgnoredConfig []string `json:"ignored_config,omitempty"`
 	// ServeFlags are the flags of `kvca serve` that the workload chose.
 	ServeFlags string `json:"serve_flags,omitempty"`
+	// ReplacedFlags are those that the workload would have chosen, if Config did not set their options.
+	ReplacedFlags string `json:"replaced_flags,omitempty"`
 }
 
 // Batch has the figures of the batch that ran beside one side's chats.

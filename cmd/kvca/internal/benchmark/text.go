@@ -27,10 +27,27 @@ func (r *Report) Text() string {
 	for _, w := range r.Warnings {
 		parts = append(parts, wrap("Warning: ", w)+"\n")
 	}
-	if r.ServeFlags != "" {
-		parts = append(parts, "To run KVCA as it ran here, add your backends to:\n  kvca serve "+r.settingsText()+"\n")
+	if r.settingsText() != "" || r.Nodes > 1 {
+		parts = append(parts, r.serveText())
 	}
 	return strings.Join(parts, "\n") + "\nTo plan a fleet of these engines:\n  kvca plan " + r.PlanFlags + " FILE\n"
+}
+
+// serveText says how to run KVCA with the settings and the nodes of its side.
+func (r *Report) serveText() string {
+	text := "To run KVCA as it ran here, add your backends to:\n  " + strings.TrimSpace("kvca serve "+r.settingsText()) + "\n"
+	if r.Nodes > 1 {
+		text += fmt.Sprintf("That starts one node. To join %d into a cluster, see docs/first-cluster.md.\n", r.Nodes)
+	}
+	return text
+}
+
+// ReplacedText returns lines that name the workload's settings which the configuration file replaces, or "" for none.
+func (s Setup) ReplacedText() string {
+	if s.ReplacedFlags == "" {
+		return ""
+	}
+	return wrap("Note: ", "The values in "+s.Config+" replace the workload's "+s.ReplacedFlags+".") + "\n"
 }
 
 // settingsText returns the flags of KVCA's side, or "" for the defaults.
@@ -49,7 +66,7 @@ func (r *Report) setupText() string {
 	if len(r.IgnoredConfig) > 0 {
 		text += "\n" + wrap("Ignored in ", r.Config+": "+strings.Join(r.IgnoredConfig, ", ")+".")
 	}
-	return text + "\n"
+	return text + "\n" + r.ReplacedText()
 }
 
 // planText says what is about to be sent, and for how long.
