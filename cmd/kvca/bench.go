@@ -35,7 +35,7 @@ func benchCommand() *cli.Command {
 			"Checks the engines, and then sends them load through two sides in turn: a KVCA node in this process, and your\n" +
 			"balancer. It says whether answers come sooner with KVCA, and by how much. The load fills the engines' caches, so\n" +
 			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.",
-		Flags: append([]cli.Flag{
+		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{Name: "backend", Usage: "an engine, as `[ID=]URL`; repeat it for each"},
 			&cli.StringFlag{Name: "against", Usage: "`URL` of your balancer in front of the same engines", DefaultText: "a least-request balancer in this process"},
 			&cli.StringFlag{Name: "config", Usage: "`FILE` with the node's backends and routing settings, as for kvca serve"},
@@ -52,7 +52,7 @@ func benchCommand() *cli.Command {
 			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authorities of the engines' and the balancer's certificates", DefaultText: "the system's"},
 			&cli.IntFlag{Name: "simulate", Usage: "use `N` simulated engines, to try the command without GPUs"},
 			&cli.BoolFlag{Name: "json", Usage: "print the report as one JSON object", DisableDefaultText: true},
-		}, benchTraceFlags()...),
+		}, benchTraceFlags(), benchServeFlags()),
 		Action: func(c *cli.Context) error {
 			if err := checkBenchFlags(c); err != nil {
 				return err
@@ -71,6 +71,17 @@ func benchTraceFlags() []cli.Flag {
 	return slices.DeleteFunc(traceFlags(), func(f cli.Flag) bool {
 		return !slices.Contains([]string{"from", "to", "time-unit", "hash-id-tokens"}, f.Names()[0])
 	})
+}
+
+// benchServeFlags are the flags of kvca serve that a report may print. Users try them on kvca bench, which has them
+// as hidden flags only to point to --config.
+func benchServeFlags() (flags []cli.Flag) {
+	for _, workload := range benchmark.Workloads() {
+		for _, setting := range benchmark.SettingsFor(workload) {
+			flags = append(flags, &cli.StringFlag{Name: setting.Name, Hidden: true})
+		}
+	}
+	return flags
 }
 
 func openBenchTrace(c *cli.Context) (*recording.Recording, error) {
@@ -96,9 +107,13 @@ func checkBenchFlags(c *cli.Context) error {
 	want(!c.IsSet("duration") || duration >= benchmark.MinDuration && duration <= benchmark.MaxDuration, "duration", "%v: want %v to 24h", duration, benchmark.MinDuration)
 	want(!c.IsSet("against") || strings.HasPrefix(against, "http://") || strings.HasPrefix(against, "https://"), "against", "want a URL that begins with http:// or https://")
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
-	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: keep one")
+	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: start engines with kvca serve --simulate N, and give the URLs in its log to the balancer and to --backend")
 	for _, f := range benchTraceFlags() {
 		want(c.IsSet("trace") || !c.IsSet(f.Names()[0]), f.Names()[0], "is about a file: want --trace too")
+	}
+	for _, f := range benchServeFlags() {
+		name := f.Names()[0]
+		want(!c.IsSet(name), name, "is a flag of kvca serve: want %q in the file of --config", strings.ReplaceAll(name, "-", "_")+": "+c.String(name))
 	}
 	wantLength := func(flag string, least int) {
 		want(!c.IsSet(flag) || c.Int(flag) >= least && c.Int(flag) <= maxBenchTokens, flag, "%d: want %d to %d", c.Int(flag), least, maxBenchTokens)

@@ -81,6 +81,8 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 		sound + " --api-key-file " + wrongKey:   "refuses the API key",
 		"--trace /absent --time-unit days":      "want s, ms",
 		"--from 1h":                             "want --trace",
+		"--session-wait 2h":                     `"session_wait: 2h" in the file of --config`,
+		"--simulate 2 --against " + url:         "kvca serve --simulate",
 		"--nodes 0":                             "want 1 to 16",
 		"--duration 0s":                         "want 5s",
 		"--sessions 0":                          "want 1 to",

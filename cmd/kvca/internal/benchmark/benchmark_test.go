@@ -383,3 +383,14 @@ func TestReportSaysHowToRunKVCAAsItRan(t *testing.T) {
 		}
 	}
 }
+
+func TestWarningsCountOneRoundInTheSingular(t *testing.T) {
+	b := Benchmark{}
+	for want, interrupted := range map[string]bool{"after 1 round.": true, "only 1 round.": false} {
+		r := &Report{Interrupted: interrupted, RoundRatios: []float64{1}}
+		r.Warnings = b.warnings(r, new(workload), []round{{{complete: true}, {complete: true}}})
+		if !warns(r, want) {
+			t.Errorf("want %q: %q", want, r.Warnings)
+		}
+	}
+}

@@ -45,13 +45,16 @@ func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	if err != nil {
 		return nil, err
 	}
-	agents := cmp.Or(l.Sessions, int(cacheOverload*float64(f.engines*f.cacheTokens))/s.contextTokens)
+	overloading := int(cacheOverload*float64(f.engines*f.cacheTokens)) / s.contextTokens
+	agents := cmp.Or(l.Sessions, overloading)
 	if agents < 1 || agents > MaxSessions {
 		return nil, fmt.Errorf("it takes %d agents to outgrow the caches: want 1 to %d, by other --prompt-tokens or fewer engines", agents, MaxSessions)
 	}
 	w := s.workload(agents, f)
 	w.fixedSize = true
 	w.takesTurns = true
+	fill := f.cacheFill(demand{contexts: float64(agents * s.contextTokens)})
+	w.warnings.add(fill < 1 && agents < overloading, "The agents fill only %.0f %% of the caches, so the run tests no overload. Leave --sessions out to get %d agents.", 100*fill, overloading)
 	return w, nil
 }
 

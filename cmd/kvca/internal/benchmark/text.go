@@ -232,3 +232,10 @@ func showCount(n int) string {
 	}
 	return strconv.Itoa(n)
 }
+
+func showRounds(n int) string {
+	if n == 1 {
+		return "1 round"
+	}
+	return fmt.Sprintf("%d rounds", n)
+}

@@ -30,7 +30,7 @@ func (l *warningList) add(applies bool, format string, args ...any) {
 func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	list := warningList{}
 	list.add(r.Outage != "", "The run ended early, because %s", r.Outage)
-	list.add(r.Interrupted, "The run was interrupted after %d rounds.", len(r.RoundRatios))
+	list.add(r.Interrupted, "The run was interrupted after %s.", showRounds(len(r.RoundRatios)))
 	if r.Outage == "" && !r.Interrupted {
 		warnOfDuration(&list, rounds, seconds(r.Duration))
 	}
@@ -63,8 +63,8 @@ func warnOfDuration(list *warningList, rounds []round, duration time.Duration) {
 		}
 	}
 	enough := withSpareTime(duration * plannedRounds / time.Duration(max(whole, 1)))
-	list.add(whole < minRounds, "The load took longer than the check suggested, so only %d rounds were whole. "+
-		"Use fewer --sessions, or give this load's sessions and lengths with %s.", whole, durationFlag(min(enough, MaxDuration)))
+	list.add(whole < minRounds, "The load took longer than the check suggested, so the run completed only %s. "+
+		"Use fewer --sessions, or give this load's sessions and lengths with %s.", showRounds(whole), durationFlag(min(enough, MaxDuration)))
 }
 
 func (b *Benchmark) warnOfClients(list *warningList, side string, s *sums) {

@@ -112,3 +112,12 @@ func TestTraceThatOutrunsTheEnginesNamesSessions(t *testing.T) {
 	p.Sessions = lastNumber(t, err.Error(), "--sessions")
 	mustPlan(t, p, advisedDuration(t, err.Error()))
 }
+
+func TestTooManyAgentsWarnIfTheyFitTheCaches(t *testing.T) {
+	for sessions, want := range map[int]bool{0: false, 4: true, 77: false} {
+		w := mustPlan(t, planner{Load: Load{Workload: tooManyAgents, Sessions: sessions}, fleet: two70B}, 0)
+		if strings.Contains(strings.Join(w.warnings, ""), "no overload") != want {
+			t.Errorf("%d sessions: %q", sessions, w.warnings)
+		}
+	}
+}
