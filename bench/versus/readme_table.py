@@ -59,6 +59,12 @@ class Row:
     routers: tuple[str, ...]
     chunks: bool = False  # vLLM computes prompts in chunks of 512 tokens
 
+    def workload_of(self, router: str) -> str:
+        """Return the workload of a router's runs. nginx's hash has no state, so one run stands for any number of replicas."""
+        if router == "nginx-hash":
+            return self.workload.removesuffix("-replicas")
+        return self.workload
+
 
 WITHOUT_NAMES = ("nginx", SMG_MESH, "vllm-router", "llm-d-affinity")
 WITH_NAMES = ("nginx-hash", "smg-hash", "vllm-router-hash", "llm-d-sessions")
@@ -156,7 +162,7 @@ class ReadmeResults:
             [
                 run
                 for key, run in self.runs.items()
-                if key[:3] == (row.workload, row.chunks, router)
+                if key[:3] == (row.workload_of(router), row.chunks, router)
             ]
             for router in row.routers
             if router.startswith(column)

@@ -60,10 +60,15 @@ def behind_hash(
 
 
 def program_scheduling(bed: Testbed, engines: list[int], ports: list[int]) -> None:
-    """Start vllm-router's admission of sessions. The replicas divide the caches, and the costs are those of gpu_timing.py."""
+    """Start vllm-router's admission of sessions, with the costs of gpu_timing.py.
+
+    Several replicas are each told half of a cache. With a third, the longest sessions fit nowhere and
+    wait beside idle engines. With all of it, the replicas admit too many.
+    """
+    cache_part = 1 if len(ports) == 1 else 0.5
     config = {
         "global_queue": True,
-        "token_capacity_per_dp_rank": int(0.95 * CACHE_TOKENS / len(ports)),
+        "token_capacity_per_dp_rank": int(0.95 * CACHE_TOKENS * cache_part),
         # With the default, a hash, engines idle while sessions wait for others.
         "binding_strategy": "reasoning_token_balance",
         "cross_rank_headroom_ratio": 1.0,
@@ -133,7 +138,6 @@ def llm_d_thunder(bed: Testbed, engines: list[int], ports: list[int]) -> None:
         start_llm_d(bed, "llm-d-affinity", engines, CACHE_TOKENS, port, tune)
 
 
-DIVIDED = "replicas get equal parts of the caches, behind a session hash"
 VLLM_LOW_PRIORITY = {"X-Vllm-Priority": "10"}
 TUNED = {
     "nginx": TunedRouter("`least_conn`", partial(nginx, "least_conn")),
@@ -166,7 +170,7 @@ TUNED = {
         names_sessions=True,
     ),
     "vllm-router-programs": TunedRouter(
-        f"program scheduling, told the engines' timing and cache size, and each session's name, pauses and end; {DIVIDED}",
+        "program scheduling, told the engines' timing and cache size, and each session's name, pauses and end; replicas get half of the caches each, behind a session hash",
         partial(behind_hash, program_scheduling),
         names_sessions=True,
         describes_turns=True,
@@ -180,7 +184,7 @@ TUNED = {
         names_sessions=True,
     ),
     "llm-d-thunder": TunedRouter(
-        f"ThunderAgent, told the sessions' names and their longest pause; {DIVIDED}",
+        "ThunderAgent, told the sessions' names and their longest pause; replicas get equal parts of the caches, behind a session hash",
         partial(behind_hash, llm_d_thunder),
         names_sessions=True,
     ),

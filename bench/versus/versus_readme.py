@@ -37,7 +37,7 @@ class Job:
 def list_jobs(args: argparse.Namespace) -> list[Job]:
     """Return each job once. Odd seeds reverse the routers, so that a drift of the machine favours none."""
     jobs = [
-        Job(row.workload, row.chunks, router, seed)
+        Job(row.workload_of(router), row.chunks, router, seed)
         for seed, row in product(args.seeds, (ROWS[name] for name in args.rows))
         for router in row.routers[:: -1 if seed % 2 else 1]
         if router.startswith(tuple(args.columns))
