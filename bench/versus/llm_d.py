@@ -102,10 +102,11 @@ def start_llm_d(
     options = f"""--config-file {config} --pool-name engines --pool-namespace default
         --grpc-port {picker_port} --grpc-health-port {next(PORTS)} --metrics-port {next(PORTS)}
         --health-checking --secure-serving=false --metrics-endpoint-auth=false --tracing=false"""
-    if (
-        tune
-    ):  # these plugins don't route by the engines' gauges, whose reading takes much CPU
-        options += " --allow-experimental-plugins --refresh-metrics-interval=250ms"
+    if tune:
+        options += " --allow-experimental-plugins"
+    # This profile doesn't route by the engines' gauges. Three pickers that read them every 50 ms starve the engines.
+    if name == "llm-d-affinity":
+        options += " --refresh-metrics-interval=250ms"
     picker = bed.start(bed.tools / "llm-d/bin/epp", *options.split())
 
     envoy = folder / "envoy.yaml"
