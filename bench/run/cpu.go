@@ -175,11 +175,14 @@ func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
 // by a third within seconds, so a slice is taken in several turns.
 const turnTime = 400 * time.Millisecond
 
+// maxPacedTurns bounds the turns of paced streams in one round. Each lasts as long as its streams, about 6 s.
+const maxPacedTurns = 3
+
 // measureRound gives each gateway one slice of a workload.
 func (c *cpuRun) measureRound(ctx context.Context, list []*contender, w workload) error {
 	turns := max(c.slice/turnTime, 1)
-	if w == pacedStreams { // a stream takes longer than a slice
-		turns = 1
+	if w == pacedStreams {
+		turns = min(turns, maxPacedTurns)
 	}
 	cpu, results := make([]time.Duration, len(list)), make([]load.Result, len(list))
 	for turn := range int(turns) * len(list) {
