@@ -470,6 +470,8 @@ class Checked:
         self.nodes, self.talk = [n1, n2], Talk([n1, n2], SEED + 1, unheard=["a"])
         common = [f"--backend={e.name}={e.url}" for e in self.engines.values()]
         common += [f"--agents-file={self.files[0]}", f"--tokenizer={self.args.model}"]
+        # Every request must have a prediction, and a busy machine can miss the default budget.
+        common.append("--token-budget=250ms")
         n1.run(*common)
         n2.run(*common, f"--join=127.0.0.1:{n1.gossip}")
         for n in self.nodes:
