@@ -24,7 +24,7 @@ const (
 	probeReadings = 8
 	// A stated goal needs no care while it is farBelow times the measured time.
 	farBelow = 3
-	// leastEvents is how many events make a sample of the step, unless it is clean or shorter than expected.
+	// leastEvents is how many events make a sample of the step, unless it is clean or plausible.
 	leastEvents = 8
 	// answerGrowth bounds the growth of the step that is expected from answers that are still to be written, as in assumedGrowth. A
 	// step also depends on the number of sequences, and some answers end while others grow.
@@ -283,9 +283,10 @@ func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
 	if isClean {
 		p.probed = probeReadings
 	}
-	if isClean || step < p.steps.at(load) || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
+	sample := stepSample{load: load, seconds: step}
+	if isClean || p.steps.isPlausible(sample) || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
 		p.steps.wasNearIdle = p.steps.wasNearIdle || SequencesBelow(&now.Work, p.level) <= fewSequences
-		p.steps.add(stepSample{load: load, seconds: step}, isClean)
+		p.steps.add(sample, isClean)
 	}
 	if p.steps.isOutdated() {
 		p.steps = stepModel{}

@@ -250,3 +250,32 @@ func TestBatchOfFewLargeRequestsIsNotHeldBackForGood(t *testing.T) {
 		t.Errorf("the batch gets %.2f", batch)
 	}
 }
+
+func TestFewEventsShowThatAnEmptierEngineIsNoQuicker(t *testing.T) {
+	for name, c := range map[string]struct {
+		gap     time.Duration
+		hasRoom bool
+	}{
+		"the same step": {31 * time.Millisecond, true},
+		"a stall":       {90 * time.Millisecond, false},
+	} {
+		r := newRig(0)
+		batch := &r.work.ByPriority[2]
+		batch.Sequences, batch.Contexts = 10, r.engine.Memory*4/5
+		r.run(30 * time.Second)
+
+		batch.Contexts = r.engine.Memory / 3
+		batch.Prefill += r.prompt
+		var answer Timer
+		for event := range int64(3) {
+			r.now += c.gap
+			answer.Add(event+1, r.now)
+		}
+		answer.MoveSample(&r.work)
+		r.Limit(&r.engine, &r.work, r.now)
+		r.Read(&r.engine)
+		if limit := r.Limit(&r.engine, &r.work, r.now); (limit.Contexts > 0) != c.hasRoom {
+			t.Errorf("%s: the batch may add contexts of %.0f bytes", name, limit.Contexts)
+		}
+	}
+}

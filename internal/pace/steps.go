@@ -30,7 +30,8 @@ type stepModel struct {
 	levels [loadLevels]stepSample
 	// The line, in seconds.
 	idle, perLoad float64
-	misfits       int // samples in a row that were far above it
+	quickest      float64 // the measured step that it starts from
+	misfits       int     // samples in a row that were far above it
 	// wasNearIdle says that a sample had the load nearIdle at most, or that lower priorities could hardly give way any further.
 	wasNearIdle bool
 }
@@ -38,6 +39,12 @@ type stepModel struct {
 type stepSample struct{ load, seconds float64 }
 
 func (m *stepModel) at(load float64) float64 { return m.idle + m.perLoad*load }
+
+// isPlausible reports whether a sample is too short to have prefill. Below the quickest measured step the line is only assumed, so
+// it must not reject the samples that would correct it.
+func (m *stepModel) isPlausible(s stepSample) bool {
+	return s.seconds < max(m.at(s.load), stepNoise*m.quickest)
+}
 
 // isOutdated reports whether the engine may have become slower. Only a new measurement tells that from prefill in most steps.
 func (m *stepModel) isOutdated() bool { return m.misfits >= maxMisfits }
@@ -93,4 +100,5 @@ func (m *stepModel) fitLine(current stepSample) {
 		m.perLoad = growthFrom(min(assumedGrowth, mostAssumed/low.load))
 	}
 	m.idle = low.seconds - m.perLoad*low.load
+	m.quickest = low.seconds
 }
