@@ -104,9 +104,12 @@ type stalls struct {
 	events, streamSeconds, stepSeconds, loads float64
 }
 
-// stepAt returns the step at a load, by a line that passes no higher than the steps of late. It needs an event.
+// stepAt returns the step at a load, by a line that passes no higher than the steps of late. Only the model may promise a
+// step below the quickest measured one, or lower priorities would refill the engine before it is empty enough to measure.
+// It needs an event.
 func (s *stalls) stepAt(steps *stepModel, load float64) float64 {
-	return min(steps.at(load), s.stepSeconds/s.events+steps.perLoad*(load-s.loads/s.events))
+	recent := s.stepSeconds/s.events + steps.perLoad*(load-s.loads/s.events)
+	return min(steps.at(load), max(recent, steps.quickest))
 }
 
 // prefillSpeed returns the bytes of prefill that stall the streams for one second.

@@ -279,3 +279,24 @@ func TestFewEventsShowThatAnEmptierEngineIsNoQuicker(t *testing.T) {
 		}
 	}
 }
+
+func TestBatchDoesNotRefillAnEngineBeforeItsIdleStepIsKnown(t *testing.T) {
+	r := newRig(0)
+	batch := &r.work.ByPriority[2]
+	batch.Sequences = 10
+	for _, percent := range []int64{45, 70} {
+		batch.Contexts = r.engine.Memory * percent / 100
+		r.run(time.Minute)
+	}
+	batch.Contexts = r.engine.Memory * 45 / 100
+	if limit := r.Limit(&r.engine, &r.work, r.now); limit.Contexts > 0 {
+		t.Errorf("the batch may add %.0f bytes at a load that tells nothing new", limit.Contexts)
+	}
+	for _, percent := range []int64{35, 70} {
+		batch.Contexts = r.engine.Memory * percent / 100
+		r.run(30 * time.Second)
+	}
+	if ms, batch := r.run(time.Minute); ms > 60 || batch < 0.35 {
+		t.Errorf("a token takes %.0f ms and the batch gets %.2f, want about 54 and 0.4", ms, batch)
+	}
+}
