@@ -188,8 +188,8 @@ restarts: build ## Grow a cluster with a full block map, and restart every node 
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
-# those of this version: 0.7.0 and 0.6.0.
-EARLIER ?= c8e19d6 4e2830e
+# those of this version: 0.8.0 and 0.7.0.
+EARLIER ?= 3eac549 c8e19d6
 NODES ?= 8
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
@@ -197,7 +197,7 @@ $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.7.0 and 0.6.0, or the commits of EARLIER, and run clusters with each.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.8.0 and 0.7.0, or the commits of EARLIER, and run clusters with each.
 	set -eo pipefail; for commit in $(EARLIER); do \
 	  rm -rf bin/earlier; mkdir -p bin/earlier; \
 	  git archive $$commit | tar -x -C bin/earlier; \
