@@ -36,7 +36,7 @@ GOTEST ?= $(GO) test
 TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
 
 # The compiler, the linker and the tests collect less garbage with a higher GOGC.
-test race sdk-check deploy-check combinations: export GOGC ?= 400
+test studies race sdk-check deploy-check combinations: export GOGC ?= 400
 
 # The compiler needs half the time with these flags. They are for code that runs little or never.
 UNOPTIMIZED := -N -l -dwarf=false
@@ -46,8 +46,13 @@ vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),
 
 # make vet has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
-test: ## Run all Go tests of the product; needs only Go.
-	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m ./...
+test: ## Run the Go tests of the product; needs only Go.
+	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m -skip '^TestStudy' ./...
+
+.PHONY: studies
+studies: ## Run the tests that judge many seeds or long simulations.
+	KVCATEST_STUDIES=1 $(GOTEST) -vet=off -timeout 20m -run '^TestStudy' \
+	  $$(grep -rl --include '*_test.go' '^func TestStudy' ./bench ./cluster ./cmd ./internal ./proxy ./router ./state | xargs -n 1 dirname | sort -u)
 
 .PHONY: check
 check: format vet staticcheck lint deploy-check sdk-check race ## Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
@@ -62,7 +67,7 @@ UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedF
 .PHONY: race
 race: export GORACE ?= atexit_sleep_ms=100
 race:
-	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^Test($(UNRACED_TESTS))' $$($(GO) list ./... | grep -vxE '$(UNRACED)')
+	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^Test(Study|$(UNRACED_TESTS))' $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 	CGO_ENABLED=1 $(GOTEST) -vet=off -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
 SDK_TESTS := cmd/kvca/internal/clients
