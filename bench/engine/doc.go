@@ -25,12 +25,15 @@
 //   - A prompt takes all its blocks when it starts, not chunk by chunk.
 //   - A head of the queue that did not fit is looked at again when some request has left, not in every step.
 //   - If the same content is computed twice at once, only the first copy has a name, unless KeepCopies says otherwise.
-//   - There is no swapping and no speculative decoding, and a sequence costs what its context costs, whatever the kernel's tiles.
+//   - There is no swapping, and a sequence costs what its context costs, whatever the kernel's tiles.
 //   - With linear attention or a sliding window (checkpoints.go), a request holds the checkpoints that it hits and leaves until it
 //     ends, unless ReleasePassed is set, and no room for the chunks of its prompt. A window that is not full does not grow with the
 //     answer. Steps cost what Profile says.
 //
-// While everything that runs only decodes, steps differ in nothing but the length of the contexts. Such a run of steps is taken
+// A step of a dense model grows mainly with its contexts. A step of a mixture of experts also grows with its sequences, steeply at
+// first (experts.go). With Profile.Drafts a step writes several tokens of each sequence.
+//
+// While everything only decodes, without drafts, steps differ in nothing but the length of the contexts. Such a run is taken
 // as one, whose end has a closed form in whole nanoseconds, and cut short when a request arrives or leaves. A test holds that this
 // changes no event, counter or cached block against taking steps one by one. What then costs time is the table of blocks: a
 // simulation of many engines should use a BlockTokens as coarse as its trace, not the 16 of a real engine.
@@ -64,7 +67,8 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage.
 //
-// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go), pause (pause.go), and abort its
+// A server may have several data-parallel ranks (rank.go), which may step together (lockstep.go), and a CPU tier (offload.go).
+// It can sleep (admission.go), pause (pause.go), and abort its
 // requests (abort.go). Server.Stop ends it as vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like those of whole
 // answers: with ServerConfig.MarkEnds, IsWhole tells them apart by the text.
 //

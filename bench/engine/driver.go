@@ -40,7 +40,9 @@ type driver struct {
 	wake    chan struct{}
 	stopped chan struct{} // closed when the goroutine has ended
 
-	mu        sync.Mutex
+	lockstep *Lockstep // nil: the engine steps by itself
+
+	mu *sync.Mutex // shared by ranks in lockstep
 	engine    *Engine
 	start     time.Time
 	tickets   map[uint64]*ticket
@@ -50,11 +52,15 @@ type driver struct {
 	stop      context.CancelFunc
 }
 
-func newDriver(p Profile, speedup float64) *driver {
+func newDriver(p Profile, speedup float64, lockstep *Lockstep) *driver {
 	e := New(p)
 	e.ReportTokens(true)
+	mu := new(sync.Mutex)
+if lockstep != nil {
+mu = &lockstep.mu
+}
 	return &driver{
-		speedup: speedup, engine: e, tickets: make(map[uint64]*ticket),
+		speedup: speedup, lockstep: lockstep, mu: mu, engine: e, tickets: make(map[uint64]*ticket),
 		wake: make(chan struct{}, 1), stopped: make(chan struct{}),
 	}
 }
@@ -68,6 +74,9 @@ func (d *driver) launch(ctx context.Context) {
 	}
 	ctx, d.stop = context.WithCancel(ctx)
 	d.start = time.Now()
+if d.lockstep != nil {
+d.lockstep.join(d)
+}
 	go d.loop(ctx)
 }
 
@@ -99,6 +108,9 @@ func (d *driver) running() bool {
 
 func (d *driver) loop(ctx context.Context) {
 	defer close(d.stopped)
+if d.lockstep != nil {
+defer d.lockstep.leave(d)
+}
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
@@ -118,6 +130,9 @@ func (d *driver) turn() time.Duration {
 	defer d.mu.Unlock()
 	now := d.advance()
 	next, ok := d.engine.Next()
+if ok && d.lockstep != nil {
+next, ok = d.lockstep.next()
+}
 	if !ok {
 		return time.Hour
 	}
@@ -127,7 +142,12 @@ func (d *driver) turn() time.Duration {
 // advance brings the engine up to the present. The caller holds mu.
 func (d *driver) advance() time.Duration {
 	now := time.Duration(float64(time.Since(d.start)) * d.speedup)
+switch {
+case d.lockstep == nil:
 	d.engine.Advance(now, d.deliver)
+case !d.start.IsZero(): // a rank that never started has no clock to give to the others
+d.lockstep.advance(now)
+}
 	return now
 }
 

@@ -18,7 +18,7 @@ type Engine struct {
 	clock   time.Duration // what Advance has been told
 	stuck   bool          // the head of the queue did not fit, and nothing has left since
 	tokens  bool          // report each token
-	maxRun  int           // steps that one run may span; a test's knob
+	maxRun  int           // steps that one run may span
 	refused []*seq        // to be reported as Rejected
 	marks   []mark        // scratch space of fill
 	journal *journal      // nil without Watch

@@ -8,7 +8,8 @@ import (
 // Profile is what makes one simulated engine differ from another: the cost of a step and the size of the cache. A step lasts
 //
 //	DecodeStep (any sequence decodes) or PrefillStep (none does)
-//	+ PerSeq * decoding sequences + PerKVToken * their contexts
+//	+ Experts * t/(t + ExpertsHalf), where t is the step's tokens less one
+//	+ PerSeq * decoding sequences and their drafts + PerKVToken * their contexts
 //	+ for each prompt chunk of n tokens after ctx: PerPromptToken*n + PairPicos*(n*ctx + n*n/2)
 //
 // Where llm-d's time between tokens is named as a source, remember that its load generator, inference-perf, took half of it: it counts
@@ -49,6 +50,15 @@ type Profile struct {
 	MaxChunkTokens int
 	// MaxSeqs is how many requests run at once.
 	MaxSeqs int
+
+	// Experts is how much longer a step of a mixture of experts takes if it reads all experts, and not only those of one token.
+	// It is 0 for a dense model.
+	Experts time.Duration
+	// ExpertsHalf is the number of further tokens with which a step takes half of Experts.
+	ExpertsHalf int
+	// Drafts is how many guessed tokens of each sequence a step checks, as in speculative decoding. Each costs as a sequence
+	// without context. A step accepts from none to all of them with equal chances. Both are assumed, not measured.
+	Drafts int
 }
 
 // overhead: inference-perf's demonstration has 30 ms to the first token of a 203-token prompt on an idle 8B, of which the step
@@ -114,14 +124,22 @@ var Profile70B = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ProfileNamed returns the profile of that name: 8b, 32b or 70b.
+// ProfileNames lists the names of Profiles, for help texts and errors.
+const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b or deepseek-v3 (experts)"
+
+// Profiles returns the profiles that users can name, the dense ones first.
+func Profiles() []Profile {
+	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3}
+}
+
+// ProfileNamed returns the one of Profiles with that name, or an error that lists the names.
 func ProfileNamed(name string) (Profile, error) {
-	for _, p := range []Profile{Profile8B, Profile32B, Profile70B} {
+	for _, p := range Profiles() {
 		if p.Name == name {
 			return p, nil
 		}
 	}
-	return Profile{}, fmt.Errorf("profile %q: want 8b, 32b or 70b", name)
+	return Profile{}, fmt.Errorf("profile %q: want %s", name, ProfileNames)
 }
 
 // withDefaults fills the limits that must not be zero. Costs may be: a test that counts blocks needs no clock.
@@ -138,6 +156,7 @@ func (p Profile) withDefaults() Profile {
 	if p.KVTokens < p.BlockTokens {
 		p.KVTokens = p.BlockTokens
 	}
+	p.Drafts = max(p.Drafts, 0)
 	return p
 }
 
@@ -149,7 +168,16 @@ func (p Profile) promptCost(n, ctx int) time.Duration {
 	return time.Duration(n64)*p.PerPromptToken + time.Duration(pairs*p.PairPicos/1000)
 }
 
-// decodeCost is one step in which seqs sequences with kv tokens of context between them decode one token each.
-func (p Profile) decodeCost(seqs, kv int) time.Duration {
-	return p.DecodeStep + time.Duration(seqs)*p.PerSeq + time.Duration(kv)*p.PerKVToken
+// StepTime is the time of a step without prompts, in which so many sequences decode. contextTokens is the sum of their contexts.
+func (p Profile) StepTime(sequences, contextTokens int) time.Duration {
+	tokens := sequences * (1 + p.Drafts)
+	return p.decodeCost(tokens, contextTokens) + p.ExpertsCost(tokens)
+}
+
+// TokensPerStep is how many tokens a step writes for one sequence on average: 1 without drafts.
+func (p Profile) TokensPerStep() float64 { return 1 + float64(p.Drafts)/2 }
+
+// decodeCost is a step, without its experts, that decodes so many tokens for sequences with kv tokens of context between them.
+func (p Profile) decodeCost(tokens, kv int) time.Duration {
+	return p.DecodeStep + time.Duration(tokens)*p.PerSeq + time.Duration(kv)*p.PerKVToken
 }

@@ -19,7 +19,7 @@ type rank struct {
 func newRanks(cfg ServerConfig) []*rank {
 	ranks := make([]*rank, cfg.Ranks)
 	for i := range ranks {
-		d := newDriver(cfg.Profile, cfg.Speedup)
+		d := newDriver(cfg.Profile, cfg.Speedup, cfg.Lockstep)
 		if cfg.OffloadBlocks > 0 {
 			d.engine.Offload(cfg.OffloadBlocks)
 		}

@@ -148,9 +148,10 @@ func (e *Engine) account(k int) {
 		switch {
 		case s.chunk == 0:
 		case s.decoding():
-			e.markDecode(i, s, k)
-			s.computed += k
-			e.sampled(s, k)
+			tokens := k * s.chunk
+e.markDecode(i, s, tokens)
+			s.computed += tokens
+			e.sampled(s, tokens)
 		default:
 			s.computed += s.chunk
 			e.stats.PrefillTokens += uint64(s.chunk)

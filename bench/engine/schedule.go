@@ -10,23 +10,27 @@ import (
 type batch struct {
 	budget   int // tokens left
 	decoding int // sequences that decode
+	checked int // their tokens, with drafts
 	context  int // tokens they attend to
 	prompts  time.Duration
 	chunks   int
 }
 
-func (b *batch) decode(s *seq) {
-	s.chunk = 1
-	b.budget--
+// decode has the step check so many tokens of s, and write the accepted ones.
+func (b *batch) decode(s *seq, checked, accepted int) {
+	s.chunk = accepted
+	b.budget -= checked
+	b.checked += checked
 	b.decoding++
 	b.context += s.computed + 1
 }
 
 func (b *batch) cost(p Profile) time.Duration {
+	experts := p.ExpertsCost(p.MaxBatchedTokens - b.budget)
 	if b.decoding == 0 {
-		return p.PrefillStep + b.prompts
+		return p.PrefillStep + experts + b.prompts
 	}
-	return p.decodeCost(b.decoding, b.context) + b.prompts
+	return p.decodeCost(b.checked, b.context) + experts + b.prompts
 }
 
 // prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the same step, as in vLLM.
@@ -56,7 +60,7 @@ func (e *Engine) plan(t time.Duration) {
 		return
 	}
 	e.run = run{start: t, steps: 1, first: b.cost(e.p)}
-	if b.chunks == 0 && b.decoding == len(e.running) && !preempted {
+	if b.chunks == 0 && b.decoding == len(e.running) && !preempted && e.p.Drafts == 0 {
 		e.extend(b)
 	}
 }
@@ -81,7 +85,9 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 		case !s.decoding():
 			e.prefill(b, s)
 		default:
-			for !e.grow(s) {
+			checked := min(1+e.p.Drafts, b.budget)
+accepted := s.acceptedOf(checked)
+for !e.grow(s, accepted) {
 				if e.sharesContext {
 					e.overflow(b)
 					return false
@@ -92,21 +98,20 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 					return true
 				}
 			}
-			b.decode(s)
+			b.decode(s, checked, accepted)
 		}
 	}
 	return preempted
 }
 
-// grow makes room for one more token of s.
-func (e *Engine) grow(s *seq) bool {
-	if len(s.held)*e.p.BlockTokens > s.computed {
-		return true
+// grow makes room for so many more tokens of s.
+func (e *Engine) grow(s *seq, tokens int) bool {
+	for len(s.held)*e.p.BlockTokens < s.computed+tokens {
+		if e.pool.free() == 0 {
+			return false
+		}
+		s.held = append(s.held, e.pool.take())
 	}
-	if e.pool.free() == 0 {
-		return false
-	}
-	s.held = append(s.held, e.pool.take())
 	return true
 }
 

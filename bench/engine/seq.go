@@ -1,6 +1,9 @@
 package engine
 
-import "time"
+import (
+"math/rand/v2"
+"time"
+)
 
 // Request is one prompt with the length of its answer.
 type Request struct {
@@ -48,6 +51,16 @@ type seq struct {
 func (s *seq) decoding() bool { return s.computed >= s.target }
 
 func (s *seq) remaining() int { return s.OutputTokens - s.generated }
+
+// acceptedOf is how many of the tokens that the next step checks it writes: from one to all. The same request gets the same
+// numbers in every run.
+func (s *seq) acceptedOf(checked int) int {
+	if checked == 1 {
+		return 1
+	}
+	drawn := rand.NewPCG(s.ID, uint64(s.generated)).Uint64()
+	return min(1+int(drawn%uint64(checked)), s.remaining())
+}
 
 // chain is the names of the blocks to compute: the prompt's, and after a preemption also those of the answer so far.
 func (s *seq) chain(unit int) []uint64 {

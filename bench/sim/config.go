@@ -139,6 +139,7 @@ func (c *Config) profileOf(number int) engine.Profile {
 	if number%2 == 1 {
 		p.PrefillStep, p.DecodeStep = slower(p.PrefillStep, c.Slower), slower(p.DecodeStep, c.Slower)
 		p.PerPromptToken, p.PerSeq, p.PerKVToken = slower(p.PerPromptToken, c.Slower), slower(p.PerSeq, c.Slower), slower(p.PerKVToken, c.Slower)
+		p.Experts = slower(p.Experts, c.Slower)
 		p.PairPicos = int64(float64(p.PairPicos) * c.Slower)
 	}
 	return p

@@ -1,0 +1,67 @@
+package engine
+
+import (
+	"math"
+	"math/rand/v2"
+	"testing"
+	"time"
+)
+
+// The times are cells of the tables that the profiles were fitted to.
+func TestExpertProfilesGiveTheirSourcesSteps(t *testing.T) {
+	for _, c := range []struct {
+		profile  Profile
+		decodeMS map[int]float64 // by sequences, of 2,048 tokens each
+		promptMS float64         // of 512 tokens
+	}{
+		{ProfileGPTOSS120B, map[int]float64{1: 3.72, 16: 7.93, 64: 14, 256: 22.12}, 25.3},
+		{ProfileQwen30B, map[int]float64{1: 3.69, 16: 9.27, 64: 17.31, 128: 22.43}, 18.7},
+		{ProfileDeepSeekV3, map[int]float64{1: 7.53, 16: 17.71, 64: 28.65, 128: 33.37}, 42.8},
+		{ProfileDeepSeekV3Rank, map[int]float64{1: 20.15, 16: 33.98, 64: 46.92, 128: 68.59}, 155.5},
+	} {
+		p := c.profile
+		p.Overhead = 0
+		for sequences, want := range c.decodeMS {
+			e := New(p)
+			for id := range uint64(sequences) {
+				e.Submit(0, Request{ID: id, PromptTokens: 2048, Fetched: 2048, OutputTokens: 2})
+			}
+			events := drain(e)
+			got := events[len(events)-1].At - events[0].At
+			if math.Abs(1000*got.Seconds()/want-1) > 0.1 || got != p.StepTime(sequences, sequences*2049) {
+				t.Errorf("%s: a step of %d sequences takes %v, want about %v ms", p.Name, sequences, got, want)
+			}
+		}
+		e := New(p)
+		e.Submit(0, Request{PromptTokens: 512, OutputTokens: 1})
+		if got := drain(e)[0].At; math.Abs(1000*got.Seconds()/c.promptMS-1) > 0.1 {
+			t.Errorf("%s: a prompt takes %v, want about %v ms", p.Name, got, c.promptMS)
+		}
+	}
+}
+
+func TestDraftsCostAsSequencesAndHalfAreAccepted(t *testing.T) {
+	e := New(Profile{DecodeStep: 10 * time.Millisecond, PerSeq: time.Millisecond, Drafts: 3, KVTokens: 8000, BlockTokens: 1})
+	e.Submit(0, Request{PromptTokens: 1, OutputTokens: 5000})
+	events := drain(e)
+	steps := time.Duration(e.Stats().Steps - 1)
+	if took := events[1].At; steps < 1900 || steps > 2100 || took != steps*14*time.Millisecond || e.Stats().OutputTokens != 5000 {
+		t.Errorf("%d tokens took %d steps and %v, want 5000 in about 2000 steps of 14 ms", e.Stats().OutputTokens, steps, took)
+	}
+}
+
+func TestRandomExpertsLieOnBothSidesOfTheNamedOnes(t *testing.T) {
+	growth := func(p Profile) float64 { return float64(p.StepTime(32, 32_000)) / float64(p.StepTime(1, 1000)) }
+	chance := rand.New(rand.NewPCG(1, 1))
+	for _, named := range []Profile{ProfileGPTOSS120B, ProfileQwen30B, ProfileDeepSeekV3} {
+		steeper := 0
+		for range 100 {
+			if growth(Profile70B.WithRandomExperts(chance)) > growth(named) {
+				steeper++
+			}
+		}
+		if steeper < 10 || steeper > 90 {
+			t.Errorf("%d of 100 steps grow more steeply than that of %s", steeper, named.Name)
+		}
+	}
+}
