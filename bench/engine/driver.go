@@ -42,7 +42,7 @@ type driver struct {
 
 	lockstep *Lockstep // nil: the engine steps by itself
 
-	mu *sync.Mutex // shared by ranks in lockstep
+	mu        *sync.Mutex // shared by ranks in lockstep
 	engine    *Engine
 	start     time.Time
 	tickets   map[uint64]*ticket
@@ -56,9 +56,9 @@ func newDriver(p Profile, speedup float64, lockstep *Lockstep) *driver {
 	e := New(p)
 	e.ReportTokens(true)
 	mu := new(sync.Mutex)
-if lockstep != nil {
-mu = &lockstep.mu
-}
+	if lockstep != nil {
+		mu = &lockstep.mu
+	}
 	return &driver{
 		speedup: speedup, lockstep: lockstep, mu: mu, engine: e, tickets: make(map[uint64]*ticket),
 		wake: make(chan struct{}, 1), stopped: make(chan struct{}),
@@ -74,9 +74,9 @@ func (d *driver) launch(ctx context.Context) {
 	}
 	ctx, d.stop = context.WithCancel(ctx)
 	d.start = time.Now()
-if d.lockstep != nil {
-d.lockstep.join(d)
-}
+	if d.lockstep != nil {
+		d.lockstep.join(d)
+	}
 	go d.loop(ctx)
 }
 
@@ -108,9 +108,9 @@ func (d *driver) running() bool {
 
 func (d *driver) loop(ctx context.Context) {
 	defer close(d.stopped)
-if d.lockstep != nil {
-defer d.lockstep.leave(d)
-}
+	if d.lockstep != nil {
+		defer d.lockstep.leave(d)
+	}
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
@@ -130,9 +130,9 @@ func (d *driver) turn() time.Duration {
 	defer d.mu.Unlock()
 	now := d.advance()
 	next, ok := d.engine.Next()
-if ok && d.lockstep != nil {
-next, ok = d.lockstep.next()
-}
+	if ok && d.lockstep != nil {
+		next, ok = d.lockstep.next()
+	}
 	if !ok {
 		return time.Hour
 	}
@@ -142,12 +142,12 @@ next, ok = d.lockstep.next()
 // advance brings the engine up to the present. The caller holds mu.
 func (d *driver) advance() time.Duration {
 	now := time.Duration(float64(time.Since(d.start)) * d.speedup)
-switch {
-case d.lockstep == nil:
-	d.engine.Advance(now, d.deliver)
-case !d.start.IsZero(): // a rank that never started has no clock to give to the others
-d.lockstep.advance(now)
-}
+	switch {
+	case d.lockstep == nil:
+		d.engine.Advance(now, d.deliver)
+	case !d.start.IsZero(): // a rank that never started has no clock to give to the others
+		d.lockstep.advance(now)
+	}
 	return now
 }
 

@@ -259,9 +259,9 @@ func scripts(t *rapid.T) script {
 	p.MaxSeqs = rapid.IntRange(1, 6).Draw(t, "seqs")
 	p.MaxBatchedTokens = rapid.IntRange(3, 40).Draw(t, "budget")
 	p.Overhead = time.Duration(rapid.IntRange(0, 1).Draw(t, "overhead")) * 3 * time.Millisecond
-p.Experts = time.Duration(rapid.IntRange(0, 1).Draw(t, "experts")) * 20 * time.Millisecond
-p.ExpertsHalf = 3
-p.Drafts = rapid.SampledFrom([]int{0, 0, 0, 1, 6}).Draw(t, "drafts")
+	p.Experts = time.Duration(rapid.IntRange(0, 1).Draw(t, "experts")) * 20 * time.Millisecond
+	p.ExpertsHalf = 3
+	p.Drafts = rapid.SampledFrom([]int{0, 0, 0, 1, 6}).Draw(t, "drafts")
 	s := script{profile: p}
 	at := time.Duration(0)
 	for id := range uint64(rapid.IntRange(1, 25).Draw(t, "requests")) {

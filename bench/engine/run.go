@@ -149,7 +149,7 @@ func (e *Engine) account(k int) {
 		case s.chunk == 0:
 		case s.decoding():
 			tokens := k * s.chunk
-e.markDecode(i, s, tokens)
+			e.markDecode(i, s, tokens)
 			s.computed += tokens
 			e.sampled(s, tokens)
 		default:

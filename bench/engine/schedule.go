@@ -10,7 +10,7 @@ import (
 type batch struct {
 	budget   int // tokens left
 	decoding int // sequences that decode
-	checked int // their tokens, with drafts
+	checked  int // their tokens, with drafts
 	context  int // tokens they attend to
 	prompts  time.Duration
 	chunks   int
@@ -86,8 +86,8 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 			e.prefill(b, s)
 		default:
 			checked := min(1+e.p.Drafts, b.budget)
-accepted := s.acceptedOf(checked)
-for !e.grow(s, accepted) {
+			accepted := s.acceptedOf(checked)
+			for !e.grow(s, accepted) {
 				if e.sharesContext {
 					e.overflow(b)
 					return false

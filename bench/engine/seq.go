@@ -1,8 +1,8 @@
 package engine
 
 import (
-"math/rand/v2"
-"time"
+	"math/rand/v2"
+	"time"
 )
 
 // Request is one prompt with the length of its answer.

@@ -54,8 +54,8 @@ type ServerConfig struct {
 	NoKVCache bool
 	// Owners are the names that OwnerHeader may give.
 	Owners []string
-// Lockstep makes its ranks step together, and with those of other servers that have the same one. nil: each steps by itself.
-Lockstep *Lockstep
+	// Lockstep makes its ranks step together, and with those of other servers that have the same one. nil: each steps by itself.
+	Lockstep *Lockstep
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
