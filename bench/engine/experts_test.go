@@ -1,8 +1,11 @@
 package engine
 
 import (
+	"encoding/json"
+	"maps"
 	"math"
 	"math/rand/v2"
+	"os"
 	"testing"
 	"time"
 )
@@ -36,6 +39,29 @@ func TestExpertProfilesGiveTheirSourcesSteps(t *testing.T) {
 		e.Submit(0, Request{PromptTokens: 512, OutputTokens: 1})
 		if got := drain(e)[0].At; math.Abs(1000*got.Seconds()/c.promptMS-1) > 0.1 {
 			t.Errorf("%s: a prompt takes %v, want about %v ms", p.Name, got, c.promptMS)
+		}
+	}
+}
+
+func TestTimedVLLMHasTheCostsOfAllProfiles(t *testing.T) {
+	const path = "../versus/profiles.json"
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got map[string]map[string]int64
+	if err := json.Unmarshal(text, &got); err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range Profiles() {
+		want := map[string]int64{
+			"prefill_step_ns": int64(p.PrefillStep), "decode_step_ns": int64(p.DecodeStep),
+			"experts_ns": int64(p.Experts), "experts_half": int64(p.ExpertsHalf),
+			"sequence_ns": int64(p.PerSeq), "context_token_ns": int64(p.PerKVToken),
+			"prompt_token_ns": int64(p.PerPromptToken), "pair_ps": p.PairPicos,
+		}
+		if !maps.Equal(got[p.Name], want) {
+			t.Errorf("%s has %v for %s, want %v", path, got[p.Name], p.Name, want)
 		}
 	}
 }

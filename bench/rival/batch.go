@@ -92,11 +92,13 @@ func (b *batch) stepShare(context int) float64 {
 // decodeTime is the time that decoding a request adds to its own answer and to the others'.
 func (b *batch) decodeTime(r *Request) float64 {
 	step := b.Steps()
-	sum := float64(r.OutputTokens) * (b.Profile.DecodeStep.Seconds() + b.stepShare(r.PromptTokens+r.OutputTokens/2))
+	experts := b.Profile.ExpertsCost(len(b.sequences) + 1)
+	addedExperts := (experts - b.Profile.ExpertsCost(len(b.sequences))).Seconds()
+	sum := float64(r.OutputTokens) * ((b.Profile.DecodeStep + experts).Seconds() + b.stepShare(r.PromptTokens+r.OutputTokens/2))
 	for _, s := range b.sequences {
 		context, left := s.progress(step)
 		shared := min(left, r.OutputTokens)
-		sum += float64(shared) * (b.stepShare(context+shared/2) + b.stepShare(r.PromptTokens+shared/2))
+		sum += float64(shared) * (addedExperts + b.stepShare(context+shared/2) + b.stepShare(r.PromptTokens+shared/2))
 	}
 	return sum
 }
@@ -106,7 +108,7 @@ func (b *batch) decodeTime(r *Request) float64 {
 func (b *batch) waitForRoom(promptTokens int) float64 {
 	step := b.Steps()
 	excessTokens := promptTokens - b.Profile.KVTokens
-	stepTime := b.Profile.DecodeStep.Seconds()
+	stepTime := (b.Profile.DecodeStep + b.Profile.ExpertsCost(len(b.sequences))).Seconds()
 	for _, s := range b.sequences {
 		context, _ := s.progress(step)
 		excessTokens += context - s.prompt

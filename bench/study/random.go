@@ -13,6 +13,7 @@ import (
 
 const randomIntro = `Traffic and fleets that nobody chose. A draw has one to three applications (chats, agents, questions about documents, or
 samples of a batch), 2 to 12 engines, a kind of cache, one or three nodes, and a load of 2 to 40 running requests for each engine.
+Every other draw has the timing of a random mixture of experts, and a quarter of those decode with drafts.
 An application's "5 × 2000 + 300 tokens" are five shared prefixes of 2,000 tokens, and 300 of a session's own.
 
 Eight other rules play a draw with one seed, two of them with KV events, unless the engines have slots and so publish none. The best

@@ -54,7 +54,7 @@ type drawnSetup struct {
 	fleet string
 }
 
-// drawSetup returns a draw at a low load.
+// drawSetup returns a draw at a low load. Those with odd numbers have the timing of a mixture of experts.
 func drawSetup(number uint64) drawnSetup {
 	chance := rand.New(rand.NewPCG(number, 0))
 	d := drawnSetup{setup: place{randomWorkload, []string{"8b", "32b", "70b"}[chance.IntN(3)]}.play(1, 0)}
@@ -62,7 +62,13 @@ func drawSetup(number uint64) drawnSetup {
 	d.Backends = []int{2, 3, 4, 6, 8, 12}[chance.IntN(6)]
 	d.answerTokensPerS = 100 * float64(d.Backends)
 	d.running = 2 * math.Pow(20, chance.Float64())
+	if number%2 == 1 {
+		d.Profile = d.Profile.WithRandomExperts(rand.New(rand.NewPCG(number, 1)))
+	}
 	d.fleet = fmt.Sprintf("%d × %s", d.Backends, d.Profile.Name)
+	if d.Profile.Drafts > 0 {
+		d.fleet += ", drafts"
+	}
 	for _, list := range variants {
 		lot := chance.Float64()
 		for _, v := range list {

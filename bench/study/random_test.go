@@ -69,6 +69,9 @@ func TestEveryDrawIsAValidFleetAndEveryVariantIsDrawn(t *testing.T) {
 		}
 		fleets += d.fleet
 	}
+	if experts := strings.Count(fleets, "experts"); experts != reportedDraws/2 || !strings.Contains(fleets, "drafts") {
+		t.Errorf("%d draws have experts: want half of all, and some with drafts", experts)
+	}
 	for _, v := range slices.Concat(variants...) {
 		if !strings.Contains(fleets, v.name) {
 			t.Errorf("no reported draw has %s", v.name)

@@ -21,7 +21,7 @@ class Fleet:
 
     ports: list[int]
     empty_caches: Callable[[], None] = lambda: None
-    # The seconds of gpu_timing.py that all ranks can do in a second. 0 if they really compute.
+    # The seconds of steps that all ranks can do in a second. 0 if they really compute.
     gpu_rate: int = 0
 
 
@@ -34,10 +34,13 @@ class TimedVLLM:
     speedup: int = 1
     layout: str = ""  # one of timed_layouts.py
     flags: str = ""
+    profile: str = ""  # one of profiles.json, in place of gpu_timing.py
 
     def start(self, bed: Testbed) -> Fleet:
         """Start the engines. Raise RuntimeError if one fails."""
-        config = json.dumps({"speedup": self.speedup, "layout": self.layout})
+        config = json.dumps(
+            {"speedup": self.speedup, "layout": self.layout, "profile": self.profile}
+        )
         flags = [METER_FLAG, f"--additional-config={config}", *self.flags.split()]
         flags.append(f"--data-parallel-size={self.ranks}")
         fleet = start_timed_fleet(

@@ -32,23 +32,28 @@ def interpolate(table: Table, count: int) -> float:
     return low_ms + (high_ms - low_ms) * (count - low) / (high - low)
 
 
+def attention_seconds(earlier: int, new: int) -> float:
+    """Return the part of a step that one request's context causes."""
+    return earlier * (CONTEXT_TOKEN_MS if new == 1 else new * PAIR_MS) / 1000
+
+
 def step_seconds(requests: Iterable[tuple[int, int]]) -> float:
     """Return the time of a step, from each request's earlier and new tokens.
 
     A step reads the weights once, so of its prompts and its answers the slower part counts.
     """
     answers = tokens = 0
-    attention_ms = 0.0
+    attention = 0.0
     for earlier, new in requests:
         tokens += new
         answers += new == 1
-        attention_ms += earlier * (CONTEXT_TOKEN_MS if new == 1 else new * PAIR_MS)
+        attention += attention_seconds(earlier, new)
     if tokens == 0:
         return 0
     weights_ms = interpolate(DECODE_MS, max(answers, 1))
     if tokens > answers:
         weights_ms = max(weights_ms, interpolate(PREFILL_MS, tokens))
-    return (weights_ms + attention_ms) / 1000
+    return weights_ms / 1000 + attention
 
 
 # What kvca plan should find, in tokens a second.

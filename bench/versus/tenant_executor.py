@@ -32,6 +32,6 @@ class TenantExecutor(TimedExecutor):
             self.progress.pop(request, None)
         scheduled = batch.num_scheduled_tokens.items()
         step = meter_step(
-            [(self.progress[r], computed[r], new) for r, new in scheduled]
+            self.timing, [(self.progress[r], computed[r], new) for r, new in scheduled]
         )
         print(json.dumps([self.busy_until, step]), file=self.meter)

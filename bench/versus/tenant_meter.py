@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
-from gpu_timing import CONTEXT_TOKEN_MS, PAIR_MS, step_seconds
+from profile_timing import Timing
 
 METER_FLAG = "--distributed-executor-backend=tenant_executor.TenantExecutor"
 TENANTS = ("chat", "long", "short", "prefixes", "classification", "reasoning", "batch")
@@ -26,17 +26,14 @@ class Progress:
 
 
 def meter_step(
-    requests: list[tuple[Progress, int, int]],
+    timing: Timing, requests: list[tuple[Progress, int, int]]
 ) -> dict[str, dict[str, float]]:
     """Divide a step among the tenants, from each request's earlier and new tokens.
 
     A request pays for its own attention, and for the rest of the step by its new tokens.
     """
-    seconds = step_seconds((earlier, new) for _, earlier, new in requests)
-    attention = [
-        earlier * (CONTEXT_TOKEN_MS if new == 1 else new * PAIR_MS) / 1000
-        for _, earlier, new in requests
-    ]
+    seconds = timing.step_seconds((earlier, new) for _, earlier, new in requests)
+    attention = [timing.attention_seconds(earlier, new) for _, earlier, new in requests]
     per_token = (seconds - sum(attention)) / max(sum(new for *_, new in requests), 1)
     use: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
     for (progress, earlier, new), own in zip(requests, attention, strict=True):

@@ -4,7 +4,8 @@ A request's seed is the number of tokens in its answer. No router reads that, as
 length of a real answer. The text follows from the length, so clients know it in advance.
 Without a seed, a request with ignore_eos gets text up to its max_tokens, as from a real model.
 
-vLLM's --additional-config may name a "speedup" of all steps, and a "layout" of timed_layouts.py.
+vLLM's --additional-config may name a "speedup" of all steps, a "layout" of timed_layouts.py, and
+a "profile" of profile_timing.py.
 """
 
 import time
@@ -14,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from answers import read_vocabulary
-from gpu_timing import step_seconds
 from mock_clients import spell
+from profile_timing import timing_named
 from scripted_executor import Answer, ScriptedExecutor
 from timed_layouts import LAYOUTS
 from timed_workloads import answer_text
@@ -45,6 +46,8 @@ class TimedExecutor(ScriptedExecutor):
         self.words = read_vocabulary(Path(self.model_config.model))
         self.busy_until = 0.0
         self.speedup = self.vllm_config.additional_config.get("speedup", 1)
+        profile = self.vllm_config.additional_config.get("profile", "")
+        self.timing = timing_named(profile)
 
     def get_kv_cache_specs(self) -> list[dict[str, Any]]:
         """Return the layers of the only worker."""
@@ -74,7 +77,7 @@ class TimedExecutor(ScriptedExecutor):
         # No step begins before one of its requests has come.
         delay = 0 if batch.scheduled_new_reqs else MOST_DELAY_SECONDS
         start = max(self.busy_until, time.monotonic() - delay)
-        self.busy_until = start + step_seconds(work) / self.speedup
+        self.busy_until = start + self.timing.step_seconds(work) / self.speedup
 
     def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
         step = RunningStep(self.output, self.busy_until)
