@@ -63,7 +63,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 func (p *Proxy) apply(cfg Config) {
 	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
-	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
+	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 
 // InFlight is the number of requests that are being served.

@@ -24,9 +24,13 @@ const (
 	minBurst        = 10 * time.Millisecond
 	maxBurst        = time.Hour
 	defaultBurst    = time.Second
-	minTimePerToken = time.Millisecond
-	maxTimePerToken = 10 * time.Second // a bare 40 means seconds, and is meant as milliseconds
 	defaultAnonName = "anonymous"
+)
+
+// The bounds of a goal for the time per token.
+const (
+	MinTimePerToken = time.Millisecond
+	MaxTimePerToken = 10 * time.Second // a bare 40 means seconds, and is meant as milliseconds
 )
 
 // tenant reads one tenant, or the anonymous one, which has no keys.
@@ -45,7 +49,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"cache_salt":       noting(&salt, r.salt(t)),
 		"cache_salt_file":  noting(&saltFile, r.saltFile(t)),
 		"class":            r.integer(&t.Class, 0, lowestClass),
-		"time_per_token":   inRange(&r.decoder, &t.TimePerToken, minTimePerToken, maxTimePerToken, "a duration from %v to %v, such as 80ms", document.Duration),
+		"time_per_token":   inRange(&r.decoder, &t.TimePerToken, MinTimePerToken, MaxTimePerToken, "a duration from %v to %v, such as 80ms", document.Duration),
 		"priority":         r.scalar("0 or 100", t.setPriority),
 		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),

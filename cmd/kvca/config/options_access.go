@@ -99,6 +99,8 @@ func (s *Settings) queueOptions() []*Option {
 			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; N: the most requests that one engine of weight 1 runs at once; 0: no queue").
 			maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
+		newOption("time-per-token", "under --max-active auto: how slow lower priorities may make each token of a stream, such as 80ms; a tenant's time_per_token overrides it").
+			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice a token's time alone, at least 25ms").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096"),
 		newOption("queue-bytes", "memory limit for the bodies of queued requests").

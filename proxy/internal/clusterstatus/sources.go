@@ -26,9 +26,10 @@ type Sources struct {
 	Queue  *tenant.Queue
 	Roster *tenant.Roster
 
-	MaxActive   int
-	SessionWait time.Duration
-	Shares      group.Shares
+	MaxActive    int
+	TimePerToken time.Duration
+	SessionWait  time.Duration
+	Shares       group.Shares
 	// DefaultClass is the class of clients without a tenant.
 	DefaultClass int
 	// Allows reports whether a tenant may use a model, under any of its names.

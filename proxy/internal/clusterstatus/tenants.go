@@ -31,22 +31,25 @@ func (s *Sources) classesOn(names []string, model string) classRange {
 	return r
 }
 
-// paces adds the tenants' settings to their times per token.
+// paces adds the tenants' settings to their times per token. --time-per-token is no goal for a batch, which has no lower
+// priority to be protected from.
 func (s *Sources) paces(measured []accounting.Pace) []finding.Pace {
 	paces, byModel := make([]finding.Pace, len(measured)), make(map[string]classRange)
 	for i, p := range measured {
-		paces[i].Pace = p
-		t := s.Roster.Named(p.Tenant)
-		if t == nil {
-			continue
-		}
 		classes, known := byModel[p.Model]
 		if !known {
 			classes = s.classesOn(s.Roster.Names(), p.Model)
 			byModel[p.Model] = classes
 		}
-		paces[i].Goal = t.TimePerToken
-		paces[i].IsBatch = t.Class > classes.first && t.Class == classes.last
+		t := s.Roster.Named(p.Tenant)
+		paces[i] = finding.Pace{Pace: p, IsBatch: t != nil && t.Class > classes.first && t.Class == classes.last}
+		switch {
+		case t != nil && t.TimePerToken > 0:
+			paces[i].Goal = t.TimePerToken
+			paces[i].HasOwnGoal = true
+		case !paces[i].IsBatch:
+			paces[i].Goal = s.TimePerToken
+		}
 	}
 	return paces
 }

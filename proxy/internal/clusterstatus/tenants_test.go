@@ -55,6 +55,17 @@ func TestPacesHaveGoalsAndOnlyTheLowestPriorityIsABatch(t *testing.T) {
 	}
 }
 
+func TestCommonGoalIsForAllWithoutTheirOwnExceptTheBatch(t *testing.T) {
+	s := rankedTenants()
+	s.TimePerToken = 80 * time.Millisecond
+	for name, want := range map[string]time.Duration{"chat": time.Second, "agents": s.TimePerToken, accounting.NoTenant: s.TimePerToken, "batch": 0} {
+		p := s.paces([]accounting.Pace{{Pair: accounting.Pair{Tenant: name, Model: "m"}}})[0]
+		if p.Goal != want || p.HasOwnGoal != (name == "chat") {
+			t.Errorf("got %+v, want the goal %v", p, want)
+		}
+	}
+}
+
 func TestShareAndDueArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
 	for name, c := range map[string]struct {
 		chat     accounting.Row

@@ -26,8 +26,9 @@ const (
 // Pace is a tenant's time per token on one model, with its settings.
 type Pace struct {
 	accounting.Pace
-	// Goal is its time_per_token, 0 for none.
-	Goal time.Duration
+	// Goal is 0 for none. HasOwnGoal says that it is the tenant's time_per_token, and not --time-per-token.
+	Goal       time.Duration
+	HasOwnGoal bool
 	// IsBatch says that it has the lowest of several priorities that may use the model.
 	IsBatch bool
 }
@@ -46,17 +47,21 @@ func (p *Pace) crawls() bool {
 	return p.TimePerToken >= max(crawlFactor*p.Usual, readingPace)
 }
 
-// missedTokenGoals finds the tenants whose tokens take longer than their time_per_token.
+// missedTokenGoals finds the tenants whose tokens take longer than their goal.
 func missedTokenGoals(f *Fleet) []Finding {
 	return paceFindings(f.Paces, TokenGoalMissed, (*Pace).missesGoal, func(p *Pace) (against, advice string) {
-		against = ", against a time_per_token of " + readableDuration(p.Goal)
+		setting := "--time-per-token"
+		if p.HasOwnGoal {
+			setting = "time_per_token"
+		}
+		against = fmt.Sprintf(", against a %s of %s", setting, readableDuration(p.Goal))
 		switch {
 		case p.Usual > p.Goal:
-			return against, fmt.Sprintf("Raise time_per_token, or use more or faster engines: in their quickest minute a token took %s.", readableDuration(p.Usual))
+			return against, fmt.Sprintf("Raise %s, or use more or faster engines: in their quickest minute a token took %s.", setting, readableDuration(p.Usual))
 		case p.BesideLower && !f.IsAuto:
-			return against, "Set --max-active auto: without it, time_per_token holds no lower priority back."
+			return against, "Set --max-active auto: without it, " + setting + " holds no lower priority back."
 		}
-		return against, "Add engines, or raise time_per_token."
+		return against, "Add engines, or raise " + setting + "."
 	})
 }
 
@@ -84,7 +89,7 @@ func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 		case !f.IsAuto:
 			return against, "Set --max-active auto, so that work of a lower priority is held back."
 		}
-		return against, "Give the tenant a time_per_token, start vLLM with --long-prefill-token-threshold, or add engines."
+		return against, "Set --time-per-token, start vLLM with --long-prefill-token-threshold, or add engines."
 	})
 }
 

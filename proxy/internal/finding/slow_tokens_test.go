@@ -35,7 +35,7 @@ func TestTimePerTokenIsJudgedByTheGoalOrElseTheUsualTime(t *testing.T) {
 			Pair: accounting.Pair{Tenant: "chat", Model: "m"}, Tokens: c.tokens,
 			TimePerToken: c.ms * time.Millisecond, Usual: c.usual * time.Millisecond, BesideLower: c.lower,
 		}
-		found := Diagnose(&Fleet{IsAuto: c.auto, Paces: []Pace{{measured, c.goal * time.Millisecond, c.batch}}})
+		found := Diagnose(&Fleet{IsAuto: c.auto, Paces: []Pace{{Pace: measured, Goal: c.goal * time.Millisecond, IsBatch: c.batch}}})
 		kinds := ""
 		for _, f := range found {
 			kinds += f.Kind

@@ -105,6 +105,9 @@ type Config struct {
 	// queue up in the engine, which knows no tenants. router.AutoMaxActive goes by
 	// each engine's memory, prefill and slots in place of a number.
 	MaxActive int
+	// TimePerToken is the goal of requests whose tenant has no tenant.Tenant.TimePerToken, and of those without a tenant. Too
+	// short leaves lower priorities little of the engines. Default 0: the goal follows from a token's time without them.
+	TimePerToken time.Duration
 	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
 	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.
 	// Default 0: none is held. At most MaxSessionWait.

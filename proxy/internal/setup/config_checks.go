@@ -33,6 +33,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
 	faults.Want(c.MaxActive >= router.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
 	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait, "session_wait: %v is not between 0s and %v", c.SessionWait, MaxSessionWait)
+	faults.Want(c.TimePerToken >= 0, "time_per_token: %v must not be negative", c.TimePerToken)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)
 	for alias, model := range c.Aliases {

@@ -30,7 +30,8 @@ func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
 	}
 	q.Rank = s.Priorities.priorityOf(described, q.Model)
 	q.Tenant = described.Tenant
-	if t := s.cfg.Roster().Named(described.Tenant); t != nil {
+	q.TimePerToken = s.settings.Load().TimePerToken
+	if t := s.cfg.Roster().Named(described.Tenant); t != nil && t.TimePerToken > 0 {
 		q.TimePerToken = t.TimePerToken
 	}
 }

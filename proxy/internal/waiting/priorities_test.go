@@ -2,10 +2,12 @@ package waiting
 
 import (
 	"testing"
+	"time"
 
 	"kvca/internal/room"
 	"kvca/proxy/internal/queue"
 	"kvca/proxy/tenant"
+	"kvca/router"
 )
 
 func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
@@ -52,5 +54,20 @@ func TestStatusJudgesRoomForEndUsersOnceThereAreAny(t *testing.T) {
 	want := s.Priorities.priorityOf(&queue.Waiter{User: 1}, "m")
 	if got := s.Priorities.Last("m"); got != want {
 		t.Errorf("the last priority is %d, want that of the user's request, %d", got, want)
+	}
+}
+
+func TestRequestHasItsTenantsGoalOrElseTheCommonOne(t *testing.T) {
+	const own, common = time.Second, 80 * time.Millisecond
+	s := newService(t, 1)
+	roster := tenant.NewRoster([]*tenant.Tenant{{Name: "with", TimePerToken: own}, {Name: "without"}})
+	s.cfg.Roster = func() *tenant.Roster { return roster }
+	s.Apply(Settings{MaxActive: router.AutoMaxActive, TimePerToken: common})
+	for name, want := range map[string]time.Duration{"with": own, "without": common, "": common} {
+		q := router.Request{Model: "m"}
+		s.SetPriority(&q, &queue.Waiter{Tenant: name})
+		if q.TimePerToken != want {
+			t.Errorf("tenant %q: got %v, want %v", name, q.TimePerToken, want)
+		}
 	}
 }

@@ -34,6 +34,8 @@ type Config struct {
 type Settings struct {
 	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be router.AutoMaxActive.
 	MaxActive int
+	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
+	TimePerToken time.Duration
 	// SessionWait bounds the wait for a place; with 0 no request asks for one.
 	SessionWait time.Duration
 	Shares      group.Shares

@@ -255,6 +255,7 @@ var reloadable = []struct {
 	{"keep-stream-options", []any{true, false}},
 	{"engine-priority", []any{true, false}},
 	{"picker-fallbacks", []any{0, 1}},
+	{"time-per-token", []any{"1ms", "80ms", "10s"}},
 }
 
 // replaceNode ends a node in some way, and starts it again.

@@ -222,6 +222,7 @@ var tenantFeatures = []feature{
 	}},
 	{"modest-tenant", 2, drawModestTenant},
 	{"time-per-token", 1, func(s *scenario, d dice) { oneOf(d, s.withTenants()...).TimePerToken = oneOf(d, "1ms", "80ms", "10s") }},
+	{"common-time-per-token", 1, func(s *scenario, d dice) { s.set(d, "time-per-token", "1ms", "80ms", "10s") }},
 	{"cached-token-weight", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.CachedWeight = oneOf(d, 0.1, 0.5) }},
 	{"request-limits", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.Requests = oneOf(d, 1.0, 4) }},
 	{"concurrency-limits", 1, func(s *scenario, d dice) {
