@@ -1,4 +1,4 @@
-package router
+package router_test
 
 import (
 	"container/heap"
@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/router"
+	"kvca/router/internal/routertest"
 	"kvca/state/cbr"
 )
 
@@ -17,7 +19,7 @@ type conversation struct {
 	history    []string
 	last       string
 	at         time.Duration // when its next event is due
-	ticket     *Ticket
+	ticket     *router.Ticket
 }
 
 // agenda orders sessions by their next event.
@@ -33,9 +35,9 @@ func (a *agenda) Pop() any          { s := (*a)[len(*a)-1]; *a = (*a)[:len(*a)-1
 // on backends that answer in 30 ms give or take a tenth, and returns the share of
 // follow-ups on the backend of the turn before and the busiest backend's share
 // over the mean.
-func (g *rig) converse(conversations, atOnce, shared, turn int) (kept, most float64) {
+func converse(g *routertest.Rig, conversations, atOnce, shared, turn int) (kept, most float64) {
 	const turns = 5
-	prompt := text(0, shared)
+	prompt := routertest.Text(0, shared)
 	served := map[string]int{}
 	stayed, next := 0, 0
 	var due agenda
@@ -49,15 +51,15 @@ func (g *rig) converse(conversations, atOnce, shared, turn int) (kept, most floa
 	}
 	for len(due) > 0 {
 		s := heap.Pop(&due).(*conversation)
-		g.clock = s.at
+		g.Clock = s.at
 		if s.ticket == nil {
-			s.history = append(s.history, text(s.seed*100+s.turn, turn))
+			s.history = append(s.history, routertest.Text(s.seed*100+s.turn, turn))
 			phase := cbr.Bootstrap
 			if s.turn > 0 {
 				phase = cbr.FollowUp
 			}
-			s.ticket = g.route(request(phase, s.history...))
-			s.at += 27*time.Millisecond + time.Duration(g.random.Int64N(int64(6*time.Millisecond)))
+			s.ticket = g.MustRoute(routertest.Request(phase, s.history...))
+			s.at += 27*time.Millisecond + time.Duration(g.Random.Int64N(int64(6*time.Millisecond)))
 			heap.Push(&due, s)
 			continue
 		}
@@ -74,14 +76,14 @@ func (g *rig) converse(conversations, atOnce, shared, turn int) (kept, most floa
 			s.at += time.Millisecond
 			heap.Push(&due, s)
 		} else {
-			begin(g.clock)
+			begin(g.Clock)
 		}
 	}
 	busiest := 0
 	for _, n := range served {
 		busiest = max(busiest, n)
 	}
-	return float64(stayed) / float64(conversations*(turns-1)), float64(busiest*len(g.members)) / float64(conversations*turns)
+	return float64(stayed) / float64(conversations*(turns-1)), float64(busiest*len(g.Members)) / float64(conversations*turns)
 }
 
 // The affinity table that routers are compared by: with no header from the
@@ -111,7 +113,7 @@ func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
 		t.Run(fmt.Sprintf("%d at once, %d shared, turns of %d", c.atOnce, c.shared, c.turn), func(t *testing.T) {
 			var kept, most []float64
 			for range 5 {
-				k, m := newRig(t, 4, nil).converse(200, c.atOnce, c.shared, c.turn)
+				k, m := converse(routertest.New(t, 4, nil), 200, c.atOnce, c.shared, c.turn)
 				kept, most = append(kept, k), append(most, m)
 			}
 			slices.Sort(kept)

@@ -4,10 +4,16 @@
 // them run the same way in production, in a test in virtual time, and in the simulator.
 package state
 
-// Slot is the small dense number by which the core knows a backend. The router
-// hands out slots and may use one again after it has voided the block map's
+// BackendNumber is the small dense number by which the core knows a backend. The router
+// hands out these numbers and may use one again after it has voided the block map's
 // locations and the ledger's load of the backend that had it before.
+type BackendNumber = Slot
+
+// Slot is the released name of BackendNumber. It is unrelated to an engine's slots, the requests that it runs at once.
 type Slot uint16
 
-// MaxSlots bounds how many backends one node can know.
-const MaxSlots = 1 << 14
+// MaxBackends bounds how many backends one node can know.
+const MaxBackends = 1 << 14
+
+// MaxSlots is the released name of MaxBackends.
+const MaxSlots = MaxBackends

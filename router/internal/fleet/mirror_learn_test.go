@@ -1,0 +1,168 @@
+package fleet_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest/longtest"
+	"kvca/router"
+	"kvca/router/internal/fleet"
+	"kvca/router/internal/routertest"
+	"kvca/state/cbr"
+)
+
+func TestPeersCorrectionCountsAsOwnStep(t *testing.T) {
+	const learned = 100_000
+	g := routertest.New(t, 1, nil)
+	b, miss := g.Members[0], fleet.Evidence{Prompt: 1000, Believed: 1000, Verdict: router.HitEvicted}
+	g.SetLearnedCache(b.Slot, learned)
+	for _, step := range []struct {
+		after time.Duration
+		want  int
+	}{{fleet.LearnEvery / 2, learned}, {fleet.LearnEvery / 2, learned - learned/fleet.ShrinkBy}} {
+		g.Clock += step.after
+		g.Fleet.LearnSize(b, miss)
+		if got := fleet.CacheTokens(b).Value; got != step.want {
+			t.Errorf("at %v a miss leaves %d tokens, want %d", g.Clock, got, step.want)
+		}
+	}
+}
+
+func TestHitsAtTheEdgeOfACacheAddUpToNoTier(t *testing.T) {
+	const gpu = 100_000
+	g := routertest.New(t, 1, nil)
+	g.DescribeAll(router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
+	b := g.Members[0]
+	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 8*gpu)))
+	for i := range 200 {
+		e := fleet.Evidence{Prompt: 2000, Forgotten: 1900}
+		if i%8 == 0 {
+			e.Cached = 1900
+			e.Unexpected = 1900
+		}
+		g.Fleet.LearnSize(b, e)
+		if fleet.HasTiers(b) {
+			t.Fatalf("a tier after %d forgotten prompts, of which every eighth was cached", i+1)
+		}
+	}
+}
+
+func TestCoarseHitsShowTheBlockSize(t *testing.T) {
+	const block = 1056
+	g := routertest.New(t, 1, nil)
+	for user := range 10 {
+		c := routertest.NewChat(user, routertest.Text(user, 5000))
+		last := int64(0)
+		for range 6 {
+			req := c.Next()
+			g.Answer(req, last/block*block)
+			last = req.Bytes / 4
+		}
+	}
+	if size := fleet.CacheTokens(g.Members[0]); size.Value != 0 {
+		t.Errorf("an engine that evicts nothing is taken to hold %v", size)
+	}
+}
+
+func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.SetCache(g.Members[0], 1280, 16) // 1280 * 0.95 * 4 / 512 = 9 blocks
+	for i := range 20 {
+		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2100)))
+	}
+	if n := g.Blocks.Held(g.Members[0].Slot); n != 9 {
+		t.Errorf("%d locations in a mirror of 9", n)
+	}
+	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(99, 2100)))
+	ticket.Begin()
+	ticket.Observe(1050, 0) // two bytes a token: half as many blocks
+	ticket.Close()
+	if n := g.Blocks.Held(g.Members[0].Slot); n != 4 {
+		t.Errorf("%d locations after the ratio halved, want 4", n)
+	}
+}
+
+// Nobody tells how large the cache is; what the engine reports of prompts does.
+func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
+	const cacheBlocks = 400
+	g := routertest.New(t, 1, nil)
+	slot := g.Members[0].Slot
+	engine := newLRU(cacheBlocks)
+	prompts := make([]*router.Request, 80)
+	for i := range prompts {
+		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*10))
+	}
+	for range 12_000 {
+		// Some prompts are asked for more often than others.
+		req := prompts[int(g.Random.ExpFloat64()*25)%len(prompts)]
+		ticket := g.MustRoute(req)
+		ticket.Begin()
+		ticket.Observe(int64(req.Bytes/4), int64(engine.touch(req.Chain)*512/4))
+		ticket.Close()
+		g.Clock += fleet.LearnEvery
+	}
+	if held := g.Blocks.Held(slot); held < cacheBlocks*3/4 || held > cacheBlocks*4/3 {
+		t.Errorf("%d locations are believed in, of a cache of %d blocks", held, cacheBlocks)
+	}
+}
+
+// Texts of many bytes a token and of few are no evidence against each other, and a
+// mirror that an engine's lies have made small grows again.
+func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
+	longtest.SkipIfShort(t)
+	g := routertest.New(t, 1, nil)
+	slot := g.Members[0].Slot
+	prompts := make([]*router.Request, 50)
+	for i := range prompts {
+		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*20))
+	}
+	ask := func(i int, cached func(all int64) int64) {
+		req := prompts[i%len(prompts)]
+		tokens := req.Bytes * 10 / int64(25+20*(i%2)) // 2.5 or 4.5 bytes a token
+		ticket := g.MustRoute(req)
+		ticket.Begin()
+		ticket.Observe(tokens, cached(tokens))
+		ticket.Close()
+		g.Clock += fleet.LearnEvery
+	}
+	all := func(n int64) int64 { return n }
+	for i := range 5000 {
+		ask(i, all)
+	}
+	if held := g.Blocks.Held(slot); held < 50*20 {
+		t.Errorf("%d of %d blocks are believed in of an endless cache", held, 50*20)
+	}
+	for i := range 2000 {
+		ask(i%2, func(int64) int64 { return 0 })
+	}
+	small := g.Blocks.Held(slot)
+	for i := range 20_000 {
+		ask(i, all)
+	}
+	if held := g.Blocks.Held(slot); held < 50*20 {
+		t.Errorf("%d of %d blocks are believed in long after an engine that said nothing was cached; %d then", held, 50*20, small)
+	}
+}
+
+// lru is an engine's cache in whole prompts, the least recently used out first.
+type lru struct {
+	blocks int
+	order  [][]uint64
+}
+
+func newLRU(blocks int) *lru { return &lru{blocks: blocks} }
+
+// touch is how many blocks of a prompt were there; then they are.
+func (c *lru) touch(prompt []uint64) (hits int) {
+	i := slices.IndexFunc(c.order, func(p []uint64) bool { return p[0] == prompt[0] })
+	if i >= 0 {
+		hits = len(prompt)
+		c.order = slices.Delete(c.order, i, i+1)
+	}
+	c.order = append(c.order, prompt)
+	for len(c.order)*len(prompt) > c.blocks {
+		c.order = c.order[1:]
+	}
+	return hits
+}

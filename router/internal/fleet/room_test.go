@@ -1,0 +1,183 @@
+package fleet_test
+
+import (
+	"testing"
+	"time"
+
+	"kvca/internal/pace"
+	"kvca/internal/room"
+	"kvca/router"
+	"kvca/router/internal/estimate"
+	"kvca/router/internal/routertest"
+	"kvca/state/ledger"
+)
+
+func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	var tickets []*router.Ticket
+	for i := range 10 {
+		tickets = append(tickets, g.Decoding(routertest.OfRank(room.Last, routertest.Text(0, 50_000)+routertest.Text(i+1, 1000))))
+	}
+	if first, last := tickets[0].Units(), tickets[9].Units(); first != last || last < 600 || last > 750 {
+		t.Errorf("the first request pays %d units, and the tenth %d, want a question and a tenth of the document", first, last)
+	}
+	if begun, grown := tickets[0].UnitsAt(1), tickets[0].UnitsAt(10_000); begun != tickets[0].UnitsAt(500) || grown < begun+900 {
+		t.Errorf("a request pays %d units at its first token, and %d after 10 kB", begun, grown)
+	}
+	for i, ticket := range tickets {
+		if g.FullError(routertest.OfRank(room.Last, routertest.Text(99, 40_000))) == nil {
+			t.Fatalf("another document has room after %d ends", i)
+		}
+		ticket.Close()
+	}
+	left := g.Ledger.Occupancy(0)
+	left.Work.ByPriority[pace.Level(room.Last)].Prefill = 0 // a total
+	if left != (ledger.Occupancy{}) {
+		t.Errorf("%+v is left", left)
+	}
+}
+
+func TestAutoTimesThePrefillOfUnstreamedAnswers(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	req := routertest.OfRank(room.Last, routertest.Text(1, 40_000)) // one second at the assumed speed
+	req.Unstreamed = true
+	defer g.MustRoute(req).Close()
+	for _, want := range []bool{false, true} {
+		g.Clock += 600 * time.Millisecond
+		if free := g.RoomForNeed(&router.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
+			t.Errorf("after %v there is room for %d", g.Clock, free)
+		}
+	}
+}
+
+func TestEqualRequestsGetEqualPrefillWhileTheSpeedIsLearned(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	g.Serve(routertest.NeedingSlot("a"))
+	before := g.Estimate(routertest.NeedingSlot(routertest.Text(1, 40_000)), g.Members).Prefill
+	g.Fleet.Model("m").AddPrefill(estimate.PrefillSample{Bytes: 40_000, OwnBytes: 40_000, Seconds: 0.1})
+	if after := g.Estimate(routertest.NeedingSlot(routertest.Text(2, 40_000)), g.Members).Prefill; after != before || after == 0 {
+		t.Errorf("%v at first, and then %v", before, after)
+	}
+}
+
+func TestAutoFollowsTheGauge(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	b := g.Members[0]
+	b.SetUsage(0.85, 3)
+	b.SetBypass(3)
+	g.CorrectRoom(b, 0)
+	if g.FullError(routertest.OfRank(room.Last, routertest.Text(1, 90_000))) != nil {
+		t.Error("foreign requests shut the gateway out")
+	}
+	g.Decoding(routertest.OfRank(room.Last, routertest.Text(2, 30_000)))
+	if g.FullError(routertest.OfRank(room.Last, routertest.Text(3, 10_000))) == nil || g.FullError(routertest.OfRank(room.First, "b")) != nil {
+		t.Error("want room only for the first class beside foreign requests")
+	}
+	if s := g.RoomStatus(b, room.Last); s.Limit != "memory" || !s.Full || *s.Memory != 1.15 {
+		t.Errorf("status is %+v", s)
+	}
+}
+
+func TestAutoQueuesACachedPromptInItsEngineOnlyWhileAnotherHasRoom(t *testing.T) {
+	g := routertest.NewAuto(t, 2)
+	home := g.Decoding(routertest.NeedingSlot(routertest.Text(1, 110_000))).Backend
+	cached := routertest.NeedingSlot(routertest.Text(1, 110_000) + routertest.Text(2, 1000))
+	cached.OthersWait = true
+	if got := g.Serve(cached); got != home.ID {
+		t.Errorf("it went to %s, want %s", got, home.ID)
+	}
+	g.Decoding(routertest.NeedingSlot(routertest.Text(3, 110_000)))
+	if g.FullError(cached) == nil {
+		t.Error("it was booked in a full fleet")
+	}
+}
+
+func TestSequencesCountInputsUntilTheirRequestEnds(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	ticket := g.MustRoute(&router.Request{Model: "m", Sequences: 64})
+	during := g.Sequences(g.Members[0])
+	ticket.Close()
+	if after := g.Sequences(g.Members[0]); during != 64 || after != 0 {
+		t.Errorf("%d sequences and then %d, want 64 and 0", during, after)
+	}
+}
+
+func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
+	for running, want := range map[int64]int{3: 1, 0: 4} {
+		g := routertest.New(t, 1, nil)
+		g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
+		g.Members[0].SetQueue(running, 0)
+		g.Ledger.Drop(1)
+		if got := g.Room(g.Members, 4); got != want {
+			t.Errorf("with %d running in the metrics, %d slots are free, want %d", running, got, want)
+		}
+	}
+}
+
+// afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
+func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *router.Request) {
+	question = func(document, number int) *router.Request {
+		return routertest.OfRank(room.Last, routertest.Text(0, 10_000)+routertest.Text(document+1, 20_000)+routertest.Text(100*document+number+100, 1000))
+	}
+	for document := range documents {
+		for number := range 3 {
+			g.Serve(question(document, 50+number))
+		}
+	}
+	return question
+}
+
+// copyMemoryToPeer makes a peer report what this node has on the first backend.
+func copyMemoryToPeer(g *routertest.Rig, peer ledger.Holder) {
+	g.Ledger.Changes(nil)
+	g.Ledger.SetPeerMemory(peer, 0, g.Ledger.SentMemory(0))
+}
+
+func TestAutoCountsAPrefixOnceOverAllNodes(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	question := afterQuestions(g, 2)
+	g.Decoding(question(0, 0))
+	g.Decoding(question(1, 0))
+	alone := g.Ledger.Occupancy(0).Prompts
+	copyMemoryToPeer(g, 1)
+	copyMemoryToPeer(g, 2)
+	if added := g.Ledger.Occupancy(0).Prompts - alone; added < 4000 || added > 6000 {
+		t.Errorf("the peers add %d bytes, want those of their four questions", added)
+	}
+	if shared := g.Fleet.ReadRoom(g.Members[0]).Shared; shared < 49_000 || shared > 50_000 {
+		t.Errorf("%d bytes are shared, want the system prompt and both documents", shared)
+	}
+	g.Ledger.Drop(1)
+	g.Ledger.ClearPeerLoads(2)
+	if left := g.Ledger.Occupancy(0).Prompts; left != alone {
+		t.Errorf("%d bytes are left without the peers, want %d", left, alone)
+	}
+}
+
+func TestPrefixThatAPeerRunsNeedsNoRoomAndCostsHalf(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	question := afterQuestions(g, 1)
+	first := g.Decoding(question(0, 0))
+	alone := first.Units()
+	copyMemoryToPeer(g, 1)
+	first.Close()
+	if e := g.Estimate(question(0, 1), g.Members); e.Least.Prompt > 2000 {
+		t.Errorf("the estimate is %+v, want the need of a question", e)
+	}
+	if share := float64(g.Decoding(question(0, 1)).Units()) / float64(alone); share < 0.5 || share > 0.6 {
+		t.Errorf("it pays %.2f of the price without a peer", share)
+	}
+}
+
+func TestQuestionWaitsForTheEngineThatRunsItsDocument(t *testing.T) {
+	g := routertest.NewAuto(t, 2)
+	home := g.Decoding(routertest.NeedingSlot(routertest.Text(1, 95_000))).Backend
+	g.Decoding(routertest.NeedingSlot(routertest.Text(2, 50_000)))
+	for document, want := range map[int]*router.Backend{1: home, 3: nil} {
+		question := routertest.OfRank(room.Last, routertest.Text(document, 95_000)+routertest.Text(9, 1000))
+		question.MayWait = true
+		if full := g.FullError(question); full == nil || full.Backend != want {
+			t.Errorf("document %d: got %v", document, full)
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package fleet
+
+import (
+	"container/heap"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/state/ledger"
+)
+
+// An unstreamed answer does not show when its prefill ends. If its novel-block load stayed booked to the last token, a
+// backend that only decodes would seem to have a queue of prompts. So under the cost policy that load is released when the
+// prefill should be over, at the speed that answers have taught. Under AutoMaxActive that load keeps requests out, so it is
+// released under any policy, at the speed of room.Learner.
+
+// maxUnseenPrefills bounds the prefills that are timed. A further one stays booked until its answer comes.
+const maxUnseenPrefills = 1 << 16
+
+// unseenPrefills are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
+type unseenPrefills struct {
+	count atomic.Int32 // of ends, to be read without the lock
+	mu    sync.Mutex
+	ends  prefillEnds
+}
+
+// PrefillEnd is the time at which a reservation's prefill should be over.
+type PrefillEnd struct {
+	At     time.Duration
+	ID     ledger.ID
+	Booked *BookedPrefill // nil without AutoMaxActive
+}
+
+// prefillEnds is a heap, the earliest first.
+type prefillEnds []PrefillEnd
+
+func (e prefillEnds) Len() int { return len(e) }
+
+func (e prefillEnds) Less(i, k int) bool { return e[i].At < e[k].At }
+
+func (e prefillEnds) Swap(i, k int) { e[i], e[k] = e[k], e[i] }
+
+func (e *prefillEnds) Push(end any) { *e = append(*e, end.(PrefillEnd)) }
+
+func (e *prefillEnds) Pop() any {
+	last := (*e)[len(*e)-1]
+	(*e)[len(*e)-1] = PrefillEnd{}
+	*e = (*e)[:len(*e)-1]
+	return last
+}
+
+func (u *unseenPrefills) add(end PrefillEnd) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if len(u.ends) < maxUnseenPrefills {
+		heap.Push(&u.ends, end)
+		u.count.Add(1)
+	}
+}
+
+// popEnded returns a reservation whose prefill should have ended by now, if there is one.
+func (u *unseenPrefills) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
+	if u.count.Load() == 0 {
+		return end, false
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if len(u.ends) == 0 || u.ends[0].At > now {
+		return end, false
+	}
+	u.count.Add(-1)
+	return heap.Pop(&u.ends).(PrefillEnd), true
+}
+
+// EndDuePrefills is ReleaseUnseenPrefills for a caller that has not read the clock.
+func (f *Fleet) EndDuePrefills() {
+	if f.prefills.count.Load() > 0 {
+		f.ReleaseUnseenPrefills(f.tables.Now())
+	}
+}
+
+// ReleaseUnseenPrefills gives back the novel-block load of the prefills that should be over.
+func (f *Fleet) ReleaseUnseenPrefills(now time.Duration) {
+	for end, ok := f.prefills.popEnded(now); ok; end, ok = f.prefills.popEnded(now) {
+		f.endUnseenPrefill(end)
+	}
+}
+
+func (f *Fleet) endUnseenPrefill(end PrefillEnd) {
+	if p := end.Booked; p != nil {
+		f.changeAccount(p.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
+	}
+	f.tables.Loads.Prefilled(end.ID)
+}
+
+// TimePrefill has a reservation's novel-block load given back at a time.
+func (f *Fleet) TimePrefill(end PrefillEnd) { f.prefills.add(end) }

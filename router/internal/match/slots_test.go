@@ -1,0 +1,234 @@
+package match_test
+
+import (
+	"testing"
+
+	"kvca/router"
+	"kvca/router/internal/fleet"
+	"kvca/router/internal/routertest"
+	"kvca/state/cbr"
+)
+
+func TestConversationsThatOverwriteEachOtherGetAServerEach(t *testing.T) {
+	for _, slots := range []int{1, 4} {
+		g := routertest.New(t, 3, nil)
+		g.DescribeAll(routertest.SlotCache(slots))
+		system := routertest.Text(0, 20_000)
+		chats := []*routertest.Chat{routertest.NewChat(1, system), routertest.NewChat(2, system), routertest.NewChat(3, system)}
+		users := map[*router.Backend]*routertest.Chat{}
+		for turn := range 8 {
+			for _, c := range chats {
+				b := g.Answer(c.Next(), -1)
+				if turn > 2 && users[b] != c {
+					t.Fatalf("%d slots, turn %d: user %d overwrites another on %s", slots, turn, c.User, b.ID)
+				}
+				users[b] = c
+			}
+		}
+	}
+}
+
+func TestOverwrittenConversationStaysWhenItsNameChanges(t *testing.T) {
+	g := routertest.New(t, 2, nil)
+	g.DescribeAll(routertest.SlotCache(1))
+	var chats []*routertest.Chat
+	for user := range 16 {
+		chats = append(chats, routertest.NewChat(user+1, "system"))
+	}
+	homes := map[*routertest.Chat]*router.Backend{}
+	for turn := range 4 {
+		for _, c := range chats {
+			req := c.Next()
+			if turn == 3 { // as when an unnamed conversation has become long enough for a name of its own
+				req.Conversation++
+			}
+			b := g.Answer(req, -1)
+			if turn == 3 && b != homes[c] {
+				t.Errorf("user %d moved to %s", c.User, b.ID)
+			}
+			homes[c] = b
+		}
+	}
+}
+
+func TestQuestionsAboutOneDocumentStayInItsSlot(t *testing.T) {
+	g := routertest.New(t, 3, nil)
+	g.DescribeAll(routertest.SlotCache(1))
+	document := routertest.Text(0, 100_000)
+	holder := g.Answer(routertest.NewChat(1, document).Next(), -1)
+	for user := 2; user < 10; user++ {
+		if b := g.Answer(routertest.NewChat(user, document).Next(), -1); b != holder {
+			t.Fatalf("question %d went to %s", user, b.ID)
+		}
+	}
+}
+
+func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
+	for _, saved := range []bool{false, true} {
+		g := routertest.New(t, 2, nil)
+		g.DescribeAll(routertest.SlotCache(1))
+		g.Members[1].SetStanding(router.Unhealthy)
+		chats := []*routertest.Chat{routertest.NewChat(1, "system"), routertest.NewChat(2, "system")}
+		for turn := range 10 {
+			req := chats[turn%2].Next()
+			cached := int64(1)
+			if saved {
+				cached = (req.Bytes - 2000) / 4
+			}
+			g.Answer(req, cached)
+		}
+		g.Members[1].SetStanding(router.Available)
+		if stays := g.Answer(chats[0].Next(), -1) == g.Members[0]; stays != saved {
+			t.Errorf("saved is %v, stays is %v", saved, stays)
+		}
+	}
+}
+
+func TestPrefixInABusySlotIsNoHit(t *testing.T) {
+	g := routertest.New(t, 2, nil)
+	g.DescribeAll(routertest.SlotCache(4))
+	ask := func(n int) *router.Request {
+		return routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(n, 100))
+	}
+	g.Serve(ask(1))
+	first := g.MustRoute(ask(2))
+	defer first.Close()
+	if second := g.Serve(ask(3)); second == first.Backend.ID {
+		t.Errorf("both went to %s", second)
+	}
+}
+
+func TestSharedContextIsNotOverfilled(t *testing.T) {
+	for tokens, wantMove := range map[int]bool{4096: true, 8192: false} {
+		g := routertest.New(t, 2, nil)
+		capacity := routertest.SlotCache(4)
+		capacity.SharedContext = router.Count(tokens, router.FromDefault)
+		g.DescribeAll(capacity)
+		c := routertest.NewChat(1, routertest.Text(0, 4000))
+		other := routertest.Request(cbr.Bootstrap, routertest.Text(9, 10_000))
+		other.Pin = g.Answer(c.Next(), -1)
+		running := g.MustRoute(other)
+		running.Begin()
+		if moved := g.Answer(c.Next(), -1) != other.Pin; moved != wantMove {
+			t.Errorf("in a context of %d, moved is %v", tokens, moved)
+		}
+		running.Close()
+	}
+}
+
+func TestEndedRequestLeavesTheSharedContext(t *testing.T) {
+	g := routertest.New(t, 2, nil)
+	capacity := routertest.SlotCache(4)
+	capacity.SharedContext = router.Count(8192, router.FromDefault)
+	g.DescribeAll(capacity)
+	c := routertest.NewChat(1, routertest.Text(0, 4000))
+	home := g.Answer(c.Next(), -1)
+	ended := routertest.Request(cbr.Bootstrap, routertest.Text(8, 30_000))
+	ended.Pin = home
+	g.Serve(ended)
+	other := routertest.Request(cbr.Bootstrap, routertest.Text(9, 10_000))
+	other.Pin = home
+	running := g.MustRoute(other)
+	defer running.Close()
+	running.Begin()
+	if g.Answer(c.Next(), -1) != home {
+		t.Error("the conversation left a context that has room for it")
+	}
+}
+
+func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
+	for name, c := range map[string]struct {
+		loaded     []string
+		noAutoload bool
+		queue      int64
+		wantLoad   bool
+	}{
+		"no queue":                 {},
+		"a lasting queue":          {queue: 2, wantLoad: true},
+		"it would unload another":  {loaded: []string{"other"}, queue: 2},
+		"a queue longer than that": {loaded: []string{"other"}, queue: 100, wantLoad: true},
+		"it would fail":            {noAutoload: true, queue: 100},
+	} {
+		g := routertest.New(t, 2, nil)
+		capacity := routertest.SlotCache(1)
+		g.Members[0].Describe(capacity)
+		g.Members[0].SetBypass(c.queue)
+		capacity.Loaded = router.Sourced[[]string]{Value: c.loaded, From: router.FromEngine}
+		capacity.NoAutoload = c.noAutoload
+		g.Members[1].Describe(capacity)
+		loads := false
+		for user := range 10 {
+			loads = loads || g.Serve(routertest.NewChat(user, "system").Next()) == "b"
+		}
+		if loads != c.wantLoad || fleet.HasLoaded(g.Members[1], "m") != loads {
+			t.Errorf("%s: loads is %v", name, loads)
+		}
+	}
+}
+
+func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
+	for _, saves := range []bool{false, true} {
+		g := routertest.New(t, 1, nil)
+		capacity := routertest.SlotCache(2)
+		capacity.SavesSlots = saves
+		g.DescribeAll(capacity)
+		ask := func(document, n int) *router.Request {
+			return routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), routertest.Text(100+n, 100))
+		}
+		for n, document := range []int{0, 1, 0, 2} { // the last takes the slot of 1
+			g.Serve(ask(document, n))
+		}
+		for document, want := range []bool{true, saves, true} {
+			if d, _ := g.Explain(ask(document, 9), g.Members); (d.Reason == router.ReasonHit) != want {
+				t.Errorf("saves is %v: document %d has the reason %s", saves, document, d.Reason)
+			}
+		}
+	}
+}
+
+func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.DescribeAll(routertest.SlotCache(4))
+	g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(1, 100)), nil)
+	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(2, 20_000)))
+	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(3, 100)), g.Members); d.Reason != router.ReasonMiss {
+		t.Errorf("the reason is %s", d.Reason)
+	}
+}
+
+func TestRequestOfAnotherNodeIsNotTakenToOccupyEveryPrefix(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.DescribeAll(routertest.SlotCache(8))
+	for document := range 6 {
+		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), routertest.Text(100, 100)))
+	}
+	g.Members[0].SetBypass(1)
+	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(101, 100)), g.Members); d.Reason != router.ReasonHit {
+		t.Errorf("the reason is %s", d.Reason)
+	}
+}
+
+func TestRequestThatWaitedForASlotOverwritesIt(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.DescribeAll(routertest.SlotCache(1))
+	first := g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000)), nil)
+	second := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)))
+	first.Close()
+	second.Begin()
+	second.Close()
+	for document, want := range []router.Reason{router.ReasonMiss, router.ReasonHit} {
+		if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), "and?"), g.Members); d.Reason != want {
+			t.Errorf("document %d has the reason %s, want %s", document, d.Reason, want)
+		}
+	}
+}
+
+func TestFollowUpFindsItsSlotBeforeTheLastTurnIsClosed(t *testing.T) {
+	g := routertest.New(t, 2, nil)
+	g.DescribeAll(routertest.SlotCache(4))
+	c := routertest.NewChat(1, routertest.Text(0, 20_000))
+	last := g.Start(c.Next(), nil)
+	if at := g.Answer(c.Next(), -1); at != last.Backend {
+		t.Errorf("it left %s for %s", last.Backend.ID, at.ID)
+	}
+}

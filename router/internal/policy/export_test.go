@@ -1,0 +1,7 @@
+package policy
+
+const (
+	DefaultLoadSeconds    = defaultLoadSeconds
+	DefaultAdapterSeconds = defaultAdapterSeconds
+	MaxAdapterSeconds     = maxAdapterSeconds
+)

@@ -1,0 +1,5 @@
+package reserve
+
+const (
+	MaxClaimTime = maxClaimTime
+)
