@@ -66,7 +66,7 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 
 func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
 	if p.expireLease(now) {
-		c.cfg.Ledger.Drop(p.holder)
+		c.cfg.Ledger.DropAt(p.holder, now)
 		c.services.expire(p)
 		c.metrics.leases.Inc()
 		if c.owners.isLive(p.name) {

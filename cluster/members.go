@@ -73,7 +73,7 @@ func (c *Cluster) startLease(p *Peer, l peerLink) {
 	defer p.mu.Unlock()
 	if p.boot != l.Boot() {
 		if p.leased {
-			c.cfg.Ledger.Drop(p.holder)
+			c.cfg.Ledger.DropAt(p.holder, c.cfg.Now())
 			c.services.expire(p)
 		}
 		p.boot = l.Boot()
@@ -99,7 +99,7 @@ func (c *Cluster) removeGonePeers() {
 		c.peers.remove(p)
 		c.admission.departed.keep(p)
 		p.announced.removeAll(c.cfg.Map)
-		c.cfg.Ledger.Drop(p.holder)
+		c.cfg.Ledger.DropAt(p.holder, c.cfg.Now())
 		c.services.expire(p)
 		c.metrics.divergence.DeleteLabelValues(p.name)
 		freed = true

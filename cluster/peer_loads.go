@@ -64,19 +64,24 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	var listed map[state.BackendNumber]bool
 	if complete {
 		p.loadsVia = via.name
-		l.cfg.Ledger.ClearPeerLoads(p.holder)
+		listed = make(map[state.BackendNumber]bool)
 	} else if via != p && via.name != p.loadsVia {
 		return
 	}
-	if !l.applySubtotals(p, r, n) {
+	if !l.applySubtotals(p, r, n, listed) {
 		p.Malformed(wire.Subtotals)
+	}
+	if complete {
+		l.cfg.Ledger.KeepPeerLoads(p.holder, listed, l.cfg.Now())
 	}
 }
 
 // applySubtotals applies n figures and the batches, memories and prefills behind them. It returns false if they are malformed.
-func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
+// It adds their backends to listed, unless that is nil.
+func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[state.BackendNumber]bool) bool {
 	batches := *figures
 	for range n {
 		batches.Figure()
@@ -107,6 +112,9 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
 		}
 		if e := l.backends.withKey(f.Key); e != nil && !prefills.Bad() {
 			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
+			if listed != nil {
+				listed[e.slot] = true
+			}
 		}
 	}
 	return !prefills.Bad()

@@ -113,7 +113,9 @@ func (l *Ledger) advanceTotals(s state.Slot, now time.Duration) {
 	}
 	if b.Requests > 0 {
 		mean := float64(b.ContextBytes) / float64(b.Requests)
-		b.totals.ContextSeconds += mean * float64(max(l.views[s].Active, b.Requests)) * (now - b.at).Seconds()
+		// Only counts whose changes come with a time will do. Reserve and Note change the view without one.
+		active := at(l.holders[Self].batches, s).Requests + l.rows[s].reported.Active
+		b.totals.ContextSeconds += mean * float64(max(active, b.Requests)) * (now - b.at).Seconds()
 	}
 	b.at = now
 }
@@ -128,12 +130,14 @@ func (l *Ledger) addBatch(t *holder, s state.Slot, d Batch) {
 	l.batches[s].Batch = l.batches[s].plus(d)
 }
 
-// clearBatches takes all of a holder's requests out of their batches and their memory.
-func (l *Ledger) clearBatches(t *holder) {
-	for s, b := range t.batches {
-		l.addBatch(t, state.Slot(s), Batch{}.minus(b))
-	}
-	for s := range t.memory {
-		l.setMemory(t, state.Slot(s), Memory{})
+// clearBatches takes a holder's requests out of their batches and their memory from now on, except on the kept backends.
+func (l *Ledger) clearBatches(t *holder, kept map[state.BackendNumber]bool, now time.Duration) {
+	for i := range max(len(t.batches), len(t.memory), len(t.reported)) {
+		if s := state.BackendNumber(i); !kept[s] {
+			l.row(s)
+			l.advanceTotals(s, now)
+			l.addBatch(t, s, Batch{}.minus(at(t.batches, s)))
+			l.setMemory(t, s, Memory{})
+		}
 	}
 }

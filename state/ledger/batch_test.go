@@ -67,3 +67,27 @@ func TestTotalsCountAllNodesAndFillInUnknownContexts(t *testing.T) {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }
+
+func TestTotalsAreTheSameWheneverTheyAreRead(t *testing.T) {
+	const end = 10 * time.Second
+	for name, change := range map[string]func(*Ledger){
+		"a new request": func(l *Ledger) {
+			l.Reserve(order(2, 2))
+			l.JoinBatch(order(2, 2).ID, 100, end)
+		},
+		"an owner's note":           func(l *Ledger) { l.Note(2, Load{Active: 5}) },
+		"a report without the load": func(l *Ledger) { l.KeepPeerLoads(1, nil, end) },
+		"the peer's death":          func(l *Ledger) { l.DropAt(1, end) },
+	} {
+		for _, readAt := range []time.Duration{0, 9 * time.Second} {
+			l := New()
+			l.SetPeerBatch(1, 2, Batch{1, 100}, 0)
+			l.SetPeerLoad(1, 2, Load{Active: 1})
+			l.Totals(2, readAt)
+			change(l)
+			if got := l.Totals(2, end).ContextSeconds; got != 1000 {
+				t.Errorf("%s after a reading at %v: 100 bytes for 10 s count %v, want 1000", name, readAt, got)
+			}
+		}
+	}
+}

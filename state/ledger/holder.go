@@ -1,6 +1,10 @@
 package ledger
 
-import "kvca/state"
+import (
+	"time"
+
+	"kvca/state"
+)
 
 // MaxHolders bounds the holders of one ledger: this node and its peers.
 const MaxHolders = 64
@@ -64,7 +68,10 @@ func (l *Ledger) OnDrop(dropped func(s state.Slot, requests int64)) {
 
 // Drop forgets all that was granted to h and reported by it: its lease
 // is over. This node's own cannot be dropped.
-func (l *Ledger) Drop(h Holder) {
+func (l *Ledger) Drop(h Holder) { l.DropAt(h, 0) }
+
+// DropAt is Drop with a time, up to which Totals count the holder's requests.
+func (l *Ledger) DropAt(h Holder, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.findHolder(h)
@@ -73,7 +80,7 @@ func (l *Ledger) Drop(h Holder) {
 	}
 	l.holders[h] = nil
 	l.forPeers -= len(t.holds)
-	l.clearBatches(t)
+	l.clearBatches(t, nil, now)
 	for s := range max(len(t.booked), len(t.reported)) {
 		slot := state.Slot(s)
 		if requests := max(at(t.booked, slot).Active, at(t.reported, slot).Active); requests > 0 && l.onDrop != nil {

@@ -1,6 +1,10 @@
 package ledger
 
-import "kvca/state"
+import (
+	"time"
+
+	"kvca/state"
+)
 
 // SetPeerLoad records the load that peer h reports for itself on slot s, replacing its previous report.
 // It raises an earlier note to the sum of the reports, which in a burst soon exceed it.
@@ -20,17 +24,21 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.updateView(s)
 }
 
-// ClearPeerLoads forgets all loads and batches that peer h has reported.
-func (l *Ledger) ClearPeerLoads(h Holder) {
+// ClearPeerLoads forgets all loads and batches that peer h has reported. It takes no time, so Totals lack them
+// since their last reading. KeepPeerLoads avoids that.
+func (l *Ledger) ClearPeerLoads(h Holder) { l.KeepPeerLoads(h, nil, 0) }
+
+// KeepPeerLoads ends a complete report of peer h: from now on the peer has no load on the backends that it has not listed.
+func (l *Ledger) KeepPeerLoads(h Holder, listed map[state.BackendNumber]bool, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.findHolder(h)
 	if t == nil || h == Self {
 		return
 	}
-	l.clearBatches(t)
+	l.clearBatches(t, listed, now)
 	for s, load := range t.reported {
-		if load != (Load{}) {
+		if load != (Load{}) && !listed[state.BackendNumber(s)] {
 			l.rows[s].reported, t.reported[s] = l.rows[s].reported.minus(load), Load{}
 			l.updateView(state.Slot(s))
 		}
