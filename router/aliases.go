@@ -176,6 +176,11 @@ type Hit = fleet.Hit
 // See [fleet.Overload] for its fields.
 type Overload = fleet.Overload
 
+// Scrape is one reading of an engine's metrics, for Backend.ApplyScrape.
+//
+// See [fleet.Scrape] for its fields.
+type Scrape = fleet.Scrape
+
 // EngineMetrics is what one scrape says of an engine's room.
 //
 // See [fleet.EngineMetrics] for its fields.

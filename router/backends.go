@@ -2,6 +2,7 @@ package router
 
 import (
 	"kvca/internal/room"
+	"kvca/router/internal/fleet"
 	"kvca/state"
 )
 
@@ -37,7 +38,7 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 // an unknown size, and one that Backend.Describe has attributed to the engine. Without a size, only
 // the time that locations stay unused bounds the mirror.
 func (r *Router) SetCache(b *Backend, tokens, blockTokens int) {
-	r.fleet.SetCache(b, tokens)
+	r.fleet.Mirrors.SetCache(b, tokens)
 }
 
 // SetLearnedCache takes over the size in tokens that a peer has learned of the cache of backend s. See
@@ -47,16 +48,20 @@ func (r *Router) SetLearnedCache(s state.BackendNumber, tokens int64) {
 }
 
 // Overload returns the state of a model.
-func (r *Router) Overload(model string) Overload { return r.fleet.Overload(r.fleet.Model(model)) }
+func (r *Router) Overload(model string) Overload {
+	return r.fleet.Model(model).Overload(r.tables.NodeCount(), r.tables.Now())
+}
 
 // LearnRoom compares what is booked on b with its engine's metrics. Call it after SetUsage and SetBypass. It does nothing
-// without AutoMaxActive.
+// without AutoMaxActive. Backend.ApplyScrape does all that in one call.
 func (r *Router) LearnRoom(b *Backend, m EngineMetrics) { r.fleet.LearnRoom(b, m) }
 
 // CorrectRoom is LearnRoom for an engine in which so many requests wait, and those of the last SetQueue run.
 //
 // Deprecated: use LearnRoom.
-func (r *Router) CorrectRoom(b *Backend, waiting int64) { r.fleet.CorrectRoom(b, waiting) }
+func (r *Router) CorrectRoom(b *Backend, waiting int64) {
+	r.LearnRoom(b, EngineMetrics{Known: true, Running: fleet.LastRunning(b), Waiting: waiting})
+}
 
 // RoomStatus returns the room on b for a request of that rank that is like the running ones. It is nil without AutoMaxActive.
 func (r *Router) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {

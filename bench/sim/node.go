@@ -21,7 +21,8 @@ type node struct {
 	members   []*router.Backend // by number, nil where removed
 	present   []*router.Backend // the same without gaps: what a decision chooses from
 	numbers   map[*router.Backend]int
-	index     *nodeIndex // what the engines tell, nil where nobody listens
+	scraped   []engineFigures // by number, at the last scrape
+	index     *nodeIndex      // what the engines tell, nil where nobody listens
 }
 
 // nodeConfig is what a node is made of.
@@ -53,6 +54,7 @@ func newNode(cfg nodeConfig, loads router.Loads, locations router.Locations) (*n
 	n := &node{
 		cfg: cfg, router: r, locations: locations,
 		members: make([]*router.Backend, cfg.backends), numbers: make(map[*router.Backend]int),
+		scraped: make([]engineFigures, cfg.backends),
 	}
 	if cfg.events != nil {
 		n.index = newNodeIndex(cfg.backends)
@@ -146,23 +148,6 @@ func (n *node) look(servers []*server) {
 		}
 	}
 }
-
-// scrape reads the engines' metrics, as the pool does.
-func (n *node) scrape(servers []*server) {
-	for number, v := range servers {
-		if b := n.members[number]; b != nil && v.up {
-			b.SetUsage(v.KVUsage(), int64(v.Running()))
-			b.SetQueue(int64(v.Running()), int64(v.Queued()))
-			// Queued is of the last step, so it may count requests that run by now.
-			reported := min(v.Running()+v.Queued(), v.active())
-			b.SetBypass(int64(reported) - n.router.Active(b))
-			n.router.LearnRoom(b, router.EngineMetrics{Known: true, Running: int64(v.Running()), Waiting: int64(reported - v.Running())})
-		}
-	}
-}
-
-// scrapeInterval is how often the pool reads the metrics of a backend that works.
-const scrapeInterval = time.Second
 
 // slowStart lets a backend that has come back grow to its whole weight.
 func (n *node) slowStart(l *loop, number int) {

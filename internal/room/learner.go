@@ -45,11 +45,6 @@ type Learner struct {
 	slots    slotSearch
 	scarcity scarcity
 	hasQueue bool
-
-	// These are for IsStuck.
-	previous      Reading
-	hadOutput     bool // since then
-	staleReadings int
 }
 
 // Complete adds what is learned to an engine whose other fields are set. Its PrefillRate stays until readings have moved it.
@@ -65,21 +60,6 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
 }
 
-// IsStuck reports whether an engine's metrics have stopped moving although it answers. Call it for each reading with gauges, and pass
-// Read readings without gauges while it holds. Gauges alone may be the same by chance, so it takes a counter.
-func (l *Learner) IsStuck(r *Reading) bool {
-	const stuckReadings = 3
-	switch p := &l.previous; {
-	case !r.HasCounter || r.Computed > 0 || r.Running != p.Running || r.Waiting != p.Waiting || r.Usage != p.Usage:
-		l.staleReadings = 0
-	case l.hadOutput:
-		l.staleReadings++
-	}
-	l.previous = *r
-	l.hadOutput = false
-	return l.staleReadings >= stuckReadings
-}
-
 // Read learns from a reading, of which it expects about one a second. e is the engine at that moment, before Complete. The
 // result says that the engine has computed all prompts that are booked on it.
 func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
@@ -93,6 +73,14 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	return l.speed.read(e, r, r.HasGauges && !r.PromptsFillSteps && (lacking == Slots || r.lacksMemory()))
 }
 
+// ReadSlots is Read for a gateway that books no room, and so learns only the slots. Of e it needs Slots, Replicas, Sequences
+// and Foreign.
+func (l *Learner) ReadSlots(e *Engine, r *Reading) { l.slots.read(e, r) }
+
+// LearnedSlots returns how many sequences the engine ran beside its last lasting queue, or 0. The number ends once clearly more run,
+// or within about two busy minutes without a queue: routing by too low a number would never show that more can run.
+func (l *Learner) LearnedSlots() int64 { return l.slots.ceiling }
+
 // AddBooking counts a request that this node has booked with so much prefill. isUnseen says that its answer will not show the end of its prefill.
 func (l *Learner) AddBooking(d *Size, prefill int64, isUnseen bool) {
 	l.speed.mix.add(d, prefill, isUnseen)
@@ -103,6 +91,5 @@ func (l *Learner) AddBooking(d *Size, prefill int64, isUnseen bool) {
 
 // AddOutput counts a request whose first output has come so long after its booking.
 func (l *Learner) AddOutput(after time.Duration) {
-	l.hadOutput = true
 	l.speed.quickest = max(min(cmp.Or(l.speed.quickest, after), after), 1)
 }

@@ -90,6 +90,7 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 	if s.isQueue(e, r) {
 		s.readQueue(e, r, taken)
 	} else {
+		s.queued = 0
 		s.readRoom(e)
 		s.next = s.nextStep(e, taken)
 	}
@@ -166,7 +167,6 @@ func (s *slotSearch) planProbe() {
 
 // readRoom takes a reading at which no sequence waits for a slot.
 func (s *slotSearch) readRoom(e *Engine) {
-	s.queued = 0
 	s.rest = max(s.rest-1, 0)
 	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last)/2
 	if s.ceiling > 0 && s.rest == 0 && isInUse {

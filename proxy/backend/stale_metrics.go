@@ -1,10 +1,9 @@
 package backend
 
 import (
+	"cmp"
 	"net/http"
 	"time"
-
-	"kvca/proxy/internal/dialect"
 )
 
 // The values of Status.StaleMetrics.
@@ -18,54 +17,43 @@ const (
 // staleAfter is how long metrics must be out of order before status says so. Some engines update theirs every ten seconds.
 const staleAfter = 15 * time.Second
 
-// metricsFreshness follows whether an engine's metrics describe the present. It serves status, and not routing.
+// metricsFreshness keeps for status since when the router has had no usable metrics of an engine.
 type metricsFreshness struct {
-	last metricsFigures
-	// badReadings have come without a good one in between, the first of them at badSince.
-	badReadings int
-	badSince    time.Time
-	gapAt       time.Time // of the latest bad reading from the staleScrapes-th on
-	stale       string    // as Status.StaleMetrics
+	unreadable int       // scrapes in a row
+	badSince   time.Time // zero while the metrics are in order
+	gapAt      time.Time // when the router last did without them
+	stale      string    // as Status.StaleMetrics
 }
 
-// metricsFigures are those of which one at least changes when an engine computes.
-type metricsFigures struct{ work, running, waiting, kvUsage float64 }
-
-func (f *metricsFreshness) noteBad(how string, now time.Time) {
-	if f.badReadings == 0 {
-		f.badSince = now
-	}
-	f.badReadings++
-	if f.badReadings < staleScrapes {
-		return
-	}
+// noteGap records a scrape after which the router does without metrics, for that cause.
+func (f *metricsFreshness) noteGap(cause string, now time.Time) {
+	f.badSince = cmp.Or(f.badSince, now)
 	f.gapAt = now
 	if now.Sub(f.badSince) >= staleAfter {
-		f.stale = how
+		f.stale = cause
 	}
 }
 
 // ReportComputed says that the backend has computed a prompt, which its metrics should show.
-func (b *Backend) ReportComputed() {
-	if !b.computedSinceScrape.Load() {
-		b.computedSinceScrape.Store(true)
-	}
-}
+func (b *Backend) ReportComputed() { b.facts.NoteComputed() }
 
-// noteFreshness takes the outcome of a scrape, before it is applied. Gauges alone may stay the same by chance, so only metrics with
-// a counter can be frozen. An error status counts only for an engine that has had metrics: a hosted API may refuse the path for good.
-func (w *watcher) noteFreshness(status int, load dialect.Load, err error) {
-	hasComputed := w.computedSinceScrape.Swap(false)
-	figures := metricsFigures{load.Work, load.Running, load.Waiting, load.KVUsage}
+// noteFreshness takes the outcome of a scrape, after it is applied. An error status counts only for an engine that has had
+// metrics: a hosted API may refuse the path for good.
+func (w *watcher) noteFreshness(status int, err error) {
+	now, isFrozen := time.Now(), w.facts.HasFrozenMetrics()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch f := &w.engine.freshness; {
 	case err != nil, status != http.StatusOK && !noMetrics(status) && !w.scrapedAt.IsZero():
-		f.last = metricsFigures{}
-		f.noteBad(MetricsUnreadable, time.Now())
-	case load.Work == 0, figures != f.last:
-		*f = metricsFreshness{last: figures, gapAt: f.gapAt}
-	case hasComputed:
-		f.noteBad(MetricsFrozen, time.Now())
+		f.badSince = cmp.Or(f.badSince, now)
+		f.unreadable++
+		if f.unreadable >= staleScrapes {
+			f.noteGap(MetricsUnreadable, now)
+		}
+	case isFrozen:
+		f.unreadable = 0
+		f.noteGap(MetricsFrozen, now)
+	default:
+		*f = metricsFreshness{gapAt: f.gapAt}
 	}
 }

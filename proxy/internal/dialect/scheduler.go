@@ -1,6 +1,9 @@
 package dialect
 
-import "kvca/router"
+import (
+	"kvca/internal/room"
+	"kvca/router"
+)
 
 // Scheduler holds the figures that tell a wait for a slot from other waits.
 type Scheduler struct {
@@ -12,19 +15,6 @@ type Scheduler struct {
 	HitTokens float64
 	// StepPrefill and StepDecode are the tokens that the steps have computed. Only SGLang tells them.
 	StepPrefill, StepDecode float64
-}
-
-// busyStepTokens is the mean prefill of a step from which its token budget may be what requests wait
-// for. It is half of vLLM's least default for --max-num-batched-tokens.
-const busyStepTokens = 1024
-
-// WaitingForSlot returns how many requests may be waiting for a slot, given the previous reading. It
-// leaves out deferred requests, and is 0 if prompts have filled the steps in between.
-func (l *Load) WaitingForSlot(previous *Load) float64 {
-	if l.CountsSteps && previous.CountsSteps && l.hasBusySteps(previous) {
-		return 0
-	}
-	return max(l.Waiting-l.Scheduler.Deferred, 0)
 }
 
 // RoomSince returns what the router learns of an engine's room, given the previous reading. vLLM's Counters have a prompt at its
@@ -39,25 +29,24 @@ func (l *Load) RoomSince(previous *Load) router.EngineMetrics {
 	case l.CountsSteps && previous.CountsSteps:
 		m.CountsPrefill = l.Counters.Prompt > 0
 		m.ComputedTokens = counted.Prompt - counted.Hits
-		m.PromptsFillSteps = l.hasBusySteps(previous)
+		m.PromptsFillSteps = l.progressSince(previous).PromptsFillSteps(l.Running)
 	case l.Scheduler.StepPrefill > 0 && previous.Scheduler.StepPrefill > 0:
 		m.CountsPrefill = true
 		m.ComputedTokens = l.Scheduler.StepPrefill - previous.Scheduler.StepPrefill
-		m.PromptsFillSteps = m.ComputedTokens*max(l.Running, 1) > busyStepTokens*(l.Scheduler.StepDecode-previous.Scheduler.StepDecode)
+		m.PromptsFillSteps = m.ComputedTokens*max(l.Running, 1) > room.BusyStepTokens*(l.Scheduler.StepDecode-previous.Scheduler.StepDecode)
 	}
 	m.ComputedTokens = min(max(m.ComputedTokens, 0), MaxCacheTokens)
 	return m
 }
 
-// hasBusySteps reports whether the steps since the previous reading had more than busyStepTokens of
-// prefill each. A step generates about one token for each running request. A prompt is counted only
-// when it is complete, and shows as growth of the cache until then.
-func (l *Load) hasBusySteps(previous *Load) bool {
+// progressSince is for an engine that CountsSteps.
+func (l *Load) progressSince(previous *Load) room.Progress {
 	generated := l.Scheduler.GeneratedTokens - previous.Scheduler.GeneratedTokens
-	computed := l.Work - previous.Work - (l.Scheduler.HitTokens - previous.Scheduler.HitTokens)
-	growth := (l.KVUsage - previous.KVUsage) * float64(l.CacheTokens)
-	prefill := max(computed, growth) - generated
-	return prefill*l.Running > busyStepTokens*generated
+	return room.Progress{
+		Prefill:     l.Work - previous.Work - (l.Scheduler.HitTokens - previous.Scheduler.HitTokens) - generated,
+		Generated:   generated,
+		CacheGrowth: (l.KVUsage - previous.KVUsage) * float64(l.CacheTokens),
+	}
 }
 
 // addCount adds a sample that is not negative to a sum.

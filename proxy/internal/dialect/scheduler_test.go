@@ -23,7 +23,7 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 	}
 	for name, c := range map[string]struct {
 		reading
-		want float64
+		want int64
 	}{
 		"answers only":         {reading{generated: 200}, 5},
 		"some are deferred":    {reading{generated: 200, deferred: 3}, 2},
@@ -33,7 +33,12 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 		"an unfinished prompt": {reading{generated: 20, usage: 0.1}, 0},
 	} {
 		previous, load := parse(reading{}), parse(c.reading)
-		if got := load.WaitingForSlot(&previous); got != c.want {
+		m := load.RoomSince(&previous)
+		got := m.Waiting
+		if m.PromptsFillSteps {
+			got = 0
+		}
+		if got != c.want {
 			t.Errorf("%s: %v wait for a slot, want %v", name, got, c.want)
 		}
 	}

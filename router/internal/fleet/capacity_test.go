@@ -108,7 +108,7 @@ func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 		g := routertest.New(t, 1, nil)
 		g.SetMaxActive(c.maxActive)
 		g.DescribeAll(router.Capacity{Slots: c.described})
-		for range fleet.SlotReadings {
+		for range 6 {
 			g.Members[0].SetQueue(c.running, c.waiting)
 		}
 		if got := g.Capacity(g.Members[0], "m").Slots; got != c.want {

@@ -1,14 +1,11 @@
 package fleet
 
 const (
-	MaxPressure        = maxPressure
-	ShrinkBy           = shrinkBy
-	LearnEvery         = learnEvery
-	MinRepeats         = minRepeats
-	RepeatsValidFor    = repeatsValidFor
-	SlotReadings       = slotReadings
-	FewerSlotsReadings = fewerSlotsReadings
-	SlotLifeReadings   = slotLifeReadings
+	MaxPressure     = maxPressure
+	ShrinkBy        = shrinkBy
+	LearnEvery      = learnEvery
+	MinRepeats      = minRepeats
+	RepeatsValidFor = repeatsValidFor
 )
 
 var PressureLevel = pressureLevel

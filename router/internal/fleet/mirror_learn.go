@@ -3,15 +3,13 @@ package fleet
 import (
 	"cmp"
 	"time"
+
+	"kvca/state"
 )
 
 const (
-	minEvidenceTokens = 256 // below this, partial blocks explain a difference
-	MinHitShare       = 0.9 // share of the believed tokens that must have been there
-	maxLearnedTokens  = 1 << 34
-	// minTierFactor is by how much a learned size must exceed the GPU's to reveal a tier. Engine
-	// and mirror evict in slightly different orders, which looks like a small tier.
-	minTierFactor = 1.5
+	MinHitShare      = 0.9 // share of the believed tokens that must have been there
+	maxLearnedTokens = 1 << 34
 	// maxCheckpointFactor is by how much a cache with checkpoints may turn out smaller than estimated.
 	maxCheckpointFactor = 8
 	// A miss shrinks the size by 1/shrinkBy, and an unexpected hit grows it as much.
@@ -44,14 +42,14 @@ func (b *Backend) leastTokens() int64 {
 }
 
 // LearnSize corrects the size of a backend's cache by one answer, and tells the peers.
-func (f *Fleet) LearnSize(b *Backend, e Evidence) {
+func (m *Mirrors) LearnSize(b *Backend, e Evidence) {
 	if !LearnsSize(b) || e.Verdict == HitUnclear || max(e.Believed, e.Cached, e.Forgotten) < minEvidenceTokens {
 		return
 	}
 	size := &b.capacity.size
 	size.mu.Lock()
 	was := cmp.Or(size.learned.Load(), int64(CacheTokens(b).Value))
-	next := min(max(f.correctedSize(b, was, e), b.leastTokens()), maxLearnedTokens)
+	next := min(max(m.correctedSize(b, was, e), b.leastTokens()), maxLearnedTokens)
 	if next != was {
 		size.learned.Store(next)
 	}
@@ -59,9 +57,9 @@ func (f *Fleet) LearnSize(b *Backend, e Evidence) {
 	if next == was {
 		return
 	}
-	f.Resize(b, 0)
-	if f.cfg.OnCacheLearned != nil {
-		f.cfg.OnCacheLearned(b.Slot, next)
+	m.Resize(b, 0)
+	if m.cfg.OnCacheLearned != nil {
+		m.cfg.OnCacheLearned(b.Slot, next)
 	}
 }
 
@@ -76,10 +74,10 @@ func (s *cacheSize) adopt(tokens int64, now time.Duration) {
 
 // correctedSize returns the size in tokens after one answer; 0 is unknown. The caller holds the
 // size's lock.
-func (f *Fleet) correctedSize(b *Backend, tokens int64, e Evidence) int64 {
+func (m *Mirrors) correctedSize(b *Backend, tokens int64, e Evidence) int64 {
 	size := &b.capacity.size
-	now := f.tables.Now()
-	_, full := f.tables.Locations.Age(b.Slot, now)
+	now := m.tables.Now()
+	_, full := m.tables.Locations.Age(b.Slot, now)
 	c := Described(b)
 	hasFloor := c.GPUTokens > 0 && c.Kind.Value != CacheCheckpoints
 	switch enough := max(minEvidenceTokens, e.Prompt/4); {
@@ -101,13 +99,21 @@ func (f *Fleet) correctedSize(b *Backend, tokens int64, e Evidence) int64 {
 	case hasFloor:
 		return tokens - min(2*(e.Believed-e.Cached), tokens/tierStepBy)
 	case e.missed():
-		held := float64(f.tables.Locations.Held(b.Slot)) / f.blocksPerToken(size.bytesPerToken)
+		held := float64(m.tables.Locations.Held(b.Slot)) / m.blocksPerToken(size.bytesPerToken)
 		tokens = cmp.Or(tokens, int64(held))
-		return max(tokens-tokens/shrinkBy, int64(float64(e.Prompt)/f.cfg.MirrorShare)) // this prompt is there
+		return max(tokens-tokens/shrinkBy, int64(float64(e.Prompt)/m.cfg.MirrorShare)) // this prompt is there
 	case full && e.Cached-e.Believed >= minEvidenceTokens:
 		return tokens + tokens/shrinkBy
 	case full && (c.GPUTokens == 0 || tokens < int64(c.poolTokens())): // settles where about one prediction in seventeen is too high
 		return tokens + tokens/probeBy + 1
 	}
 	return tokens
+}
+
+// SetLearnedCache takes over the size in tokens that a peer has learned. It ignores an unknown backend.
+func (f *Fleet) SetLearnedCache(s state.BackendNumber, tokens int64) {
+	if b := f.registry.backend(s); b != nil {
+		b.capacity.size.adopt(min(tokens, maxLearnedTokens), f.tables.Now())
+		f.Mirrors.Resize(b, 0)
+	}
 }

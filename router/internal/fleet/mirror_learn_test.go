@@ -22,7 +22,7 @@ func TestPeersCorrectionCountsAsOwnStep(t *testing.T) {
 		want  int
 	}{{fleet.LearnEvery / 2, learned}, {fleet.LearnEvery / 2, learned - learned/fleet.ShrinkBy}} {
 		g.Clock += step.after
-		g.Fleet.LearnSize(b, miss)
+		g.Fleet.Mirrors.LearnSize(b, miss)
 		if got := fleet.CacheTokens(b).Value; got != step.want {
 			t.Errorf("at %v a miss leaves %d tokens, want %d", g.Clock, got, step.want)
 		}
@@ -41,7 +41,7 @@ func TestHitsAtTheEdgeOfACacheAddUpToNoTier(t *testing.T) {
 			e.Cached = 1900
 			e.Unexpected = 1900
 		}
-		g.Fleet.LearnSize(b, e)
+		g.Fleet.Mirrors.LearnSize(b, e)
 		if fleet.HasTiers(b) {
 			t.Fatalf("a tier after %d forgotten prompts, of which every eighth was cached", i+1)
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/internal/room"
 	"kvca/router"
 	"kvca/router/internal/fleet"
 	"kvca/router/internal/routertest"
@@ -17,14 +18,16 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		readings readings
 		want     int32
 	}{
-		"no queue":          {readings{{4, 0}, {4, 0}}, 0},
-		"once":              {readings{{4, 9}}, 0},
-		"steady, then idle": {readings{{4, 9}, {4, 2}, {0, 0}}, 4},
-		"more ran later":    {readings{{4, 9}, {4, 2}, {5, 0}}, 0},
-		"long prompts":      {readings{{30, 0}, {2, 5}, {2, 5}}, 0},
-		"not confirmed":     {append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{4, 0}}, fleet.SlotLifeReadings+1)...), 0},
-		"confirmed":         {slices.Repeat(append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{3, 0}}, fleet.SlotLifeReadings)...), 2), 4},
-		"set up anew":       {append(readings{{30, 0}}, slices.Repeat(readings{{2, 5}}, fleet.FewerSlotsReadings)...), 2},
+		"no queue":            {readings{{4, 0}, {4, 0}}, 0},
+		"once":                {readings{{4, 9}}, 0},
+		"steady, then idle":   {readings{{4, 9}, {4, 2}, {0, 0}}, 4},
+		"more ran later":      {readings{{4, 9}, {4, 2}, {5, 0}}, 0},
+		"long prompts":        {readings{{30, 0}, {2, 5}, {2, 5}}, 0},
+		"not confirmed":       {append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{4, 0}}, 60)...), 0},
+		"confirmed":           {slices.Repeat(append(readings{{4, 9}, {4, 2}}, slices.Repeat(readings{{3, 0}}, 40)...), 2), 4},
+		"set up anew":         {append(readings{{30, 0}}, slices.Repeat(readings{{2, 5}}, 300)...), 2},
+		"one waiter, briefly": {readings{{4, 1}, {4, 1}}, 0},
+		"one waiter for long": {slices.Repeat(readings{{4, 1}}, 6), 4},
 	} {
 		b := router.NewBackend("a", 0)
 		for _, r := range c.readings {
@@ -43,7 +46,7 @@ func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
 		want    int32
 	}{{0.98, 35, 0}, {0.75, 3, 0}, {0.75, 35, 35}} {
 		b := router.NewBackend("a", 0)
-		for range fleet.SlotReadings {
+		for range 2 {
 			b.SetUsage(c.usage, c.running)
 			b.SetQueue(c.running, 10)
 		}
@@ -64,12 +67,57 @@ func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
 			return ticket.Backend
 		}
 		holder := take(1, 2*time.Second) // the prefill
-		holder.SetQueue(1, 1)
-		holder.SetQueue(1, 1)
+		holder.SetQueue(1, 2)
+		holder.SetQueue(1, 2)
 		take(2, answerTime)
 		holder.SetBypass(2)
 		if copied := take(3, 0) != holder; copied != wantCopy {
 			t.Errorf("behind two answers of %v, with a prefill of 2 s: copied is %v", answerTime, copied)
+		}
+	}
+}
+
+func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
+	queue := router.EngineMetrics{Known: true, Running: 16, Waiting: 9}
+	for way, scrape := range map[string]func(*routertest.Rig){
+		"ApplyScrape": func(g *routertest.Rig) { g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: queue}) },
+		"SetQueue":    func(g *routertest.Rig) { g.Members[0].SetQueue(16, 9) },
+		"SetQueue and LearnRoom": func(g *routertest.Rig) {
+			g.Members[0].SetQueue(16, 9)
+			g.LearnRoom(g.Members[0], queue)
+		},
+	} {
+		for _, limit := range []int{0, 32, router.AutoMaxActive} {
+			g := routertest.New(t, 1, nil)
+			b := g.Members[0]
+			g.SetMaxActive(limit)
+			if got := fleet.SlotCount(b); got != max(limit, 0) {
+				t.Errorf("limit %d stands for %d slots", limit, got)
+			}
+			for range 2 {
+				g.Clock += time.Second
+				scrape(g)
+				g.Fleet.LearnFromAnswers(true)
+			}
+			if got := fleet.SlotCount(b); got != 16 {
+				t.Errorf("%s under limit %d: decisions go by %d slots, want 16", way, limit, got)
+			}
+			if status := g.RoomStatus(b, room.Last); status != nil && status.Slots != 16 {
+				t.Errorf("%s: admission goes by %d slots, want 16", way, status.Slots)
+			}
+		}
+	}
+}
+
+func TestFrozenMetricsTeachNoSlots(t *testing.T) {
+	for work, wantFrozen := range map[float64]bool{0: false, 5000: true} {
+		b := router.NewBackend("a", 0)
+		for range 10 {
+			b.NoteComputed()
+			b.ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 4, Waiting: 1}, Work: work})
+		}
+		if b.HasFrozenMetrics() != wantFrozen || (fleet.SlotCount(b) == 0) != wantFrozen {
+			t.Errorf("with a counter at %v: frozen is %v, with %d slots", work, b.HasFrozenMetrics(), fleet.SlotCount(b))
 		}
 	}
 }
