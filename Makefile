@@ -131,7 +131,7 @@ RESULTS := bench/results
 .PHONY: bench
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
 	bin/kvca --version > $(RESULTS)/go.txt
-	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee -a $(RESULTS)/go.txt
+	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router/... | grep -v /kvindex) | tee -a $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
 	$(GO) run ./bench/run cpu -slice 1200ms -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt

@@ -12,7 +12,7 @@ import (
 
 func TestEveryRuleHasItsWorkloadOrItsTest(t *testing.T) {
 	var tests []byte
-	files, _ := filepath.Glob("../../router/*_test.go")
+	files, _ := filepath.Glob("../../router/internal/*/*_test.go")
 	for _, file := range append(files, "../sim/burst_test.go") {
 		text, err := os.ReadFile(file)
 		if err != nil {

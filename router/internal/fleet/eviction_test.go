@@ -86,7 +86,7 @@ func TestCheckpointCacheIsSizedForItsPrompts(t *testing.T) {
 		if got.Tokens.Value < c.least || got.Tokens.Value > c.most || got.GPUTokens != got.Tokens.Value {
 			t.Errorf("%s: %v, %d on the GPU, want %d to %d", name, got.Tokens, got.GPUTokens, c.least, c.most)
 		}
-		room := g.Fleet.CacheSize(g.Members[0], g.Fleet.Model("m")).Bytes
+		room := g.Fleet.Mirrors.CacheSize(g.Members[0], g.Fleet.Model("m")).Bytes
 		if want := g.Config.MirrorShare * 4 * float64(got.Tokens.Value); float64(room) < 0.9*want || float64(room) > 1.1*want {
 			t.Errorf("%s: sessions may take %d bytes, want about %.0f", name, room, want)
 		}
@@ -119,5 +119,27 @@ func TestEvictionsTakeCheckpointCacheBelowItsToldSize(t *testing.T) {
 	}
 	if got := g.Capacity(g.Members[0], "m"); got.GPUTokens > told*2/3 || got.Tokens.From != router.FromTraffic {
 		t.Errorf("lost conversations leave %+v, want at most two thirds of %d", got, told)
+	}
+}
+
+func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
+	const told = 1 << 20
+	for _, policy := range router.PolicyNames() {
+		for _, pinned := range []bool{false, true} {
+			g := routertest.New(t, 1, func(c *router.Config) { c.Policy = policy })
+			g.DescribeAll(checkpointCache(told, router.Layout{}))
+			b, chat := g.Members[0], routertest.NewChat(1, routertest.Text(1, 20_000))
+			g.Answer(chat.Next(), 16)
+			b.SetUsage(0.95, 4)
+			b.SetBypass(4)
+			missed := chat.Next()
+			if pinned {
+				missed.Pin = b
+			}
+			g.Answer(missed, 0)
+			if got := fleet.CacheTokens(b).Value; got != told {
+				t.Errorf("%s, pinned %v: a miss leaves %d tokens, want %d", policy, pinned, got, told)
+			}
+		}
 	}
 }

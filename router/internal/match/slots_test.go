@@ -232,3 +232,16 @@ func TestFollowUpFindsItsSlotBeforeTheLastTurnIsClosed(t *testing.T) {
 		t.Errorf("it left %s for %s", last.Backend.ID, at.ID)
 	}
 }
+
+func TestOverwrittenSlotHoldsNothingUnderAnyPolicy(t *testing.T) {
+	for _, policy := range []string{"cost", "weighted", "two-phase"} {
+		g := routertest.New(t, 1, func(c *router.Config) { c.Policy = policy })
+		g.DescribeAll(routertest.SlotCache(1))
+		first := routertest.NewChat(1, routertest.Text(1, 8000))
+		g.Answer(first.Next(), -1)
+		g.Answer(routertest.NewChat(2, routertest.Text(2, 8000)).Next(), -1)
+		if d, _ := g.Explain(first.Next(), g.Members); d.Reason != router.ReasonMiss {
+			t.Errorf("%s expects a %s in an overwritten slot", policy, d.Reason)
+		}
+	}
+}

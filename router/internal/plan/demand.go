@@ -41,7 +41,7 @@ func (p *Plan) findHomes(m *fleet.Model) (homes []admission.Home, elsewhere int6
 		return nil, p.Query.Bytes
 	}
 	if policy.IsByCost(p.Policy) && (p.Eligible.Slotted || p.Query.Adapter != 0) {
-		p.PriceUnlimited() // for what caches of slots have lost, and what has to be loaded
+		p.Offer.PriceOnly(&p.Eligible, &p.Match) // for what has to be loaded
 	}
 	soonest := p.findSoonest(m, make([]start, 0, queuemsg.MaxHomes+2))
 	last := soonest[len(soonest)-1]
@@ -83,11 +83,11 @@ func (p *Plan) findSoonest(m *fleet.Model, soonest []start) []start {
 
 // startSeconds is how long the eligible backend i would take to load the model and to compute the prompt.
 func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
-	seconds := float64(p.Match.NovelOn(i)) * p.Eligible.Facts[i].Slowness / m.PrefillSpeed().Value
-	if p.Offer.Priced() && len(p.Offer.Input.Loads) > 0 {
-		seconds += p.Offer.Input.Loads[i].Seconds
+	novel, rate := float64(p.Match.NovelOn(i)), m.PrefillSpeed().Value
+	if !p.Offer.Priced() {
+		return novel * p.Eligible.Facts[i].Slowness / rate
 	}
-	return seconds
+	return novel*p.Offer.Input.Candidates[i].Slowness/rate + p.Offer.Input.Loads[i].Seconds
 }
 
 // findPrefixes returns what this node's running requests have of the prompt, and its shared prefix, which peers report too.

@@ -87,7 +87,7 @@ func (r *Reservation) mayClaim() bool {
 
 // leastToClaim is the novel text in bytes of CBR from which this request claims.
 func (r *Reservation) leastToClaim() int64 {
-	return max(claimBytes-r.plan.Eligible.LeastQueued, minClaimBytes)
+	return max(claimBytes-r.plan.Offer.LeastQueued, minClaimBytes)
 }
 
 // blockToClaim returns the index of the block that stands for the text after the known blocks, or
@@ -130,7 +130,7 @@ func (r *Reservation) reserveUpTo(ctx context.Context, maxNovel int64) (ledger.G
 	p, sharers := r.plan, r.Sharers
 	return r.plan.Tables.Coordinator.ReserveUpTo(ctx, r.plan.Offer.NumberOrder(), maxNovel, func() {
 		if len(p.Eligible.Groups) == 0 {
-			p.Write(p.Policy, sharers)
+			p.Price(p.Policy, sharers)
 			p.Offer.LimitOrder()
 		}
 	})

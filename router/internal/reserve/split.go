@@ -118,7 +118,7 @@ func findPairs(p *plan.Plan, cfg *SplitConfig) *pairs {
 
 // planLeg finds the best engine of a group for the request's prefill leg.
 func planLeg(p *plan.Plan, g *eligible.PrefillGroup) prefillLeg {
-	among, ok := p.WritePrefillLeg(g.Backends)
+	among, ok := p.PricePrefillLeg(g.Backends)
 	leg := prefillLeg{transfer: g.Transfer, plan: among}
 	if ok {
 		leg.lacksRoom = !among.Offer.LimitOrder() && p.Fleet.IsAuto()

@@ -1,34 +1,11 @@
 package eligible
 
 import (
-	"math"
 	"slices"
 
 	"kvca/internal/admission"
 	"kvca/router/internal/fleet"
-	"kvca/state/ledger"
 )
-
-// ReadLoads fills loads, and completes the states by them and by the speeds that answers have shown.
-func (s *Set) ReadLoads() {
-	s.Loads = s.tables.Batches.BackendLoads(s.Loads[:0], s.numbers)
-	s.LeastQueued = math.MaxInt64
-	facts, loads := s.Facts, s.Loads
-	for i := range facts {
-		f, load := &facts[i], &loads[i]
-		if b := s.Backends[i]; fleet.IsSlow(b) {
-			f.Slowness = s.req.Estimates.SlownessOf(b, s.req.Now)
-		}
-		f.Active = min(load.Active+f.Bypass, fleet.MaxRunning)
-		s.LeastQueued = min(s.LeastQueued, load.Novel)
-	}
-}
-
-// BookedLoad reads the load of the eligible backend i anew, in the memory of loads.
-func (s *Set) BookedLoad(i int) ledger.BackendLoad {
-	s.Loads = s.tables.Batches.BackendLoads(s.Loads[:0], s.numbers[i:i+1])
-	return s.Loads[0]
-}
 
 // AppendEngines reads the eligible backends for a scheduler. Prefill engines count only under AutoMaxActive, since a number is no
 // measure of their work.
