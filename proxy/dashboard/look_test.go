@@ -133,6 +133,39 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 	b.clean()
 }
 
+func TestNothingIsCutOffAtCommonWidths(t *testing.T) {
+	longtest.SkipIfShort(t)
+	f := newFake(t, 3, 8, ill)
+	f.set(func() {
+		backends := f.backendList()
+		for _, b := range backends {
+			b["url"] = "http://127.0.0.1:45678"
+			b["room"] = object{"limit": "time_per_token", "full": true}
+		}
+		backends[1]["health"] = "draining"
+		queue := f.status()["queue"].(object)
+		queue["auto"] = true
+		f.extra = object{"backends": backends, "queue": queue}
+	})
+	b := openFake(t, f, desk)
+	b.awaitLive()
+	b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
+	const cutOff = `[...document.querySelectorAll('html, nav, .scroll, .panel, .map')].filter((e) => e.scrollWidth > e.clientWidth)
+		.map((e) => (e.id || e.closest('[id]')?.id || e.tagName) + ' by ' + (e.scrollWidth - e.clientWidth)).join(', ')`
+	for _, width := range []int64{1920, 1300, 390} {
+		b.look(view{width: width, height: 900})
+		b.await(fmt.Sprintf(`[...document.querySelectorAll('#map svg, .uplot')].every((e) => e.getBoundingClientRect().right < %d)`, width))
+		if got := b.text(cutOff); got != "" {
+			t.Errorf("at %d px these are cut off: %s", width, got)
+		}
+		if got := b.text(lines + `("#backend-list th .address")`); got != "1" {
+			t.Errorf("at %d px an address takes %s lines", width, got)
+		}
+		b.shot(fmt.Sprintf("%d-px-whole", width), true)
+	}
+	b.clean()
+}
+
 func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.missing = "/page/series.js" }), view{width: 1440, height: 900, query: "?speed=50"})

@@ -5,7 +5,7 @@ import { showAttention } from './attention.js';
 import { Backends } from './backends.js';
 import { Decisions } from './decisions.js';
 import { Discovery } from './discovery.js';
-import { $, setAttr, setHidden, setText } from './dom.js';
+import { $, fitTables, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
 import { showFindings } from './findings.js';
 import { names, timeOf } from './format.js';
@@ -131,6 +131,9 @@ function openFoldOf(hash) {
 }
 document.addEventListener('click', (event) => openFoldOf(event.target.closest('a')?.getAttribute('href') ?? ''));
 openFoldOf(location.hash);
+
+new MutationObserver(fitTables).observe(document.querySelector('main'), { subtree: true, childList: true, characterData: true, attributeFilter: ['open', 'hidden'] });
+addEventListener('resize', fitTables);
 
 const showTheme = () => setText($('theme'), `Theme: ${theme()}`);
 $('theme').addEventListener('click', nextTheme);

@@ -24,7 +24,7 @@ function figure(id, title, format, { minor = false, lowIsBad = false } = {}) {
 // A figure that the engine does not report comes as 0.
 const engineCount = (b, n) => count(b.load_unknown ? null : n);
 const cacheInUse = (b) => share(b.kv_usage_unknown ? null : b.kv_usage);
-const limitedBy = ({ room }) => (room ? `${room.limit}${room.full ? ' (full)' : ''}` : none);
+const limitedBy = ({ room, active }) => (room && (active > 0 || room.full) ? `${room.limit}${room.full ? ' (full)' : ''}` : none);
 
 // A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
@@ -188,7 +188,9 @@ export class Backends {
   fill(row, b) {
     const health = row.cells[placeOf('health')];
     const action = row.lastElementChild;
-    setText(row.cells[0].lastElementChild, (b.role && b.role !== 'both' ? `${b.role}, ` : '') + b.url.replace(/^https?:\/\//, ''));
+    const address = row.cells[0].lastElementChild;
+    setText(address, (b.role && b.role !== 'both' ? `${b.role}, ` : '') + b.url.replace(/^https?:\/\//, ''));
+    address.classList.toggle('whole', Boolean(whole(address.textContent)));
     setText(health.firstChild, b.health);
     setAttr(health.firstChild, 'class', `state ${b.health}`);
     setText(health.lastChild, b.breaker !== 'closed' ? `breaker ${b.breaker}` : b.hasFinding ? 'has a finding' : '');

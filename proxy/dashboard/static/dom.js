@@ -96,3 +96,18 @@ export function facts(list, pairs) {
     (p) => h('div', null, h('dt', null, p[0]), h('dd')),
     (row, p) => setText(row.lastElementChild, p[1]));
 }
+
+/**
+ * fitTables stacks each table that is wider than its place: a row becomes a block in which every figure has its column's title.
+ * A table stays stacked until its place changes in width, so that it does not flip with its figures.
+ */
+export function fitTables() {
+  for (const box of document.querySelectorAll('main .scroll')) {
+    if (box.dataset.stackedAt !== String(box.clientWidth)) delete box.dataset.stackedAt;
+    if (box.scrollWidth > box.clientWidth) box.dataset.stackedAt = box.clientWidth;
+    if (!box.dataset.stackedAt) continue;
+    for (const cell of box.querySelectorAll('td')) {
+      setAttr(cell, 'data-title', cell.closest('table').tHead?.rows[0].cells[cell.cellIndex]?.textContent ?? '');
+    }
+  }
+}
