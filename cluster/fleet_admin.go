@@ -36,7 +36,23 @@ func (c *Cluster) EndRemoval(id string) {
 	}
 }
 
-// RemovalEnded reports whether the last change to a backend was EndRemoval, on any node.
+// EndAddition publishes that the nodes' own settings have taken over a backend that an operator added, so that later nodes
+// no longer add it. Running nodes keep it, and its drain. It does nothing for another backend.
+func (c *Cluster) EndAddition(id string) {
+	f := c.facts
+	f.mu.Lock()
+	added := f.fleet[id]
+	if added.Text == "" {
+		f.mu.Unlock()
+		return
+	}
+	ended := member.Fact{Kind: member.Fleet, Subject: id, Version: added.Version + 1, Origin: f.cfg.Node, Value: 1}
+	f.fleet[id] = ended
+	f.mu.Unlock()
+	f.publish(ended)
+}
+
+// RemovalEnded reports whether the last change to a backend was EndRemoval or EndAddition, on any node.
 func (c *Cluster) RemovalEnded(id string) bool {
 	c.facts.mu.Lock()
 	defer c.facts.mu.Unlock()

@@ -6,12 +6,14 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/member"
+	"kvca/state"
 )
 
 // Each interface here has a real implementation and one for SimNode.
 
 // membership is the part of member.Members that the core uses.
 type membership interface {
+	Refusals() []state.RefusedNode
 	Run(ctx context.Context)
 	Leave(timeout time.Duration) error
 	Members() []member.Member

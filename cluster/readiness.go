@@ -149,7 +149,11 @@ func (r *readiness) becomeReady(why string) {
 	r.ready.Store(true)
 	state.Wake(r.fleetChanged)
 	if len(r.activePeers()) == 0 {
-		r.cfg.Logger.Info("serving without peers: no peer is known, or the cluster is full", "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
+		message := "serving without peers until another node joins"
+		if slices.ContainsFunc(r.members.Members(), func(m member.Member) bool { return m.Name == r.cfg.Node && m.Waiting }) {
+			message = "serving without peers: the cluster is full"
+		}
+		r.cfg.Logger.Info(message, "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
 		return
 	}
 	r.cfg.Logger.Info("in the cluster", "members", len(r.activePeers())+1, "locations", r.cfg.Map.Stats().Locations, "because", why, "after", (r.cfg.Now() - r.started).Round(time.Millisecond))

@@ -9,6 +9,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/blockmap"
 )
 
@@ -221,11 +222,13 @@ type simMembership struct{ s *SimNode }
 
 var errSimulated = errors.New("a simulated node has no membership")
 
-func (m simMembership) Run(context.Context)       {}
-func (m simMembership) Leave(time.Duration) error { return errSimulated }
-func (m simMembership) Members() []member.Member  { return m.s.live }
-func (m simMembership) Joined() <-chan struct{}   { return m.s.joined }
-func (m simMembership) Address() string           { return m.s.cfg.Node }
+func (m simMembership) Run(context.Context)         {}
+func (m simMembership) Leave(time.Duration) error   { return errSimulated }
+func (m simMembership) Members() []member.Member    { return m.s.live }
+func (simMembership) Refusals() []state.RefusedNode { return nil }
+
+func (m simMembership) Joined() <-chan struct{} { return m.s.joined }
+func (m simMembership) Address() string         { return m.s.cfg.Node }
 
 func (m simMembership) Publish(f member.Fact) { m.s.table.Merge(f) }
 func (m simMembership) Facts() []member.Fact  { return m.s.table.All() }

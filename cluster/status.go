@@ -19,9 +19,10 @@ func (c *Cluster) Status() state.ClusterStatus {
 		owned[v.names[v.owner(e.slot)]]++
 	}
 	s := state.ClusterStatus{
-		Owner:      func(id string) string { return v.names[v.backendOwner(ring.Key(id))] },
-		Generation: c.generationOf,
-		Health:     make(map[string]map[string]string), Divergence: make(map[string]int64),
+		Owner:        func(id string) string { return v.names[v.backendOwner(ring.Key(id))] },
+		Generation:   c.generationOf,
+		RefusedNodes: c.members.Refusals(),
+		Health:       make(map[string]map[string]string), Divergence: make(map[string]int64),
 	}
 	s.Members = append(s.Members, c.selfStatus(owned[c.cfg.Node]))
 	urls := c.backendURLs()

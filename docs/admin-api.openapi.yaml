@@ -508,6 +508,17 @@ components:
                   stray: { type: integer, description: "Those without a valid key, with an unknown path, or that asked for no work." }
             lacks: { type: array, items: { type: string }, description: Peers whose requests are missing. }
         last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
+        refused_nodes:
+          type: array
+          description: The nodes with which this one can't form a cluster.
+          items:
+            type: object
+            required: [address, reason, remedy, relation]
+            properties:
+              address: { type: string }
+              reason: { type: string, description: "What does not fit, such as hash_key." }
+              remedy: { type: string }
+              relation: { type: string, enum: [wanted, caller, stranger], description: "This node calls it; it calls with the cluster's name and secret; it could be any host." }
         picker_refusals:
           type: array
           description: Why the endpoint picker has refused streams in the last 10 minutes.
@@ -753,8 +764,10 @@ components:
       properties:
         node: { type: string }
         settings: { type: string, description: "A configuration file, with each value's origin as a comment." }
-        backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings and of discovery files, with their keys." }
+        backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings, of discovery files and of commands that the node has, with their keys." }
         tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note, its expiry and a fingerprint under the hash key, and a salt is has_cache_salt." }
+        added: { type: array, items: { type: string }, description: "The backends that were added by command, and that no file lists." }
+        removed: { type: array, items: { type: string }, description: The listed backends that were removed by command. }
         refused: { type: array, items: { type: string }, description: The flags whose files have changes that are not in force. }
     UsageRow:
       type: object
@@ -776,7 +789,7 @@ components:
         tpot_ms: { type: [number, "null"], description: "The mean time per token of streams, running ones included and flex ones left out." }
         room_share: { type: number, description: "With a queue, a tenant's part of what all tenants hold of its models' engines, 0 to 1." }
         due_share: { type: number, description: The part that the settings give it. }
-        behind_higher_priority: { type: boolean, description: It waits while a tenant of a higher priority uses the same model. }
+        behind_higher_priority: { type: boolean, description: "It waits, and has the lowest of several priorities, or a tenant of a higher one uses the same model." }
         flex:
           type: object
           description: The row's flex requests, while some of them wait.

@@ -98,7 +98,7 @@ type tenantLister interface {
 // explainedTenant returns the tenant of that name, or a stand-in and a note that says why.
 func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string) {
 	var all []*tenant.Tenant
-	if lister, ok := c.Env.Tenants.(tenantLister); ok {
+	if lister, ok := c.Env.CurrentTenants().(tenantLister); ok {
 		all = lister.Tenants()
 	}
 	i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name })

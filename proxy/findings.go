@@ -17,6 +17,12 @@ type TrialResult = trial.Result
 // Finding is one thing that is wrong with the fleet: what, where, what it costs and what to do.
 type Finding = finding.Finding
 
+// SettingsReport is what a node tells the findings about its settings.
+type SettingsReport = finding.SettingsReport
+
+// FileRefusal says why a file's changes are not in force.
+type FileRefusal = backendstats.FileRefusal
+
 // BackendFigures are what a backend has answered in the last minute, over the whole cluster.
 type BackendFigures = backendstats.Figures
 
@@ -29,7 +35,9 @@ const (
 )
 
 // BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
-func (p *Proxy) BackendReport() []byte { return p.backendStats.Report(p.statusNotes().RefusedFiles...) }
+func (p *Proxy) BackendReport() []byte {
+	return p.backendStats.Report(p.statusNotes().Settings.Refusals)
+}
 
 // Diagnose keeps the backends' figures those of the whole cluster, and logs the findings, until ctx ends.
 // askPeers returns each peer's BackendReport by its name, nil for one that gave none. It is nil for a node

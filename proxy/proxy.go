@@ -66,6 +66,10 @@ func (p *Proxy) apply(cfg Config) {
 	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
 }
 
+// RequireKeys makes t check the API keys of new requests, in place of Services.Tenants. t must not be nil. Requests that
+// run or wait are still served.
+func (p *Proxy) RequireKeys(t Tenants) { p.env.SetTenants(t) }
+
 // InFlight is the number of requests that are being served.
 func (p *Proxy) InFlight() int64 { return p.intake.InFlight() }
 

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/booking"
 	"kvca/proxy/internal/clusterstatus"
 )
@@ -46,8 +47,11 @@ func (p *Proxy) statusSources() *clusterstatus.Sources {
 
 func (p *Proxy) statusNotes() clusterstatus.Notes {
 	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.local.EngineState.Losses(), PrefixChanges: p.prompts.PrefixChanges.List(), Suspects: p.retries.Crashes.Confirmed()}
+	if p.env.SettingsReport != nil {
+		notes.Settings = p.env.SettingsReport()
+	}
 	if p.env.RefusedFiles != nil {
-		notes.RefusedFiles = p.env.RefusedFiles()
+		notes.Settings.Refusals = backendstats.ExplainRefusals(p.env.RefusedFiles(), notes.Settings.Refusals)
 	}
 	if p.env.Differences != nil {
 		notes.Differences = p.env.Differences()

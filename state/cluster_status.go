@@ -16,7 +16,29 @@ type ClusterStatus struct {
 	// Divergence is, by peer, in how many entries the block maps differed when
 	// they were last compared.
 	Divergence map[string]int64
+	// RefusedNodes are those with which this node can't form a cluster.
+	RefusedNodes []RefusedNode
 }
+
+// RefusedNode is a node that this one refuses, or by which it is refused. Its JSON form is part of /cluster/status.
+type RefusedNode struct {
+	Address string `json:"address"`
+	// Reason is what does not fit, such as hash_key, and Remedy says what to do.
+	Reason string `json:"reason"`
+	Remedy string `json:"remedy"`
+	// Relation says how sure it is that the node belongs into this cluster.
+	Relation string `json:"relation"`
+}
+
+// The values of RefusedNode.Relation.
+const (
+	// RelationWanted is for an address that this node calls: one of --join, or that of a lost member.
+	RelationWanted = "wanted"
+	// RelationCaller is for a node that calls with the cluster's name, and with its secret if there is one.
+	RelationCaller = "caller"
+	// RelationStranger is for packets that any host could have sent.
+	RelationStranger = "stranger"
+)
 
 // Member is one node of the cluster. Its names are part of the interface that
 // scripts rely on.

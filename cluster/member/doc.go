@@ -13,7 +13,7 @@
 // Each node describes itself in its Meta, and checks every other node by the same symmetric rule
 // (checkCompatible): cluster name, protocol, hash key and block size. Packets carry the cluster's
 // name as a label, which labelTransport checks before memberlist sees them. Every refusal is
-// counted, and logged once for each peer and text.
+// counted, and logged once for each peer and text. Status reports the current ones (refusals.go).
 //
 // At most MaxMembers nodes are active (max_members.go). Gossip tracks up to 256; those that started
 // last wait. Every node computes the same waiting set from the member list, so the limit needs no

@@ -95,6 +95,7 @@ func (m *Members) checkNode(n *memberlist.Node) *refusal {
 
 // refuse counts a refusal and logs it once per peer, reason and values.
 func (m *Members) refuse(r *refusal, at string) {
+	m.noteRefusal(at, r.reason)
 	m.metrics.refused.WithLabelValues(r.reason).Inc()
 	if m.logLimit.Allow(r.peer+"\x00"+r.text, time.Now()) {
 		m.logLater(func() {

@@ -17,6 +17,7 @@ type gossipLog struct {
 	log   *slog.Logger
 	event func(event, string) // the string is a node's name or where it came from, where that matters
 
+	started time.Time
 	last    time.Time // when a warning was written
 	skipped int       // warnings since
 }
@@ -63,8 +64,11 @@ var eventTexts = []struct {
 
 const warnEvery = 10 * time.Second
 
+// rejoinTime is for how long after its start a node is expected to refute what peers remember of its previous run.
+const rejoinTime = 30 * time.Second
+
 func newGossipLog(logger *slog.Logger, on func(event, string)) *log.Logger {
-	return log.New(&gossipLog{log: logger, event: on}, "", 0)
+	return log.New(&gossipLog{log: logger, event: on, started: time.Now()}, "", 0)
 }
 
 // Write takes one line.
@@ -76,6 +80,9 @@ func (g *gossipLog) Write(line []byte) (int, error) {
 	}
 	if e.refuses() || strings.Contains(text, refusedPrefix) {
 		level = slog.LevelDebug // logged as a refusal
+	}
+	if strings.HasPrefix(text, "Refuting ") && time.Since(g.started) < rejoinTime {
+		level = slog.LevelDebug
 	}
 	g.emit(level, text)
 	return len(line), nil

@@ -108,6 +108,7 @@ func (j *joiner) missingAddresses(ctx context.Context) (wanted, live []string) {
 	wanted = slices.DeleteFunc(wanted, func(a string) bool { return slices.Contains(live, a) })
 	slices.Sort(wanted)
 	wanted = slices.Compact(wanted)
+	j.m.forgetJoins(wanted)
 	j.missing = len(wanted) > 0 || !complete
 	shuffle(wanted)
 	return wanted, live
@@ -249,6 +250,8 @@ func (j *joiner) joinAll(ctx context.Context, addrs []string) {
 }
 
 func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
+	refused := joinRefusal(err)
+	j.m.noteJoin(addr, refused)
 	if err == nil {
 		j.m.metrics.joins.WithLabelValues("ok").Inc()
 		j.m.logLimit.Forget(addr)
@@ -261,7 +264,7 @@ func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
 	if inner := errors.Unwrap(err); inner != nil {
 		err = inner // without the list's frame
 	}
-	if e, _ := parseEvent(err.Error()); e.refuses() || strings.Contains(err.Error(), refusedPrefix) {
+	if refused != "" {
 		j.m.log.Debug("join refused", "address", addr, "error", err) // logged as a refusal
 		return
 	}

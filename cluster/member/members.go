@@ -48,6 +48,7 @@ type Members struct {
 	table     Table
 	learned   map[factKey]struct{} // came by Learn, not yet delivered
 	conflicts nameConflicts
+	refusals  refusalLog
 }
 
 const (
@@ -70,6 +71,7 @@ func New(c Config) (*Members, error) {
 		wake: make(chan struct{}, 1), joinSoon: make(chan struct{}, 1),
 		joined: make(chan struct{}), left: make(chan struct{}),
 		learned: map[factKey]struct{}{}, losses: map[string]pendingLoss{},
+		refusals: refusalLog{joins: map[string]reason{}, latest: map[reason]refusedCall{}},
 	}
 	m.known.maxActive = c.MaxMembers
 	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitFactMult, NumNodes: m.liveCount}

@@ -49,7 +49,11 @@ func (m *Members) handleConflict(name, held, claimed string) {
 	now := time.Now()
 	m.mu.Lock()
 	tell := m.conflicts.record(name, claimed, now)
+	lasts := m.conflicts.since[[2]string{name, claimed}].logged
 	m.mu.Unlock()
+	if lasts {
+		m.noteRefusal(claimed, sameName)
+	}
 	if tell {
 		m.metrics.conflicts.Inc()
 		m.logLater(func() {

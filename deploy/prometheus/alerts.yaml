@@ -196,7 +196,7 @@ groups:
     rules:
       - alert: KVCAFinding
         # The other kinds have alerts of their own.
-        expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|crashing_request|balancer_backend|empty_group|group_model_differs|worse_group|group_share_missed"}[10m])) > 0.5
+        expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m])) > 0.5
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -313,7 +313,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has refused a changed file"
-          meaning: "The file is invalid, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
+          meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
           action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
       - alert: KVCANodesDiffer
         # Kubernetes takes up to two minutes to bring a changed file to all pods.

@@ -39,6 +39,12 @@ func New(maxWaiting int, maxBytes int64, maxWait time.Duration) *List {
 // SetMaxWait replaces the longest wait.
 func (l *List) SetMaxWait(d time.Duration) { l.maxWait = d }
 
+// SetBounds replaces the bounds of New. A list that is beyond them keeps its entries, and does not grow.
+func (l *List) SetBounds(maxWaiting int, maxBytes int64) {
+	l.maxWaiting = maxWaiting
+	l.maxBytes = maxBytes
+}
+
 // oldAfter is the wait after which a request is old.
 func (l *List) oldAfter() time.Duration { return l.maxWait / 2 }
 
@@ -100,10 +106,11 @@ func (l *List) Add(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 	if e.Bytes > l.maxBytes && !e.Exempt {
 		return nil, false
 	}
+	maxWaiting, maxBytes := max(l.maxWaiting, l.bounded), max(l.maxBytes, l.bytes)
 	l.seq++
 	e.seq = l.seq
 	l.insert(e, e.Group, now)
-	for l.bounded > l.maxWaiting || l.bytes > l.maxBytes {
+	for l.bounded > maxWaiting || l.bytes > maxBytes {
 		victim := l.backlogs.victim()
 		if victim == e || len(evicted) == maxEvictions {
 			l.remove(e)

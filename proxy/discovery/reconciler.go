@@ -94,6 +94,16 @@ func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus
 // long enough.
 func (r *Reconciler) Ready() bool { return r.ready.Load() }
 
+// Manages reports whether a source has added the backend with an ID. A nil Reconciler has added none.
+func (r *Reconciler) Manages(id string) bool {
+	if r == nil {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.planner.managed[id] != nil
+}
+
 // Run follows the sources until ctx ends and waits for them to stop. It leaves the backends in the
 // pool.
 func (r *Reconciler) Run(ctx context.Context) {

@@ -56,6 +56,12 @@ func Duration(text string) (time.Duration, error) {
 	return time.Duration(n * float64(of)), nil
 }
 
+// IsBareNumber reports whether a text is a number without a unit, which Duration takes for seconds.
+func IsBareNumber(text string) bool {
+	_, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
+	return err == nil
+}
+
 // sizes are the size units. As in Kubernetes, those with an i are powers of 1,024.
 var sizes = map[string]int64{
 	"": 1, "b": 1, "byte": 1, "bytes": 1,

@@ -22,17 +22,18 @@ import (
 
 // Directory maps API keys to tenants, as the keys file defines them. It is safe for concurrent use.
 type Directory struct {
-	path     string
 	log      *slog.Logger
 	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
 	faulty   atomic.Bool // the last read refused the file or an entry
 
-	mu    sync.Mutex      // guards reloading, not requests
-	files []string        // the files of the last read, successful or not
-	used  filewatch.Stamp // at the last read
-	seen  filewatch.Stamp // at the last poll
+	mu         sync.Mutex // guards reloading, not requests
+	path       string
+	faultLines []int           // of the last read
+	files      []string        // the files of the last read, successful or not
+	used       filewatch.Stamp // at the last read
+	seen       filewatch.Stamp // at the last poll
 }
 
 // Open reads the keys file. Single entries with faults are logged and not served. A file
@@ -65,6 +66,13 @@ func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
 
 // HasFaults reports whether the latest version of the file was refused, wholly or in part.
 func (d *Directory) HasFaults() bool { return d.faulty.Load() }
+
+// FaultLines returns the lines that were refused in the latest version of the file. Some faults have no line.
+func (d *Directory) FaultLines() []int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Compact(slices.Sorted(slices.Values(d.faultLines)))
+}
 
 // Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
@@ -108,6 +116,20 @@ func (d *Directory) Reload() error {
 	return nil
 }
 
+// SwitchTo puts the tenants of another directory in force, and follows that one's file from here on. other must come
+// straight from Open, and is not to be used afterwards.
+func (d *Directory) SwitchTo(other *Directory) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.path = other.path
+	d.files = other.files
+	d.used = other.used
+	d.faulty.Store(other.HasFaults())
+	d.faultLines = other.faultLines
+	next := other.snapshot.Load()
+	d.logDifference(d.snapshot.Swap(next), next)
+}
+
 // logFaults logs what was refused of a file that is in force.
 func (d *Directory) logFaults(err error) {
 	if err != nil {
@@ -120,6 +142,7 @@ func (d *Directory) logFaults(err error) {
 // so a concurrent change causes another read.
 func (d *Directory) read(before *snapshot) (*snapshot, error) {
 	d.used = filewatch.StampOf(d.files...)
+	d.faultLines = nil
 	text, err := filewatch.ReadSetting(d.path, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.path, err)
@@ -130,6 +153,7 @@ func (d *Directory) read(before *snapshot) (*snapshot, error) {
 		d.used = filewatch.StampOf(d.files...)
 	}
 	s := r.merge(before)
+	d.faultLines = r.faultLines
 	return s, r.err()
 }
 

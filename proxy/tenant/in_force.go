@@ -49,6 +49,7 @@ type Description struct {
 	HasCacheSalt    bool                         `json:"has_cache_salt,omitempty"`
 	Class           int                          `json:"class"`
 	TimePerToken    string                       `json:"time_per_token,omitempty"`
+	QueueWait       string                       `json:"queue_wait,omitempty"`
 	Weight          float64                      `json:"weight"`
 	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
 	Priority        int                          `json:"priority,omitempty"`
@@ -108,6 +109,9 @@ func (d *Directory) Describe(secret []byte) []Description {
 		}
 		if t.TimePerToken > 0 {
 			list[i].TimePerToken = t.TimePerToken.String()
+		}
+		if t.QueueWait > 0 {
+			list[i].QueueWait = t.QueueWait.String()
 		}
 		for model, l := range t.PerModel {
 			list[i].PerModel[model] = t.describeLimits(model, l)

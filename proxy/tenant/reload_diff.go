@@ -60,6 +60,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"cache_salt", t.CacheSalt != was.CacheSalt},
 		{"class", t.Class != was.Class},
 		{"time_per_token", t.TimePerToken != was.TimePerToken},
+		{"queue_wait", t.QueueWait != was.QueueWait},
 		{"priority", t.Priority != was.Priority},
 		{"weight", t.Weight != was.Weight},
 		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},

@@ -52,6 +52,15 @@ func (r *Roster) IsSalted(models []string) bool {
 	return r != nil && slices.ContainsFunc(r.salted, func(t *Tenant) bool { return slices.ContainsFunc(models, t.Allows) })
 }
 
+// IsRanked reports whether the tenants differ in class or weight.
+func (r *Roster) IsRanked() bool {
+	names := r.Names()
+	return slices.ContainsFunc(names, func(name string) bool {
+		t, first := r.Named(name), r.Named(names[0])
+		return t.Class != first.Class || t.Weight != first.Weight
+	})
+}
+
 // Named returns the tenant of that name, or nil.
 func (r *Roster) Named(name string) *Tenant {
 	if r == nil {

@@ -33,6 +33,9 @@ const (
 	MaxTimePerToken = 10 * time.Second // a bare 40 means seconds, and is meant as milliseconds
 )
 
+// MaxQueueWait bounds the wait that a tenant or a node may allow.
+const MaxQueueWait = time.Hour
+
 // tenant reads one tenant, or the anonymous one, which has no keys.
 func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenantEntry {
 	t := &Tenant{Class: defaultClass, Weight: 1}
@@ -49,7 +52,8 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"cache_salt":       noting(&salt, r.salt(t)),
 		"cache_salt_file":  noting(&saltFile, r.saltFile(t)),
 		"class":            r.integer(&t.Class, 0, lowestClass),
-		"time_per_token":   inRange(&r.decoder, &t.TimePerToken, MinTimePerToken, MaxTimePerToken, "a duration from %v to %v, such as 80ms", document.Duration),
+		"time_per_token":   r.timePerToken(t),
+		"queue_wait":       r.duration(&t.QueueWait, time.Millisecond, MaxQueueWait),
 		"priority":         r.scalar("0 or 100", t.setPriority),
 		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
@@ -129,6 +133,13 @@ func (r *parsedFile) models(t *Tenant, n document.Value, p position) {
 	}
 }
 
+func (r *parsedFile) timePerToken(t *Tenant) decodeFunc {
+	return inRange(&r.decoder, &t.TimePerToken, MinTimePerToken, MaxTimePerToken, "a duration from %v to %v, such as 80ms", func(text string) (time.Duration, error) {
+		t.goalLacksUnit = document.IsBareNumber(text)
+		return document.Duration(text)
+	})
+}
+
 func (r *parsedFile) salt(t *Tenant) decodeFunc {
 	return r.scalar("a text, or cache_salt_file", func(text string) error {
 		t.CacheSalt, r.salted = text, true
@@ -140,7 +151,7 @@ func (t *Tenant) setPriority(text string) error {
 	if text == "100" {
 		t.Priority = 100
 	} else if text != "0" {
-		return fmt.Errorf("%.40q: want 0 or 100", text)
+		return fmt.Errorf("%.40q: want 0 or 100, which is sent to engines; for the priority in the queue, set class: 0 (highest) to 9", text)
 	}
 	return nil
 }

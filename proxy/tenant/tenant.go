@@ -28,6 +28,9 @@ type Tenant struct {
 	// --max-active auto, work of a lower priority slows its answers no further than that. 0: it has stated none.
 	TimePerToken time.Duration
 
+	// QueueWait is how long its requests may wait in the queue, from 1 ms to an hour. 0: as --queue-wait says.
+	QueueWait time.Duration
+
 	// Priority is what X-Gateway-Priority says to the engine, where that is
 	// switched on: 0 or 100.
 	Priority int
@@ -53,6 +56,8 @@ type Tenant struct {
 
 	// Trusted is whether its requests may hold fields that steer the engine.
 	Trusted bool
+
+	goalLacksUnit bool // the file has its TimePerToken as a bare number
 }
 
 // Limits bound what a tenant may use. A field that is zero bounds nothing.

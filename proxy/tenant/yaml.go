@@ -18,10 +18,11 @@ const maxFaults = 50
 // decoder converts YAML values to settings and collects all faults. It never quotes a value that may
 // be a secret.
 type decoder struct {
-	path    string
-	secret  bool // hide unknown mapping keys in faults
-	faults  []error
-	omitted int
+	path       string
+	secret     bool // hide unknown mapping keys in faults
+	faults     []error
+	faultLines []int // of those faults that have one
+	omitted    int
 }
 
 // position is the location of a value in the file.
@@ -50,6 +51,7 @@ func (f *decoder) fault(p position, format string, args ...any) {
 		text = p.path + ": " + text
 	}
 	if p.line > 0 {
+		f.faultLines = append(f.faultLines, p.line)
 		text = fmt.Sprintf("%s:%d: %s", f.path, p.line, text)
 	} else {
 		text = fmt.Sprintf("%s: %s", f.path, text)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -87,17 +88,65 @@ func (s *Settings) checkEmptied(next *Settings) error {
 	return nil
 }
 
+// Touches reports whether an option has changed whose name begins with prefix.
+func (list Changes) Touches(prefix string) bool {
+	return slices.ContainsFunc(list, func(d change) bool { return strings.HasPrefix(d.option.Name, prefix) })
+}
+
+// Keys returns the changed options as a file spells them.
+func (list Changes) Keys() (keys []string) {
+	for _, d := range list {
+		keys = append(keys, d.option.key())
+	}
+	return keys
+}
+
+// RestartError is for valid settings that only a restart can put in force.
+type RestartError struct {
+	// NeedRestart are the changes that a reload can't make. HeldBack are the others, which wait with them.
+	NeedRestart, HeldBack Changes
+	// DropsKeys says that the settings have lost their keys file, so that a restart would let every client in.
+	DropsKeys bool
+}
+
+func (e *RestartError) Error() string {
+	text := fmt.Sprintf("these take effect only after a restart, so nothing was changed: %s", e.NeedRestart)
+	if e.DropsKeys {
+		text += "; restore keys_file, unless every client is to be served without a key"
+	}
+	return text
+}
+
 // Changes lists what differs in next. It returns an error if next can't be applied to a
-// running node: a changed option needs a restart, or the file was emptied.
+// running node: a *RestartError, or another one if the file was emptied.
 func (s *Settings) Changes(next *Settings) (Changes, error) {
 	if err := s.checkEmptied(next); err != nil {
 		return nil, err
 	}
 	list := s.differences(next)
-	if fixed := slices.DeleteFunc(slices.Clone(list), func(d change) bool { return d.option.Reloadable }); len(fixed) > 0 {
-		return nil, fmt.Errorf("these take effect only after a restart, so nothing was changed: %s", fixed)
+	restart := &RestartError{DropsKeys: s.Access.KeysFile != "" && next.Access.KeysFile == ""}
+	for _, d := range list {
+		if !d.option.Reloadable || restart.DropsKeys && d.option.Name == "keys-file" {
+			restart.NeedRestart = append(restart.NeedRestart, d)
+		} else {
+			restart.HeldBack = append(restart.HeldBack, d)
+		}
+	}
+	if len(restart.NeedRestart) > 0 {
+		return nil, restart
 	}
 	return list, nil
+}
+
+// NeedsRestart reports whether a node with these settings must restart for another value of an option: the option does not
+// reload, there is no file, or a flag or variable overrides the file. It is false for a name that is no option.
+func (s *Settings) NeedsRestart(name string) bool {
+	o := optionOf(Options(), strings.ReplaceAll(name, "-", "_"))
+	if o == nil {
+		return false
+	}
+	from := cmp.Or(s.origins[o.key()], byDefault)
+	return !o.Reloadable || s.file.name == "" || from != byDefault && from.place != s.file.name
 }
 
 // WarnIfFileGrew logs a warning if the configuration file has come close to its size limit

@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/observe/accesslog"
 	"kvca/proxy/observe/trace"
 	"kvca/proxy/tenant"
+	"kvca/router"
 )
 
 // checkStart tries the files and addresses that a node opens at startup, as the current user and
@@ -45,8 +46,9 @@ func (s *Settings) checkStart() (faults []error) {
 		for _, entry := range document.Faults(refused) {
 			s.warn("keys_file: %v: this entry is refused, the rest of the file applies", entry)
 		}
-		s.checkReserves()
+		s.checkTenants()
 	}
+	s.checkTimePerToken()
 	if s.Telemetry.AccessLog.Path != "" {
 		note("access_log", accesslog.Check(s.Telemetry.AccessLog.Path))
 	}
@@ -75,14 +77,32 @@ func (s *Settings) checkStart() (faults []error) {
 	return faults
 }
 
-// checkReserves warns of reserves that have no effect.
-func (s *Settings) checkReserves() {
+// checkTenants warns of the tenants' settings that have no effect, or another than was probably meant.
+func (s *Settings) checkTenants() {
 	tenants, err := tenant.Open(s.Access.KeysFile, nil)
 	if err != nil {
 		return // a fault already
 	}
 	if problem := tenants.Roster().ReserveProblem(s.Proxy.MaxActive); problem != "" {
 		s.warn("keys_file: %s", problem)
+	}
+	p := &s.Proxy
+	node := tenant.NodeFeatures{Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == router.AutoMaxActive, EnginePriority: p.EnginePriority}
+	for _, warning := range tenants.Roster().Warnings(node) {
+		s.warn("keys_file: %s", warning)
+	}
+}
+
+// checkTimePerToken gives --time-per-token the warnings of a tenant's goal.
+func (s *Settings) checkTimePerToken() {
+	if s.Proxy.TimePerToken == 0 {
+		return
+	}
+	if s.Proxy.MaxActive != router.AutoMaxActive {
+		s.warn("time_per_token holds no lower priority back without --max-active auto")
+	}
+	if document.IsBareNumber(s.given["time_per_token"][0].Text) {
+		s.warn("time_per_token has no unit, and so means seconds: want one, as in 80ms")
 	}
 }
 

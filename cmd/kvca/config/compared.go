@@ -46,6 +46,8 @@ func (s *Settings) MoreComparedWithPeers() map[string]string {
 		}
 		values[o.Name] = text
 	}
+	// This has a name of its own, so that auto equals the 30s that earlier releases report by default.
+	values["queue-wait of lower priorities"] = s.Access.Queue.MaxLowPriorityWait.String()
 	return values
 }
 

@@ -1,8 +1,10 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -57,6 +59,31 @@ func (fs Faults) Error() string {
 		lines[i] = f.String()
 	}
 	return strings.Join(lines, "\n")
+}
+
+// maxPlaces keeps the places of a file that is wrong throughout small enough to be sent to peers.
+const maxPlaces = 50
+
+// Places says where the first faults are, as in "line 7 (policy)". It quotes no value and no unknown key, which may be secrets.
+func (fs Faults) Places() (places []string) {
+	table := Options()
+	for _, f := range fs[:min(len(fs), maxPlaces)] {
+		key, _, _ := strings.Cut(f.key, ":")
+		switch isOption := optionOf(table, key) != nil; {
+		case f.line > 0 && isOption:
+			places = append(places, fmt.Sprintf("line %d (%s)", f.line, key))
+		case f.line > 0:
+			places = append(places, fmt.Sprintf("line %d", f.line))
+		case isOption:
+			places = append(places, key)
+		}
+	}
+	return slices.Compact(places)
+}
+
+// FaultOf returns err as Faults, at the place that has set an option. key is the option's name in a file.
+func (s *Settings) FaultOf(key string, err error) error {
+	return Faults{{cmp.Or(s.origins[key], byDefault), key, err.Error()}}
 }
 
 // AddFlag records a fault of a flag, named without dashes.

@@ -49,8 +49,8 @@ func (s *Settings) listenerTLSOptions() []*Option {
 
 func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
-		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change").
-			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: no API key is needed"),
+		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
+			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: no API key is needed").reloadable(),
 		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
@@ -102,11 +102,11 @@ func (s *Settings) queueOptions() []*Option {
 		newOption("time-per-token", "under --max-active auto: how slow lower priorities may make each token of a stream, such as 80ms; a tenant's time_per_token overrides it").
 			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice a token's time alone, at least 25ms").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
-			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096"),
+			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096").reloadable(),
 		newOption("queue-bytes", "memory limit for the bodies of queued requests").
-			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB"),
-		newOption("queue-wait", "how long a request may wait in the queue").
-			duration(&s.Access.Queue.MaxWait, time.Millisecond, time.Hour).withDefault("30s"),
+			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB").reloadable(),
+		newOption("queue-wait", "how long a request may wait in the queue, unless its tenant has a queue_wait; auto: 30s, or 5m for lower priorities and flex").
+			queueWait(&s.Access.Queue).withDefault("auto").reloadable(),
 	}
 }
 

@@ -17,17 +17,17 @@ type Telemetry struct {
 func (s *Settings) telemetryOptions() []*Option {
 	return []*Option{
 		newOption("access-log", "file that gets one line per request; - is standard output").
-			text("FILE", &s.Telemetry.AccessLog.Path, notEmpty).defaultNote("none"),
+			text("FILE", &s.Telemetry.AccessLog.Path, notEmpty).defaultNote("none").reloadable(),
 		newOption("access-log-format", "json or text").
-			text("FORMAT", &s.Telemetry.AccessLog.Format, oneOf(accesslog.JSON, accesslog.Text)).withDefault(accesslog.JSON),
+			text("FORMAT", &s.Telemetry.AccessLog.Format, oneOf(accesslog.JSON, accesslog.Text)).withDefault(accesslog.JSON).reloadable(),
 		newOption("access-log-ratio", "share of successful requests to log; errors are always logged").
-			value("X", store(&s.Telemetry.AccessLog.Ratio, between(readFloat, 0, 1))).withDefault("1"),
+			value("X", store(&s.Telemetry.AccessLog.Ratio, between(readFloat, 0, 1))).withDefault("1").reloadable(),
 		newOption("access-log-slow", "always log requests that take longer than this; 0 for off").
-			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s"),
+			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s").reloadable(),
 		newOption("access-log-client", "how to log the client's address: full, network (its /24 or /48), hash or none").
-			text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork),
+			text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork).reloadable(),
 		newOption("access-log-user", "log the end user that a request names, which may be a personal detail").
-			toggle(&s.Telemetry.AccessLog.User),
+			toggle(&s.Telemetry.AccessLog.User).reloadable(),
 		newOption("trace-endpoint", "URL of an OpenTelemetry collector (OTLP over HTTP), such as http://otel:4318").
 			text("URL", &s.Telemetry.TraceEndpoint, notEmpty).defaultNote("OTEL_EXPORTER_OTLP_ENDPOINT, else none"),
 		newOption("trace-ratio", "share of requests to trace; a client's traceparent overrides it").

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
+	"slices"
 
 	"kvca/proxy/document"
 )
@@ -65,4 +67,30 @@ func (s *Settings) Show(w io.Writer, changed bool) error {
 		}
 	}
 	return nil
+}
+
+// Overrides are what a running node goes by in place of its own settings.
+type Overrides struct {
+	// MaxActive is the value in force, and Leader the peer that has set it, or "" for none.
+	MaxActive int
+	Leader    string
+	// Removed are the IDs of listed backends that an operator has removed.
+	Removed []string
+}
+
+// ShowInForce is Show for a running node. An overruled setting has the value that applies, and a comment with the reason.
+func (s *Settings) ShowInForce(w io.Writer, changed bool, o Overrides) error {
+	shown := *s
+	shown.given, shown.origins = maps.Clone(s.given), maps.Clone(s.origins)
+	if o.Leader != "" && o.MaxActive != s.Proxy.MaxActive {
+		shown.given["max_active"] = []document.Value{{Kind: document.Scalar, Text: FormatMaxActive(o.MaxActive)}}
+		shown.origins["max_active"] = origin{place: fmt.Sprintf("the cluster's, from %s; it overrules %s (%v)", o.Leader, FormatMaxActive(s.Proxy.MaxActive), s.origins["max_active"])}
+	}
+	shown.given["backend"] = nil
+	for i, entry := range s.given["backend"] { // each has made one of s.Backends
+		if i >= len(s.Backends) || !slices.Contains(o.Removed, s.Backends[i].ID) {
+			shown.given["backend"] = append(shown.given["backend"], entry)
+		}
+	}
+	return shown.Show(w, changed)
 }

@@ -21,8 +21,8 @@ import (
 // comparedSettings returns the settings in force that should be equal on all nodes.
 func (n *Node) comparedSettings() map[string]string {
 	settings := n.current.Load().ComparedWithPeers()
-	if n.tenants != nil {
-		settings["keys-file"] = digestOfTenants(n.tenants.Tenants())
+	if tenants := n.tenants.Load(); tenants != nil {
+		settings["keys-file"] = digestOfTenants(tenants.Tenants())
 	}
 	return settings
 }
@@ -39,6 +39,9 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 		if t.TimePerToken > 0 { // without one, the digest is that of releases up to 0.7.0
 			lines[i] += fmt.Sprintln(t.TimePerToken)
 		}
+		if t.QueueWait > 0 { // likewise
+			lines[i] += fmt.Sprintln("queue_wait", t.QueueWait)
+		}
 	}
 	slices.Sort(lines)
 	sum := sha256.Sum256([]byte(strings.Join(lines, "")))
@@ -48,8 +51,8 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 // secretSettings returns the digests of the keys and the salts, which status does not show.
 func (n *Node) secretSettings() map[string]string {
 	d := tenant.SecretDigests{}
-	if n.tenants != nil {
-		d = n.tenants.Digests(n.digestSecret())
+	if tenants := n.tenants.Load(); tenants != nil {
+		d = tenants.Digests(n.digestSecret())
 	}
 	return map[string]string{
 		"keys":        cluster.HiddenValue(strconv.Itoa(d.KeyCount), d.Keys),
@@ -103,8 +106,8 @@ func (n *Node) compareWithPeers(ctx context.Context) {
 	var reloaded map[string]string // what only a reload changes
 	for range timing.Ticks(ctx, filewatch.Interval) {
 		current := version{settings: n.current.Load()}
-		if n.tenants != nil {
-			current.tenants = n.tenants.Roster()
+		if tenants := n.tenants.Load(); tenants != nil {
+			current.tenants = tenants.Roster()
 		}
 		if current != published {
 			published = current

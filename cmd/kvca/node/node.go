@@ -38,10 +38,11 @@ type Node struct {
 	log      *slog.Logger
 	network  Network // nil for the host's
 
-	listeners listenerSet
-	picker    *pickerListener // nil without --picker
-	observers observers
-	tenants   *tenant.Directory // nil without a keys file
+	listeners  listenerSet
+	picker     *pickerListener // nil without --picker
+	observers  observers
+	tenants    atomic.Pointer[tenant.Directory] // nil until there is a keys file
+	hasTenants chan struct{}                    // closed then
 
 	fileWatchers []func(context.Context) // each follows files until its context ends
 	onHangup     []func() error          // each rereads or reopens files on SIGHUP
@@ -72,13 +73,14 @@ type Node struct {
 	reloadFrom *config.Sources // nil without EnableReload
 	level      *slog.LevelVar  // likewise
 	reloads    *prometheus.CounterVec
-	// reloadRefused says that the last reload failed.
-	reloadRefused atomic.Bool
+	// reloadError is the result of the last reload, and nil before the first.
+	reloadError atomic.Pointer[error]
 	// secretFiles are the tokens, secrets and certificates that the node follows.
 	secretFiles []secretFile
 	differences differences
 
 	applying sync.Mutex    // makes one step of reading the settings and reconfiguring the proxy
+	isClosed bool          // applying guards it
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
 	started  chan struct{} // closed when the configured and the first discovered backends are known
@@ -94,7 +96,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	own := *s
 	n := &Node{
 		settings: &own, log: log, network: network, boot: uint64(time.Now().UnixNano()), created: time.Now(),
-		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
+		failed: make(chan error, maxListeners+1), started: make(chan struct{}), hasTenants: make(chan struct{}),
 	}
 	n.current.Store(n.settings)
 	n.openMetrics()
@@ -166,6 +168,7 @@ func (n *Node) assemble() (err error) {
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
 	n.services.RefusedFiles = n.refusedFiles
+	n.services.SettingsReport = n.settingsReport
 	n.services.Differences = n.differences.list
 	if n.peers != nil {
 		n.services.PeerBackends = n.peers.peerBackends
@@ -258,19 +261,4 @@ func (n *Node) advertisedAddress(flag string) string {
 		return net.JoinHostPort(host, port)
 	}
 	return address
-}
-
-// openTenants reads the keys file, if there is one.
-func (n *Node) openTenants() (err error) {
-	if s := n.settings; s.Access.KeysFile != "" {
-		if n.tenants, err = tenant.Open(s.Access.KeysFile, n.log); err != nil {
-			return fmt.Errorf("--keys-file: %w", err)
-		}
-		if err = n.tenants.Register(n.metrics); err != nil {
-			return fmt.Errorf("--keys-file: %w", err)
-		}
-		n.fileWatchers, n.onHangup = append(n.fileWatchers, n.tenants.Run), append(n.onHangup, n.tenants.Reload)
-		n.services.Tenants = n.tenants
-	}
-	return nil
 }

@@ -17,11 +17,11 @@ import (
 type observers struct {
 	history   *dashboard.History
 	tap       *tap.Tap
-	accessLog *accesslog.Log // nil without
-	tracer    *trace.Tracer  // nil without
+	accessLog accesslog.Reloadable
+	tracer    *trace.Tracer // nil without
 }
 
-// flushTimeout bounds the flush of log lines and spans at shutdown.
+// flushTimeout bounds the flush of log lines and spans at a reload or at shutdown.
 const flushTimeout = 3 * time.Second
 
 // openObservers creates the history, access log and tracer. It must run before the proxy is created.
@@ -36,17 +36,11 @@ func (n *Node) openObservers() error {
 	}
 	w.history, w.tap = dashboard.NewHistory(history), tap.New()
 	n.services.WantsPrompt = w.tap.On
-	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history, w.tap}, w.history.WantsDetail
-	if c := s.Telemetry.AccessLog; c.Path != "" {
-		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)
-		c.Key, c.MaxBytes, c.Logger, c.Registerer = binary.LittleEndian.AppendUint64(key, s.Proxy.Key.K1), accesslog.DefaultConfig().MaxBytes, n.log, n.metrics
-		var err error
-		if w.accessLog, err = accesslog.Open(c); err != nil {
-			return fmt.Errorf("--access-log: %w", err)
-		}
-		n.services.Observers = append(n.services.Observers, w.accessLog)
-		n.onHangup = append(n.onHangup, w.accessLog.Reopen)
+	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history, w.tap, &w.accessLog}, w.history.WantsDetail
+	if err := n.applyAccessLog(s.Telemetry.AccessLog); err != nil {
+		return fmt.Errorf("--access-log: %w", err)
 	}
+	n.onHangup = append(n.onHangup, w.accessLog.Reopen)
 	c := trace.Config{
 		Endpoint: s.Telemetry.TraceEndpoint, HeadersFile: s.Telemetry.TraceHeadersFile, Ratio: s.Telemetry.TraceRatio, Service: s.Telemetry.TraceService,
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Address: n.addressOf, Logger: n.log, Registerer: n.metrics,
@@ -61,6 +55,19 @@ func (n *Node) openObservers() error {
 	return nil
 }
 
+// applyAccessLog puts the settings of the access log in force, or returns an error and changes nothing.
+func (n *Node) applyAccessLog(c accesslog.Config) error {
+	key := n.settings.Proxy.Key
+	c.Key = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, key.K0), key.K1)
+	c.MaxBytes = accesslog.DefaultConfig().MaxBytes
+	c.Output = n.settings.Telemetry.AccessLog.Output
+	c.Logger = n.log
+	c.Registerer = n.metrics
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
+	defer cancel()
+	return n.observers.accessLog.Apply(ctx, c)
+}
+
 // addressOf is where a backend is, as HOST:PORT.
 func (n *Node) addressOf(id string) string {
 	if b := n.pool.Get(id); b != nil {
@@ -73,9 +80,7 @@ func (n *Node) addressOf(id string) string {
 func (w *observers) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
-	if w.accessLog != nil {
-		_ = w.accessLog.Close(ctx) // lost lines are counted in metrics
-	}
+	_ = w.accessLog.Apply(ctx, accesslog.Config{}) // only opening a file can fail
 	if w.tracer != nil {
 		_ = w.tracer.Close(ctx)
 	}

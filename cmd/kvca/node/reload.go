@@ -2,20 +2,21 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"os/signal"
-	"reflect"
-	"slices"
 	"syscall"
 	"time"
 
 	"kvca/cmd/kvca/config"
-	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
+	"kvca/proxy/tenant"
 )
+
+// retryReloadEvery is how often a file with faults is tried again. The fault may be in another file that it names.
+const retryReloadEvery = 5 * time.Second
 
 // EnableReload makes the node load src again on SIGHUP and when its file changes. A reload
 // sets level to the configured log level. Call it before Run.
@@ -33,19 +34,26 @@ func (n *Node) reload() (config.Changes, error) {
 	if err != nil || len(list) == 0 {
 		return nil, err
 	}
-	return list, n.apply(next)
+	return list, n.apply(next, list)
 }
 
-// apply switches to next. Steps that can fail come first, so that an error changes nothing.
-func (n *Node) apply(next *config.Settings) error {
+// apply switches to next. Steps that can fail with valid settings come first, so that an error changes nothing.
+func (n *Node) apply(next *config.Settings, changes config.Changes) error {
 	n.applying.Lock()
 	defer n.applying.Unlock()
+	if n.isClosed {
+		return errors.New("the node has stopped")
+	}
 	was := n.current.Load()
 	if err := n.checkBackends(was.Backends, next.Backends); err != nil {
+		return next.FaultOf("backend", err)
+	}
+	if err := n.applyFiles(next, changes); err != nil {
 		return err
 	}
-	inForce := next.Proxy
-	inForce.MaxActive, _ = n.leadingMaxActive(inForce.MaxActive)
+	n.services.Queue.Reconfigure(next.Access.Queue)
+	inForce, leader := next.Proxy, ""
+	inForce.MaxActive, leader = n.leadingMaxActive(inForce.MaxActive)
 	if err := n.proxy.Reconfigure(inForce); err != nil {
 		return err
 	}
@@ -56,64 +64,29 @@ func (n *Node) apply(next *config.Settings) error {
 	n.level.Set(next.LogLevel)
 	n.current.Store(next)
 	next.WarnIfFileGrew(was, n.log)
-	return nil
-}
-
-// byID indexes backends by ID.
-func byID(list []backend.Config) map[string]backend.Config {
-	index := make(map[string]backend.Config, len(list))
-	for _, c := range list {
-		index[c.ID] = c
-	}
-	return index
-}
-
-// checkBackends refuses new backends whose IDs are already in the pool. One that was learned from a peer
-// is no obstacle: that peer has only read the same change sooner.
-func (n *Node) checkBackends(were, next []backend.Config) error {
-	was := byID(were)
-	for _, c := range next {
-		if _, own := was[c.ID]; own {
-			continue
-		}
-		if b := n.pool.Get(c.ID); b != nil && !b.Config().Learned {
-			return fmt.Errorf("backend: %s was already added by the admin API or by discovery: remove it there first, or leave it out", c.ID)
-		}
+	if changes.Touches("max-active") && inForce.MaxActive != next.Proxy.MaxActive {
+		n.log.Info("reload: max_active takes effect once the node that has run longest has it too", "node", leader, "in_force", config.FormatMaxActive(inForce.MaxActive))
 	}
 	return nil
 }
 
-// applyBackends adds and changes backends, and then removes those that they replace. One that can't change
-// in place, such as for a new address, is removed and added.
-func (n *Node) applyBackends(were, next []backend.Config) {
-	was, now := byID(were), byID(next)
-	for _, c := range next {
-		switch old, known := was[c.ID]; {
-		case !known || !old.Tunable(c):
-			if known {
-				n.logBackendError(n.pool.Remove(c.ID))
-			}
-			if n.peers != nil {
-				n.peers.EndRemoval(c.ID)
-				_ = n.pool.Forget(c.ID) // it fails unless the backend was learned
-			}
-			n.logBackendError(n.pool.Add(c))
-		case !reflect.DeepEqual(old, c):
-			n.logBackendError(n.pool.Change(c))
+// applyFiles switches to another keys file and access log, or to neither if one can't be opened.
+func (n *Node) applyFiles(next *config.Settings, changes config.Changes) (err error) {
+	var tenants *tenant.Directory
+	if changes.Touches("keys-file") {
+		if tenants, err = tenant.Open(next.Access.KeysFile, n.log); err != nil {
+			return next.FaultOf("keys_file", err)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(was)) {
-		if _, stays := now[id]; !stays {
-			n.logBackendError(n.pool.Remove(id))
+	if changes.Touches("access-log") {
+		if err = n.applyAccessLog(next.Telemetry.AccessLog); err != nil {
+			return next.FaultOf("access_log", err)
 		}
 	}
-}
-
-// logBackendError logs a backend change that lost a race with the admin API or a peer.
-func (n *Node) logBackendError(err error) {
-	if err != nil {
-		n.log.Warn("reload: cannot apply a backend's settings", "error", err)
+	if tenants == nil {
+		return nil
 	}
+	return n.switchTenants(tenants)
 }
 
 // listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP does not end the process.
@@ -131,6 +104,8 @@ func (n *Node) reloadLoop(ctx context.Context, signals chan os.Signal) {
 	defer signal.Stop(signals)
 	tick := time.NewTicker(filewatch.Interval)
 	defer tick.Stop()
+	retry := time.NewTicker(retryReloadEvery)
+	defer retry.Stop()
 	seen := filewatch.StampOf(n.reloadFrom.File)
 	for {
 		select {
@@ -149,13 +124,38 @@ func (n *Node) reloadLoop(ctx context.Context, signals chan os.Signal) {
 				seen = now
 				n.reloadLogged("file changed")
 			}
+		case <-retry.C:
+			if _, hasFaults := errors.AsType[config.Faults](n.lastReloadError()); hasFaults && filewatch.StampOf(n.reloadFrom.File).Equal(seen) {
+				n.retryReload()
+			}
 		}
+	}
+}
+
+// lastReloadError returns why the last reload has failed, or nil.
+func (n *Node) lastReloadError() error {
+	if err := n.reloadError.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// retryReload repeats a reload that has failed, and reports only another result.
+func (n *Node) retryReload() {
+	list, err := n.reload()
+	if err == nil || err.Error() != n.lastReloadError().Error() {
+		n.reportReload("retry", list, err)
 	}
 }
 
 func (n *Node) reloadLogged(why string) {
 	list, err := n.reload()
-	n.reloadRefused.Store(err != nil)
+	n.reportReload(why, list, err)
+}
+
+// reportReload passes the result of a reload to status, the log and the metrics.
+func (n *Node) reportReload(why string, list config.Changes, err error) {
+	n.reloadError.Store(&err)
 	switch {
 	case err == nil && len(list) == 0:
 		n.log.Info("reload: nothing has changed", "why", why)
@@ -167,23 +167,6 @@ func (n *Node) reloadLogged(why string) {
 		n.log.Info("reload: in force", "why", why, "changes", list.String())
 	}
 	n.reloads.WithLabelValues("ok").Inc()
-}
-
-// refusedFiles returns the flags whose files have changes that are not in force.
-func (n *Node) refusedFiles() (flags []string) {
-	if n.reloadRefused.Load() {
-		flags = append(flags, "--config")
-	}
-	if n.tenants != nil && n.tenants.HasFaults() {
-		flags = append(flags, "--keys-file")
-	}
-	for _, file := range n.secretFiles {
-		if file.refused() {
-			flags = append(flags, "--"+file.flag)
-		}
-	}
-	slices.Sort(flags)
-	return slices.Compact(flags) // two listeners may share a certificate
 }
 
 // secretFile is the file of a flag. refused reports whether its latest version is not in force.

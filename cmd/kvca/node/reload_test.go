@@ -198,7 +198,7 @@ func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
 	} {
 		for _, text := range []string{f.bad, f.good} {
 			overwrite(t, f.file, text)
-			_ = c.tenants.Reload() // status tells the result
+			_ = c.tenants.Load().Reload() // status tells the result
 			c.reloadLogged("test")
 			status := getAdmin(c.Node, "/cluster/status").Body.String()
 			named := strings.Contains(status, `"refused_file"`) && strings.Contains(status, "from "+f.flag+",")

@@ -29,10 +29,8 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}
-	if n.tenants != nil {
-		work.Go(func() { n.warnUnknownModels(background) })
-		work.Go(func() { n.warnQueueProblem(background) })
-	}
+	work.Go(func() { n.followTenants(background) })
+	work.Go(func() { n.warnQueueProblem(background) })
 	for _, follow := range n.fileWatchers {
 		work.Go(func() { follow(background) })
 	}
@@ -127,6 +125,9 @@ func (n *Node) Close() {
 		for _, e := range n.engines {
 			e.close()
 		}
+		n.applying.Lock() // a reload under way could open another access log
+		n.isClosed = true
+		n.applying.Unlock()
 		n.observers.close()
 		n.resolver.Close()
 	})

@@ -1,50 +1,48 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
+	"kvca/cmd/kvca/config"
 	"kvca/proxy/tenant"
-	"kvca/proxy/timing"
 )
 
-// How often the keys file's models are checked, and how many one warning lists.
-const (
-	compareModelsEvery = 30 * time.Second
-	maxListedModels    = 20
-)
-
-// warnUnknownModels warns once about each model in the keys file that no backend serves, since a
-// limit on a misspelt model has no effect. It runs until ctx ends.
-func (n *Node) warnUnknownModels(ctx context.Context) {
-	var warned []string
-	for timing.Sleep(ctx, compareModelsEvery) {
-		if !n.proxy.Ready() {
-			continue
-		}
-		unknown := unknownModels(n.tenants.Tenants(), n.proxy.Knows)
-		added := slices.DeleteFunc(slices.Clone(unknown), func(name string) bool { return slices.Contains(warned, name) })
-		if warned = unknown; len(added) > 0 {
-			list := strings.Join(added[:min(len(added), maxListedModels)], ", ")
-			n.log.Warn("keys file names models that no backend has: their limits have no effect", "count", len(added), "models", list)
-		}
+// unknownModels returns proxy.SettingsReport.UnknownModels. It has none while a backend has yet to list its models.
+func (n *Node) unknownModels() []string {
+	if n.discovering() || !n.pool.HasListedModels() {
+		return nil
 	}
+	var tenants []*tenant.Tenant
+	if directory := n.tenants.Load(); directory != nil {
+		tenants = directory.Tenants()
+	}
+	return findUnknownModels(n.current.Load(), tenants, n.proxy.Knows)
 }
 
-// unknownModels lists the tenants' unknown model names as TENANT: MODEL, skipping prefixes.
-func unknownModels(tenants []*tenant.Tenant, known func(model string) bool) (list []string) {
-	for _, t := range tenants {
-		names := slices.AppendSeq(slices.Clone(t.Models), maps.Keys(t.PerModel))
-		slices.Sort(names)
-		for _, name := range slices.Compact(names) {
-			if !strings.HasSuffix(name, "*") && !known(name) {
-				list = append(list, fmt.Sprintf("%s: %q", t.Name, name))
+// findUnknownModels lists each unknown model with the setting that names it, sorted. It skips prefixes, and "" for all models.
+func findUnknownModels(s *config.Settings, tenants []*tenant.Tenant, isKnown func(model string) bool) (list []string) {
+	check := func(setting string, models ...string) {
+		for _, model := range models {
+			if model != "" && !strings.HasSuffix(model, "*") && !isKnown(model) {
+				list = append(list, fmt.Sprintf("%q in %s", model, setting))
 			}
 		}
 	}
-	return list
+	for model, others := range s.Proxy.Fallbacks {
+		check("--fallback", model)
+		check("--fallback", others...)
+	}
+	check("--alias", slices.Collect(maps.Values(s.Proxy.Aliases))...)
+	check("--model-policy", slices.Collect(maps.Keys(s.Router.Policies))...)
+	check("a --cbr-* setting", slices.Collect(maps.Keys(s.Proxy.Rules))...)
+	check("--tokenizer", slices.Collect(maps.Keys(s.Index.Tokenizers))...)
+	check("--index-fallback", slices.Collect(maps.Keys(s.Index.LoadOnly))...)
+	for _, t := range tenants {
+		check("the tenant "+t.Name, slices.AppendSeq(slices.Clone(t.Models), maps.Keys(t.PerModel))...)
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
 }

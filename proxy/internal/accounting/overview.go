@@ -72,6 +72,7 @@ type Row struct {
 	RoomShare *float64 `json:"room_share,omitempty"`
 	DueShare  *float64 `json:"due_share,omitempty"`
 	// BehindHigherPriority says that it waits, and that a tenant of a higher priority with a model in common is active.
+	// For the lowest of several priorities it need not be active: a batch also waits at night.
 	BehindHigherPriority bool `json:"behind_higher_priority,omitempty"`
 }
 

@@ -39,7 +39,7 @@ const (
 	LaterTokenMicros
 	TimedAnswers
 	AnswerMicros
-	// These sum the logarithms of each answer's times, for Geometric. LaterTokenLogs has DecodedAnswers of them.
+	// These sum the logarithms of each answer's times, for GeometricByHalf. LaterTokenLogs has DecodedAnswers of them.
 	FirstTokenLogs
 	LaterTokenLogs
 	DecodedAnswers
@@ -58,8 +58,22 @@ const (
 	// SoughtTokens repeats ExpectedTokens.
 	FoundTokens
 	SoughtTokens
+	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
+	recentFirstTokens
+	recentFirstTokenLogs
+	recentDecodedAnswers
+	recentLaterTokenLogs
+	recentTimedAnswers
+	recentAnswerLogs
 	counters
 )
+
+// recentParts has the counter that holds another's part of the recent half. Earlier releases don't count these.
+var recentParts = map[Counter]Counter{
+	FirstTokens: recentFirstTokens, FirstTokenLogs: recentFirstTokenLogs,
+	DecodedAnswers: recentDecodedAnswers, LaterTokenLogs: recentLaterTokenLogs,
+	TimedAnswers: recentTimedAnswers, AnswerLogs: recentAnswerLogs,
+}
 
 const (
 	// minExpectedTokens is the least match that every engine's blocks are small enough to hit.
@@ -88,9 +102,25 @@ func (t *Tally) Ratio(sum, count Counter) float64 {
 	return float64(t[sum]) / float64(t[count])
 }
 
-// Geometric returns the geometric mean of times, in microseconds. A few stalls hardly move it.
-func (t *Tally) Geometric(logs, count Counter) float64 {
-	return math.Exp(t.Ratio(logs, count) / logUnits)
+// AddRecent is Add for a tally from the recent half of the minute.
+func (t *Tally) AddRecent(other *Tally) {
+	t.Add(other)
+	for whole, part := range recentParts {
+		t[part] += other[whole]
+	}
+}
+
+// GeometricByHalf returns the geometric means of times, in microseconds, for the earlier and the recent half of a minute. A few
+// stalls hardly move them. A half without answers has 0.
+func (t *Tally) GeometricByHalf(logs, count Counter) (halves [2]float64) {
+	recentLogs, recentCount := recentParts[logs], recentParts[count]
+	if earlier := t[count] - t[recentCount]; earlier > 0 {
+		halves[0] = math.Exp(float64(t[logs]-t[recentLogs]) / float64(earlier) / logUnits)
+	}
+	if t[recentCount] > 0 {
+		halves[1] = math.Exp(t.Ratio(recentLogs, recentCount) / logUnits)
+	}
+	return halves
 }
 
 // setTime counts one time.

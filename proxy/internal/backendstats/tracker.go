@@ -16,7 +16,7 @@ const (
 	// The last minute is the slice under way and the eleven before it.
 	sliceLength = 5 * time.Second
 	sliceCount  = 12
-	// maxBackends bounds the backends that are counted, at 3 kB each. Their report fits a link's frame.
+	// maxBackends bounds the backends that are counted, at 4 kB each. Their report fits a link's frame.
 	maxBackends = 5000
 	// maxCount bounds a peer's counter, so that no sum overflows.
 	maxCount = 1 << 50
@@ -42,7 +42,7 @@ type Tracker struct {
 	groups       map[Group]*Tally // since the start; those of the backends in own
 	peers        map[string]Tally // their sum; replaced, never changed
 	missing      []string
-	refusedFiles map[string][]string // by peer; replaced, never changed
+	refusedFiles map[string]RefusedFiles // by peer; replaced, never changed
 }
 
 // NewTracker returns a Tracker that has counted nothing.
@@ -148,7 +148,10 @@ func (t *Tracker) ownMinute() map[string]Tally {
 	for id, h := range t.own {
 		var sum Tally
 		for i := range h.slices {
-			if h.number[i] >= oldest {
+			switch {
+			case h.number[i] >= oldest+sliceCount/2:
+				sum.AddRecent(&h.slices[i])
+			case h.number[i] >= oldest:
 				sum.Add(&h.slices[i])
 			}
 		}
@@ -164,12 +167,14 @@ type report struct {
 	Backends     map[string]Tally `json:"backends"`
 	Trials       trial.Report     `json:"trials"`
 	RefusedFiles []string         `json:"refused_files,omitempty"`
+	// Refusals has the same files with their reasons. Earlier releases send and read only their flags.
+	Refusals RefusedFiles `json:"refusals,omitempty"`
 }
 
 // Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
-// and 2 kB for each group. The flags of the files that the node has refused go along, for the peers' findings.
-func (t *Tracker) Report(refusedFiles ...string) []byte {
-	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), refusedFiles}) // numbers and strings can't fail
+// and 2 kB for each group. The files that the node has refused go along, for the peers' findings.
+func (t *Tracker) Report(refused RefusedFiles) []byte {
+	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused}) // numbers and strings can't fail
 	return text
 }
 
@@ -177,7 +182,7 @@ func (t *Tracker) Report(refusedFiles ...string) []byte {
 // that is nil, malformed or of an earlier version counts as missing.
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
-	refusedFiles := make(map[string][]string)
+	refusedFiles := make(map[string]RefusedFiles)
 	var missing []string
 	var trials []trial.Report
 	for node, text := range reports {
@@ -189,7 +194,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 		addNode(sum, r.Backends)
 		trials = append(trials, r.Trials)
 		if len(r.RefusedFiles) > 0 {
-			refusedFiles[node] = r.RefusedFiles
+			refusedFiles[node] = ExplainRefusals(r.RefusedFiles, r.Refusals)
 		}
 	}
 	t.Trials.SetPeers(trials)
@@ -200,8 +205,8 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	t.refusedFiles = refusedFiles
 }
 
-// RefusedByPeers returns the flags whose files each peer has refused. The caller must not change them.
-func (t *Tracker) RefusedByPeers() map[string][]string {
+// RefusedByPeers returns the files that each peer has refused. The caller must not change them.
+func (t *Tracker) RefusedByPeers() map[string]RefusedFiles {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.refusedFiles

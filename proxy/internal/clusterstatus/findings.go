@@ -19,7 +19,7 @@ type Notes struct {
 	Suspects      []crash.Suspect
 	Losses        []control.Loss
 	PrefixChanges []PrefixChange
-	RefusedFiles  []string
+	Settings      finding.SettingsReport
 	Differences   map[string][]string
 }
 
@@ -34,7 +34,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	fleet := finding.Fleet{
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
-		Node: notes.Node, Losses: notes.Losses, RefusedFiles: notes.RefusedFiles, Differences: notes.Differences,
+		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences,
 		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()

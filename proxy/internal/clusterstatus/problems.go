@@ -9,6 +9,22 @@ import (
 	"kvca/state"
 )
 
+// refusalProblems has a fault only for an address that this node has called itself, so no other host can raise one.
+func refusalProblems(s *Status) []Problem {
+	p := problems{about: "members"}
+	for _, n := range s.RefusedNodes {
+		switch n.Relation {
+		case state.RelationWanted:
+			p.add(Fault, "%s can't join the node at %s (%s): %s", s.Node, n.Address, n.Reason, n.Remedy)
+		case state.RelationCaller:
+			p.add(Warning, "the node at %s is refused (%s): %s", n.Address, n.Reason, n.Remedy)
+		default:
+			p.add(Note, "gossip from %s is refused (%s): if that is one of your nodes, %s", n.Address, n.Reason, n.Remedy)
+		}
+	}
+	return p.list
+}
+
 func memberProblems(s *Status) []Problem {
 	p := problems{about: "members"}
 	if !s.Ready {

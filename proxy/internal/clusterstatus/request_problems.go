@@ -24,7 +24,7 @@ func requestProblems(s *Status) []Problem {
 	if s.Queue.Problem != "" {
 		queue.add(Warning, "%s", s.Queue.Problem)
 	}
-	return slices.Concat(p.list, engineWaits(s.Backends), queue.list)
+	return slices.Concat(p.list, engineWaits(s.Backends), hiddenQueues(s.Backends), queue.list)
 }
 
 // addGatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
@@ -83,7 +83,7 @@ func engineWaits(backends []BackendStatus) []Problem {
 	for i := range backends {
 		if b := &backends[i]; b.engineWait() >= longWait {
 			ids = append(ids, b.ID)
-			waiting += int64(b.Waiting)
+			waiting += int64(b.backlog())
 			longest = max(longest, b.engineWait())
 		}
 	}
@@ -93,14 +93,47 @@ func engineWaits(backends []BackendStatus) []Problem {
 	return p.list
 }
 
+// hiddenQueues names the engines in which requests seem to wait long, although their number is unknown.
+func hiddenQueues(backends []BackendStatus) []Problem {
+	p := problems{about: "backends"}
+	var ids []string
+	var longestMS float64
+	for i := range backends {
+		if b := &backends[i]; b.hasHiddenQueue() {
+			ids = append(ids, b.ID)
+			longestMS = max(longestMS, *b.LastMinute.TTFT)
+		}
+	}
+	if len(ids) > 0 {
+		p.add(Warning, "first tokens take about %.0f s on busy engines without metrics, where requests may wait unseen: %s", longestMS/1000, someNames(ids))
+	}
+	return p.list
+}
+
+// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and late first tokens.
+func (b *BackendStatus) hasHiddenQueue() bool {
+	firstToken := b.LastMinute.TTFT
+	return b.LoadUnknown && b.Capacity.Slots.Value == 0 && b.Active > 1 && firstToken != nil && *firstToken >= float64(longWait.Milliseconds())
+}
+
+// backlog is how many requests wait inside the engine. If it does not say, they are those beyond its slots.
+func (b *BackendStatus) backlog() float64 {
+	if slots := int64(b.Capacity.Slots.Value); b.LoadUnknown && slots > 0 {
+		return float64(max(b.Active-slots, 0))
+	}
+	return b.Waiting
+}
+
 // engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
 // token. Other answers spend the same part of their time waiting as the waiting requests are of all.
 func (b *BackendStatus) engineWait() time.Duration {
 	var ms float64
 	switch f := &b.LastMinute; {
-	case b.Waiting < 1:
+	case b.backlog() < 1:
 	case f.TTFT != nil:
 		ms = *f.TTFT
+	case f.Answer != nil && b.LoadUnknown:
+		ms = *f.Answer * b.backlog() / float64(b.Active)
 	case f.Answer != nil:
 		ms = *f.Answer * b.Waiting / (b.Waiting + b.Running)
 	}

@@ -1,7 +1,6 @@
 package clusterstatus
 
 import (
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -64,8 +63,8 @@ func RoomCollector(sources func() *Sources) prometheus.Collector {
 	return table
 }
 
-// unfairQueues names the engines in which requests wait although tenants differ in class or weight. It names none under
-// --max-active auto.
+// unfairQueues names the engines in which requests wait although tenants differ in class or weight. Under --max-active auto
+// that can last only where the gateway can't see the engine's queue.
 func (s *Sources) unfairQueues(backends []finding.Backend) (ids []string) {
 	for i := range backends {
 		b := BackendStatus{Status: *backends[i].Status, LastMinute: backends[i].Minute.Figures()}
@@ -77,13 +76,6 @@ func (s *Sources) unfairQueues(backends []finding.Backend) (ids []string) {
 }
 
 func (s *Sources) hasUnfairQueue(b *BackendStatus) bool {
-	return s.MaxActive != router.AutoMaxActive && b.engineWait() >= unfairWait && s.ranksTenants()
-}
-
-func (s *Sources) ranksTenants() bool {
-	names := s.Roster.Names()
-	return slices.ContainsFunc(names, func(name string) bool {
-		t, first := s.Roster.Named(name), s.Roster.Named(names[0])
-		return t.Class != first.Class || t.Weight != first.Weight
-	})
+	hasQueue := s.MaxActive != router.AutoMaxActive && b.engineWait() >= unfairWait || b.hasHiddenQueue()
+	return hasQueue && s.Roster.IsRanked()
 }

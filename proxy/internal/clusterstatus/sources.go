@@ -74,6 +74,7 @@ func (s *Status) setCluster(cluster *state.ClusterStatus, loads *ledger.Ledger) 
 		s.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
 		s.Members[0].Version = s.Version
 	}
+	s.RefusedNodes = cluster.RefusedNodes
 	s.Divergence = cluster.Divergence
 	if s.Divergence == nil {
 		s.Divergence = map[string]int64{}

@@ -45,6 +45,8 @@ type Status struct {
 	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
 	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
+	// RefusedNodes are those with which this node can't form a cluster.
+	RefusedNodes []state.RefusedNode `json:"refused_nodes,omitempty"`
 	// Discovery has the node's discovery sources.
 	Discovery []state.SourceStatus `json:"discovery,omitempty"`
 	// Unpaired has the models that can't be routed although backends are up, since those lack a prefill or a decode engine.

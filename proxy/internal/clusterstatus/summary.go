@@ -39,7 +39,7 @@ type Problem struct {
 // Summarize sums up a status. It ignores the status's own summary.
 func Summarize(s *Status) *Summary {
 	problems := slices.Concat(
-		memberProblems(s), discoveryProblems(s), backendProblems(s), pickerProblems(s),
+		refusalProblems(s), memberProblems(s), discoveryProblems(s), backendProblems(s), pickerProblems(s),
 		requestProblems(s), findingProblems(s), indexProblems(s), sessionNotes(s),
 	)
 	levels := []string{Fault, Warning, Note}

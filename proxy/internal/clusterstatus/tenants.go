@@ -21,6 +21,9 @@ func (s *Sources) classOn(name, model string) (class int, ok bool) {
 // classRange has the classes of the highest and the lowest priority among some tenants.
 type classRange struct{ first, last int }
 
+// isBatch reports whether a class is the lowest of several.
+func (r classRange) isBatch(class int) bool { return class > r.first && class == r.last }
+
 func (s *Sources) classesOn(names []string, model string) classRange {
 	r := classRange{first: math.MaxInt}
 	for _, name := range names {
@@ -42,7 +45,7 @@ func (s *Sources) paces(measured []accounting.Pace) []finding.Pace {
 			byModel[p.Model] = classes
 		}
 		t := s.Roster.Named(p.Tenant)
-		paces[i] = finding.Pace{Pace: p, IsBatch: t != nil && t.Class > classes.first && t.Class == classes.last}
+		paces[i] = finding.Pace{Pace: p, IsBatch: t != nil && classes.isBatch(t.Class)}
 		switch {
 		case t != nil && t.TimePerToken > 0:
 			paces[i].Goal = t.TimePerToken
@@ -66,9 +69,9 @@ func (s *Sources) markLowerPriorities(usage *accounting.Overview) {
 		if model.Waiting == 0 {
 			continue
 		}
-		first := s.classesOn(active, model.Name).first
+		first, all := s.classesOn(active, model.Name).first, s.classesOn(s.Roster.Names(), model.Name)
 		for i, row := range usage.Tenants {
-			if class, ok := s.classOn(row.Name, model.Name); ok && row.Waiting > 0 && class > first {
+			if class, ok := s.classOn(row.Name, model.Name); ok && row.Waiting > 0 && (class > first || all.isBatch(class)) {
 				usage.Tenants[i].BehindHigherPriority = true
 			}
 		}

@@ -13,6 +13,12 @@ const (
 	minStray = 10
 )
 
+// queueRemedies say what to do about each refusal of the queue.
+var queueRemedies = map[string]string{
+	"queue_timeout": "add engines, or raise queue_wait in the keys file or the --config file, but keep it below the clients' timeout",
+	"queue_full":    "add engines, or raise queue_size and queue_bytes in the --config file",
+}
+
 // addUnanswered says what clients got, unless nearly all got a whole answer and none a failure.
 func (p *problems) addUnanswered(usage *accounting.Overview) {
 	total := &usage.Total
@@ -29,6 +35,9 @@ func (p *problems) addUnanswered(usage *accounting.Overview) {
 	case tooMany:
 		p.add(level, "%d of %s got no whole answer in the last minute, most often %s (%d)",
 			u.unanswered, plural(u.requests, "request"), u.commonest.Name, u.commonest.Requests)
+		if remedy := queueRemedies[u.commonest.Name]; remedy != "" {
+			p.add(Note, "against %s, %s", u.commonest.Name, remedy)
+		}
 	case total.Failed > 0:
 		p.add(level, "%d of %s failed in the last minute", total.Failed, plural(total.Requests, "request"))
 	}

@@ -44,6 +44,7 @@ const (
 	GroupShareMissed  = "group_share_missed"
 	RefusedFile       = "refused_file"
 	NodesDiffer       = "nodes_differ"
+	UnknownModel      = "unknown_model"
 	LostWeights       = "lost_weights"
 	LostAdapter       = "lost_adapter"
 )
@@ -54,7 +55,7 @@ func Kinds() []string {
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
-		TokenGoalMissed, SlowTokens, StaleMetrics,
+		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel,
 	}
 }
 
@@ -94,10 +95,9 @@ type Fleet struct {
 	UndividedModels map[string]string
 	// Trials are the groups that are compared with another side.
 	Trials []Trial
-	// RefusedFiles are the flags whose files have changes that are not in force.
-	RefusedFiles []string
-	// RefusedByPeers has the same for each peer that has any.
-	RefusedByPeers map[string][]string
+	// Settings is about this node's settings. RefusedByPeers has the refused files of each peer that has any.
+	Settings       SettingsReport
+	RefusedByPeers map[string]backendstats.RefusedFiles
 	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
 	Differences map[string][]string
 	Node        string
@@ -131,12 +131,16 @@ func Diagnose(f *Fleet) []Finding {
 	balancing := balancers(f.Backends)
 	missing := slices.Concat(off, balancing)
 	slow := slowEngines(f.Backends)
-	return mergeAlike(slices.Concat(
+	found := mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
-		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends),
+		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f),
 	))
+	for i := range found {
+		found[i].Advice += f.Settings.restartNote(found[i].Advice)
+	}
+	return found
 }
 
 func fullMap(f *Fleet) []Finding {
@@ -155,11 +159,21 @@ func unfairQueues(f *Fleet) []Finding {
 	if len(f.UnfairQueues) == 0 {
 		return nil
 	}
+	var advice []string
+	if !f.IsAuto {
+		advice = append(advice, "Set --max-active auto on all nodes, so that requests wait in KVCA while an engine is full.")
+	}
+	hidesQueue := func(b Backend) bool {
+		return b.LoadUnknown && b.Capacity.Slots.Value == 0 && slices.Contains(f.UnfairQueues, b.ID)
+	}
+	if slices.ContainsFunc(f.Backends, hidesQueue) {
+		advice = append(advice, "KVCA can't see when an engine without metrics is full: set the backend's slots to the number of requests that it runs at once.")
+	}
 	return []Finding{{
 		Kind:    UnfairQueue,
 		Problem: fmt.Sprintf("Tenants have classes or weights, but requests wait inside %s, where those have no effect.", listSome(f.UnfairQueues)),
 		Cost:    "Important requests wait behind all others, and the tenant with the longest prompts gets most of the fleet.",
-		Advice:  "Set --max-active auto, so that requests wait in KVCA while an engine is full.",
+		Advice:  strings.Join(advice, " "),
 	}}
 }
 
@@ -198,7 +212,7 @@ func differingGroupModels(f *Fleet) (found []Finding) {
 var avoidAdvice = map[string]string{
 	"refusing":        "Compare its version and flags with those of the other engines, and read its log.",
 	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
-	"queue_full":      "Add engines, or set --max-active so that requests wait in the gateway.",
+	"queue_full":      "Add engines, or set --max-active auto and give the backend its slots, so that requests wait in the gateway.",
 	"key_refused":     "Give all engines of the model the same API key.",
 	"missing_path":    "Run the same engine and version on all backends of the model.",
 	"skipped":         "Check that the proxy in front lists this backend and finds it healthy.",

@@ -33,29 +33,3 @@ func differingNodes(f *Fleet) (found []Finding) {
 	}
 	return found
 }
-
-// refusedFiles has one finding for all nodes that have refused the same files. It leaves the faults to the log. They quote
-// the file, and status has more readers than that.
-func refusedFiles(f *Fleet) (found []Finding) {
-	nodesByFlags := make(map[string][]string)
-	if len(f.RefusedFiles) > 0 {
-		nodesByFlags[listSome(f.RefusedFiles)] = []string{f.Node + " (this node)"}
-	}
-	for _, peer := range slices.Sorted(maps.Keys(f.RefusedByPeers)) {
-		flags := listSome(f.RefusedByPeers[peer])
-		nodesByFlags[flags] = append(nodesByFlags[flags], peer)
-	}
-	for _, flags := range slices.Sorted(maps.Keys(nodesByFlags)) {
-		nodes, refused := nodesByFlags[flags], "has refused what it"
-		if len(nodes) > 1 {
-			refused = "have refused what they"
-		}
-		found = append(found, Finding{
-			Kind:    RefusedFile,
-			Problem: fmt.Sprintf("%s %s last read from %s, wholly or in part.", listSome(nodes), refused, flags),
-			Cost:    "What a node has refused is not in force, and a restart may fail.",
-			Advice:  "Correct the file. The node's log names each fault, or the setting that needs a restart.",
-		})
-	}
-	return found
-}

@@ -19,16 +19,17 @@ func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
 
 func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	stats := backendstats.NewTracker()
-	stats.SetPeers(map[string][]byte{"b": stats.Report("--keys-file"), "c": stats.Report(), "d": stats.Report("--keys-file")})
+	ofEarlierRelease := []byte(`{"backends":{},"refused_files":["--keys-file"]}`)
+	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}), "c": stats.Report(nil), "d": ofEarlierRelease})
 	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
-	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused what they last read from --keys-file") {
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused the latest changes from --keys-file") {
 		t.Errorf("got %+v", found)
 	}
 }
 
 func TestRefusedFileTellsThisNodeFromItsPeers(t *testing.T) {
-	files := []string{"--keys-file"}
-	found := refusedFiles(&Fleet{Node: "a", RefusedFiles: files, RefusedByPeers: map[string][]string{"b": files}})
+	files := backendstats.RefusedFiles{"--keys-file": {}}
+	found := refusedFiles(&Fleet{Node: "a", Settings: SettingsReport{Refusals: files}, RefusedByPeers: map[string]backendstats.RefusedFiles{"b": files}})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have refused") {
 		t.Errorf("got %+v", found)
 	}

@@ -101,10 +101,18 @@ func (t *timing) slowAmong(group []*Backend) (found []Finding) {
 // of returns an engine's mean time in microseconds.
 func (t *timing) of(b *Backend) float64 { return b.Minute.Ratio(t.sum, t.count) }
 
-// isSteady is false if a few answers have made an engine's mean long, as after a cold start.
+// isSteady reports whether an engine's typical answer was slow in both halves of the minute, against engines that answered in
+// the same half. So a few stalls don't count, nor does a change of load: when a batch begins and chats gather on one engine,
+// the others' streams are all from before the batch.
 func (t *timing) isSteady(b *Backend, group []*Backend) bool {
-	geometric := func(b *Backend) float64 { return b.Minute.Geometric(t.logs, t.answers) }
-	return geometric(b) >= slowFactor*median(group, geometric)
+	for half := range 2 {
+		typical := func(b *Backend) float64 { return b.Minute.GeometricByHalf(t.logs, t.answers)[half] }
+		answering := slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return typical(b) == 0 })
+		if len(answering) == 0 || typical(b) < slowFactor*median(answering, typical) {
+			return false
+		}
+	}
+	return true
 }
 
 // work returns how many times the usual work an engine has, by the measure in which it has most, and at least 1.

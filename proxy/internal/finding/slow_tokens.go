@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// A pace is judged from so many tokens on, which have taken so long together. One short pause does not make a finding then.
-	minPaceTokens = 100
-	minPaceTime   = 30 * time.Second
+	// minPaceTime is how long the tokens of the last minute must have taken together, so that one short pause makes no finding.
+	// Their number does not matter: the slower they are, the fewer there are.
+	minPaceTime = 30 * time.Second
 	// goalMargin is the factor by which a goal must be exceeded. Admission aims at the goal itself.
 	goalMargin = 1.25
 	// Tokens crawl from crawlFactor times their usual time on, which is twice what admission allows, unless people still read
@@ -59,7 +59,7 @@ func missedTokenGoals(f *Fleet) []Finding {
 		case p.Usual > p.Goal:
 			return against, fmt.Sprintf("Raise %s, or use more or faster engines: in their quickest minute a token took %s.", setting, readableDuration(p.Usual))
 		case p.BesideLower && !f.IsAuto:
-			return against, "Set --max-active auto: without it, " + setting + " holds no lower priority back."
+			return against, "Set --max-active auto on all nodes: without it, " + setting + " holds no lower priority back."
 		}
 		return against, "Add engines, or raise " + setting + "."
 	})
@@ -87,7 +87,7 @@ func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 		case !p.BesideLower:
 			return against, "Add engines. If a batch runs on them, give it a lower priority under --max-active auto."
 		case !f.IsAuto:
-			return against, "Set --max-active auto, so that work of a lower priority is held back."
+			return against, "Set --max-active auto on all nodes, so that work of a lower priority is held back."
 		}
 		return against, "Set --time-per-token, start vLLM with --long-prefill-token-threshold, or add engines."
 	})
@@ -98,7 +98,7 @@ func paceFindings(paces []Pace, kind string, isSlow func(*Pace) bool, describe f
 	slowest, tenants := make(map[string]*Pace), make(map[string][]string)
 	for i := range paces {
 		p := &paces[i]
-		if p.Tokens < minPaceTokens || time.Duration(p.Tokens)*p.TimePerToken < minPaceTime || !isSlow(p) {
+		if time.Duration(p.Tokens)*p.TimePerToken < minPaceTime || !isSlow(p) {
 			continue
 		}
 		tenants[p.Model] = append(tenants[p.Model], p.Tenant)

@@ -17,19 +17,19 @@ func TestTimePerTokenIsJudgedByTheGoalOrElseTheUsualTime(t *testing.T) {
 		lower, batch, auto bool
 		kind, says         string
 	}{
-		"crawling":               {ms: 400, usual: 30, tokens: 900, kind: SlowTokens, says: "m for chat take 400 ms for each token, against 30 ms"},
-		"only busy":              {ms: 110, usual: 30, tokens: 900},
-		"quicker than a reader":  {ms: 60, usual: 6, tokens: 900},
-		"slow hardware":          {ms: 400, usual: 300, tokens: 900, lower: true},
-		"never seen alone":       {ms: 280, tokens: 900, lower: true, kind: SlowTokens, says: "Set --max-active auto"},
-		"a batch":                {ms: 400, usual: 30, tokens: 900, batch: true},
-		"one stream that stalls": {ms: 3000, usual: 30, tokens: 20},
-		"a short pause":          {ms: 150, usual: 30, tokens: 110},
-		"a generous goal":        {ms: 400, usual: 30, goal: 500, tokens: 900},
-		"a goal nearly met":      {ms: 92, usual: 30, goal: 80, tokens: 900},
-		"a goal out of reach":    {ms: 40, usual: 30, goal: 10, tokens: 900, kind: TokenGoalMissed, says: "a token took 30 ms"},
-		"a goal without auto":    {ms: 120, goal: 80, tokens: 900, lower: true, kind: TokenGoalMissed, says: "Set --max-active auto"},
-		"a goal under auto":      {ms: 120, goal: 80, tokens: 900, lower: true, auto: true, kind: TokenGoalMissed, says: "Add engines"},
+		"crawling":              {ms: 400, usual: 30, tokens: 900, kind: SlowTokens, says: "m for chat take 400 ms for each token, against 30 ms"},
+		"only busy":             {ms: 110, usual: 30, tokens: 900},
+		"quicker than a reader": {ms: 60, usual: 6, tokens: 900},
+		"slow hardware":         {ms: 400, usual: 300, tokens: 900, lower: true},
+		"never seen alone":      {ms: 280, tokens: 900, lower: true, kind: SlowTokens, says: "Set --max-active auto"},
+		"a batch":               {ms: 400, usual: 30, tokens: 900, batch: true},
+		"few tokens that crawl": {ms: 1500, goal: 80, tokens: 40, kind: TokenGoalMissed},
+		"a short pause":         {ms: 150, usual: 30, tokens: 110},
+		"a generous goal":       {ms: 400, usual: 30, goal: 500, tokens: 900},
+		"a goal nearly met":     {ms: 92, usual: 30, goal: 80, tokens: 900},
+		"a goal out of reach":   {ms: 40, usual: 30, goal: 10, tokens: 900, kind: TokenGoalMissed, says: "a token took 30 ms"},
+		"a goal without auto":   {ms: 120, goal: 80, tokens: 900, lower: true, kind: TokenGoalMissed, says: "Set --max-active auto"},
+		"a goal under auto":     {ms: 120, goal: 80, tokens: 900, lower: true, auto: true, kind: TokenGoalMissed, says: "Add engines"},
 	} {
 		measured := accounting.Pace{
 			Pair: accounting.Pair{Tenant: "chat", Model: "m"}, Tokens: c.tokens,

@@ -114,7 +114,7 @@ func (call *Call) CheckAccess() error {
 	if err := c.checkOperator(); err != nil {
 		return err
 	}
-	if err := call.Caller.authenticate(c, call.Env.Tenants); err != nil {
+	if err := call.Caller.authenticate(c, call.Env.CurrentTenants()); err != nil {
 		return err
 	}
 	return c.checkOrigin(call.Caller.HasKey)

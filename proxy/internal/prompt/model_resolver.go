@@ -105,7 +105,11 @@ func (m *ModelResolver) unknownModelError(name string) error {
 	if len(known) == 0 || len(m.pool.Models()) == 0 { // a restart while the engines are down must not turn 503 into 404
 		return noModels(m.pool.All())
 	}
-	return apierror.UnknownModel(name, known)
+	err := apierror.UnknownModel(name, known)
+	if m.cfg.Aliases[name] != "" {
+		err.Message = fmt.Sprintf("The name %q is an alias of a model that no backend serves. Ask the gateway's operator to correct the alias.", name)
+	}
+	return err
 }
 
 // onlyModel returns the model for a request that names none, if only one is served. Adapters don't count.

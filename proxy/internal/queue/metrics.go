@@ -34,7 +34,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		admissions: f.CounterBy("kvca_queue_turns_total",
 			"Waiters that this node admitted as scheduler, by their node: own or other.", "node", "own", "other"),
 		waited: f.Histogram("kvca_queue_wait_seconds", "Time in the queue of requests that waited and got a backend, once for each.",
-			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120}),
+			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}),
 	}
 	for c := range waitlist.FlexClass {
 		m.waiting[c] = waiting.WithLabelValues(strconv.Itoa(c))

@@ -45,12 +45,16 @@ type Config struct {
 	// MaxWait bounds a request's wait. If it exceeds the clients' timeout, backends work for
 	// clients that have left. Default 30 s.
 	MaxWait time.Duration
+	// MaxLowPriorityWait takes the place of MaxWait for requests that give way to higher priorities. Too short refuses a
+	// batch only because the gateway holds it back. Default: MaxWait.
+	MaxLowPriorityWait time.Duration
 }
 
 func (c Config) withDefaults() Config {
 	c.MaxWaiting = min(cmp.Or(max(c.MaxWaiting, 0), 4096), maxWaitingLimit)
 	c.MaxBytes = cmp.Or(max(c.MaxBytes, 0), 256<<20)
 	c.MaxWait = cmp.Or(max(c.MaxWait, 0), 30*time.Second)
+	c.MaxLowPriorityWait = max(c.MaxLowPriorityWait, 0)
 	return c
 }
 
@@ -69,7 +73,8 @@ type Queue struct {
 	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
 	// skipped. waiting counts local waiters.
 	active, waiting atomic.Int64
-	maxWait         atomic.Int64 // a time.Duration
+	// These are the durations of Config.
+	maxWait, maxLowPriorityWait atomic.Int64
 
 	mu         sync.Mutex
 	fleet      Fleet
@@ -92,8 +97,18 @@ func New(c Config, reg prometheus.Registerer) *Queue {
 	}
 	q.cluster = newCluster(q)
 	q.leases = leases{queue: q, local: make(groupTables), peers: make(map[peerGroup]*peerUsage)}
-	q.maxWait.Store(int64(c.MaxWait))
+	q.Reconfigure(c)
 	return q
+}
+
+// Reconfigure replaces the bounds. Requests that wait keep their places and their deadlines.
+func (q *Queue) Reconfigure(c Config) {
+	c = c.withDefaults()
+	q.SetMaxWait(c.MaxWait)
+	q.maxLowPriorityWait.Store(int64(c.MaxLowPriorityWait))
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.local.SetBounds(c.MaxWaiting, c.MaxBytes)
 }
 
 // SetFleet lets the queue grant engines to waiters with a Demand. Call it before the first request.
@@ -191,6 +206,11 @@ func (q *Queue) Freed(pool string) {
 // MaxWait is how long a request may wait.
 func (q *Queue) MaxWait() time.Duration { return time.Duration(q.maxWait.Load()) }
 
+// MaxLowPriorityWait is how long a request may wait that gives way to higher priorities.
+func (q *Queue) MaxLowPriorityWait() time.Duration {
+	return cmp.Or(time.Duration(q.maxLowPriorityWait.Load()), q.MaxWait())
+}
+
 // SetMaxWait replaces Config.MaxWait. Requests that wait keep their deadlines.
 func (q *Queue) SetMaxWait(d time.Duration) {
 	q.mu.Lock()
@@ -255,7 +275,7 @@ func (q *Queue) awaitAdmission(ctx context.Context, e *entry) error {
 
 // enqueue adds e to the queue, or returns why it can't wait.
 func (q *Queue) enqueue(e *entry, now time.Time) error {
-	if last := now.Add(q.MaxWait()); e.Deadline.IsZero() || e.Deadline.After(last) {
+	if last := now.Add(cmp.Or(e.MaxWait, q.MaxWait())); e.Deadline.IsZero() || e.Deadline.After(last) {
 		e.Deadline = last
 	}
 	if !e.Deadline.After(now) {

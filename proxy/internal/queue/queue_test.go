@@ -315,7 +315,7 @@ func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 }
 
 func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
-	if c := (Config{MaxWaiting: 1 << 30, MaxBytes: -1}).withDefaults(); c != (Config{maxWaitingLimit, 256 << 20, 30 * time.Second}) {
+	if c := (Config{MaxWaiting: 1 << 30, MaxBytes: -1}).withDefaults(); c != (Config{MaxWaiting: maxWaitingLimit, MaxBytes: 256 << 20, MaxWait: 30 * time.Second}) {
 		t.Errorf("got %+v", c)
 	}
 	nan := 0.0

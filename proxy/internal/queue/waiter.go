@@ -45,6 +45,8 @@ type Waiter struct {
 	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
 	// called once, and only if the request has to wait. See waitlist.HeadStart.
 	Cached func() float64
+	// MaxWait replaces the queue's for this request, unless it is 0. The order of waiters still goes by the queue's.
+	MaxWait time.Duration
 	// Deadline ends the wait. Zero means MaxWait from now.
 	Deadline time.Time
 	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.

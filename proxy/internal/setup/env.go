@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"sync/atomic"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/accounting"
@@ -30,6 +31,8 @@ type Env struct {
 	// Aborts lists the recent abort commands, and Enforcer ends the aborted requests that engines leave running.
 	Aborts   *control.AbortLog
 	Enforcer control.Enforcer
+
+	laterTenants atomic.Pointer[Tenants] // nil until SetTenants
 }
 
 // NewEnv makes the shared parts, and registers their metrics.
@@ -39,14 +42,25 @@ func NewEnv(s Services) *Env {
 	e.Responses = stored.NewLocator(s.Pool, e.Metrics.searches)
 	e.Waiting = waiting.New(waiting.Config{
 		Router: s.Router, Fleet: s.Pool, Queue: s.Queue, SessionQueue: s.SessionQueue, Registerer: s.Registerer,
-		HasTenants: s.Tenants != nil, Roster: e.Roster, Allows: e.Allows,
+		HasTenants: func() bool { return e.CurrentTenants() != nil }, Roster: e.Roster, Allows: e.Allows,
 	})
 	return e
 }
 
-// Roster returns the tenants, or nil if Services.Tenants does not list them.
+// SetTenants replaces Services.Tenants for new requests. t must not be nil.
+func (e *Env) SetTenants(t Tenants) { e.laterTenants.Store(&t) }
+
+// CurrentTenants returns what checks API keys at this moment, or nil if every client is served.
+func (e *Env) CurrentTenants() Tenants {
+	if later := e.laterTenants.Load(); later != nil {
+		return *later
+	}
+	return e.Tenants
+}
+
+// Roster returns the tenants, or nil if CurrentTenants does not list them.
 func (e *Env) Roster() *tenant.Roster {
-	if all, ok := e.Tenants.(interface{ Roster() *tenant.Roster }); ok {
+	if all, ok := e.CurrentTenants().(interface{ Roster() *tenant.Roster }); ok {
 		return all.Roster()
 	}
 	return nil

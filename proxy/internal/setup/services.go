@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/finding"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
@@ -39,6 +40,8 @@ type Services struct {
 	ReportCrash func(ctx context.Context, report []byte)
 	// RefusedFiles returns the flags, such as --keys-file, whose files have changes that are not in force.
 	RefusedFiles func() []string
+	// SettingsReport returns the reasons for those, and what else the findings need to know of the settings.
+	SettingsReport func() finding.SettingsReport
 	// Differences returns, for each peer that has differed from this node for a while, the names of the parts that differ.
 	Differences func() map[string][]string
 	// Observers get a record of each finished request.

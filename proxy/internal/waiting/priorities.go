@@ -97,11 +97,7 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 		table.flex.note(group)
 		return room.Last
 	}
-	class := described.Class
-	if t := table.roster.Named(described.Tenant); t != nil {
-		class = t.Class
-	}
-	priority := table.byGroup[group].PriorityOf(class)
+	priority := table.priorityOfTenant(described, group)
 	switch {
 	case priority != room.Alone:
 	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
@@ -111,4 +107,20 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 		return room.First
 	}
 	return priority
+}
+
+// givesWay reports whether a request is flex, or a tenant of a higher priority may use its model's engines.
+func (p *Priorities) givesWay(described *queue.Waiter, model string) bool {
+	table, group := p.classTableFor(model)
+	priority := table.priorityOfTenant(described, group)
+	return described.IsFlex || priority == room.Middle || priority == room.Last
+}
+
+// priorityOfTenant goes by the class in the keys file, since a retry waits in class 0.
+func (c *classTable) priorityOfTenant(described *queue.Waiter, group string) room.Priority {
+	class := described.Class
+	if t := c.roster.Named(described.Tenant); t != nil {
+		class = t.Class
+	}
+	return c.byGroup[group].PriorityOf(class)
 }

@@ -20,11 +20,8 @@ const (
 	noFleet = math.MaxUint64
 )
 
-// takeRoom waits until the request is booked, for queue.Queue.MaxWait over all its models.
+// takeRoom waits until the request is booked, for one maxWait over all its models.
 func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
-	if w.deadline.IsZero() {
-		w.deadline = time.Now().Add(w.cfg.Queue.MaxWait())
-	}
 	for !w.request.MustLeave() {
 		use, err := w.try(ctx)
 		switch {
@@ -38,6 +35,21 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 		return use, err
 	}
 	return RoomUse{}, ErrLeave
+}
+
+// maxWait returns how long a request for a model may wait for room. When the queue is switched on, engines must first work
+// off what they have queued themselves. No priority gets past that, so all share the longer wait from that moment.
+func (s *Service) maxWait(described *queue.Waiter, model string) time.Duration {
+	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
+	switch {
+	case t != nil && t.QueueWait > 0:
+		return t.QueueWait
+	case s.Priorities.givesWay(described, model):
+		return s.cfg.Queue.MaxLowPriorityWait()
+	case backlogSince != nil:
+		return max(s.cfg.Queue.MaxWait(), s.cfg.Queue.MaxLowPriorityWait()-time.Since(*backlogSince))
+	}
+	return s.cfg.Queue.MaxWait()
 }
 
 func isFull(err error) bool {
@@ -69,10 +81,14 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	pool, waits := w.findPool()
 	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
 	w.SetPriority(w.routing, &described)
+	if w.deadline.IsZero() {
+		w.limit = w.maxWait(&described, w.routing.Model)
+		w.deadline = time.Now().Add(w.limit)
+	}
 	if !waits {
 		return w.book(ctx, use, Terms{NeedsSlot: true}) // for routing's error
 	}
-	if w.cfg.HasTenants {
+	if w.cfg.HasTenants() {
 		use.lease = new(queue.Lease)
 	}
 	if booked, err := w.bookAtOnce(ctx, use, pool, described.Tenant); !isFull(err) {
@@ -129,6 +145,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	changed := w.subscribe()
 	defer w.unsubscribe(changed)
 	w.queuedUntil.Store(new(w.deadline))
+	described.MaxWait = w.limit
 	described.Deadline = w.deadline
 	described.Changed = changed
 	w.overdue = w.watchOverdue(&described, changed)

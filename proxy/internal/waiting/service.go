@@ -1,6 +1,7 @@
 package waiting
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +22,8 @@ type Config struct {
 	Fleet  *backend.Pool
 	// Queue orders the waiters for room, and SessionQueue those for places. Where one is nil, nothing waits for that.
 	Queue, SessionQueue *queue.Queue
-	// HasTenants says that room is counted by tenant.
-	HasTenants bool
+	// HasTenants reports whether room is counted by tenant.
+	HasTenants func() bool
 	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
 	Roster func() *tenant.Roster
 	Allows func(t *tenant.Tenant, model string) bool
@@ -46,11 +47,13 @@ type Service struct {
 	Reserves   Reserves
 	Priorities Priorities
 
-	cfg       Config
-	settings  atomic.Pointer[Settings]
-	released  atomic.Bool // see ReleaseSessions
-	heldTurns *heldTurns
-	timeouts  *timeoutTable
+	cfg      Config
+	settings atomic.Pointer[Settings]
+	released atomic.Bool // see ReleaseSessions
+	// backlogSince is when a new MaxActive has last met requests that wait inside engines, or nil.
+	backlogSince atomic.Pointer[time.Time]
+	heldTurns    *heldTurns
+	timeouts     *timeoutTable
 
 	mu sync.Mutex
 	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
@@ -73,6 +76,9 @@ func New(cfg Config) *Service {
 
 // Apply puts settings in force.
 func (s *Service) Apply(settings Settings) {
+	if settings.MaxActive != s.settings.Load().MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
+		s.backlogSince.Store(new(time.Now()))
+	}
 	s.cfg.Router.SetMaxActive(settings.MaxActive)
 	if q := s.cfg.SessionQueue; q != nil {
 		q.SetMaxWait(settings.SessionWait)
@@ -80,6 +86,8 @@ func (s *Service) Apply(settings Settings) {
 	s.settings.Store(&settings)
 	s.Wake()
 }
+
+func mayHaveBacklog(b backend.Status) bool { return b.Waiting > 0 || b.LoadUnknown && b.Active > 1 }
 
 // Wake makes every waiter find its pool anew. Call it after a change. It does not block, and calls nothing.
 func (s *Service) Wake() {

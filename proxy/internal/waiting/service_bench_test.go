@@ -63,7 +63,7 @@ func newService(b testing.TB, engines int) *Service {
 	}
 	roster := tenant.NewRoster(tenants)
 	s := New(Config{
-		Router: routes, Fleet: fleet, HasTenants: true,
+		Router: routes, Fleet: fleet, HasTenants: func() bool { return true },
 		Queue:  tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 2 * benchWaiters, MaxWait: time.Hour}, nil),
 		Roster: func() *tenant.Roster { return roster }, Allows: func(*tenant.Tenant, string) bool { return true },
 	})

@@ -63,6 +63,7 @@ func (use RoomUse) Release(unbook func()) {
 // Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero value has not begun.
 type Wait struct {
 	deadline          time.Time
+	limit             time.Duration // from which deadline was set
 	forPlace, forRoom time.Duration // so far
 	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for room.
 	queuedUntil atomic.Pointer[time.Time]

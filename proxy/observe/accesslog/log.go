@@ -37,14 +37,18 @@ func Open(cfg Config) (*Log, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open access log: %w", err)
 	}
+	return start(cfg, s, newMetrics(cfg.Registerer)), nil
+}
+
+func start(cfg Config, s *sink, m *metrics) *Log {
 	l := &Log{
-		cfg: cfg, client: newAddressMask(cfg.Client, cfg.Key), sink: s, metrics: newMetrics(cfg.Registerer), random: rand.Float64,
+		cfg: cfg, client: newAddressMask(cfg.Client, cfg.Key), sink: s, metrics: m, random: rand.Float64,
 		scratch: sync.Pool{New: func() any { b := make([]byte, 0, maxLine); return &b }},
 		wake:    make(chan struct{}, 1), halfFull: make(chan struct{}, 1),
 		stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	go l.writeLoop()
-	return l, nil
+	return l
 }
 
 // Ended implements observe.Observer. It never waits for the file.

@@ -1,0 +1,209 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/bench/simtest"
+	"kvca/proxy"
+	"kvca/proxy/tenant"
+)
+
+// reloadTime is by when all nodes have applied a changed file, and have told each other.
+const reloadTime = 12 * time.Second
+
+// operatedFleet is engines, nodes and clients in virtual time, for tests that do what an operator does.
+type operatedFleet struct {
+	*testing.T
+	cluster virtualCluster
+	http    *http.Client
+	// variables replace $NAME in settings: each engine's URL by its name, and the keys file as $keys.
+	variables map[string]string
+	nodes     []*configured
+
+	entrance         atomic.Pointer[string] // the URL that clients call
+	sending          context.Context
+	clients          sync.WaitGroup
+	answered, failed atomic.Int64
+}
+
+func inOperatedFleet(t *testing.T, test func(*operatedFleet)) {
+	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+		transport := &http.Transport{DialContext: simtest.NodeNetwork{Host: v.network.Host("client")}.Dial, DisableKeepAlives: true}
+		sending, stop := context.WithCancel(t.Context())
+		f := &operatedFleet{
+			T: t, cluster: v, http: &http.Client{Transport: transport}, sending: sending,
+			variables: map[string]string{"keys": simtest.WriteFile(t, "keys.yaml", "")},
+		}
+		defer f.clients.Wait()
+		defer stop()
+		test(f)
+	})
+}
+
+func (f *operatedFleet) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f *operatedFleet) newEngine(c engine.ServerConfig) http.Handler {
+	e := engine.NewServer(c)
+	e.Start(f.Context())
+	f.Cleanup(e.Close)
+	return e
+}
+
+func (f *operatedFleet) serve(name string, h http.Handler) {
+	host := f.cluster.network.Host(name)
+	port, err := host.Listen(80)
+	f.must(err)
+	server := &http.Server{Handler: h}
+	go server.Serve(port)
+	f.Cleanup(func() { server.Close() })
+	f.variables[name] = fmt.Sprint("http://", host.IP())
+}
+
+func (f *operatedFleet) addEngines(profile engine.Profile, names ...string) {
+	for _, name := range names {
+		f.serve(name, f.newEngine(engine.ServerConfig{Profile: profile}))
+	}
+}
+
+// writeKeys takes a line such as "chat, class: 1" for each tenant. Its name is its key.
+func (f *operatedFleet) writeKeys(tenants ...string) {
+	text := "tenants:\n"
+	for _, line := range tenants {
+		name, _, _ := strings.Cut(line, ",")
+		text += fmt.Sprintf("- {name: %s, keys: [%q]}\n", line, tenant.Hash(name))
+	}
+	overwrite(f.T, f.variables["keys"], text)
+}
+
+func (f *operatedFleet) expand(settings string) string {
+	return os.Expand(settings, func(name string) string { return f.variables[name] }) + "\n"
+}
+
+// start adds the node a, then b, and so on. Clients call the latest.
+func (f *operatedFleet) start(settings string) *configured {
+	n := f.cluster.run(f.T, string(rune('a'+len(f.nodes))), f.expand(settings))
+	f.nodes = append(f.nodes, n)
+	f.entrance.Store(new(n.ClientURL()))
+	time.Sleep(time.Second)
+	return n
+}
+
+// edit replaces the settings of some nodes, or of all if none is named, and gives them the time to reload.
+func (f *operatedFleet) edit(settings string, nodes ...*configured) {
+	if nodes == nil {
+		nodes = f.nodes
+	}
+	for _, n := range nodes {
+		n.write(f.T, f.cluster.file(n.Name(), f.expand(settings)))
+	}
+	time.Sleep(reloadTime)
+}
+
+func (f *operatedFleet) statusOf(n *configured) (s proxy.Status) {
+	f.must(json.Unmarshal(getAdmin(n.Node, "/cluster/status").Body.Bytes(), &s))
+	return s
+}
+
+// finding returns the latest node's finding of a kind in words, or "".
+func (f *operatedFleet) finding(kind string) string {
+	findings := f.statusOf(f.nodes[len(f.nodes)-1]).Findings
+	if i := slices.IndexFunc(findings, func(found proxy.Finding) bool { return found.Kind == kind }); i >= 0 {
+		return strings.Join([]string{findings[i].Problem, findings[i].Cost, findings[i].Advice}, " ")
+	}
+	return ""
+}
+
+// expectWords wants each word in the text, and none of those that begin with !.
+func (f *operatedFleet) expectWords(text string, words ...string) {
+	f.Helper()
+	for _, word := range words {
+		if plain, isUnwanted := strings.CutPrefix(word, "!"); strings.Contains(text, plain) == isUnwanted {
+			f.Errorf("want %q in: %s", word, text)
+		}
+	}
+}
+
+// clientGroup describes clients that each hold one conversation after another. Lengths are in tokens.
+type clientGroup struct {
+	key                string
+	clients, followUps int
+	prompt, answer     int
+	pause              time.Duration
+	stream, flex       bool
+	// hasTimeStamp puts one into the system text. samePrompt makes all conversations begin alike.
+	hasTimeStamp, samePrompt bool
+}
+
+// keepSending runs the clients until the test ends.
+func (f *operatedFleet) keepSending(g clientGroup) {
+	for i := range g.clients {
+		dice := rand.New(rand.NewPCG(uint64(i), uint64(g.prompt)))
+		f.clients.Go(func() {
+			time.Sleep(time.Duration(dice.Int64N(int64(2 * time.Second))))
+			for f.sending.Err() == nil {
+				f.converse(g, dice.Uint64())
+			}
+		})
+	}
+}
+
+func (f *operatedFleet) converse(g clientGroup, id uint64) {
+	for turn := 0; turn <= g.followUps && f.sending.Err() == nil; turn++ {
+		if status := f.ask(g, id, turn); status == http.StatusOK {
+			f.answered.Add(1)
+		} else {
+			f.failed.Add(1)
+			time.Sleep(time.Second)
+		}
+		time.Sleep(g.pause)
+	}
+}
+
+// ask sends a turn of a conversation. The status is 0 if the answer has broken off.
+func (f *operatedFleet) ask(g clientGroup, id uint64, turn int) (status int) {
+	system, opening := "Be brief.", fmt.Sprint(id)
+	if g.hasTimeStamp {
+		system = fmt.Sprintf("It is %d.\n%s", time.Now().UnixNano(), system)
+	}
+	if g.samePrompt {
+		opening = "hi"
+	}
+	messages := []map[string]string{{"role": "system", "content": system}, {"role": "user", "content": opening + strings.Repeat(" abc", g.prompt)}}
+	for range turn {
+		messages = append(messages, map[string]string{"role": "assistant", "content": "Fine."}, map[string]string{"role": "user", "content": "Go on."})
+	}
+	members := map[string]any{"model": "sim", "messages": messages, "max_tokens": max(g.answer, 1), "stream": g.stream}
+	if g.flex {
+		members["service_tier"] = "flex"
+	}
+	body, _ := json.Marshal(members)
+	r, _ := http.NewRequestWithContext(f.sending, http.MethodPost, *f.entrance.Load()+"/v1/chat/completions", strings.NewReader(string(body)))
+	r.Header = http.Header{"Content-Type": {"application/json"}, "X-Api-Key": {g.key}, "X-Chat-Id": {fmt.Sprint(id)}}
+	response, err := f.http.Do(r)
+	if err != nil {
+		return 0
+	}
+	defer response.Body.Close()
+	if text, err := io.ReadAll(response.Body); err != nil || strings.Contains(string(text), `data: {"error"`) {
+		return 0
+	}
+	return response.StatusCode
+}

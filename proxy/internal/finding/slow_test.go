@@ -1,0 +1,40 @@
+package finding
+
+import (
+	"fmt"
+	"math"
+	"testing"
+
+	"kvca/proxy/backend"
+	stats "kvca/proxy/internal/backendstats"
+)
+
+// tenFirstTokens counts streams with that time to the first token, or none for 0.
+func tenFirstTokens(ms int64) *stats.Tally {
+	if ms == 0 {
+		return new(stats.Tally)
+	}
+	return &stats.Tally{stats.Slices: 6, stats.FirstTokens: 10, stats.FirstTokenMicros: 10_000 * ms, stats.FirstTokenLogs: int64(1000 * math.Log(1000*float64(ms)))}
+}
+
+func TestEnginesAreComparedWithinEachHalfOfTheMinute(t *testing.T) {
+	for name, c := range map[string]struct {
+		own, others [2]int64 // ms in the earlier and the recent half
+		findings    int
+	}{
+		"slow throughout":                {[2]int64{900, 900}, [2]int64{50, 50}, 1},
+		"chats gather as a batch begins": {[2]int64{900, 900}, [2]int64{50, 0}, 0},
+		"the batch has just begun":       {[2]int64{50, 9000}, [2]int64{50, 50}, 0},
+		"its backlog has ended":          {[2]int64{60_000, 50}, [2]int64{50, 50}, 0},
+	} {
+		backends := make([]Backend, 3)
+		for i, halves := range [][2]int64{c.own, c.others, c.others} {
+			backends[i].Status = &backend.Status{ID: fmt.Sprint(i)}
+			backends[i].Minute.Add(tenFirstTokens(halves[0]))
+			backends[i].Minute.AddRecent(tenFirstTokens(halves[1]))
+		}
+		if found := slowEngines(backends); len(found) != c.findings {
+			t.Errorf("%s: got %+v", name, found)
+		}
+	}
+}
