@@ -11,6 +11,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/cmd/kvca/internal/statusview"
 	"kvca/proxy"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
@@ -22,15 +23,23 @@ const loadTimeout = 30 * time.Minute
 func backendCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "backend",
-		Usage: "add, remove and drain backends while the gateway runs",
-		Description: "Changes apply to all nodes, and are lost when the last node stops. To restart an engine:\n" +
+		Usage: "list, add, remove and drain backends while the gateway runs",
+		Description: examples("kvca backend list", "kvca backend drain gpu-1 --wait") + "\n\n" +
+			"Changes apply to all nodes, and are lost when the last node stops. To restart an engine:\n" +
 			"kvca backend drain ID --wait, restart it, kvca backend undrain ID --wait.",
 		Subcommands: []*cli.Command{
+			{
+				Name: "list", Usage: "list the backends with their health, addresses and models", Flags: adminFlags(),
+				Description: examples("kvca backend list"),
+				Action:      listBackends,
+			},
 			{
 				Name: "add", Usage: "add a backend", ArgsUsage: "[ID=]URL",
 				Description: examples("kvca backend add gpu-3=http://10.0.0.13:8000 --wait"),
 				Flags: append(slices.Concat(adminFlags(), waitFlags("it serves on all nodes", loadTimeout, "added")),
 					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
+					&cli.IntFlag{Name: "slots", Usage: "how many requests it runs at once, `N`", DefaultText: "what the engine reports"},
+					&cli.IntFlag{Name: "cache-tokens", Usage: "size of its KV cache in tokens, `N`", DefaultText: "what the engine reports"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
 					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
@@ -73,6 +82,21 @@ func oneArgument(c *cli.Context, want string) (string, error) {
 	return args[0], nil
 }
 
+func listBackends(c *cli.Context) error {
+	raw, err := newAdminClient(c).call(c.Context, http.MethodGet, "/backends", nil)
+	if err != nil {
+		return fmt.Errorf("backend list: %w", err)
+	}
+	if c.Bool("json") {
+		return writeRaw(c.App.Writer, raw)
+	}
+	var s proxy.Status // the answer has its member backends
+	if err := readAnswer(raw, &s); err != nil {
+		return fmt.Errorf("backend list: %w", err)
+	}
+	return statusview.WriteBackends(c.App.Writer, &s, outputWidth(c.App.Writer))
+}
+
 func addBackendByAdmin(c *cli.Context) error {
 	given, err := oneArgument(c, "[ID=]URL such as gpu-3=http://10.0.0.13:8000")
 	if err != nil {
@@ -84,6 +108,8 @@ func addBackendByAdmin(c *cli.Context) error {
 	}
 	b.Weight, b.Models, b.Zone, b.Events = c.Float64("weight"), c.StringSlice("model"), c.String("zone"), c.String("events")
 	b.Role, b.KVTransfer, b.BootstrapPort = c.String("role"), c.String("kv-transfer"), c.Int("bootstrap-port")
+	b.Slots = c.Int("slots")
+	b.CacheTokens = c.Int("cache-tokens")
 	b.Group = c.String("group")
 	body, err := json.Marshal(b)
 	if err != nil {

@@ -29,6 +29,7 @@ func TestBackendsAreChangedByCommand(t *testing.T) {
 		says, then string
 	}{
 		{[]string{"add", "extra=http://127.0.0.1:1/v1", "--weight", "2", "--model=m:8b"}, "extra added: http://127.0.0.1:1", "unhealthy"},
+		{[]string{"list"}, "m:8b", "unhealthy"},
 		{[]string{"drain", "extra", "--wait"}, "extra has no requests any more", "draining"},
 		{[]string{"undrain", "extra"}, "extra is unhealthy (unreachable), so it gets no requests yet", "unhealthy"},
 		{[]string{"remove", "extra"}, "extra removed", "none"},
@@ -129,6 +130,26 @@ func TestWaitHeedsEveryNode(t *testing.T) {
 		}
 		if got := notServingEverywhere(&s, &s.Backends[0]); got != want {
 			t.Errorf("peers %s: %q, want %q", peers, got, want)
+		}
+	}
+}
+
+func TestBackendIsAddedWithItsCapacity(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}})
+	if _, errs, code := kvca(t, "", "backend", "add", "e=http://127.0.0.1:1", "--slots", "4", "--cache-tokens", "9000", "--admin", r.AdminURL()); code != 0 {
+		t.Fatal(errs)
+	}
+	if c := r.Pool().Get("e").Config(); c.Slots != 4 || c.CacheTokens != 9000 {
+		t.Errorf("got %+v", c)
+	}
+}
+
+func TestMistypedCommandsGetOnlyUsefulHints(t *testing.T) {
+	for line, want := range map[string]string{
+		"backend show": "want one of list, add", "backend add --slot 4": "want --slots?", "backend add --colour red": "-colour (see",
+	} {
+		if _, errs, code := kvca(t, "", strings.Fields(line)...); code != 1 || !strings.Contains(errs, want) {
+			t.Errorf("%s: code %d and %q, want %q", line, code, errs, want)
 		}
 	}
 }

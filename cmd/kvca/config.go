@@ -17,6 +17,7 @@ func configCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "config",
 		Usage:       "check settings, and show the effective ones",
+		Description: examples("kvca config check /etc/kvca/kvca.yaml", "kvca config running --changed"),
 		Subcommands: []*cli.Command{checkCommand(), showCommand(), runningCommand()},
 	}
 }

@@ -45,7 +45,13 @@ func writeInForce(w io.Writer, f *node.InForce) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# in force on %s\n", f.Node)
 	for _, flag := range f.Refused {
-		fmt.Fprintf(&b, "# The file of %s has changes that the node has refused. Its log says why.\n", flag)
+		fmt.Fprintf(&b, "# The file of %s has changes that the node has refused. kvca status says why.\n", flag)
+	}
+	for _, id := range f.Added {
+		fmt.Fprintf(&b, "# The backend %s was added by command. List it in the file, or it is lost when the last node stops.\n", id)
+	}
+	for _, id := range f.Removed {
+		fmt.Fprintf(&b, "# The backend %s was removed by command. Take it out of the file, or it is back after the last node has stopped.\n", id)
 	}
 	b.WriteString(f.Settings)
 	writeDocument(&b, "backends", f.Backends)

@@ -61,3 +61,14 @@ func TestHelpOfServeBeginsWithExamplesAndFitsTheScreen(t *testing.T) {
 		}
 	}
 }
+
+func TestEachGroupOfCommandsHasAnExample(t *testing.T) {
+	for _, c := range newApp(nil, io.Discard, io.Discard).Commands {
+		if len(c.Subcommands) == 0 {
+			continue
+		}
+		if out, _, _ := kvca(t, "", c.Name); !strings.Contains(out, "Examples:") {
+			t.Errorf("%s has no example: %s", c.Name, out)
+		}
+	}
+}

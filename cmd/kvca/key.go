@@ -20,13 +20,17 @@ func keyCommand() *cli.Command {
 		Name:  "key",
 		Usage: "generate an API key for a tenant, or hash an existing one",
 		Description: examples(
+			"kvca key --keys-file keys.yaml --tenant chat --class 1 > chat.key",
 			"kvca key --note alice",
 			"kvca key --hash < existing.key",
 		) + "\n\n" +
-			"Prints a new key on one line and its entry for the keys file on the next.\n" +
-			"Give the key to the tenant: it is shown only once. Add the entry to the tenant's keys: list in the file.",
+			"Prints a new key. Give it to the tenant: it is shown only once. With --keys-file its hash is added to that file, and the\n" +
+			"file and the tenant are created if they are missing. Otherwise a second line has the entry for the tenant's keys: list.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "hash", Usage: "read a key from standard input and print its entry only"},
+			&cli.StringFlag{Name: "keys-file", Usage: "add the key to this `FILE`"},
+			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the key's tenant in --keys-file"},
+			&cli.IntFlag{Name: "class", Usage: "a new tenant's priority in the queue, `N`: 0 is highest, 9 lowest", DefaultText: "5"},
+			&cli.BoolFlag{Name: "hash", Usage: "read a key from standard input in place of a new one, and do not print it"},
 			&cli.StringFlag{Name: "note", Usage: "`TEXT` to store beside the hash, such as the key's holder"},
 		},
 		Action: func(c *cli.Context) error {
@@ -37,13 +41,7 @@ func keyCommand() *cli.Command {
 			if err != nil {
 				return fmt.Errorf("key: --note: %w", err)
 			}
-			if c.Bool("hash") {
-				err = hashKey(c, note)
-			} else {
-				plain, hash := tenant.NewKey()
-				_, err = fmt.Fprintf(c.App.Writer, "%s\n%s\n", plain, keyEntry(hash, note))
-			}
-			if err != nil {
+			if err := issueKey(c, note); err != nil {
 				return fmt.Errorf("key: %w", err)
 			}
 			return nil
@@ -51,22 +49,56 @@ func keyCommand() *cli.Command {
 	}
 }
 
-// hashKey prints the entry for the key on standard input. No error shows the key.
-func hashKey(c *cli.Context, note string) error {
+// issueKey makes or reads a key, and adds its entry to the keys file or prints it.
+func issueKey(c *cli.Context, note string) (err error) {
+	toFile := c.IsSet("keys-file")
+	if toFile != c.IsSet("tenant") || c.IsSet("class") && !toFile {
+		return errors.New("want both --keys-file and --tenant, to add the key to a file")
+	}
+	plain, hash := tenant.NewKey()
+	output := plain + "\n"
+	if c.Bool("hash") {
+		output = ""
+		if hash, err = hashKey(c); err != nil {
+			return err
+		}
+	}
+	if !toFile {
+		output += keyEntry(hash, note) + "\n"
+	} else if err := addToKeysFile(c, hash, note); err != nil {
+		return err
+	}
+	_, err = io.WriteString(c.App.Writer, output)
+	return err
+}
+
+func addToKeysFile(c *cli.Context, hash, note string) error {
+	addition := tenant.KeyAddition{Tenant: c.String("tenant"), Hash: hash, Note: note}
+	if c.IsSet("class") {
+		addition.Class = new(c.Int("class"))
+	}
+	if err := tenant.AddKey(c.String("keys-file"), addition); err != nil {
+		return err
+	}
+	fmt.Fprintf(c.App.ErrWriter, "added a key of the tenant %s to %s\n", addition.Tenant, c.String("keys-file"))
+	return nil
+}
+
+// hashKey returns the hash of the key on standard input. No error shows the key.
+func hashKey(c *cli.Context) (string, error) {
 	// Read one byte more than the longest key, plus CRLF.
 	line, err := bufio.NewReader(io.LimitReader(c.App.Reader, tenant.MaxKeyBytes+3)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("read the key from standard input: %w", err)
+		return "", fmt.Errorf("read the key from standard input: %w", err)
 	}
 	plain := strings.TrimRight(line, "\r\n")
 	if err := tenant.ValidateKeyFormat(plain); err != nil {
-		return fmt.Errorf("standard input: %w", err)
+		return "", fmt.Errorf("standard input: %w", err)
 	}
 	if len(plain) < minSafeKeyLength {
 		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more random ones, as `kvca key` generates\n", len(plain), minSafeKeyLength)
 	}
-	_, err = fmt.Fprintln(c.App.Writer, keyEntry(tenant.Hash(plain), note))
-	return err
+	return tenant.Hash(plain), nil
 }
 
 // keyEntry is the list element of the keys file.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"net/http"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -75,5 +76,23 @@ func TestShortKeyIsHashedWithAWarning(t *testing.T) {
 	out, errs, code := kvca(t, "sk-1234\n", "key", "--hash")
 	if code != 0 || out != `- "`+tenant.Hash("sk-1234")+"\"\n" || !strings.Contains(errs, "warning: a key of 7 characters") || strings.Contains(errs, "sk-1234") {
 		t.Errorf("code %d, output %q, errors %q", code, out, errs)
+	}
+}
+
+func TestKeyAddsTenantsToAFileAndPrintsOnlyTheKey(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "keys.yaml")
+	made, _, _ := kvca(t, "", "key", "--keys-file", file, "--tenant", "chat", "--class", "0", "--note", "Ada's: #1")
+	kvca(t, "an-existing-key", "key", "--keys-file", file, "--tenant", "batch", "--hash")
+	tenants, err := tenant.Open(file, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for key, class := range map[string]int{strings.TrimSpace(made): 0, "an-existing-key": 5} {
+		if found, err := tenants.Find(http.Header{"X-Api-Key": {key}}); err != nil || found.Class != class {
+			t.Errorf("got %+v and %v, want the class %d", found, err, class)
+		}
+	}
+	if out, _, code := kvca(t, "", "key", "--tenant", "chat"); code != 1 || out != "" {
+		t.Errorf("without a file: code %d, output %q", code, out)
 	}
 }

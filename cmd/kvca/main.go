@@ -10,9 +10,10 @@ import (
 	"os"
 	"strings"
 
-	"kvca/cmd/kvca/config"
-
 	"github.com/urfave/cli/v2"
+	"github.com/xrash/smetrics"
+
+	"kvca/cmd/kvca/config"
 )
 
 // subcommands are what kvca can do, in the order that help lists them.
@@ -28,6 +29,7 @@ var subcommands = []func() *cli.Command{
 	recordCommand,
 	planCommand,
 	simulateCommand,
+	simulateEngineCommand,
 	configCommand,
 	keyCommand,
 	completionCommand,
@@ -93,16 +95,37 @@ func withUsageErrors(c *cli.Command) *cli.Command {
 	if c.Action != nil && c.ArgsUsage == "" && c.Name != "key" { // key has an error that omits the argument
 		c.Action = withoutArguments(c.Action)
 	}
+	var names []string
 	for _, sub := range c.Subcommands {
 		withUsageErrors(sub)
+		names = append(names, sub.Name)
+	}
+	if c.Action == nil {
+		c.Action = withoutSubcommand(names)
 	}
 	return c
+}
+
+// withoutSubcommand is the action of a group of commands, for a missing or unknown one of these names.
+func withoutSubcommand(names []string) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		if c.Args().Present() {
+			return fmt.Errorf("%s: there is no command %q: want one of %s", c.Command.Name, c.Args().First(), strings.Join(names, ", "))
+		}
+		return cli.ShowSubcommandHelp(c)
+	}
+}
+
+// resembles reports whether a flag's name may be meant for another: it is a part of that, or has two typos at most.
+func resembles(given, other string) bool {
+	given, other = strings.TrimLeft(given, "-"), strings.TrimLeft(other, "-")
+	return strings.Contains(other, given) || smetrics.WagnerFischer(given, other, 1, 1, 1) <= 2
 }
 
 func usageError(c *cli.Context, err error, _ bool) error {
 	hint := ""
 	if _, name, ok := strings.Cut(err.Error(), "not defined: "); ok {
-		if near := cli.SuggestFlag(c.Command.Flags, name, false); near != "" {
+		if near := cli.SuggestFlag(c.Command.Flags, name, false); near != "" && resembles(name, near) {
 			hint = ": want " + near + "?"
 		}
 	}

@@ -128,3 +128,25 @@ func TestDrawingAgainDoesNotClearTheScreen(t *testing.T) {
 		t.Errorf("%v, drew %q, want %q", err, out.String(), want)
 	}
 }
+
+func TestStatusFailsOnlyFromTheLevelThatIsAskedFor(t *testing.T) {
+	for level, want := range map[string][4]int{"well": {0, 0, 0, 1}, "warning": {0, 0, 1, 1}, "fault": {0, 1, 1, 1}} {
+		admin := fakeAdminAPI(t, http.StatusOK, `{"node":"a","summary":{"level":"`+level+`"}}`)
+		var got [4]int
+		for i, flag := range []string{"--details", "--fail-on=fault", "--fail-on=warning", "--fail-on=mistyped"} {
+			_, _, got[i] = kvca(t, "", "status", "--admin", admin, flag)
+		}
+		if got != want {
+			t.Errorf("%s: the exit codes are %v, want %v", level, got, want)
+		}
+	}
+}
+
+func TestBackendsFitEightyColumnsAndIdleOnesHaveNoLimit(t *testing.T) {
+	t.Setenv("COLUMNS", "80")
+	admin := fakeAdminAPI(t, http.StatusOK, `{"node":"a","backends":[{"id":"gpu-1","health":"healthy","room":{"limit":"slots"}},
+		{"id":"gpu-2","health":"healthy","active":9,"kv_usage":1,"room":{"limit":"time_per_token","full":true},"last_minute":{"ttft_ms":225,"tpot_ms":49.9}}]}`)
+	if out, _, _ := kvca(t, "", "status", "--admin", admin); strings.Count(out, "BACKEND") != 1 || strings.Contains(out, "slots") {
+		t.Error(out)
+	}
+}

@@ -6,8 +6,7 @@
 #   head -c 16 /dev/urandom > hash.key
 #   head -c 32 /dev/urandom | base64 > cluster.secret
 #   kubectl -n kvca create secret generic kvca-cluster --from-file=hash.key --from-file=cluster.secret
-#   kvca key > acme.key   # line 1: the key, for the tenant; line 2: its line for the file
-#   printf 'tenants:\n- name: acme\n  keys:\n  %s\n' "$(tail -1 acme.key)" > keys.yaml
+#   kvca key --keys-file keys.yaml --tenant acme > acme.key
 #   kubectl -n kvca create secret generic kvca-keys --from-file=keys.yaml
 #   head -c 32 /dev/urandom | base64 > admin.token
 #   kubectl -n kvca create secret generic kvca-admin --from-file=admin.token   # for the component admin-token

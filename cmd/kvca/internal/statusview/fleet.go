@@ -37,9 +37,17 @@ var backendColumns = []column[proxy.BackendStatus]{
 	{"MODELS", someModels, ifDifferent},
 }
 
+// wideScreen is the width from which LIMITED BY has room for time_per_token. Below it, that limit goes by its column's title.
+const wideScreen = 100
+
 // backends adds the table of backends, and their models if it has no column for those.
 func (p *page) backends(s *proxy.Status, details bool) {
 	titles, rows := tabulate(s.Backends, backendColumns, details)
+	if p.width < wideScreen {
+		for i, row := range rows {
+			rows[i] = strings.Replace(row, "\ttime_per_token", "\tTPOT", 1)
+		}
+	}
 	p.table(titles, rows)
 	if len(rows) > 0 && len(s.Backends[0].Models) > 0 && !strings.Contains(titles, "MODELS") {
 		p.text("Each serves %s.", someModels(&s.Backends[0]))
@@ -49,7 +57,7 @@ func (p *page) backends(s *proxy.Status, details bool) {
 
 func limitedBy(b *proxy.BackendStatus) string {
 	switch {
-	case b.Room == nil:
+	case b.Room == nil, b.Active == 0 && !b.Room.Full:
 		return unknown
 	case b.Room.Full:
 		return b.Room.Limit + " (full)"

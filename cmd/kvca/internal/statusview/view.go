@@ -3,6 +3,7 @@
 package statusview
 
 import (
+	"cmp"
 	"io"
 	"math"
 	"strings"
@@ -40,6 +41,20 @@ func Write(out io.Writer, s *proxy.Status, o Options) error {
 	if o.Details {
 		p.details(s)
 	}
+	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
+	return err
+}
+
+// WriteBackends prints each backend with its address and all of its models, and says why any gets no requests.
+func WriteBackends(out io.Writer, s *proxy.Status, width int) error {
+	p := newPage(width)
+	if len(s.Backends) == 0 {
+		p.text("There is no backend yet: add one with kvca backend add.")
+	}
+	p.table("BACKEND\tHEALTH\tACTIVE\tURL\tMODELS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		return strings.Join([]string{b.ID, b.Health, shortCount(b.Active), b.URL, cmp.Or(strings.Join(b.Models, ", "), unknown)}, "\t")
+	}))
+	p.notes(backendProblems(s))
 	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
 	return err
 }

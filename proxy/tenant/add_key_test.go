@@ -1,0 +1,60 @@
+package tenant
+
+import (
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// addToText returns the file's text after AddKey. OLD and NEW stand for two quoted hashes, and "" for no file.
+func addToText(t *testing.T, text string, a KeyAddition) (string, error) {
+	path := filepath.Join(t.TempDir(), "keys.yaml")
+	oldHash, newHash := strconv.Quote(Hash("old")), strconv.Quote(Hash("new"))
+	if text != "" {
+		rewrite(t, path, strings.NewReplacer("OLD", oldHash, "NEW", newHash).Replace(text))
+	}
+	a.Hash = Hash("new")
+	err := AddKey(path, a)
+	after, _ := os.ReadFile(path)
+	return strings.NewReplacer(oldHash, "OLD", newHash, "NEW").Replace(string(after)), err
+}
+
+func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
+	for _, marked := range []string{ // the addition stands between < and >
+		"<tenants:\n- name: b\n  keys:\n  - NEW\n>",
+		"anonymous: {}<\ntenants:\n- name: b\n  keys:\n  - NEW\n>",
+		"tenants: # ours\n  - name: a\n\n    keys: [OLD]\n<  - name: b\n    keys:\n    - NEW\n>\n# guests\nanonymous: {}\n",
+		"tenants:\n- name: b\n  keys:\n    - OLD # Ada\n<    - NEW\n>  class: 1\n",
+		"tenants:\r\n- keys:\r\n  - OLD\r\n<  - NEW\n>  name: b\r\n",
+		"tenants:\n- name: b\n  keys:\n<  - NEW\n>- name: a\n  keys: [OLD]\n",
+		"tenants:\n- {name: b, keys: [<NEW, >OLD]}\n",
+		`tenants: [<{"name": "b", "keys": [NEW]}>]`,
+		`{"tenants": [{"name": "a", "keys": []}, {"name": "b", "keys": [<NEW, >OLD]}]}`,
+	} {
+		head, rest, _ := strings.Cut(marked, "<")
+		addition, tail, _ := strings.Cut(rest, ">")
+		if got, err := addToText(t, head+tail, KeyAddition{Tenant: "b"}); err != nil || got != head+addition+tail {
+			t.Errorf("got %q and %v, want %q", got, err, marked)
+		}
+	}
+}
+
+func TestAddKeyChangesNothingWhenItFails(t *testing.T) {
+	for says, c := range map[string]struct {
+		text     string
+		addition KeyAddition
+	}{
+		"correct the keys file first": {"tenants: [", KeyAddition{Tenant: "b"}},
+		"has this key already":        {"tenants: [{name: a, keys: [NEW]}]", KeyAddition{Tenant: "b"}},
+		"has the class 5 already":     {"tenants: [{name: b, keys: [OLD]}]", KeyAddition{Tenant: "b", Class: new(1)}},
+		"edit it by hand":             {"tenants:\n- name: b\n  keys: OLD\n", KeyAddition{Tenant: "b"}},
+		"not a valid name":            {"", KeyAddition{Tenant: "a b"}},
+		"want 0 to 9":                 {"", KeyAddition{Tenant: "b", Class: new(10)}},
+	} {
+		if got, err := addToText(t, c.text, c.addition); err == nil || !strings.Contains(err.Error(), says) || got != c.text {
+			t.Errorf("got %q and %v, want the error %q", got, err, says)
+		}
+	}
+}
