@@ -170,6 +170,7 @@ func (w *world) talk(d dice, c *conversation, text string, tokens int) *request 
 
 // checkCalm has the checks that need a fleet without faults.
 func (w *world) checkCalm() {
+	w.checkNoBlame()
 	for _, r := range w.requests {
 		p := promiseCalm
 		if r.tenant != nil && r.tenant.Limits != (limits{}) {

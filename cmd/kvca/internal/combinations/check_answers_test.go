@@ -140,7 +140,7 @@ func (w *world) checkOutcome(r *request) {
 	}
 	w.judge(promiseInTime, promiseAnswer)
 	switch {
-	case r.to-r.from >= patience || r.to-r.from > w.longestTime():
+	case r.to-r.from >= patience || r.to-r.from > w.longestTime(r):
 		w.fail(promiseInTime, "%v", r)
 	case r.succeeded && r.refusals != nil:
 		w.fail(promiseRights, "it was not refused: %v", r)

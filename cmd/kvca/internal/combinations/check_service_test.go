@@ -45,9 +45,26 @@ func (w *world) longest(option, def string) (longest time.Duration) {
 	return longest
 }
 
+// queueWaits returns the waits that the queue may have allowed a request.
+func (w *world) queueWaits(r *request) (waits []time.Duration) {
+	if r.tenant != nil && r.tenant.QueueWait > 0 {
+		return []time.Duration{time.Duration(r.tenant.QueueWait) * time.Second}
+	}
+	for _, value := range w.values("queue-wait", "auto") {
+		if value == "auto" {
+			waits = append(waits, 30*time.Second, 5*time.Minute)
+			continue
+		}
+		d, err := time.ParseDuration(value)
+		w.must(err)
+		waits = append(waits, d)
+	}
+	return waits
+}
+
 // longestTime bounds a request: its hold, a wait for each attempt at two models, the incidents, and the engines' work.
-func (w *world) longestTime() time.Duration {
-	limit := w.longest("session-wait", "0s") + 6*w.longest("queue-wait", "30s") + time.Minute
+func (w *world) longestTime(r *request) time.Duration {
+	limit := w.longest("session-wait", "0s") + 6*slices.Max(w.queueWaits(r)) + time.Minute
 	for _, i := range w.incidents {
 		limit += i.to - i.from
 	}

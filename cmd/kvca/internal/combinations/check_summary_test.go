@@ -3,6 +3,8 @@ package combinations
 import (
 	"encoding/json"
 	"net/http"
+	"regexp"
+	"slices"
 	"time"
 )
 
@@ -52,4 +54,19 @@ func (w *world) countLastMinute() (unanswered, all int) {
 		}
 	}
 	return unanswered, all
+}
+
+// findingsOnTraffic are the kinds that the load or the settings of a calm seed may cause. All others blame an engine or a node.
+var findingsOnTraffic = []string{"thrashing", "unfair_queue", "slow_tokens", "time_per_token_missed", "changing_prompt", "block_map_full", "group_share_missed"}
+
+var loggedFinding = regexp.MustCompile(`msg=finding kind=(\w+).*`)
+
+// checkNoBlame reads the logs, which have each finding that a node has had.
+func (w *world) checkNoBlame() {
+	w.judge(promiseNoBlame)
+	for _, g := range w.gateways {
+		for _, match := range loggedFinding.FindAllStringSubmatch(g.log.String(), -1) {
+			w.expect(promiseNoBlame, slices.Contains(findingsOnTraffic, match[1]), "%s: %s", g.name, match[0])
+		}
+	}
 }

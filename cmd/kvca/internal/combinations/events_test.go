@@ -229,6 +229,9 @@ func (w *world) reloadSettings(d dice) {
 			if entry := reloadedAlias + "=" + mainModel; !slices.Contains(aliases, entry) {
 				w.settings["alias"] = append(slices.Clone(aliases), entry)
 			}
+			if len(w.tenants) > 0 {
+				w.set(d, "keys-file", folder+keysFile, folder+copiedKeysFile)
+			}
 			for _, change := range reloadable {
 				if d.chance(0.4) {
 					w.set(d, change.option, change.values...)
@@ -244,6 +247,16 @@ func (w *world) reloadSettings(d dice) {
 	w.send(d, r)
 }
 
+// reloadFirstKeys gives the keys file to nodes that have started without one. The checks want a tenant for each request, so this
+// comes before the traffic.
+func (w *world) reloadFirstKeys() {
+	if w.has("late-keys") {
+		w.locked(func() { w.settings["keys-file"] = folder + keysFile })
+		w.writeFiles()
+		time.Sleep(reloadTime)
+	}
+}
+
 var reloadable = []struct {
 	option string
 	values []any
@@ -256,6 +269,11 @@ var reloadable = []struct {
 	{"engine-priority", []any{true, false}},
 	{"picker-fallbacks", []any{0, 1}},
 	{"time-per-token", []any{"1ms", "80ms", "10s"}},
+	{"queue-wait", []any{"4s", "30s", "auto"}},
+	{"queue-size", []any{2, 8, 4096}},
+	{"queue-bytes", []any{"1MiB", "256MiB"}},
+	{"access-log-client", []any{"full", "none"}},
+	{"access-log-slow", []any{"0s", "1s"}},
 }
 
 // replaceNode ends a node in some way, and starts it again.

@@ -90,7 +90,7 @@ func (w *world) fullQueueExcuse(r *request) excuse {
 // queueWaitExcuse wants a whole --queue-wait since a time, and busy engines at its end.
 func (w *world) queueWaitExcuse(r *request, since time.Duration) excuse {
 	busy := w.busyEngine(r, span{r.to - maxIdleTime, r.to})
-	return excuseIf(r.to-since >= w.longest("queue-wait", "30s") && busy != nil, "--queue-wait", busy)
+	return excuseIf(r.to-since >= slices.Min(w.queueWaits(r)) && busy != nil, "--queue-wait", busy)
 }
 
 // retryQueueExcuse is for a request that an engine has refused, when the queue was then full or had no slot in time.
@@ -100,7 +100,7 @@ func (w *world) retryQueueExcuse(r *request) excuse {
 		return excuse{}
 	}
 	e := w.queueWaitExcuse(r, r.visits[len(r.visits)-1].to)
-	if e.reason == "" || r.lines[0].Queued < w.longest("queue-wait", "30s").Seconds() {
+	if e.reason == "" || r.lines[0].Queued < slices.Min(w.queueWaits(r)).Seconds() {
 		e = w.fullQueueExcuse(r)
 	}
 	return excuseIf(e.reason != "", e.reason+", for a retry", e.cause)

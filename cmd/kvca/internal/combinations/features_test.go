@@ -112,7 +112,7 @@ var policies = []any{"bounded-hash", "cost", "least-request", "p2c", "random", "
 var optionFeatures = []feature{
 	{"queue", 3, func(s *scenario, d dice) {
 		s.set(d, "max-active", 1, 2, 4)
-		s.set(d, "queue-wait", "4s", "30s")
+		s.set(d, "queue-wait", "4s", "30s", "auto")
 	}},
 	{"small-queue", 1, func(s *scenario, d dice) {
 		s.set(d, "queue-size", 2, 8)
@@ -223,6 +223,8 @@ var tenantFeatures = []feature{
 	{"modest-tenant", 2, drawModestTenant},
 	{"time-per-token", 1, func(s *scenario, d dice) { oneOf(d, s.withTenants()...).TimePerToken = oneOf(d, "1ms", "80ms", "10s") }},
 	{"common-time-per-token", 1, func(s *scenario, d dice) { s.set(d, "time-per-token", "1ms", "80ms", "10s") }},
+	{"tenant-queue-wait", 1, func(s *scenario, d dice) { oneOf(d, s.withTenants()...).QueueWait = oneOf(d, 2, 60) }},
+	{"late-keys", 1, func(s *scenario, _ dice) { s.withTenants() }}, // see reloadFirstKeys
 	{"cached-token-weight", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.CachedWeight = oneOf(d, 0.1, 0.5) }},
 	{"request-limits", 1, func(s *scenario, d dice) { s.withTenants()[0].Limits.Requests = oneOf(d, 1.0, 4) }},
 	{"concurrency-limits", 1, func(s *scenario, d dice) {

@@ -22,8 +22,10 @@ const (
 	trustedPort = ":8082"
 	pickerPort  = ":9002"
 
-	adminToken   = "the-token-of-the-admin-api-0123456789"
-	backendsFile = "backends.yaml"
+	adminToken     = "the-token-of-the-admin-api-0123456789"
+	keysFile       = "keys.yaml"
+	copiedKeysFile = "copied-keys.yaml"
+	backendsFile   = "backends.yaml"
 )
 
 // gateway is one run of a node, with the Envoy that asks its picker.
@@ -67,8 +69,8 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 	if s.has("picker") {
 		settings["picker"] = host + pickerPort
 	}
-	if len(s.tenants) > 0 {
-		settings["keys-file"] = folder + "keys.yaml"
+	if len(s.tenants) > 0 && !s.has("late-keys") {
+		settings["keys-file"] = folder + keysFile
 	}
 	if !s.has("discovery") {
 		settings["backend"] = nil // see writeFiles
@@ -119,7 +121,8 @@ func (w *world) writeFixedFiles() {
 		}
 	}
 	keys["tenants"] = named
-	w.write("keys.yaml", keys)
+	w.write(keysFile, keys)
+	w.write(copiedKeysFile, keys)
 }
 
 // entry is the engine's part of the settings.

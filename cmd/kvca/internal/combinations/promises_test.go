@@ -50,6 +50,7 @@ var (
 // These are judged in calm seeds.
 var (
 	promiseCalm         = newPromise("every request of a calm seed succeeds")
+	promiseNoBlame      = newPromise("no finding blames an engine or a node")
 	promiseWithinRates  = newPromise("a tenant within its rates is served")
 	promiseSideSlots    = newPromise("a side runs no more requests than it has slots")
 	promiseEngineSlots  = newPromise("no request waits inside an engine")

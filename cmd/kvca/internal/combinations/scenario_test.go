@@ -85,6 +85,7 @@ type tenantSpec struct {
 	Limits   limits            `json:"limits,omitzero"`
 	PerModel map[string]limits `json:"per_model,omitempty"`
 
+	QueueWait    int    `json:"queue_wait,omitempty"` // seconds
 	TimePerToken string `json:"time_per_token,omitempty"`
 }
 

@@ -93,6 +93,7 @@ func (w *world) play() {
 		w.startGateway(i)
 	}
 	w.awaitReady()
+	w.reloadFirstKeys()
 	checkBodyBudget := w.watchBodyBudget()
 	time.Sleep(spreadTime) // all nodes hear of each other's backends
 	var running sync.WaitGroup
