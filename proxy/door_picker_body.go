@@ -80,7 +80,6 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 		t.ReleaseRequest()
 	}
 	t.Feedback.NoteChunk(&a.Scanner)
-	t.Reservation.Ticket.NoteEvents(a.TextEvents())
 	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
 		err = d.passPiece(a.Take())
 		t.Judge()

@@ -96,6 +96,25 @@ var doorScenarios = []struct {
 			f.Errorf("ten later tokens in half a second: got %+v", got)
 		}
 	}},
+	{"a running stream has as many tokens in an event as earlier ones", nil, func(f *virtualFleet) {
+		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			for range 50 {
+				io.WriteString(w, `data: {"choices":[{"index":0,"delta":{"content":" the way"}}]}`+"\n\n")
+				w.(http.Flusher).Flush()
+				time.Sleep(100 * time.Millisecond)
+			}
+			io.WriteString(w, `data: {"choices":[{"index":0,"finish_reason":"stop"}],"usage":{"prompt_tokens":9,"completion_tokens":100}}`+"\n\ndata: [DONE]\n\n")
+		})
+		f.want(f.ask(chatPath, chatWith(`"stream":true,`)), 200)
+		synctest.Wait()
+		running := f.begin(chatPath, chatWith(`"stream":true,`))
+		time.Sleep(3 * time.Second)
+		if got := f.proxy.env.Accounts.SamplePaces(); len(got) != 1 || got[0].TimePerToken.Round(5*time.Millisecond) != 50*time.Millisecond {
+			f.Errorf("two tokens in 100 ms: got %+v", got)
+		}
+		f.want(<-running, 200)
+	}},
 	{"flex requests are counted apart", []rigOption{withQueue(1)}, func(f *virtualFleet) {
 		f.add("a", delayed(10*time.Second, chatAnswer))
 		for range 3 {

@@ -1,20 +1,18 @@
 // Package pace keeps the streams of a higher priority quick beside work of a lower one, under --max-active auto. It has no clock
-// and no lock.
+// and no lock. Sizes are in bytes of CBR. The target "make admission" judges the constants.
 //
-// A token takes one step of its engine, and the stalls in which the engine computes prompts:
+// A token takes one step of its engine, and a part of the stalls in which the engine computes prompts. A Timer measures both: the
+// median time of a stream's tokens is the step, and the rest of their mean is stalls. No formula says how a step grows with its load.
 //
-//	time per token = step / (1 - the part of the time in prefill)
+// Say a chat's token takes 10 ms alone, so its goal is the least one, 25 ms. Beside 18 sequences of a batch, a step takes 20 ms.
 //
-// The step grows with the contexts of all running sequences. Both parts are measured on the running streams themselves. A Timer
-// gives the mean time between a stream's events, and their median, which is the step. A Pacer learns from those how the step
-// grows (steps.go), and how long a byte of prefill stalls the streams. It then allows lower priorities as many contexts and as
-// much prefill as keep the goal. Whatever slows the streams beyond the step counts as a stall, so an error of either estimate
-// does not move the result.
+//   - Those sequences add 10 ms, and 15 ms are allowed. So the Pacer lets about 1.5 times as many run, and measures again (steps.go).
+//   - The step leaves 5 of 25 ms, or 20 % of the time, for prompts. If 100 kB of prompts have stalled the streams for one second, the
+//     batch may start 20 kB a second (stalls.go).
 //
-// An engine with one stream loses as much throughput as an engine with many. So the streams gather on few engines (gather.go).
+// Whatever the step does not explain counts as a stall, so a step that is measured too short still meets the goal. Where the goal
+// rests on the time alone, lower priorities leave the engine once, so that this time can be measured.
 //
-// Each node has a Pacer for each engine. They all read the sums of ledger.Work, so they come to the same results.
-//
-// Times are those between two events of a stream. Where an event has several tokens, the caller scales a stated goal. Sizes are
-// in bytes of CBR. The target "make admission" judges the constants.
+// An engine with one stream loses as much throughput as an engine with many, so streams gather on few engines (gather.go). Each node
+// has a Pacer for each engine (lockstep.go). All read the sums of ledger.Work, so they come to the same results.
 package pace

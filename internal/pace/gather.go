@@ -26,11 +26,15 @@ const (
 	// they fill, since pacing hides a part of it.
 	leastLowerLoad = 0.05
 	lowerSpread    = 8
+	// measuredStreams is the most on an engine while their time alone is measured. A gathered crowd would slow itself.
+	measuredStreams = 6
+	// maxDuty bounds a part of the time in prefill.
+	maxDuty = 0.95
 )
 
 // Load is what one priority takes of an engine, or of several together.
 type Load struct {
-	// Duty is its part of the time, for prefill. Steps is by how many idle steps its contexts slow each step.
+	// Duty is its part of the time, for prefill. Steps is by how many idle steps its sequences slow each step.
 	Duty, Steps float64
 	// Fill is its part of the memory or of the slots, whichever is more.
 	Fill float64
@@ -50,7 +54,7 @@ func (l *Load) follow(current Load, seconds float64) {
 	l.add(current, 1-math.Exp(-seconds/loadMemory))
 }
 
-func (l Load) size() float64 { return l.Duty + max(l.Fill, l.Steps/assumedGrowth) }
+func (l Load) size() float64 { return l.Duty + max(l.Fill, l.Steps/(1+l.Steps)) }
 
 // slowdownOf returns how many idle steps a token takes on an engine with that part of the load.
 func (l Load) slowdownOf(part float64) float64 {
@@ -66,12 +70,15 @@ func (l Load) fitsOn(engines int, goal float64) bool {
 // State is what a Pacer knows of its engine.
 type State struct {
 	Loads [ledger.Priorities]Load
-	// IdleStep is in seconds, and EventSeconds is the mean time of the last events. Both are 0 until a stream has run there.
-	IdleStep, EventSeconds float64
+	// IdleStep is in seconds, and TokenSeconds is the mean time of the last tokens. Both are 0 until a stream has run there.
+	IdleStep, TokenSeconds float64
 	// Slack is the part of the time in which pacing has not held running lower priorities back, 0 to 1.
 	Slack float64
 	// KeepsCache says that lower priorities are held back for the sake of paused conversations.
 	KeepsCache bool
+	// Streams run there, and SeeksIdleStep says that their time alone is being measured.
+	Streams       int64
+	SeeksIdleStep bool
 }
 
 // loadBelow returns the part of the engine that lower priorities take, or 0 below leastLowerLoad.
@@ -124,10 +131,12 @@ type Split struct {
 // streams stay where they are, and those of a base model join those of its adapters.
 func Gather(all []Candidate, s Stream) (split Split) {
 	var own Load
+	var streams int64
 	lower, slowest, unused := 0.0, 0.0, 0
 	for _, c := range all {
 		own.add(c.Loads[s.Level], 1)
-		slowest = max(slowest, c.EventSeconds)
+		streams += c.Streams
+		slowest = max(slowest, c.TokenSeconds)
 		lower += c.loadBelow(s.Level)
 		if c.loadBelow(s.Level) == 0 && !c.KeepsCache {
 			unused++
@@ -141,12 +150,15 @@ func Gather(all []Candidate, s Stream) (split Split) {
 		return Split{Needed: len(all)}
 	}
 	goal := slowdown * own.slowdownOf(1/float64(len(all)))
-	if s.Goal > 0 && all[0].IdleStep > 0 {
-		goal = s.Goal.Seconds() / all[0].IdleStep
+	if idle := all[0].IdleStep; idle > 0 {
+		goal = cmp.Or(s.Goal.Seconds()/idle, max(goal, leastGoal/idle))
 	}
 	split.Keeping = int(keepingPart * float64(len(all)))
 	forCache := min(int(math.Ceil(own.Turnover*s.Pause.Seconds())), split.Keeping)
 	split.Needed = max(len(all)-int(math.Ceil(lowerSpread*lower)), unused, forCache, 1)
+	if all[0].SeeksIdleStep {
+		split.Needed = max(split.Needed, min(1+int(streams)/measuredStreams, len(all)))
+	}
 	for split.Needed < len(all) && !own.fitsOn(split.Needed, goal) {
 		split.Needed++
 	}

@@ -25,7 +25,7 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 	} {
 		var all []Candidate
 		for i := range 8 {
-			all = append(all, Candidate{State: &State{IdleStep: 0.03, EventSeconds: 0.05}, Key: uint64(i), Ref: i})
+			all = append(all, Candidate{State: &State{IdleStep: 0.03, TokenSeconds: 0.05}, Key: uint64(i), Ref: i})
 			if i < c.withBatch {
 				all[i].Loads[2].Duty = 0.9
 			}
@@ -62,5 +62,15 @@ func TestPausesFollowHitsAndMissesUntilConversationsStop(t *testing.T) {
 	p.AddMiss(0)
 	if afterHit != 15*time.Second || p.Longest(0) != firstPause || p.Longest(time.Hour) != 0 {
 		t.Errorf("%v after a hit, %v after a miss, and %v an hour later", afterHit, p.Longest(0), p.Longest(time.Hour))
+	}
+}
+
+func TestManyStreamsSpreadWhileTheirTimeAloneIsMeasured(t *testing.T) {
+	for seeks, want := range map[bool]int{false: 1, true: 4} {
+		s := State{Streams: 5, SeeksIdleStep: seeks}
+		s.Loads[2].Duty = 0.9
+		if got := Gather(slices.Repeat([]Candidate{{State: &s}}, 4), Stream{}).Needed; got != want {
+			t.Errorf("measuring is %v: 20 streams use %d engines, want %d", seeks, got, want)
+		}
 	}
 }

@@ -10,82 +10,76 @@ import (
 )
 
 const (
-	// slowdown is the goal without a setting, as a multiple of the time per token without lower priorities. It is under 2,
-	// since the time swings around it.
-	slowdown = 1.8
-	// leastSlowdown replaces a stated goal that is lower, and leastDuty is the part of the time that lower priorities get for their
-	// prefill in any case. So no goal starves them.
+	// slowdown is the default goal, as a multiple of a token's time alone. It is under 2, since the time swings around it.
+	slowdown = 1.85
+	// leastGoal is the lowest default goal, in seconds. People read far more slowly.
+	leastGoal = 0.025
+	// leastSlowdown replaces a stated goal that is lower, so that no goal starves lower priorities.
 	leastSlowdown = 1.15
-	leastDuty     = 0.03
-	// A sample is clean after cleanReadings without prefill of lower priorities, since a prompt is computed for a while after its
-	// booking. An engine that is full of prompts shows no step at all. So they pause until the first clean sample, for
-	// probeReadings at most.
-	cleanReadings = 3
-	probeReadings = 8
-	// A stated goal needs no care while it is farBelow times the measured time.
+	// leastDuty is the part of the time that lower priorities get for their prefill in any case.
+	leastDuty = 0.03
+	// farBelow is the factor by which a stated goal must exceed the measured time to need no pacing.
 	farBelow = 3
-	// leastEvents is how many events make a sample of the step, unless it is clean or plausible.
-	leastEvents = 8
-	// answerGrowth bounds the growth of the step that is expected from answers that are still to be written, as in assumedGrowth. A
-	// step also depends on the number of sequences, and some answers end while others grow.
-	answerGrowth = 0.5
-	// fewSequences of lower priorities may run however far they are held back.
-	fewSequences = 2
-	// burstSeconds is for how long unused prefill is saved up. maxDebtSeconds is the longest pause that one prompt causes.
-	burstSeconds   = 0.25
+	// drainedPart of the lower priorities' sequences may still run when the idle step is measured, since the last answers take long.
+	drainedPart = 1.0 / 32
+	// maxDrainReadings ends that wait after about two minutes of streaming.
+	maxDrainReadings = 120
+	// answerMargin is the part of an idle step that is kept free for unwritten answers that would fill the whole memory.
+	answerMargin = 0.5
+	// burstSeconds is for how long unused prefill is saved up.
+	burstSeconds = 0.25
+	// maxDebtSeconds is the longest pause that one prompt causes.
 	maxDebtSeconds = 30
-	// linger is for how long after its last timed event an engine keeps its contexts low, since those take long to end.
+	// linger is for how long after its last timed token an engine limits sequences, since those take long to end.
 	linger = 15 * time.Second
-	// timedMemory is for how long after that a new stream is paced from its start.
+	// timedMemory is for how long after that token a new stream is paced from its start.
 	timedMemory = time.Hour
 	// maxSilence is longer than a prefill and the first sample behind it.
 	maxSilence = 4 * time.Second
-	// stallMemory is over how many seconds of streaming the stalls are measured.
-	stallMemory = 12.0
-	// assumedDuty is how much the assumed speed of prefill counts without any stall, as a part of the time. It counts less beside longer ones.
-	assumedDuty = 0.03
-	// speedRise bounds the growth of that speed with each reading. A stall shows seconds after its prompt was booked, so
-	// a batch that begins would else seem to cost nothing.
-	speedRise = 1.08
-	// maxDuty bounds a part of the time in prefill.
-	maxDuty = 0.95
 )
 
 // Level returns the index of a priority in ledger.Work.ByPriority.
 func Level(p room.Priority) int { return int(min(max(p, room.First), room.Last) - room.First) }
 
-// Pacer limits the lower priorities on one engine. The zero value knows nothing, and limits nothing.
+// Pacer limits the lower priorities on one engine. A Lockstep feeds it. The zero value limits nothing.
 type Pacer struct {
-	steps  stepModel
-	probed int // readings with streams for which lower priorities have paused; probeReadings after a clean one
+	engine engine
+	steps  steps
 	stalls stalls
-	speed  float64 // of prefill, by the stalls; 0 before any event
+	drain  drain
 	loads  [ledger.Priorities]Load
 
 	// level and streams are those of the highest priority that had streams of late, at streamedAt.
 	level      int
 	streams    ledger.PriorityWork
 	streamedAt time.Duration
-	// timedAt is the last reading with events, or 0. Answers of one token, for example, have none.
-	timedAt time.Duration
-	// silentSince is from when streams have run without an event.
+	// beats counts the reports of tokens that were beatTime apart. The last one came at beatAt.
+	beats  int64
+	beatAt time.Duration
+	// silentSince is from when several streams have run without a token.
 	silentSince time.Duration
 
 	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
 	debt, rate float64
 	// slack is the part of the streams' recent time in which lower priorities ran and left their allowance unused.
-	slack   float64
-	hadRoom bool // they ran at the last call, and could add contexts
+	slack float64
+	// At the last call of limit, they were held to leastDuty, or they ran and had room for more sequences.
+	isHeld, hadRoom bool
 
 	last, lastRead moment
-	quietReadings  int // in a row, without prefill of lower priorities
+}
+
+// drain follows how far lower priorities have left the engine.
+type drain struct {
+	from     float64 // their most sequences while the idle step was sought
+	readings int     // of that search
+	alone    int     // readings in which they have not slowed the streams
 }
 
 // moment is an engine's work at one time.
 type moment struct {
 	ledger.Work
-	at    time.Duration
-	isSet bool
+	at time.Duration
 }
 
 // prefillSince returns what the levels from that one on have booked since an earlier moment.
@@ -96,88 +90,56 @@ func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
 	return bytes
 }
 
-// stalls has fading sums over the time in which streams ran.
-type stalls struct {
-	prefill, seconds float64
-	unread           float64 // the part of seconds since the last reading
-	// The others have a term for each event: the time before it, the measured step, and the load.
-	events, streamSeconds, stepSeconds, loads float64
-}
-
-// stepAt returns the step at a load, by a line that passes no higher than the steps of late. Only the model may promise a
-// step below the quickest measured one, or lower priorities would refill the engine before it is empty enough to measure.
-// It needs an event.
-func (s *stalls) stepAt(steps *stepModel, load float64) float64 {
-	recent := s.stepSeconds/s.events + steps.perLoad*(load-s.loads/s.events)
-	return min(steps.at(load), max(recent, steps.quickest))
-}
-
-// prefillSpeed returns the bytes of prefill that stall the streams for one second.
-func (s *stalls) prefillSpeed(steps *stepModel, assumed float64) float64 {
-	if s.seconds == 0 || s.streamSeconds == 0 || steps.idle == 0 {
-		return assumed
-	}
-	inSteps := s.events * s.stepAt(steps, s.loads/s.events)
-	duty := max(1-inSteps/s.streamSeconds, 0)
-	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
-	return (s.prefill/s.seconds + weight*assumed) / (duty + weight)
-}
-
-func (s *stalls) fade() {
-	keep := math.Exp(-s.unread / stallMemory)
-	for _, sum := range []*float64{&s.prefill, &s.seconds, &s.events, &s.streamSeconds, &s.stepSeconds, &s.loads} {
-		*sum *= keep
-	}
-	s.unread = 0
-}
-
-// Limit returns what lower priorities may add to an engine with that work. Calls must come in the order of their work and times.
-func (p *Pacer) Limit(e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
-	p.advance(moment{Work: *w, at: now, isSet: true})
-	p.hadRoom = false
+// limit returns what lower priorities may add to the engine with that work.
+func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
+	p.advance(moment{Work: *w, at: now})
+	p.isHeld, p.hadRoom = false, false
 	p.rate = 0
-	limit := room.Pacing{Below: room.First + room.Priority(p.level)}
-	if p.isProbing(now) {
-		return limit
-	}
-	if p.steps.idle == 0 || !p.hasStreams(now, linger) && !p.keepsCache(now) || p.isFarBelowGoal() {
+	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
+	if len(p.steps.kept) == 0 || now-p.beatAt > timedMemory || now-p.beatAt > linger && !limitsPrefill || p.isFarBelowGoal() {
 		return room.Pacing{}
 	}
-	current, booked := loadOf(e, w)
-	step := p.stalls.stepAt(&p.steps, current) + min(p.steps.perLoad, answerGrowth*p.steps.idle)*(booked-current)
-	goal, own := p.goal(), &p.loads[p.level]
-	duty := 1 - own.Duty - step/goal
-	limit.Contexts = duty * goal / max(p.steps.perLoad, p.steps.idle/1000) * e.MemoryOrUsual()
-	if SequencesBelow(w, p.level) == 0 {
-		limit.Contexts = max(limit.Contexts, 1)
-	}
-
-	p.hadRoom = duty > leastDuty && SequencesBelow(w, p.level) > 0
-	speed := cmp.Or(p.speed, e.PrefillRate)
+	duty, sequences := p.allowance()
+	p.isHeld = duty <= leastDuty
 	if p.keepsCache(now) {
-		duty = min(duty, (1/p.streams.Pause.Seconds()-own.Turnover)*e.MemoryOrUsual()/speed)
+		duty = min(duty, (1/p.streams.Pause.Seconds()-p.loads[p.level].Turnover)*p.engine.memory/p.stalls.speed)
 	}
-	p.rate = max(duty, leastDuty) * speed
-	limit.Prefill = math.Inf(1)
-	if w.ByPriority[p.level].Streams > 0 || p.keepsCache(now) {
+	p.rate = max(duty, leastDuty) * p.stalls.speed
+	limit := room.Pacing{Below: room.First + room.Priority(p.level), Prefill: math.Inf(1), Sequences: sequences - float64(SequencesBelow(w, p.level))}
+	p.hadRoom = !p.isHeld && 0 < limit.Sequences && limit.Sequences < sequences
+	if limitsPrefill {
 		limit.Prefill = -p.debt
 	}
 	return limit
 }
 
-func (p *Pacer) isProbing(now time.Duration) bool {
-	return p.probed < probeReadings && p.hasStreams(now, cleanReadings*time.Second) && !p.isFarBelowGoal()
-}
-
-// hasStreams reports whether the engine has had events within some time, or has a stream that will probably have some.
-func (p *Pacer) hasStreams(now, within time.Duration) bool {
-	if p.last.ByPriority[p.level].Streams > 0 {
-		within = timedMemory
+// allowance returns the part of the time that the goal leaves for the prompts of lower priorities, and their most sequences.
+func (p *Pacer) allowance() (duty, sequences float64) {
+	goal, unwritten := p.goal(), p.engine.unwritten/p.engine.memory
+	longestStep := goal*(1-p.loads[p.level].Duty) - answerMargin*unwritten*p.steps.idle.seconds
+	step := p.steps.current(p.inPrefill())
+	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
+		step = p.steps.idle.seconds
+	} else if p.seeksIdleStep() || longestStep <= p.steps.quickest(recentReadings) {
+		return 0, 1
 	}
-	return p.timedAt > 0 && now-p.timedAt < within
+	return (longestStep - step) / goal, max(p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
 }
 
-// IsSilent reports whether the engine's streams had got nothing for seconds at the last call of Limit. It may hang.
+// inPrefill returns the part of the streams' time that prompts should have taken of late, by the times of first tokens.
+func (p *Pacer) inPrefill() float64 {
+	return ratio(p.stalls.prefill, p.stalls.seconds) / p.engine.rateByAnswers
+}
+
+// seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
+func (p *Pacer) seeksIdleStep() bool {
+	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0)
+}
+
+// Beats returns a count that grows while any stream of any node gets tokens, by one for each step at most.
+func (p *Pacer) Beats() int64 { return p.beats }
+
+// IsSilent reports whether several streams had all got nothing for seconds at the last call of limit. The engine may hang.
 func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > maxSilence }
 
 // keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
@@ -202,7 +164,11 @@ func (p *Pacer) advance(now moment) {
 		p.stalls.seconds += seconds
 		p.stalls.unread += seconds
 	}
-	if !hadStreams || now.Events != p.last.Events {
+	if now.Events != p.last.Events && now.at-p.beatAt >= beatTime {
+		p.beats++
+		p.beatAt = now.at
+	}
+	if now.Events != p.last.Events || p.last.ByPriority[p.level].Streams < 2 {
 		p.silentSince = now.at
 	}
 	p.last = now
@@ -226,106 +192,90 @@ func (p *Pacer) settleDebt(prefill, seconds float64) {
 
 // isFarBelowGoal reports whether all streams have stated a goal that needs no care.
 func (p *Pacer) isFarBelowGoal() bool {
-	return p.streams.Unstated == 0 && farBelow*p.stalls.streamSeconds < p.streams.Goal.Seconds()*p.stalls.events
+	return p.streams.Unstated == 0 && farBelow*p.stalls.perToken() < p.streams.Goal.Seconds()
 }
 
-// goal returns the seconds that an event may take. Without lower priorities the streams would have all engines.
+// goal returns the seconds that a token may take. Without lower priorities the streams would have all engines.
 func (p *Pacer) goal() float64 {
 	spread := float64(cmp.Or(p.streams.GatheredPercent, 100)) / 100
-	alone := p.steps.idle * p.loads[p.level].slowdownOf(spread)
-	stated := max(p.streams.Goal.Seconds(), leastSlowdown*alone)
-	switch {
-	case p.streams.Unstated == 0:
-		return stated
-	case p.streams.Goal == 0:
-		return slowdown * alone
-	}
-	return min(stated, slowdown*alone)
+	return goalOf(&p.streams, p.steps.idle.seconds*p.loads[p.level].slowdownOf(spread))
 }
 
-// loadOf returns an engine's load as stepModel has it: at this moment, and when its answers will have grown.
-func loadOf(e *room.Engine, w *ledger.Work) (current, booked float64) {
-	prompts := 0.0
-	for _, p := range w.ByPriority {
-		prompts += float64(p.Contexts)
+// goalOf returns the strictest goal of streams whose tokens take so many seconds alone.
+func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
+	goal, usual := streams.Goal.Seconds(), max(leastGoal, slowdown*alone)
+	if goal == 0 || streams.Unstated > 0 && usual < goal {
+		return usual
 	}
-	written := e.WrittenAnswers()
-	return (prompts + written) / e.MemoryOrUsual(), (prompts + max(written, float64(e.Answers))) / e.MemoryOrUsual()
+	return max(goal, leastSlowdown*alone)
 }
 
-// Read learns from the work since its last call. It expects about one call a second, after Limit with the same engine.
-func (p *Pacer) Read(e *room.Engine) {
-	now, before := &p.last, &p.lastRead
-	if before.isSet && now.at > before.at {
-		p.readEvents(e, now, before)
-		p.readLoads(e, now, before)
+// read learns from the work that limit has seen since the last reading.
+func (p *Pacer) read() {
+	if p.last.at > p.lastRead.at {
+		p.readTokens(&p.last, &p.lastRead)
+		p.readLoads(&p.last, &p.lastRead)
 	}
 	p.lastRead = p.last
 }
 
-func (p *Pacer) readEvents(e *room.Engine, now, before *moment) {
-	if p.isProbing(now.at) && (now.ByPriority[p.level].Streams > 0 || now.Events > before.Events) {
-		p.probed++
-	}
-	p.quietReadings++
-	if now.prefillSince(before, p.level+1) > 0 {
-		p.quietReadings = 0
-	}
-	events := float64(now.Events - before.Events)
-	if events <= 0 {
+func (p *Pacer) readTokens(now, before *moment) {
+	tokens, seconds := float64(now.Events-before.Events), float64(now.Micros-before.Micros)/1e6
+	if tokens <= 0 || seconds <= 0 {
 		return
 	}
-	p.timedAt = now.at
-	load, _ := loadOf(e, &now.Work)
-	seconds := float64(now.Micros-before.Micros) / 1e6
-	step := min(math.Exp(float64(now.LogSteps-before.LogSteps)/events/ledger.StepScale)/1e6, seconds/events)
-	isClean := p.quietReadings >= cleanReadings
-	if p.probed < probeReadings && (isClean || events >= leastEvents && step < p.steps.at(load)) {
-		p.steps = stepModel{} // its samples had prefill
-	}
-	if isClean {
-		p.probed = probeReadings
-	}
-	sample := stepSample{load: load, seconds: step}
-	if isClean || p.steps.isPlausible(sample) || events >= leastEvents && (p.quietReadings > 0 || p.probed >= probeReadings) {
-		p.steps.wasNearIdle = p.steps.wasNearIdle || SequencesBelow(&now.Work, p.level) <= fewSequences
-		p.steps.add(sample, isClean)
-	}
-	if p.steps.isOutdated() {
-		p.steps = stepModel{}
-		p.probed = 0
-	}
-	p.stalls.fade()
-	p.stalls.events += events
-	p.stalls.streamSeconds += seconds
-	p.stalls.stepSeconds += events * step
-	p.stalls.loads += events * load
-	p.speed = min(p.stalls.prefillSpeed(&p.steps, e.PrefillRate), speedRise*cmp.Or(p.speed, e.PrefillRate))
+	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
+	lower := float64(min(SequencesBelow(&now.Work, p.level), SequencesBelow(&before.Work, p.level)))
+	isAlone := p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
+	p.steps.add(step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}, isAlone)
+	p.stalls.addTokens(tokens, seconds, p.steps.current(p.inPrefill()), p.engine.prefillRate)
 }
 
-func (p *Pacer) readLoads(e *room.Engine, now, before *moment) {
-	seconds, speed := (now.at - before.at).Seconds(), cmp.Or(p.speed, e.PrefillRate)
-	growth := assumedGrowth
-	if p.steps.idle > 0 {
-		growth = p.steps.perLoad / p.steps.idle
+// readDrain takes the sequences of lower priorities, and whether they had hardly any prefill. It reports whether the streams count as alone.
+func (p *Pacer) readDrain(lower float64, isQuiet bool) (isAlone bool) {
+	d := &p.drain
+	if p.isHeld && p.seeksIdleStep() {
+		d.from = max(d.from, lower)
+		d.readings++
+	} else {
+		*d = drain{alone: d.alone}
 	}
-	all, _ := loadOf(e, &now.Work)
+	if isQuiet && lower <= max(fewSequences*p.engine.ranks, drainedPart*d.from) {
+		d.alone++
+	} else if d.readings == 0 { // during the search, short streams add up
+		d.alone = 0
+	}
+	return d.alone >= aloneReadings || d.readings >= maxDrainReadings
+}
+
+// readLoads gives each priority its share of the step's growth. That is its share of the sequences or of the contexts, whichever is less.
+func (p *Pacer) readLoads(now, before *moment) {
+	seconds, contexts, sequences := (now.at - before.at).Seconds(), p.engine.written, float64(SequencesBelow(&now.Work, -1))
+	for _, work := range now.ByPriority {
+		contexts += float64(work.Contexts)
+	}
+	// Where every event spans a prompt, the measured step has stalls, and only the engine's speed tells how much.
+	growth := max(ratio(min(p.steps.current(p.inPrefill()), p.stalls.perToken()*(1-p.inPrefill())), p.steps.idle.seconds)-1, 0)
 	for level, work := range now.ByPriority {
-		prefill := now.prefillSince(before, level) - now.prefillSince(before, level+1)
-		load := float64(work.Contexts) / e.MemoryOrUsual()
-		fill := load * min(e.UsedMemory()/max(all, 1e-9), 1)
-		if slots := e.KnownSlots(); slots > 0 {
-			fill = max(fill, float64(work.Sequences)/float64(slots))
+		prefill := (now.prefillSince(before, level) - now.prefillSince(before, level+1)) / seconds
+		ofSequences := ratio(float64(work.Sequences), sequences)
+		ofContexts := ratio(float64(work.Contexts)+ofSequences*p.engine.written, contexts)
+		fill := ofContexts * min(p.engine.used, contexts) / p.engine.memory
+		if p.engine.slots > 0 {
+			fill = max(fill, float64(work.Sequences)/p.engine.slots)
 		}
-		p.loads[level].follow(Load{Duty: prefill / seconds / speed, Steps: growth * load, Fill: fill, Turnover: prefill / seconds / e.MemoryOrUsual()}, seconds)
+		if level == p.level { // the idle step has some of its sequences
+			ofSequences = ratio(max(float64(work.Sequences)-p.steps.idle.own, 0), sequences-p.steps.idle.own)
+		}
+		duty := prefill / cmp.Or(p.stalls.speed, p.engine.prefillRate)
+		p.loads[level].follow(Load{Duty: duty, Steps: growth * min(ofSequences, ofContexts), Fill: fill, Turnover: prefill / p.engine.memory}, seconds)
 	}
 }
 
 // State returns what Gather needs to know.
 func (p *Pacer) State() State {
-	s := State{Loads: p.loads, IdleStep: p.steps.idle, Slack: p.slack, KeepsCache: p.keepsCache(p.last.at)}
-	if p.stalls.events > 0 {
-		s.EventSeconds = p.stalls.streamSeconds / p.stalls.events
+	return State{
+		Loads: p.loads, IdleStep: p.steps.idle.seconds, TokenSeconds: p.stalls.perToken(), Slack: p.slack, KeepsCache: p.keepsCache(p.last.at),
+		Streams: p.last.ByPriority[p.level].Streams, SeeksIdleStep: p.seeksIdleStep(),
 	}
-	return s
 }

@@ -2,6 +2,7 @@ package pace
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,34 +12,49 @@ import (
 
 // rig is an engine with one stream, beside a batch that takes all prefill that it may.
 type rig struct {
-	Pacer
+	Lockstep
 	engine room.Engine
 	work   ledger.Work
 	timer  Timer
 	now    time.Duration
 	events int64
 
-	step                   time.Duration
-	tokensPerEvent         int64
-	ownDuty                float64 // of the stream's priority
+	step                   time.Duration                   // of an idle engine
+	growth                 func(sequences float64) float64 // in idle steps; may be nil
+	shown                  func(tokens int64) int64        // how many of them the stream's events have had; nil for all
+	ownDuty                float64                         // of the stream's priority
 	prompt, chunk, pending int64
+	answer                 int   // the steps for which a request of the batch runs
+	running                []int // the steps that each has left
 	batchSeconds           float64
 }
+
+func expertsGrowth(sequences float64) float64 { return 4 * sequences / (sequences + 48) }
+
+func denseGrowth(sequences float64) float64 { return sequences / 60 }
+
+func everyTwenty(tokens int64) int64 { return tokens - tokens%20 }
+
+// heldToolCalls hides 70 of each 100 tokens until all are written.
+func heldToolCalls(tokens int64) int64 { return tokens - max(tokens%100-30, 0) }
 
 const trueSpeed = 40_000
 
 func newRig(goal time.Duration) *rig {
-	r := &rig{engine: room.Engine{Memory: 500_000, PrefillRate: 3 * trueSpeed}, step: 30 * time.Millisecond, prompt: 10_000, chunk: 32_000}
-	r.work.ByPriority[0] = ledger.PriorityWork{Sequences: 1, Streams: 1, Goal: goal}
+	r := &rig{engine: room.Engine{Memory: 500_000, PrefillRate: 3 * trueSpeed}, step: 30 * time.Millisecond, prompt: 10_000, chunk: 32_000, answer: 3}
+	r.work.ByPriority[0] = ledger.PriorityWork{Goal: goal}
+	r.setStreams(1)
 	if goal == 0 {
 		r.work.ByPriority[0].Unstated = 1
 	}
 	return r
 }
 
+func (r *rig) pacing() room.Pacing { return r.Limit(0, &r.engine, &r.work, r.now) }
+
 func (r *rig) admits(p room.Priority) bool {
 	e := r.engine
-	e.Pacing = r.Limit(&r.engine, &r.work, r.now)
+	e.Pacing = r.pacing()
 	fits, _ := e.Fits(room.Need{Prefill: r.prompt, Rank: p})
 	return fits > 0
 }
@@ -47,23 +63,58 @@ func (r *rig) takeStep() {
 	if r.admits(room.Last) && r.pending == 0 {
 		r.pending = r.prompt
 		r.work.ByPriority[2].Prefill += r.prompt
+		r.running = append(r.running, r.answer)
 	}
+	r.writeAnswers()
 	computed, before := min(r.pending, r.chunk), r.now
 	r.pending -= computed
 	r.batchSeconds += float64(computed) / trueSpeed
 	r.now += r.step + time.Duration(computed)*time.Second/trueSpeed
+	if r.growth != nil {
+		r.now += time.Duration(float64(r.step) * r.growth(float64(SequencesBelow(&r.work, -1)-1)))
+	}
 	if own := int64(r.ownDuty*r.now.Seconds()*trueSpeed) - r.work.ByPriority[0].Prefill; own > r.prompt {
 		r.work.ByPriority[0].Prefill += own
 		r.now += time.Duration(own) * time.Second / trueSpeed
 	}
 	r.events += r.work.ByPriority[0].Streams
-	if r.timer.Add(r.events/max(r.tokensPerEvent, 1), r.now) {
+	shown := r.events
+	if r.shown != nil {
+		shown = r.shown(shown)
+	}
+	if r.timer.Add(Mark{Tokens: float64(shown), Beats: r.Beats(), At: r.now}) {
 		r.timer.MoveSample(&r.work)
 	}
 	if r.now/time.Second != before/time.Second {
-		r.Limit(&r.engine, &r.work, r.now)
-		r.Read(&r.engine)
+		r.pacing()
+		r.Read(0)
 	}
+}
+
+func (r *rig) writeAnswers() {
+	for i := range r.running {
+		r.running[i]--
+	}
+	r.running = slices.DeleteFunc(r.running, func(left int) bool { return left < 0 })
+	batch := &r.work.ByPriority[2]
+	batch.Sequences = int64(len(r.running))
+	batch.Contexts = batch.Sequences * r.prompt
+}
+
+// withLongAnswers gives the batch short prompts, and enough steps for hundreds of its requests to run at once.
+func (r *rig) withLongAnswers(growth func(float64) float64) *rig {
+	r.growth = growth
+	r.prompt = 100
+	r.answer = 300
+	return r
+}
+
+// setStreams gives the stream's priority so many sequences, of which one is timed.
+func (r *rig) setStreams(sequences int64) {
+	own := &r.work.ByPriority[0]
+	own.Sequences = sequences
+	own.Contexts = 4000 * sequences
+	own.Streams = min(sequences, 1)
 }
 
 // run returns the milliseconds of a token, and the batch's part of the time.
@@ -83,6 +134,11 @@ func TestTokensMeetTheirGoalAndTheBatchGetsTheRest(t *testing.T) {
 		ms, batch float64
 	}{
 		"without a setting":           {ms: 54, batch: 0.4},
+		"a quick model":               {change: func(r *rig) { r.step = 5 * time.Millisecond }, ms: 25, batch: 0.75},
+		"a quick model with a goal":   {goal: 10 * time.Millisecond, change: func(r *rig) { r.step = 5 * time.Millisecond }, ms: 10, batch: 0.45},
+		"20 tokens in an event":       {change: func(r *rig) { r.shown = everyTwenty }, ms: 54, batch: 0.38},
+		"20 tokens and a goal":        {goal: 100 * time.Millisecond, change: func(r *rig) { r.shown = everyTwenty }, ms: 100, batch: 0.62},
+		"held tool calls":             {change: func(r *rig) { r.shown = heldToolCalls }, ms: 54, batch: 0.38},
 		"a higher goal":               {goal: 100 * time.Millisecond, ms: 100, batch: 0.65},
 		"a lower goal":                {goal: 40 * time.Millisecond, ms: 40, batch: 0.2},
 		"a goal out of reach":         {goal: time.Millisecond, ms: 35, batch: 0.1},
@@ -129,7 +185,6 @@ func TestLongAnswersOfLowerPrioritiesStayOutBetweenStreams(t *testing.T) {
 	r.run(time.Minute)
 	r.work.ByPriority[0].Streams = 0
 	r.work.ByPriority[2].Sequences = 50
-	r.work.ByPriority[2].Contexts = r.engine.Memory / 2
 	if r.admits(room.Middle) || !r.admits(room.First) {
 		t.Error("want room only for the streams' own priority")
 	}
@@ -142,7 +197,7 @@ func TestTimerLeavesOutStallsAndTheLastEvent(t *testing.T) {
 	var timer Timer
 	var work ledger.Work
 	for i, ms := range []time.Duration{500, 530, 560, 960, 990, 992} {
-		timer.Add(int64(i+1), ms*time.Millisecond)
+		timer.Add(Mark{Tokens: float64(i + 1), At: ms * time.Millisecond})
 	}
 	timer.MoveSample(&work)
 	if step := math.Exp(float64(work.LogSteps) / 4 / ledger.StepScale); work.Events != 4 || work.Micros != 490_000 || math.Abs(step-30_000) > 100 {
@@ -150,17 +205,39 @@ func TestTimerLeavesOutStallsAndTheLastEvent(t *testing.T) {
 	}
 }
 
-func TestIdleStepFollowsFromTwoLoads(t *testing.T) {
-	var m stepModel
-	m.add(stepSample{load: 0.8, seconds: 0.026}, true)
-	m.add(stepSample{load: 1.6, seconds: 0.042}, false)
-	if m.idle > 0.008 {
-		t.Errorf("two full engines have taught an idle step of %v s", m.idle)
+func TestTimerTellsOneStreamsSilenceFromAStall(t *testing.T) {
+	for name, c := range map[string]struct {
+		tokens                        float64
+		beats, wantTokens, wantMillis int64
+	}{
+		"a stall":                               {1, 2, 1, 3000},
+		"hidden output beside other streams":    {1, 12, 0, 0},
+		"a held tool call beside other streams": {100, 12, 100, 3000},
+	} {
+		var timer Timer
+		var work ledger.Work
+		timer.Add(Mark{Tokens: 1})
+		timer.Add(Mark{Tokens: 2, Beats: c.beats, At: 3 * time.Second})
+		timer.Add(Mark{Tokens: 1 + c.tokens, Beats: c.beats, At: 3*time.Second + sameStep/2})
+		timer.Add(Mark{Tokens: 999, Beats: c.beats, At: 4 * time.Second})
+		timer.MoveSample(&work)
+		if work.Events != c.wantTokens || work.Micros != 1000*c.wantMillis {
+			t.Errorf("%s: %d tokens took %d µs, want %d in %d ms", name, work.Events, work.Micros, c.wantTokens, c.wantMillis)
+		}
 	}
-	m.add(stepSample{load: 0.4, seconds: 0.018}, false)
-	m.add(stepSample{load: 0.4, seconds: 0.1}, false) // with prefill
-	if math.Abs(m.idle-0.01) > 1e-4 {
-		t.Errorf("an idle step takes %v s, want 0.01", m.idle)
+}
+
+func TestOnlySeveralSilentStreamsSuggestAHang(t *testing.T) {
+	for streams, want := range map[int64]bool{1: false, 2: true} {
+		r := newRig(0)
+		r.work.ByPriority[0].Streams = streams
+		r.run(2 * maxSilence)
+		wasSilent := r.IsSilent()
+		r.shown = func(int64) int64 { return 0 }
+		r.run(2 * maxSilence)
+		if wasSilent || r.IsSilent() != want {
+			t.Errorf("%d streams: silent is %v while they flow, and %v after they stop", streams, wasSilent, r.IsSilent())
+		}
 	}
 }
 
@@ -200,7 +277,7 @@ func TestAnswersCountBeforeTheyAreWritten(t *testing.T) {
 	r := newRig(0)
 	r.engine.Answers = r.engine.Memory * 4 / 5
 	r.run(time.Minute)
-	if ms, _ := r.run(time.Minute); ms < 34 || ms > 42 {
+	if ms, _ := r.run(time.Minute); ms < 42 || ms > 48 {
 		t.Errorf("a token takes %.0f ms, want time left for the answers' growth, and some for the batch", ms)
 	}
 }
@@ -210,7 +287,7 @@ func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
 	r.work.ByPriority[0].Pause = time.Minute
 	r.run(time.Minute)
 	r.work.ByPriority[0].Goal = 10 * time.Second
-	if limit := r.Limit(&r.engine, &r.work, r.now); limit != (room.Pacing{}) {
+	if limit := r.pacing(); limit != (room.Pacing{}) {
 		t.Errorf("the limit is %+v", limit)
 	}
 }
@@ -219,7 +296,6 @@ func TestStreamsGatherOnlyWhileTheyHoldTheBatchBack(t *testing.T) {
 	for prompt, want := range map[int64]int{10_000: 1, 300: 2} {
 		r := newRig(0)
 		r.prompt = prompt
-		r.work.ByPriority[2].Sequences = 1
 		r.run(time.Minute)
 		s := r.State()
 		s.Loads[2].Fill = 0.8
@@ -232,7 +308,7 @@ func TestStreamsGatherOnlyWhileTheyHoldTheBatchBack(t *testing.T) {
 func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
 	r := newRig(0)
 	r.engine.PrefillRate = trueSpeed
-	r.tokensPerEvent = 16
+	r.shown = everyTwenty
 	r.prompt = 0
 	r.run(20 * time.Second)
 	r.prompt = 30_000
@@ -241,62 +317,69 @@ func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
 	}
 }
 
-func TestBatchOfFewLargeRequestsIsNotHeldBackForGood(t *testing.T) {
-	r := newRig(0)
-	r.work.ByPriority[2].Sequences = 1
-	r.work.ByPriority[2].Contexts = r.engine.Memory / 2
-	r.run(30 * time.Second)
-	if _, batch := r.run(time.Minute); batch < 0.25 {
-		t.Errorf("the batch gets %.2f", batch)
-	}
-}
-
-func TestFewEventsShowThatAnEmptierEngineIsNoQuicker(t *testing.T) {
-	for name, c := range map[string]struct {
-		gap     time.Duration
-		hasRoom bool
-	}{
-		"the same step": {31 * time.Millisecond, true},
-		"a stall":       {90 * time.Millisecond, false},
+func TestStreamsThatJoinLongAnswersMeetTheirGoalHoweverTheStepGrows(t *testing.T) {
+	for name, growth := range map[string]func(float64) float64{
+		"experts":           expertsGrowth,
+		"dense":             denseGrowth,
+		"ever more steeply": func(sequences float64) float64 { return sequences * sequences / 10_000 },
 	} {
-		r := newRig(0)
-		batch := &r.work.ByPriority[2]
-		batch.Sequences, batch.Contexts = 10, r.engine.Memory*4/5
-		r.run(30 * time.Second)
-
-		batch.Contexts = r.engine.Memory / 3
-		batch.Prefill += r.prompt
-		var answer Timer
-		for event := range int64(3) {
-			r.now += c.gap
-			answer.Add(event+1, r.now)
-		}
-		answer.MoveSample(&r.work)
-		r.Limit(&r.engine, &r.work, r.now)
-		r.Read(&r.engine)
-		if limit := r.Limit(&r.engine, &r.work, r.now); (limit.Contexts > 0) != c.hasRoom {
-			t.Errorf("%s: the batch may add contexts of %.0f bytes", name, limit.Contexts)
+		r := newRig(0).withLongAnswers(growth)
+		r.setStreams(0)
+		r.run(time.Minute)
+		r.setStreams(1)
+		r.run(2 * time.Minute)
+		if ms, _ := r.run(5 * time.Minute); ms < 47 || ms > 62 {
+			t.Errorf("%s: a token takes %.0f ms, want about 54", name, ms)
 		}
 	}
 }
 
-func TestBatchDoesNotRefillAnEngineBeforeItsIdleStepIsKnown(t *testing.T) {
+func TestGoalFollowsTheStreamsOwnLoad(t *testing.T) {
 	r := newRig(0)
-	batch := &r.work.ByPriority[2]
-	batch.Sequences = 10
-	for _, percent := range []int64{45, 70} {
-		batch.Contexts = r.engine.Memory * percent / 100
+	r.growth = expertsGrowth
+	for _, sequences := range []int64{48, 1, 48, 1} {
+		r.setStreams(sequences)
 		r.run(time.Minute)
+		alone := 30 * (1 + expertsGrowth(float64(sequences-1)))
+		if ms, _ := r.run(time.Minute); ms < 1.5*alone || ms > 2.1*alone {
+			t.Errorf("a token of %d streams takes %.0f ms, and %.0f alone", sequences, ms, alone)
+		}
 	}
-	batch.Contexts = r.engine.Memory * 45 / 100
-	if limit := r.Limit(&r.engine, &r.work, r.now); limit.Contexts > 0 {
-		t.Errorf("the batch may add %.0f bytes at a load that tells nothing new", limit.Contexts)
+}
+
+func TestBatchLeavesForTheIdleStepOnlyIfTheGoalDependsOnIt(t *testing.T) {
+	for goal, wantHeld := range map[time.Duration]bool{0: true, 60 * time.Millisecond: false} {
+		r := newRig(goal)
+		r.running = slices.Repeat([]int{math.MaxInt}, 20)
+		if _, batch := r.run(time.Minute); batch < 0.1 != wantHeld {
+			t.Errorf("with a goal of %v the batch gets %.2f at first", goal, batch)
+		}
+		r.run(90 * time.Second)
+		if _, batch := r.run(time.Minute); batch < 0.35 {
+			t.Errorf("with a goal of %v, answers that never end leave the batch %.2f", goal, batch)
+		}
 	}
-	for _, percent := range []int64{35, 70} {
-		batch.Contexts = r.engine.Memory * percent / 100
-		r.run(30 * time.Second)
+}
+
+func TestStreamThatFallsSilentDoesNotKeepTheBatchOut(t *testing.T) {
+	r := newRig(0)
+	r.running = slices.Repeat([]int{500}, 20)
+	r.run(10 * time.Second) // the idle step is still sought
+	r.shown = func(int64) int64 { return 0 }
+	r.run(linger)
+	if _, batch := r.run(time.Minute); batch < 0.35 {
+		t.Errorf("the batch gets %.2f beside a silent stream", batch)
 	}
-	if ms, batch := r.run(time.Minute); ms > 60 || batch < 0.35 {
-		t.Errorf("a token takes %.0f ms and the batch gets %.2f, want about 54 and 0.4", ms, batch)
+}
+
+func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
+	r := newRig(0)
+	r.run(10 * time.Second)
+	r.pacing()
+	flowing := r.Beats()
+	r.shown = func(int64) int64 { return 0 }
+	r.run(10 * time.Second)
+	if flowing < 5 || r.Beats() != flowing {
+		t.Errorf("%d beats after ten seconds of tokens, and %d after as long a silence", flowing, r.Beats())
 	}
 }

@@ -1,104 +1,83 @@
 package pace
 
-import "math"
+import "cmp"
 
 const (
-	// A load is the sum of the running contexts, divided by the engine's memory. It exceeds 1 where prefixes are shared.
-	// There are loadLevels levels of it, of which the first ends near firstLevel and each is about 1.4 times as wide as the last.
-	loadLevels = 24
-	firstLevel = 0.05
-	// assumedGrowth is by how many idle steps a load of 1 slows a step until two loads were seen. It is that of a small model on
-	// a large GPU. maxGrowth bounds what is learned.
-	assumedGrowth = 3.0
-	maxGrowth     = 6.0
-	// leastDistance is how far two loads must be apart to tell the growth.
-	leastDistance = 0.08
-	// Steps that were all seen above the load nearIdle say little of an idle one, since sequences count too. The assumed growth then
-	// holds lower priorities back until the engine has been that empty once, or farRatio times as empty as before.
-	farRatio = 3
-	nearIdle = 0.4
-	// Below that, mostAssumed idle steps at most are put down to the load. So lower priorities may add more, which shows the true growth.
-	mostAssumed = 0.2
-	// stepNoise is the factor up to which a longer step is taken for chance, and not for prefill in most steps.
-	stepNoise = 1.15
-	// maxMisfits is about two minutes of samples.
-	maxMisfits = 120
+	// keptReadings is how long a step is kept to tell stalls from steps, since for some seconds all steps may have prompts.
+	keptReadings = 12
+	// recentReadings is how long a step counts for the limit on sequences.
+	recentReadings = 4
+	// prefillDoubt is the factor by which an engine may compute prompts more slowly than it seems to.
+	prefillDoubt = 4
+	// fewSequences of lower priorities on a rank hardly slow its step.
+	fewSequences = 2
+	// maxRise is the largest factor by which sequences may exceed those of a measured step.
+	maxRise = 4
+	// aloneReadings is how many readings without lower priorities show the idle step. The first ones may still have their prompts.
+	aloneReadings = 3
+	// idleWeight is how far one reading moves a known idle step.
+	idleWeight = 0.2
+	// outdatedFactor is how many idle steps a nearly empty engine must take for the idle step to be measured again.
+	outdatedFactor = 1.5
 )
 
-// stepModel is the time of an engine's step without prefill, as a line over its load. The zero value knows nothing.
-type stepModel struct {
-	levels [loadLevels]stepSample
-	// The line, in seconds.
-	idle, perLoad float64
-	quickest      float64 // the measured step that it starts from
-	misfits       int     // samples in a row that were far above it
-	// wasNearIdle says that a sample had the load nearIdle at most, or that lower priorities could hardly give way any further.
-	wasNearIdle bool
+// step is the measured time of a step, with the sequences of the streams' own priority and of lower ones.
+type step struct{ seconds, own, lower float64 }
+
+// steps has an engine's measured steps. The zero value has none.
+type steps struct {
+	kept []step
+	// idle is the quickest step. Until isIdleKnown, lower priorities may have slowed it.
+	idle        step
+	isIdleKnown bool
 }
 
-type stepSample struct{ load, seconds float64 }
-
-func (m *stepModel) at(load float64) float64 { return m.idle + m.perLoad*load }
-
-// isPlausible reports whether a sample is too short to have prefill. Below the quickest measured step the line is only assumed, so
-// it must not reject the samples that would correct it.
-func (m *stepModel) isPlausible(s stepSample) bool {
-	return s.seconds < max(m.at(s.load), stepNoise*m.quickest)
-}
-
-// isOutdated reports whether the engine may have become slower. Only a new measurement tells that from prefill in most steps.
-func (m *stepModel) isOutdated() bool { return m.misfits >= maxMisfits }
-
-// add learns from a sample. Prefill can only make it longer, so shorter ones count more. isClean says that lower priorities had no
-// prefill in its time.
-func (m *stepModel) add(s stepSample, isClean bool) {
-	const quickly, slowly = 0.4, 0.1
-	m.wasNearIdle = m.wasNearIdle || s.load <= nearIdle
-	m.misfits++
-	if s.seconds < stepNoise*stepNoise*m.at(s.load) {
-		m.misfits = 0
-	}
-	level := &m.levels[min(int(2*math.Log2(1+s.load/(2*firstLevel))), loadLevels-1)]
-	weight := 0.0
-	switch expected := level.seconds + m.perLoad*(s.load-level.load); {
-	case level.seconds == 0 || 2*s.seconds < expected:
-		weight = 1
-	case s.seconds < expected:
-		weight = quickly
-	case isClean || s.seconds < stepNoise*expected:
-		weight = slowly
-	}
-	level.load += weight * (s.load - level.load)
-	level.seconds += weight * (s.seconds - level.seconds)
-	m.fitLine(*level)
-}
-
-// fitLine draws the line from the quickest level through the current one, or through a higher one if those two are close.
-func (m *stepModel) fitLine(current stepSample) {
-	low := current
-	for _, l := range m.levels {
-		if l.seconds > 0 && l.seconds*(1+l.load/10) < low.seconds*(1+low.load/10) { // of two equal ones the emptier
-			low = l
-		}
-	}
-	growthFrom := func(growth float64) float64 { return low.seconds * growth / (1 + growth*low.load) }
-	m.perLoad = math.Inf(1)
-	second := low.load + leastDistance
-	if !m.wasNearIdle {
-		second = farRatio * low.load
-	}
-	for _, l := range m.levels {
-		if l.seconds > 0 && l.load >= max(second, current.load) {
-			m.perLoad = min(m.perLoad, max(l.seconds-low.seconds, 0)/(l.load-low.load), growthFrom(maxGrowth))
-		}
-	}
+// add takes the step of a reading. isAlone says that lower priorities have not slowed it.
+func (s *steps) add(next step, isAlone bool) {
+	s.kept = append(s.last(keptReadings-1), next)
+	hasUsualStreams := next.own <= s.idle.own+fewSequences
 	switch {
-	case !math.IsInf(m.perLoad, 1):
-	case !m.wasNearIdle:
-		m.perLoad = growthFrom(assumedGrowth)
-	default:
-		m.perLoad = growthFrom(min(assumedGrowth, mostAssumed/low.load))
+	case !s.isIdleKnown:
+		s.idle.own = next.own
+		s.idle.seconds = min(cmp.Or(s.idle.seconds, next.seconds), next.seconds)
+		s.isIdleKnown = isAlone
+	case hasUsualStreams && next.lower <= fewSequences && s.quickest(keptReadings) > outdatedFactor*s.idle.seconds:
+		s.idle = next
+		s.isIdleKnown = false
+	case next.seconds < s.idle.seconds, isAlone && hasUsualStreams:
+		s.idle.seconds += idleWeight * (s.quickest(recentReadings) - s.idle.seconds)
+		s.idle.own = min(s.idle.own, next.own)
+	case 2*(next.own+2*fewSequences) < s.idle.own: // it was measured in a peak of the streams themselves
+		s.isIdleKnown = false
 	}
-	m.idle = low.seconds - m.perLoad*low.load
-	m.quickest = low.seconds
+}
+
+func (s *steps) last(readings int) []step { return s.kept[max(len(s.kept)-readings, 0):] }
+
+// quickest returns the seconds of the quickest step in the last readings, or 0. Prompts can only make a step longer.
+func (s *steps) quickest(readings int) float64 {
+	least := 0.0
+	for _, r := range s.last(readings) {
+		least = min(cmp.Or(least, r.seconds), r.seconds)
+	}
+	return least
+}
+
+// current returns the seconds of a step without prompts, and errs low. It follows a rise at once only where prompts, which seem to take
+// that part of the time, can't be the cause.
+func (s *steps) current(inPrefill float64) float64 {
+	return max(s.quickest(keptReadings), s.quickest(recentReadings)*(1-prefillDoubt*inPrefill))
+}
+
+// sequencesWithin returns how many sequences of lower priorities may run until the next reading, if a step may take so many seconds.
+// It takes a further sequence to cost no more than the running ones do.
+func (s *steps) sequencesWithin(seconds, few float64) (most float64) {
+	idle := 0.0
+	if s.isIdleKnown {
+		idle = s.idle.seconds
+	}
+	for _, r := range s.last(recentReadings) {
+		most = max(most, (r.lower+few)*min((seconds-idle)/max(r.seconds-idle, 1e-9), maxRise)-few)
+	}
+	return most
 }

@@ -14,41 +14,51 @@ const (
 	sampleTime = time.Second
 	// sameStep is the time within which events are taken to be of one step.
 	sameStep = time.Millisecond
+	// beatTime is the same for the reports of several nodes.
+	beatTime = 200 * time.Millisecond
 )
 
-// Timer times the events of one stream. The gap before the last event never counts, since that event may have fewer tokens than the
-// others. The zero value has seen none.
+// Timer times the tokens of one stream. A gap counts once a further event has come, since the tokens of the last one are uncertain.
+// The zero value has seen none.
 type Timer struct {
-	// The sample is from began to ended. The gap from there to latest counts once a further event has come.
-	began, ended, latest mark
-	gaps                 [sampleGaps]time.Duration // for one event each
-	count                int
+	counted, latest Mark
+	// The sample has count gaps, each divided by its tokens, and their sums.
+	gaps   [sampleGaps]time.Duration
+	count  int
+	tokens float64
+	took   time.Duration
 }
 
-// mark is the number of a stream's events at one time.
-type mark struct {
-	events int64
-	at     time.Duration
+// Mark is a stream's progress at one time: its estimated tokens in all, and Pacer.Beats of its engine.
+type Mark struct {
+	Tokens float64
+	Beats  int64
+	At     time.Duration
 }
 
-// Events returns how many it has seen.
-func (t *Timer) Events() int64 { return t.latest.events }
-
-// Add notes that the stream has had so many events in all. It reports whether MoveSample is due, and ignores events until then.
-func (t *Timer) Add(events int64, now time.Duration) (isDue bool) {
+// Add notes an event. It reports whether MoveSample is due, and ignores events until then.
+func (t *Timer) Add(m Mark) (isDue bool) {
 	switch {
-	case t.latest.events == 0:
-		t.began = mark{events, now}
-		t.ended = t.began
-	case events <= t.latest.events || now-t.latest.at < sameStep || t.count == sampleGaps:
-		return t.count == sampleGaps
-	case t.latest != t.ended:
-		t.gaps[t.count] = (t.latest.at - t.ended.at) / time.Duration(t.latest.events-t.ended.events)
-		t.count++
-		t.ended = t.latest
+	case m.Tokens <= t.latest.Tokens || t.count == sampleGaps:
+	case t.latest.Tokens > 0 && m.At-t.latest.At < sameStep:
+		t.latest.Tokens = m.Tokens
+	default:
+		t.countGap()
+		t.counted, t.latest = t.latest, m
 	}
-	t.latest = mark{events, now}
-	return t.count == sampleGaps || t.ended.at-t.began.at >= sampleTime
+	return t.count == sampleGaps || t.took >= sampleTime
+}
+
+// countGap leaves out a gap in which the engine took more steps than the stream got tokens. A beat may fall on either end of a real stall.
+func (t *Timer) countGap() {
+	tokens, took := t.latest.Tokens-t.counted.Tokens, t.latest.At-t.counted.At
+	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 {
+		return
+	}
+	t.gaps[t.count] = time.Duration(float64(took) / tokens)
+	t.count++
+	t.tokens += tokens
+	t.took += took
 }
 
 // MoveSample adds the gaps since the last call to a node's totals.
@@ -57,10 +67,9 @@ func (t *Timer) MoveSample(to *ledger.Work) {
 		return
 	}
 	slices.Sort(t.gaps[:t.count])
-	events, median := t.ended.events-t.began.events, t.gaps[(t.count-1)/2]
-	to.Events += events
-	to.Micros += (t.ended.at - t.began.at).Microseconds()
-	to.LogSteps += events * int64(ledger.StepScale*math.Log(float64(max(median.Microseconds(), 1))))
-	t.began = t.ended
-	t.count = 0
+	tokens, median := int64(math.Round(t.tokens)), t.gaps[(t.count-1)/2]
+	to.Events += tokens
+	to.Micros += t.took.Microseconds()
+	to.LogSteps += tokens * int64(ledger.StepScale*math.Log(float64(max(median.Microseconds(), 1))))
+	*t = Timer{counted: t.counted, latest: t.latest}
 }

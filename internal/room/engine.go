@@ -63,15 +63,15 @@ func (r Priority) LeavesHeadroom() bool { return r.limits().fill < 1 }
 type Pacing struct {
 	// Below is the priority of those streams.
 	Below Priority
-	// Prefill and Contexts may be negative or infinite. A request of any size fits while both are above 0.
-	Prefill, Contexts float64
+	// Prefill and Sequences may be negative or infinite. A request of any size fits while both are above 0.
+	Prefill, Sequences float64
 }
 
 func (p *Pacing) fits(n Need) float64 {
 	if p.Below == 0 || n.Rank <= p.Below {
 		return math.Inf(1)
 	}
-	return math.Ceil(min(p.Prefill/float64(max(n.Prefill, 1)), p.Contexts/float64(max(n.Prompt+n.Answer, 1))))
+	return math.Ceil(min(p.Prefill/float64(max(n.Prefill, 1)), p.Sequences/float64(max(n.Sequences, 1))))
 }
 
 // Engine is the state of one engine, with the requests of all nodes.
@@ -185,8 +185,11 @@ func (e *Engine) rateFor(l *limits) float64 {
 	if l.mustFit {
 		return e.PrefillRate
 	}
-	return cmp.Or(e.modelRate, e.PrefillRate)
+	return e.RateByAnswers()
 }
+
+// RateByAnswers is PrefillRate as the first tokens of the model's answers have shown it.
+func (e *Engine) RateByAnswers() float64 { return cmp.Or(e.modelRate, e.PrefillRate) }
 
 // PrefillTime returns how long the engine takes for a prompt of that priority with so much prefill, behind so much in all. The result is an
 // hour at most.
@@ -265,7 +268,7 @@ func (e *Engine) Add(n Need) {
 	e.Sequences += max(n.Sequences, 1)
 	if n.Rank > e.Pacing.Below {
 		e.Pacing.Prefill -= float64(n.Prefill)
-		e.Pacing.Contexts -= float64(n.Prompt + n.Answer)
+		e.Pacing.Sequences -= float64(max(n.Sequences, 1))
 	}
 }
 

@@ -112,7 +112,7 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	}
 	if m.Work != was.Work {
 		if was.Work != (Work{}) || t == l.holders[Self] {
-			sum.Work.addTotals(&was.Work, &m.Work)
+			sum.Work.AddTotals(&was.Work, &m.Work)
 		}
 		l.sumRunningWork(s)
 	}

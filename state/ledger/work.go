@@ -16,10 +16,11 @@ const Priorities = 3
 // Totals only grow. In a sum over nodes they count from each node's first report, so nodes may come and go.
 type Work struct {
 	ByPriority [Priorities]PriorityWork
-	// Events is the total of the timed streams' events, and Micros that of the time before each.
+	// Events is the total of the timed streams' tokens, and Micros that of the time before each. Release 0.8.0 counts an event of
+	// several tokens as one.
 	Events, Micros int64
-	// LogSteps is the total of a figure for each of those events: StepScale times the natural logarithm of the median time between
-	// the events around it, in microseconds.
+	// LogSteps is the total of a figure for each of those tokens: StepScale times the natural logarithm of the median time between
+	// the tokens around it, in microseconds.
 	LogSteps int64
 }
 
@@ -34,7 +35,7 @@ type PriorityWork struct {
 	Prefill int64
 	// Streams counts the requests that are timed, and Unstated those of them without a goal of their own.
 	Streams, Unstated int64
-	// Goal is the least time between two events that the others have stated, or 0.
+	// Goal is the least time per token that the others have stated, or 0.
 	Goal time.Duration
 	// GatheredPercent is the part of their engines on which the streams are gathered, and Pause how long their conversations
 	// may pause. A sum has the highest of each.
@@ -42,8 +43,8 @@ type PriorityWork struct {
 	Pause           time.Duration
 }
 
-// addTotals adds what a node has done between two of its reports.
-func (w *Work) addTotals(from, to *Work) {
+// AddTotals adds what a node has done between two of its reports.
+func (w *Work) AddTotals(from, to *Work) {
 	growth := func(from, to int64) int64 { return min(max(to-from, 0), maxContextBytes) }
 	w.Events += growth(from.Events, to.Events)
 	w.Micros += growth(from.Micros, to.Micros)
@@ -53,15 +54,15 @@ func (w *Work) addTotals(from, to *Work) {
 	}
 }
 
-// clearRunning leaves only the totals.
-func (w *Work) clearRunning() {
+// ClearRunning leaves only the totals.
+func (w *Work) ClearRunning() {
 	for i, p := range w.ByPriority {
 		w.ByPriority[i] = PriorityWork{Prefill: p.Prefill}
 	}
 }
 
-// addRunning adds all but the totals of one node.
-func (w *Work) addRunning(node *Work) {
+// AddRunning adds all but the totals of one node.
+func (w *Work) AddRunning(node *Work) {
 	for i := range w.ByPriority {
 		sum, p := &w.ByPriority[i], &node.ByPriority[i]
 		sum.Sequences += min(p.Sequences, maxContextBytes)
@@ -79,10 +80,10 @@ func (w *Work) addRunning(node *Work) {
 
 func (l *Ledger) sumRunningWork(s state.Slot) {
 	sum := &l.row(s).memory.Work
-	sum.clearRunning()
+	sum.ClearRunning()
 	for _, t := range &l.holders {
 		if t != nil && int(s) < len(t.memory) {
-			sum.addRunning(&t.memory[s].Work)
+			sum.AddRunning(&t.memory[s].Work)
 		}
 	}
 }

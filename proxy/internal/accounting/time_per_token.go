@@ -16,7 +16,9 @@ const (
 // stream is the output of an Entry.
 type stream struct {
 	// tokens is what all choices have had so far. Its first store passes the other fields from the request to Book.mu.
-	tokens  atomic.Int64
+	tokens atomic.Int64
+	// latest is when the last of them came, in nanoseconds since the book's start.
+	latest  atomic.Int64
 	choices int64
 	// counted tokens are in the book, with the time up to countedAt, since the book's start.
 	counted   int64
@@ -31,11 +33,13 @@ func (e *Entry) NoteTokens(tokens, choices int64) {
 	if tokens <= before || e.book == nil || e.isFlex() {
 		return
 	}
+	now := time.Since(e.book.started)
 	if before == 0 {
 		s.choices = max(choices, 1)
 		s.counted = tokens
-		s.countedAt = time.Since(e.book.started)
+		s.countedAt = now
 	}
+	s.latest.Store(int64(now))
 	s.tokens.Store(tokens)
 }
 
@@ -48,17 +52,17 @@ func (b *Book) countStreams() {
 	}
 }
 
-// countStream counts a silence too, since the client waits through it. b.mu is held.
+// countStream counts a silence only with the tokens that end it, since a parser may hold them back. b.mu is held.
 func (b *Book) countStream(e *Entry) {
 	s := &e.stream
 	tokens := s.tokens.Load()
 	if tokens == 0 {
 		return
 	}
-	now := time.Since(b.started)
-	added := laterTokens{(tokens - s.counted) / s.choices, now - s.countedAt}
+	now, latest := time.Since(b.started), time.Duration(s.latest.Load())
+	added := laterTokens{(tokens - s.counted) / s.choices, latest - s.countedAt}
 	s.counted += added.tokens * s.choices
-	s.countedAt = now
+	s.countedAt = latest
 
 	pair := b.boundTenant(e.pair)
 	counts := Counts{LaterTokens: added.tokens, LaterTokenMicros: added.took.Microseconds()}

@@ -34,13 +34,14 @@ func TestTimePerTokenHasRunningAndEndedStreamsOfAllNodesWithoutFlex(t *testing.T
 		ended := streamFor(opened(peer, "chat", 1), time.Second, 50*time.Millisecond, 1)
 		ended.NoteTokens(41, 1) // by the engine's count, each event had two
 		ended.Close()
-		streamFor(opened(here, "chat", 1), 2*time.Second, 200*time.Millisecond, 3)
+		silent := streamFor(opened(here, "chat", 1), 2*time.Second, 200*time.Millisecond, 3)
 		time.Sleep(time.Second)
 		values, _ := scrape(t, here)
-		wantValues(t, values, map[string]float64{"later_tokens_total m chat": 10, "later_token_seconds_total m chat": 3})
+		wantValues(t, values, map[string]float64{"later_tokens_total m chat": 10, "later_token_seconds_total m chat": 2})
 		time.Sleep(time.Second)
-		if got := *here.Overview(map[string][]byte{"peer": peer.Report()}).Tenants[0].TimePerToken; got != 100 {
-			t.Errorf("50 tokens in 5 s took %v ms each", got)
+		silent.NoteTokens(3*61, 3) // the silence counts with the tokens that were held back
+		if got := *here.Overview(map[string][]byte{"peer": peer.Report()}).Tenants[0].TimePerToken; got != 50 {
+			t.Errorf("100 tokens in 5 s took %v ms each", got)
 		}
 	})
 }

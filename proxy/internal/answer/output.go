@@ -13,6 +13,10 @@ const (
 	// maxLengthChange bytes from that of the last one read.
 	remeasureAfter  = 32
 	maxLengthChange = 16
+	// An event with more text than maxShortBytes has many tokens, such as a tool call that a parser has held back.
+	maxShortBytes = 32
+	// minShortEvents is how many short events tell their mean number of tokens.
+	minShortEvents = 8
 	// textSearchBytes is the step in which an answer is searched for its first text.
 	textSearchBytes = 64
 )
@@ -20,8 +24,9 @@ const (
 // outputEstimate estimates the tokens of a stream whose engine may not count them. Events of one
 // stream differ in little but their text, so most are measured by their length alone.
 type outputEstimate struct {
-	events, textBytes int64 // of the events with text
-	counted           int64 // those events up to the engine's latest usage
+	events, textBytes     int64 // of the events with text
+	counted               int64 // those events up to the engine's latest usage
+	longEvents, longBytes int64 // of those with more than maxShortBytes
 
 	length, text int // of the last event that was read
 	unread       int // events since
@@ -41,6 +46,10 @@ func (o *outputEstimate) add(data []byte, style apierror.Style) {
 	if text > 0 {
 		o.events++
 		o.textBytes += int64(text)
+	}
+	if text > maxShortBytes {
+		o.longEvents++
+		o.longBytes += int64(text)
 	}
 }
 
@@ -65,6 +74,25 @@ func (w *Scanner) StreamedText() int64 { return w.output.textBytes }
 
 // TextEvents returns how many of a stream's events have had text so far, over all its choices.
 func (w *Scanner) TextEvents() int64 { return w.output.events }
+
+// StreamedTokens estimates the tokens that a stream has shown so far, over all its choices. A long event counts by its text. The text
+// of a short one says little, so it counts as perEvent tokens.
+func (w *Scanner) StreamedTokens(perEvent float64) float64 {
+	o := &w.output
+	return perEvent*float64(o.events-o.longEvents) + float64(o.longBytes)/bytesPerToken
+}
+
+// TokensPerEvent returns the mean tokens in the short events of a stream that has ended with so many in all. That is above 1 under
+// speculative decoding, for example. The text bounds it, since hidden reasoning is in no event. ok is false for too few events.
+func (w *Scanner) TokensPerEvent(tokens int64) (perEvent float64, ok bool) {
+	o := &w.output
+	short := o.events - o.longEvents
+	if short < minShortEvents {
+		return 0, false
+	}
+	shown := min(float64(tokens), float64(o.textBytes)/bytesPerToken)
+	return max((shown-w.StreamedTokens(0))/float64(short), 1), true
+}
 
 func divideUp(a, b int64) int64 { return (a + b - 1) / b }
 

@@ -123,3 +123,25 @@ func BenchmarkFeedChunk(b *testing.B) {
 		})
 	}
 }
+
+func TestStreamedTokensCountWhatEachEventCarries(t *testing.T) {
+	toolCall := chatChunk(`{"tool_calls":[{"function":{"arguments":"` + strings.Repeat("code", 70) + `"}}]}`)
+	for name, c := range map[string]struct {
+		stream   string
+		reported int64
+		want     float64
+	}{
+		"long words":       {chatStream(30, " something"), 30, 30},
+		"a held tool call": {chatStream(30, " the") + toolCall, 100, 100},
+		"20 in an event":   {chatStream(30, strings.Repeat(" the", 20)), 600, 600},
+		"drafts":           {chatStream(30, " the", " the the the"), 60, 60},
+		"hidden reasoning": {chatStream(30, " the"), 900, 30},
+	} {
+		w := newScannerOf(eventStream, chatAPI)
+		w.Feed([]byte(c.stream))
+		perEvent, _ := w.TokensPerEvent(c.reported)
+		if got := w.StreamedTokens(perEvent); got != c.want {
+			t.Errorf("%s: %v tokens, at %v in a short event; want %v", name, got, perEvent, c.want)
+		}
+	}
+}

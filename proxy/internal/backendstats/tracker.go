@@ -27,6 +27,8 @@ type history struct {
 	total  Tally
 	slices [sliceCount]Tally
 	number [sliceCount]int64 // of each slice, since the tracker's start
+	// tokensPerEvent is a mean over so many streams.
+	tokensPerEvent, streams float64
 }
 
 // Tracker counts for each backend, by its id. It is safe for concurrent use.
@@ -95,15 +97,42 @@ func (t *Tracker) ReportsCached(id string) bool {
 	return h != nil && h.total[CachedTokens] > 0
 }
 
-// add needs t.mu.
-func (t *Tracker) add(id string, tally *Tally) {
+// TokensPerEvent returns the mean of what AddTokensPerEvent was given of late, or 1.
+func (t *Tracker) TokensPerEvent(id string) float64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if h := t.own[id]; h != nil && h.streams > 0 {
+		return h.tokensPerEvent
+	}
+	return 1
+}
+
+// AddTokensPerEvent learns from one of the backend's streams how many tokens its short events have.
+func (t *Tracker) AddTokensPerEvent(id string, tokens float64) {
+	const rememberedStreams = 16
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if h := t.historyOf(id); h != nil {
+		h.streams = min(h.streams+1, rememberedStreams)
+		h.tokensPerEvent += (tokens - h.tokensPerEvent) / h.streams
+	}
+}
+
+// historyOf needs t.mu. It returns nil for a backend beyond maxBackends.
+func (t *Tracker) historyOf(id string) *history {
 	h := t.own[id]
-	if h == nil {
-		if len(t.own) >= maxBackends {
-			return
-		}
+	if h == nil && len(t.own) < maxBackends {
 		h = new(history)
 		t.own[id] = h
+	}
+	return h
+}
+
+// add needs t.mu.
+func (t *Tracker) add(id string, tally *Tally) {
+	h := t.historyOf(id)
+	if h == nil {
+		return
 	}
 	now := t.slice()
 	i := now % sliceCount

@@ -22,6 +22,8 @@ type Reporter struct {
 	Prompt      *prompt.Prompt
 	Reservation *booking.Reservation
 	Past        *retry.History
+	// tokensPerEvent is that of the backend at the stream's first chunk, and 0 before it.
+	tokensPerEvent float64
 }
 
 // NewReporter returns the reporter of the attempt that has the reservation.

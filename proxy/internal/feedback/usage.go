@@ -9,11 +9,31 @@ import (
 	"kvca/state/cbr"
 )
 
-// NoteChunk counts a stream's progress for its tenant's time per token. An event stands for one token until RecordUsage has the
-// engine's count.
+// NoteChunk counts a stream's tokens, for pacing and for its tenant's time per token.
 func (f *Reporter) NoteChunk(a *answer.Scanner) {
-	if f.Prompt.Request.Work != router.WorkNone {
-		f.Call.Account.NoteTokens(a.TextEvents(), f.Prompt.Parsed.Choices)
+	if !a.Events || f.Prompt.Request.Work == router.WorkNone {
+		return
+	}
+	if f.tokensPerEvent == 0 {
+		f.tokensPerEvent = f.service.backendStats.TokensPerEvent(f.Reservation.Ticket.Backend.ID)
+	}
+	tokens := a.StreamedTokens(f.tokensPerEvent)
+	f.Call.Account.NoteTokens(int64(tokens), f.Prompt.Parsed.Choices)
+	router.NoteTokens(f.Reservation.Ticket, tokens)
+}
+
+// correctStreamedTokens corrects NoteChunk by the engine's count for a stream that has ended, also for its backend's next streams.
+// A count that the text could not hold has hidden reasoning, whose time was not measured.
+func (f *Reporter) correctStreamedTokens(a *answer.Scanner) {
+	r := &f.Call.Record
+	if r.OutputEstimated {
+		return
+	}
+	if a.TextEvents() > 1 && r.OutputTokens <= a.StreamedText() {
+		f.Call.Account.NoteTokens(r.OutputTokens, f.Prompt.Parsed.Choices)
+	}
+	if perEvent, ok := a.TokensPerEvent(r.OutputTokens); ok && !f.HasUnknownSource() {
+		f.service.backendStats.AddTokensPerEvent(f.Reservation.Ticket.Backend.ID, perEvent)
 	}
 }
 
@@ -37,9 +57,7 @@ func (f *Reporter) RecordUsage(a *answer.Scanner) {
 	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
 		f.recordChoices(apart)
 	}
-	if a.TextEvents() > 1 && !r.OutputEstimated {
-		f.Call.Account.NoteTokens(r.OutputTokens, f.Prompt.Parsed.Choices)
-	}
+	f.correctStreamedTokens(a)
 	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
 		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
 	}

@@ -87,7 +87,6 @@ func (c *Responder) copyBody(t *Try) error {
 func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	a := t.Outcome.Answer
 	t.Feedback.NoteChunk(&a.Scanner)
-	t.Reservation.Ticket.NoteEvents(a.TextEvents())
 	err := c.sendPiece(a, out)
 	if err != nil || !a.Suspended() {
 		return err

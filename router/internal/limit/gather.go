@@ -1,6 +1,7 @@
 package limit
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -10,7 +11,9 @@ import (
 
 // Gathering keeps a stream on the engines of its priority, while lower priorities have work. See pace.Gather.
 type Gathering struct {
+	// candidates has one entry for each engine. Its Ref is its first eligible backend, and otherRanks has those in lockstep with it, by its Key.
 	candidates []pace.Candidate
+	otherRanks map[uint64][]int
 	// These are for ledger.PriorityWork.
 	Percent int64
 	pause   time.Duration
@@ -27,14 +30,15 @@ func (l *Limits) gather() {
 	}
 	hasOwnZone := slices.ContainsFunc(l.set.Facts, func(f fleet.Facts) bool { return !f.Remote })
 	g.candidates = g.candidates[:0]
+	clear(g.otherRanks)
 	for i, b := range l.set.Backends {
 		if !hasOwnZone || !l.set.Facts[i].Remote {
-			g.candidates = append(g.candidates, pace.Candidate{State: fleet.AccountOf(b).PaceState(), Key: fleet.GrantKey(b), Ref: i})
+			g.addBackend(i, b)
 		}
 	}
 	m := l.req.Estimates
 	g.pause = m.Pauses.Longest(l.req.Now)
-	split := pace.Gather(g.candidates, pace.Stream{Level: pace.Level(l.req.Rank), Goal: l.req.EventGoal(l.set.Backends[0]), Pause: g.pause})
+	split := pace.Gather(g.candidates, pace.Stream{Level: pace.Level(l.req.Rank), Goal: l.req.TimePerToken, Pause: g.pause})
 	if split.Needed == len(g.candidates) && split.Overloaded == 0 {
 		return
 	}
@@ -43,37 +47,61 @@ func (l *Limits) gather() {
 	l.denyOthers(m, l.withRoom(split.Overloaded, split.Needed))
 }
 
+func engineKey(b *fleet.Backend) uint64 {
+	return cmp.Or(fleet.AccountOf(b).LockstepKey(), fleet.GrantKey(b))
+}
+
+// addBackend makes the eligible backend i a candidate, or a further rank of one.
+func (g *Gathering) addBackend(i int, b *fleet.Backend) {
+	key := engineKey(b)
+	if ranks, isListed := g.otherRanks[key]; isListed {
+		g.otherRanks[key] = append(ranks, i)
+		return
+	}
+	g.candidates = append(g.candidates, pace.Candidate{State: fleet.AccountOf(b).PaceState(), Key: key, Ref: i})
+	if key == fleet.GrantKey(b) {
+		return
+	}
+	if g.otherRanks == nil {
+		g.otherRanks = make(map[uint64][]int)
+	}
+	g.otherRanks[key] = nil
+}
+
 // PauseOn returns for how long b is to keep the stream's conversation.
 func (g *Gathering) PauseOn(b *fleet.Backend) time.Duration {
-	if slices.ContainsFunc(g.keeping, func(c pace.Candidate) bool { return c.Key == fleet.GrantKey(b) }) {
+	if slices.ContainsFunc(g.keeping, func(c pace.Candidate) bool { return c.Key == engineKey(b) }) {
 		return g.pause
 	}
 	return 0
 }
 
 // withRoom returns the eligible backends among a range of the candidates on which the request starts at once. If there is none,
-// it returns the first such one of all, or nothing.
+// it returns those of the first candidate that has any, or nothing.
 func (l *Limits) withRoom(from, to int) (chosen []int) {
-	g := &l.Gathering
-	startsAtOnce := func(c pace.Candidate) bool {
-		if l.bounds[c.Ref].Full {
-			return false
+	for _, c := range l.Gathering.candidates[from:to] {
+		chosen = l.appendWithRoom(chosen, c)
+	}
+	for _, c := range l.Gathering.candidates {
+		if len(chosen) > 0 {
+			break
 		}
-		e := l.fleet.ReadRoom(l.set.Backends[c.Ref])
-		return !e.IsSilent && e.StartsAtOnce(l.match.NovelOn(c.Ref))
+		chosen = l.appendWithRoom(chosen, c)
 	}
-	for _, c := range g.candidates[from:to] {
-		if startsAtOnce(c) {
-			chosen = append(chosen, c.Ref)
+	return chosen
+}
+
+// appendWithRoom appends the candidate's backends on which the request starts at once.
+func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
+	for _, i := range append([]int{c.Ref}, l.Gathering.otherRanks[c.Key]...) {
+		if l.bounds[i].Full {
+			continue
+		}
+		if e := l.fleet.ReadRoom(l.set.Backends[i]); !e.IsSilent && e.StartsAtOnce(l.match.NovelOn(i)) {
+			to = append(to, i)
 		}
 	}
-	if len(chosen) > 0 {
-		return chosen
-	}
-	if i := slices.IndexFunc(g.candidates, startsAtOnce); i >= 0 {
-		return []int{g.candidates[i].Ref}
-	}
-	return nil
+	return to
 }
 
 // denyOthers leaves the chosen backends, and those that have much more of the prompt or have the model loaded.

@@ -22,6 +22,13 @@ func gatherOnLast(g *routertest.Rig) {
 	}
 }
 
+func setLocksteps(g *routertest.Rig, names ...string) {
+	for i, b := range g.Members {
+		b.SetLockstep(names[i])
+		g.LearnRoom(b, router.EngineMetrics{Known: true})
+	}
+}
+
 func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 	serveOnFirst := func(g *routertest.Rig, bytes int) {
 		req := routertest.OfRank(room.First, routertest.Text(1, 40_000)[:bytes])
@@ -44,9 +51,15 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 		"not on an engine that hangs": {func(g *routertest.Rig, _ *router.Request) {
 			other := routertest.OfRank(room.First, "hi")
 			other.Pin = g.Members[2]
+			g.Decoding(other)
 			g.Decoding(other).Units()
 			g.Clock += 5 * time.Second
 		}, []string{"a", "c"}},
+		"on all ranks that step together": {func(g *routertest.Rig, _ *router.Request) { setLocksteps(g, "", "x", "x") }, []string{"a"}},
+		"not on a rank that has left them": {func(g *routertest.Rig, _ *router.Request) {
+			setLocksteps(g, "", "x", "x")
+			setLocksteps(g, "", "", "x")
+		}, []string{"a", "b"}},
 		"no stream": {func(_ *routertest.Rig, req *router.Request) { req.Unstreamed = true }, nil},
 		"the batch": {func(_ *routertest.Rig, req *router.Request) { req.Rank = room.Last }, nil},
 	} {

@@ -18,7 +18,7 @@ func (r *planReader) newWork(b *fleet.Backend, n room.Need) *fleet.BookedWork {
 	}
 	if r.Query.IsPaced() {
 		w.Timer = new(pace.Timer)
-		w.Goal = r.Query.EventGoal(b)
+		w.Goal = r.Query.TimePerToken
 		w.Pause = r.Limits.Gathering.PauseOn(b)
 		w.GatheredPercent = r.Limits.Gathering.Percent
 	}
@@ -44,16 +44,19 @@ func (t *Ticket) TimesEvents() bool {
 	return t.context != nil && t.context.Work != nil && t.context.Work.Timer != nil
 }
 
-// NoteEvents tells that the request's stream has had so many events with text in all. Call it as they arrive.
-func (t *Ticket) NoteEvents(events int64) {
+// NoteEvents is NoteTokens for a stream with one token in each event.
+func (t *Ticket) NoteEvents(events int64) { NoteTokens(t, float64(events)) }
+
+// NoteTokens is router.NoteTokens.
+func NoteTokens(t *Ticket, tokens float64) {
 	if !t.TimesEvents() {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	timer, now := t.context.Work.Timer, t.issuer.tables.Now()
-	if t.closed || !timer.Add(events, now) {
+	if t.closed || !timer.Add(pace.Mark{Tokens: tokens, Beats: fleet.AccountOf(t.Backend).Beats(), At: now}) {
 		return
 	}
-	t.entry().AddEvents(timer, now)
+	t.entry().AddSample(timer, now)
 }

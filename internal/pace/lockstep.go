@@ -1,0 +1,107 @@
+package pace
+
+import (
+	"slices"
+	"time"
+
+	"kvca/internal/room"
+	"kvca/state/ledger"
+)
+
+// Lockstep paces backends that take every step together as one engine. Most have just one backend. The zero value has none.
+//
+// Each backend gets an equal part of what lower priorities may add, and any part admits one request. So their prompts start
+// together and share one stall, where one after the other would each stall all ranks.
+type Lockstep struct {
+	Pacer
+	members []member
+	work    ledger.Work // of all members; its totals count from each one's joining
+}
+
+// member is the latest state of one backend.
+type member struct {
+	key    uint64
+	engine engine
+	work   ledger.Work
+	isRead bool // since the last reading of the pacer
+}
+
+// engine is what a Pacer needs of a room.Engine, in figures that add up over ranks.
+type engine struct {
+	ranks, slots float64
+	// memory and used are in bytes, as are the written and unwritten parts of the running answers.
+	memory, used, written, unwritten float64
+	// prefillRate is as in room.Engine, and errs high. rateByAnswers follows from first tokens, and errs low.
+	prefillRate, rateByAnswers float64
+}
+
+func engineOf(e *room.Engine) engine {
+	written := e.WrittenAnswers()
+	return engine{
+		ranks: float64(max(e.Replicas, 1)), slots: float64(e.KnownSlots()),
+		memory: e.MemoryOrUsual(), used: e.UsedMemory() * e.MemoryOrUsual(), written: written, unwritten: max(float64(e.Answers)-written, 0),
+		prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(),
+	}
+}
+
+func (e *engine) add(other *engine) {
+	e.ranks += other.ranks
+	e.slots += other.slots
+	e.memory += other.memory
+	e.used += other.used
+	e.written += other.written
+	e.unwritten += other.unwritten
+	e.prefillRate += other.prefillRate
+	e.rateByAnswers += other.rateByAnswers
+}
+
+func (l *Lockstep) indexOf(key uint64) int {
+	for i := range l.members {
+		if l.members[i].key == key {
+			return i
+		}
+	}
+	return -1
+}
+
+// Limit returns what lower priorities may add to the backend with that key and work. The first call makes it a member. Calls must
+// come in the order of their work and times.
+func (l *Lockstep) Limit(key uint64, e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
+	if l.indexOf(key) < 0 {
+		l.members = append(l.members, member{key: key, work: *w})
+	}
+	m := &l.members[l.indexOf(key)]
+	l.work.AddTotals(&m.work, w)
+	m.work = *w
+	m.engine = engineOf(e)
+	l.work.ClearRunning()
+	l.engine = engine{}
+	for i := range l.members {
+		l.work.AddRunning(&l.members[i].work)
+		l.engine.add(&l.members[i].engine)
+	}
+	limit := l.limit(&l.work, now)
+	limit.Prefill /= float64(len(l.members))
+	limit.Sequences /= float64(len(l.members))
+	return limit
+}
+
+// Read lets the pacer learn. It expects about one call a second for each member, and takes one reading for each round of them.
+func (l *Lockstep) Read(key uint64) {
+	own := l.indexOf(key)
+	if own < 0 {
+		return
+	}
+	if l.members[own].isRead {
+		l.read()
+		for i := range l.members {
+			l.members[i].isRead = false
+		}
+	}
+	l.members[own].isRead = true
+}
+
+// Remove forgets a member and its running work.
+func (l *Lockstep) Remove(key uint64) {
+	l.members = slices.DeleteFunc(l.members, func(m member) bool { return m.key == key })
+}

@@ -1,0 +1,93 @@
+package fleet
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/internal/pace"
+	"kvca/internal/room"
+	"kvca/state/ledger"
+	"kvca/state/ring"
+)
+
+// sharedPacer paces one backend, or all with the same lockstep. Its lock comes after that of an Account.
+type sharedPacer struct {
+	name  string // of the lockstep, or ""
+	key   uint64 // of that name, or 0
+	users int    // guarded by pacers.mu
+
+	mu    sync.Mutex
+	ranks pace.Lockstep
+	beats atomic.Int64 // of ranks, for streams that take no lock
+}
+
+// limit returns the pacing of the backend with that key, and pace.Pacer.IsSilent.
+func (p *sharedPacer) limit(key uint64, e *room.Engine, w *ledger.Work, now time.Duration) (limit room.Pacing, isSilent bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	limit = p.ranks.Limit(key, e, w, now)
+	p.beats.Store(p.ranks.Beats())
+	return limit, p.ranks.IsSilent()
+}
+
+func (p *sharedPacer) read(key uint64) pace.State {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ranks.Read(key)
+	return p.ranks.State()
+}
+
+// pacerChoice is a backend's pacer, which is nil until it has work or a lockstep. The lock of its Account guards all changes.
+type pacerChoice struct {
+	lockstep string
+	pacer    atomic.Pointer[sharedPacer]
+}
+
+// pacers has the pacer of each lockstep for as long as a backend uses it. The zero value has none.
+type pacers struct {
+	mu     sync.Mutex
+	byName map[string]*sharedPacer
+}
+
+// assign returns the pacer of the backend with that choice and key, and first moves the backend if its lockstep has changed. The caller
+// holds the account's lock.
+func (all *pacers) assign(a *pacerChoice, key uint64) *sharedPacer {
+	p := a.pacer.Load()
+	if p != nil && p.name == a.lockstep {
+		return p
+	}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if p != nil {
+		all.leave(p, key)
+	}
+	p = all.named(a.lockstep)
+	p.users++
+	a.pacer.Store(p)
+	return p
+}
+
+// named returns a new pacer for "".
+func (all *pacers) named(name string) *sharedPacer {
+	if name == "" {
+		return new(sharedPacer)
+	}
+	if all.byName == nil {
+		all.byName = make(map[string]*sharedPacer)
+	}
+	if all.byName[name] == nil {
+		all.byName[name] = &sharedPacer{name: name, key: ring.Key("lockstep " + name)} // no backend's ID has a space
+	}
+	return all.byName[name]
+}
+
+func (all *pacers) leave(p *sharedPacer, key uint64) {
+	p.users--
+	if p.users == 0 {
+		delete(all.byName, p.name)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ranks.Remove(key)
+}
