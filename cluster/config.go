@@ -171,6 +171,7 @@ type Backend struct {
 	CacheTokens int      `json:"cache_tokens,omitempty"`
 	Slots       int      `json:"slots,omitempty"`
 	Zone        string   `json:"zone,omitempty"`
+	Lockstep    string   `json:"lockstep,omitempty"`
 	Group       string   `json:"group,omitempty"`
 	BackendRole
 	// Events is the address of the engine's KV cache events. It is set only for backends added

@@ -97,7 +97,7 @@ func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 func backendDiffers(b *Backend, text string) bool {
 	var added Backend
 	return json.Unmarshal([]byte(text), &added) == nil && (added.URL != b.URL || added.Weight != b.Weight || added.Zone != b.Zone || added.Group != b.Group ||
-		added.CacheTokens != b.CacheTokens || added.Slots != b.Slots || added.BackendRole != b.BackendRole || !slices.Equal(added.Models, b.Models))
+		added.Lockstep != b.Lockstep || added.CacheTokens != b.CacheTokens || added.Slots != b.Slots || added.BackendRole != b.BackendRole || !slices.Equal(added.Models, b.Models))
 }
 
 func (fs *fleetSync) applyRemoval(b Backend) {

@@ -137,7 +137,7 @@ func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
 	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots &&
 		a.Zone == b.Zone && a.Group == b.Group && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
-		a.Source == b.Source && a.Instance == b.Instance && a.Command == b.Command
+		a.Source == b.Source && a.Instance == b.Instance && a.Command == b.Command && a.Lockstep == b.Lockstep
 }
 
 // handleRoster collects a part of a peer's list, skipping invalid backends.

@@ -45,6 +45,7 @@ func backendCommand() *cli.Command {
 					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
 					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
 					&cli.StringFlag{Name: "group", Usage: "`NAME` of its group, for --group-share"},
+					&cli.StringFlag{Name: "lockstep", Usage: "`NAME` of the ranks that it steps together with, or host"},
 					&cli.StringFlag{Name: "zone", Usage: "`NAME` of its zone"},
 					&cli.StringFlag{Name: "events", Usage: "`ENDPOINT` of its KV cache events, or auto"}),
 				Action: addBackendByAdmin,
@@ -111,6 +112,7 @@ func addBackendByAdmin(c *cli.Context) error {
 	b.Slots = c.Int("slots")
 	b.CacheTokens = c.Int("cache-tokens")
 	b.Group = c.String("group")
+	b.Lockstep = c.String("lockstep")
 	body, err := json.Marshal(b)
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)

@@ -102,6 +102,7 @@ func TestChartSettingsTakeThePlaceOfItsOwn(t *testing.T) {
 func TestBackendsTakeThePlaceOfTheServicesThatAreExpected(t *testing.T) {
 	for set, want := range map[string]string{
 		"backends: ['http://10.0.0.11:8000']":                                                         "<nil>",
+		"discovery: {services: [{service: a, lockstep: r}, {service: b, group: g, lockstep: host}]}":  "[k8s://a?lockstep=r k8s://b?group=g&lockstep=host]",
 		"discovery: {services: [{service: a, group: next}, {service: b, models: [m], group: next}]}":  "[k8s://a?group=next k8s://b?models=m&group=next]",
 		"discovery: {pools: [gpus/llama]}":                                                            "[pool://gpus/llama]",
 		"{backends: ['http://10.0.0.11:8000'], discovery: {services: [{service: mine, port: 8000}]}}": "[k8s://mine:8000]",

@@ -90,6 +90,11 @@ type Config struct {
 	// whose figures are shown together. Default: none.
 	Group string `json:"group,omitempty"`
 
+	// Lockstep names the backends that take every step together, as the data-parallel ranks of a mixture of experts do. They are
+	// paced as one engine. "host" stands for the host of the URL. Default: none, and a batch on one such rank slows the chats on all.
+	// One name on independent engines costs the batch throughput.
+	Lockstep string `json:"lockstep,omitempty"`
+
 	// Role is the half of split requests that the engine takes: prefill, decode or both. Default:
 	// what an SGLang engine says of itself, else both.
 	Role string `json:"role,omitempty"`
@@ -138,6 +143,15 @@ func (c Config) Address() string {
 	return base.Scheme + "://" + strings.ToLower(hostPort(base)) + base.Path
 }
 
+// lockstepName returns Lockstep with the host filled in. No configured name looks like that result.
+func (c *Config) lockstepName() string {
+	base, err := parseBase(c.URL)
+	if c.Lockstep != "host" || err != nil {
+		return c.Lockstep
+	}
+	return "host " + strings.ToLower(base.Hostname())
+}
+
 // CheckFiles reports whether the files that the configuration names can be used.
 func (c Config) CheckFiles() error {
 	_, err := tlsConfig(c)
@@ -161,6 +175,10 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if err := state.CheckGroupName(c.Group); err != nil && c.Group != "" {
 		faults.Add("group: %w", err)
 	}
+	if err := state.CheckGroupName(c.Lockstep); err != nil && c.Lockstep != "" {
+		faults.Add("lockstep: %w", err)
+	}
+	faults.Want(!slices.Contains([]string{"true", "false"}, c.Lockstep), "lockstep: %s is no name: want one name for the ranks of each engine, or host", c.Lockstep)
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
 		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
 	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)

@@ -39,6 +39,7 @@ func (e *entry) fields() []entryField {
 		{"ca_file", scalar(&c.CAFile, asText)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
+		{"lockstep", scalar(&c.Lockstep, asText)},
 		{"group", scalar(&c.Group, asText)},
 		{"server_name", scalar(&c.ServerName, asText)},
 		{"events", scalar(&c.Events, asText)},

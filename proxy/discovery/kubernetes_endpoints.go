@@ -46,7 +46,7 @@ type endpoint struct {
 	TargetRef  *objectRef `json:"targetRef"`
 	Zone       string     `json:"zone"`
 
-	role, group string // by its pod's labels
+	role, group, lockstep string // by its pod's labels
 }
 
 // conditions default to those of a working endpoint. The third condition, serving, is ignored
@@ -193,6 +193,7 @@ func (e *endpoint) backend(port uint16, s backendTemplate) backend.Config {
 	}
 	c.Zone, c.Role = cmp.Or(e.Zone, c.Zone), cmp.Or(e.role, c.Role)
 	c.Group = cmp.Or(e.group, c.Group)
+	c.Lockstep = cmp.Or(e.lockstep, c.Lockstep)
 	c.Draining = !e.Conditions.usable()
 	if net.ParseIP(host) == nil && !isKubeName(host) {
 		c.URL = "" // makes validation fail

@@ -110,6 +110,9 @@ func (p *poolSpec) pods(namespace, name string) collection {
 // groupLabel gives a pod of a pool its group. A pool has one selector for all its versions.
 const groupLabel = "kvca/group"
 
+// lockstepLabel has the same value on the pods whose ranks step together.
+const lockstepLabel = "kvca/lockstep"
+
 // endpointsAt returns the running pods that have an engine on a port.
 func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) (endpoints []endpoint) {
 	for name, pod := range pods {
@@ -123,6 +126,7 @@ func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) 
 			Conditions: conditions{Ready: new(slices.Contains(status.Conditions, podCondition{"Ready", "True"})), Terminating: new(pod.Metadata.DeletionTimestamp != "")},
 			TargetRef:  &objectRef{Kind: "Pod", Name: name, Namespace: namespace, UID: pod.Metadata.UID},
 			Zone:       pod.Metadata.Labels["topology.kubernetes.io/zone"], role: pod.Metadata.labelledRole(), group: pod.Metadata.Labels[groupLabel],
+			lockstep: pod.Metadata.Labels[lockstepLabel],
 		})
 	}
 	return endpoints

@@ -27,7 +27,7 @@ func TestPoolIsFollowed(t *testing.T) {
 			t.Helper()
 			var got []string
 			for _, b := range to.last() {
-				got = append(got, strings.TrimSpace(fmt.Sprintln(b.ID, b.URL, b.Draining, b.Role+b.Group)))
+				got = append(got, strings.TrimSpace(fmt.Sprintln(b.ID, b.URL, b.Draining, b.Role+b.Group+b.Lockstep)))
 			}
 			if fmt.Sprint(got) != fmt.Sprint(backends) {
 				t.Fatalf("found %q, want %q", got, backends)
@@ -53,6 +53,7 @@ func TestPoolIsFollowed(t *testing.T) {
 		want("a.models:1 h2c://10.1.0.1:1 false decode", "a.models:2 h2c://10.1.0.1:2 false decode")
 		const one, two = "a.models:1 h2c://10.1.0.1:1 false", "a.models:2 h2c://10.1.0.1:2 false"
 		for metadata, backends := range map[string][]string{
+			`"labels":{"kvca/lockstep":"r1"}`:                    {one + " r1", two + " r1"},
 			`"labels":{"kvca/group":"next"}`:                     {one + " next", two + " next"},
 			`"labels":{"llm-d.ai/role":"encode"}`:                nil,
 			`"labels":{"llm-d.ai/role":"encode-prefill"}`:        {one + " prefill", two + " prefill"},

@@ -25,7 +25,7 @@ type Peers interface {
 type PeerSource struct {
 	state.SourceSummary
 	Node string
-	// Backends have only ID, URL, Zone, Group, Role, Instance and Draining.
+	// Backends have only ID, URL, Zone, Group, Lockstep, Role, Instance and Draining.
 	Backends []backend.Config
 }
 
@@ -50,6 +50,7 @@ func (s backendTemplate) adopt(theirs []backend.Config) []backend.Config {
 		c.URL = s.scheme + "://" + address.Host
 		c.Zone = b.Zone
 		c.Group = cmp.Or(b.Group, c.Group)
+		c.Lockstep = cmp.Or(b.Lockstep, c.Lockstep)
 		c.Role = b.Role
 		c.Instance = b.Instance
 		c.Draining = b.Draining

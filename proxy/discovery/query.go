@@ -101,7 +101,7 @@ func (q *query) readTemplate(name string) backendTemplate {
 	s.config = backend.Config{
 		Weight: q.readNumber("weight"), CAFile: q.readText("ca_file", ""), ServerName: q.readText("server_name", ""),
 		Events: q.readText("events", ""), Zone: q.readText("zone", ""), Group: q.readText("group", ""),
-		Role: q.readText("role", ""), KVTransfer: q.readText("kv_transfer", ""),
+		Role: q.readText("role", ""), KVTransfer: q.readText("kv_transfer", ""), Lockstep: q.readText("lockstep", ""),
 	}
 	if text := q.readText("bootstrap_port", ""); text != "" {
 		port, err := readPort(text)

@@ -298,7 +298,7 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 // sameTuning compares the settings that can change in place.
 func sameTuning(a, b backend.Config) bool {
 	return a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots && a.Zone == b.Zone && slices.Equal(a.Models, b.Models) &&
-		a.Group == b.Group && a.Role == b.Role && a.KVTransfer == b.KVTransfer && a.BootstrapPort == b.BootstrapPort
+		a.Group == b.Group && a.Lockstep == b.Lockstep && a.Role == b.Role && a.KVTransfer == b.KVTransfer && a.BootstrapPort == b.BootstrapPort
 }
 
 // holderName describes where the ID is already in use.

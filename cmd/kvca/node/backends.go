@@ -66,7 +66,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
-			Group: c.Group, Command: commandNames[b.Effect()],
+			Group: c.Group, Lockstep: c.Lockstep, Command: commandNames[b.Effect()],
 		})
 	}
 	return list
@@ -76,7 +76,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 func (f *poolAdapter) Add(b cluster.Backend) error {
 	return f.pool.Add(backend.Config{
 		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
-		Group: b.Group, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort, Draining: b.Health == healthDraining,
+		Group: b.Group, Lockstep: b.Lockstep, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort, Draining: b.Health == healthDraining,
 	})
 }
 
@@ -132,16 +132,28 @@ func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
 
 // FollowGroup applies the group that a peer has for a learned backend.
 func (f *poolAdapter) FollowGroup(id, group string) error {
+	return f.change(id, func(c *backend.Config) { c.Group = group })
+}
+
+// FollowLockstep applies the lockstep that a peer has for a learned backend.
+func (f *poolAdapter) FollowLockstep(id, name string) error {
+	return f.change(id, func(c *backend.Config) { c.Lockstep = name })
+}
+
+func (f *poolAdapter) change(id string, edit func(*backend.Config)) error {
 	b := f.pool.Get(id)
 	if b == nil {
 		return backend.ErrUnknown
 	}
 	c := b.Config()
-	c.Group = group
+	edit(&c)
 	return f.pool.Change(c)
 }
 
-var _ cluster.GroupFollower = (*poolAdapter)(nil)
+var (
+	_ cluster.GroupFollower    = (*poolAdapter)(nil)
+	_ cluster.LockstepFollower = (*poolAdapter)(nil)
+)
 
 // SetRoleWaits suspends the roles that some members don't know.
 func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }

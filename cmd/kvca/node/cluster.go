@@ -192,6 +192,7 @@ func (p *peers) leave() {
 func (p *peers) Added(c backend.Config) error {
 	return p.Cluster.Added(cluster.Backend{
 		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots, Zone: c.Zone, Group: c.Group, Events: c.Events, BackendRole: roleOf(&c),
+		Lockstep: c.Lockstep,
 	})
 }
 

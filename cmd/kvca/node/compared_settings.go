@@ -86,9 +86,14 @@ func (n *Node) fleetSettings() map[string]string {
 	backends := n.listedBackends()
 	sources := slices.DeleteFunc(slices.Sorted(slices.Values(s.Discover)), func(spec string) bool { return strings.HasPrefix(spec, "file:") })
 	return map[string]string{
-		"backends": cluster.HiddenValue(strconv.Itoa(len(backends)), digestOf(backends)),
+		"backends": cluster.HiddenValue(strconv.Itoa(len(backends)), digestOfBackends(backends)),
 		"discover": cluster.HiddenValue("", digestOf(sources)),
 	}
+}
+
+// digestOfBackends gives backends without a lockstep the digest that releases up to 0.8.0 have for them.
+func digestOfBackends(list []ListedBackend) string {
+	return digestOf(strings.ReplaceAll(fmt.Sprintf("%+v", list), " Lockstep:}", "}"))
 }
 
 func digestOf(value any) string {

@@ -38,11 +38,13 @@ type ListedBackend struct {
 	Zone        string   `json:"zone,omitempty"`
 	Group       string   `json:"group,omitempty"`
 	Role        string   `json:"role,omitempty"`
+	Lockstep    string   `json:"lockstep,omitempty"`
 }
 
 func listedBackend(c *backend.Config) ListedBackend {
 	return ListedBackend{
 		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Zone: c.Zone, Group: c.Group, Role: c.Role,
+		Lockstep: c.Lockstep,
 	}
 }
 

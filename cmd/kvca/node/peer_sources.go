@@ -22,7 +22,7 @@ func (p *peers) PeerSources(key uint64) []discovery.PeerSource {
 		for _, b := range fleet.Backends {
 			if b.Source == key {
 				source.Backends = append(source.Backends, backend.Config{
-					ID: b.ID, URL: b.URL, Zone: b.Zone, Group: b.Group, Role: b.Role, Instance: b.Instance, Draining: b.Health == healthDraining,
+					ID: b.ID, URL: b.URL, Zone: b.Zone, Group: b.Group, Lockstep: b.Lockstep, Role: b.Role, Instance: b.Instance, Draining: b.Health == healthDraining,
 				})
 			}
 		}

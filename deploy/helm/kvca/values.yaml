@@ -41,7 +41,8 @@ backends: []
 discovery:
   # Each a mapping of service, port and, where it is not the release's, namespace. With models,
   # a list of names, the gateway knows those even while the service has no pod. With group, a name,
-  # its pods get that group's share in config.group_share, such as [next=10].
+  # its pods get that group's share in config.group_share, such as [next=10]. With lockstep, a name,
+  # its pods are ranks that step together, and are paced as one engine.
   # Name no service vllm: Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods,
   # and vLLM refuses to start, unless they have enableServiceLinks: false. It is listed
   # for those who have one all the same; a service that is not there costs nothing.

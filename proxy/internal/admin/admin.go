@@ -136,6 +136,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 		Events        string   `json:"events"`
 		Zone          string   `json:"zone"`
 		Group         string   `json:"group"`
+		Lockstep      string   `json:"lockstep"`
 		Role          string   `json:"role"`
 		KVTransfer    string   `json:"kv_transfer"`
 		BootstrapPort int      `json:"bootstrap_port"`
@@ -148,7 +149,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 	}
 	b, err := backend.Config{
 		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Events: c.Events, Zone: c.Zone,
-		Group: c.Group, Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
+		Group: c.Group, Lockstep: c.Lockstep, Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
 	}.Complete()
 	if err == nil {
 		err = a.add(b)

@@ -87,6 +87,11 @@ var fleetFeatures = []feature{
 		s.settings["zone"] = "east"
 		s.set(d, "cross-zone-cost", 4096, 1000000)
 	}},
+	{"lockstep", 1, func(s *scenario, d dice) {
+		for _, e := range s.engines {
+			e.keys["lockstep"] = oneOf(d, "a", "a", "b", "host")
+		}
+	}},
 	{"groups", 2, drawGroups},
 	{"short-context", 1, func(s *scenario, d dice) { oneOf(d, s.engines...).context = 2000 }},
 	{"missing-path", 1, func(s *scenario, d dice) {

@@ -37,6 +37,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- define "kvca.discover" -}}
 k8s://{{ with .namespace }}{{ . }}/{{ end }}{{ .service }}{{ with .port }}:{{ . }}{{ end }}{{ with .models }}?models={{ join "," . | urlquery | replace "%2C" "," | replace "%2F" "/" }}{{ end }}
 {{- if .group }}{{ empty .models | ternary "?" "&" }}group={{ .group }}{{ end }}
+{{- if .lockstep }}{{ or .models .group | empty | ternary "?" "&" }}lockstep={{ .lockstep }}{{ end }}
 {{- end }}
 
 {{/* The image's tag. Helm reads one of digits as a number, and prints a long one with an exponent. */}}
