@@ -296,9 +296,9 @@ versus-admission: build ## Unstreamed batches under --max-active auto and withou
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-pace
-versus-pace: build ## The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 20 minutes, ARGS=--help for less.
+versus-pace: build ## The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 25 minutes, ARGS=--help for less.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 --nodes 1 3 $(ARGS)'
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts --nodes 1 3 $(ARGS)'
 
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0

@@ -144,5 +144,13 @@ PACE_SETUPS = {
         least_throughput=0.75,
         baseline="classification-4",
     ),
+    "experts": replace(
+        CLASSIFICATION,
+        description="two vLLM with DeepSeek V3's timing",
+        start=TimedVLLM(engines=2, profile="deepseek-v3").start,
+        least_throughput=0.7,
+        token_ms=(0, 30),
+        baseline="experts",
+    ),
 }
 SETUPS = ENGINE_SETUPS | PACE_SETUPS

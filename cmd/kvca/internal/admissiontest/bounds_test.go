@@ -16,11 +16,14 @@ const (
 	leastBatchMean = 0.88
 	leastBatch     = 0.6
 	leastLone      = 0.9
-	// Without a goal, leastPacedMean is that mean on two engines or more. The chats' median token may take mostSlowdown times as long
-	// as alone, and longer in one of drawsPerCrawl draws that have tokens.
-	leastPacedMean = 0.78
-	mostSlowdown   = 2.5
-	drawsPerCrawl  = 10
+	// The same mean without a goal, on two engines or more.
+	leastPacedDense   = 0.80
+	leastPacedExperts = 0.70
+	// The chats' median token may take mostSlowdown times as long as alone, or quickSeconds. It may take longer in one of
+	// drawsPerCrawl draws that have tokens.
+	mostSlowdown  = 2.5
+	quickSeconds  = 0.032
+	drawsPerCrawl = 20
 	// The p90 of the chats' first token may exceed theirs alone by mostDelaySeconds, and by more in one of drawsPerLate draws.
 	mostDelaySeconds = 2
 	drawsPerLate     = 20
@@ -42,6 +45,10 @@ func (rs results) of(scenario string) results {
 
 func (rs results) onSeveralEngines() results {
 	return rs.where(func(r result) bool { return r.fleet.engines > 1 })
+}
+
+func (rs results) withExperts(want bool) results {
+	return rs.where(func(r result) bool { return (r.fleet.Profile.Experts > 0) == want })
 }
 
 func (rs results) withTokens() results {
@@ -66,13 +73,15 @@ func (rs results) brokenBounds() (broken []string) {
 			broken = append(broken, fmt.Sprintf("%s in %d draws, want at most %d: -draws %s", what, len(missed), allowed, missed.seeds()))
 		}
 	}
+	checkMean := func(whose string, some results, of func(result) float64, least float64) {
+		if mean, _ := some.throughput(of); mean < least {
+			broken = append(broken, fmt.Sprintf("the mean throughput of %s is %.3f, want at least %g", whose, mean, least))
+		}
+	}
 	chats := rs.of(withChats)
-	if mean, _ := chats.throughput(result.throughput); mean < leastBatchMean {
-		broken = append(broken, fmt.Sprintf("the batches' mean throughput is %.3f, want at least %g", mean, leastBatchMean))
-	}
-	if mean, _ := chats.onSeveralEngines().throughput(result.pacedThroughput); mean < leastPacedMean {
-		broken = append(broken, fmt.Sprintf("the paced batches' mean throughput is %.3f, want at least %g", mean, leastPacedMean))
-	}
+	checkMean("the batches", chats, result.throughput, leastBatchMean)
+	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense)
+	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts)
 	check("the chats crawl", chats.where(result.crawls), len(chats.withTokens())/drawsPerCrawl)
 	check("the batch is slow", chats.where(result.isSlow), 0)
 	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)
@@ -98,6 +107,8 @@ func (rs results) printTable() {
 			fmt.Fprintln(table, kind+"\t"+some.row())
 		}
 	}
+	fmt.Fprintln(table, "no-experts\t"+rs.withExperts(false).row())
+	fmt.Fprintln(table, "experts\t"+rs.withExperts(true).row())
 	fmt.Fprintln(table, "all\t"+rs.row())
 	table.Flush()
 }

@@ -1,7 +1,8 @@
 // Package admissiontest judges --max-active auto on random fleets and traffic. It has only tests.
 //
 // A seed draws engines (fleet_test.go), batches (batch_test.go), nodes, and a scenario (draw_test.go): chats beside a batch, two
-// weighted teams, or a lone tenant. Real nodes and simulated engines then run on an in-memory network in virtual time. A draw is
+// weighted teams, or a lone tenant. Half of the draws have the timing of a random mixture of experts.
+// Real nodes and simulated engines then run on an in-memory network in virtual time. A draw is
 // played without a queue, with its chats alone, and with auto. Each run is a process of its own.
 //
 // All figures come from clients and engines (measure_test.go), never from a node. bounds_test.go has what they must show.

@@ -42,13 +42,19 @@ type draw struct {
 
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
-	if seed >= firstFixedFleet {
+	switch {
+	case seed >= firstNamedModel:
+		return namedModel(seed)
+	case seed >= firstFixedFleet:
 		return eightEngines(seed)
 	}
 	d := newDice(seed, 0)
 	kinds := uint64(len(engineKinds))
 	engineKind := engineKinds[seed%kinds]
 	speed := drawSpeed(d, engineKind)
+	if (seed+seed/kinds)%2 == 1 { // 100 seeds in a row have each kind in each scenario with both timings
+		speed = speed.WithRandomExperts(newDice(seed, 101).Rand)
+	}
 	batchKind := drawBatchKind(d, engineKind)
 	nodes := oneOf(d, 1, 1, 1, 2, 3, 3, 5, 8)
 	for budget := cpuSeconds; ; budget *= 1.02 {

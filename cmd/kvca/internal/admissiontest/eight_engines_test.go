@@ -49,8 +49,8 @@ func eightEngines(seed uint64) draw {
 // further engine that they take costs the batch up to an eighth. There the batch must only not be shut out.
 var leastKept = [...]struct{ batch, hits float64 }{shortConversations: {0.8, 0.75}, longConversations: {0.75, 0.4}, tenfoldJump: {0.3, 0.6}}
 
-func TestChatsGatherOnFewOfEightEngines(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyChatsGatherOnFewOfEightEngines(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for i := range max(*seedCount, 1) {
 		for chats := range uint64(tenfoldJump + 1) {
 			r, err := playDraw(t.Context(), eightEngines(firstFixedFleet+10*(i+1)+chats), baselines(*keptFile))

@@ -33,7 +33,9 @@ func estimateFull(f fleet, s shape) fullRank {
 	own := float64(s.prompt + s.picture)
 	context := own + float64(s.document+s.answer/2)
 	r.promptSeconds = own * (p.PerPromptToken.Seconds() + (own/2+float64(s.document))*float64(p.PairPicos)/1e12)
-	r.tokenSeconds = p.DecodeStep.Seconds()/r.sequences + p.PerSeq.Seconds() + context*p.PerKVToken.Seconds()
+	checked := float64(1 + p.Drafts)
+	step := p.DecodeStep + p.ExpertsCost(int(checked*r.sequences))
+	r.tokenSeconds = (step.Seconds()/r.sequences + checked*p.PerSeq.Seconds() + context*p.PerKVToken.Seconds()) / p.TokensPerStep()
 	r.requestSeconds = r.promptSeconds + float64(s.choices*s.answer)*r.tokenSeconds
 	r.answerSeconds = r.requestSeconds * r.sequences / float64(s.choices)
 	return r

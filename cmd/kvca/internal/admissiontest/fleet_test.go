@@ -33,6 +33,8 @@ type fleet struct {
 	// prefillEngines come on top, under that value of --split.
 	prefillEngines int
 	split          string
+	// inLockstep makes the engines ranks of one model, which step together.
+	inLockstep bool
 	engine.ServerConfig
 }
 
@@ -114,6 +116,10 @@ func (f fleet) String() string {
 	if f.prefillEngines > 0 {
 		roles = fmt.Sprintf(" split=%s prefill-engines=%d", f.split, f.prefillEngines)
 	}
+	timing := " no-experts"
+	if p.Experts > 0 {
+		timing = fmt.Sprintf(" experts growth=%v/%d drafts=%d", p.Experts.Round(time.Millisecond), p.ExpertsHalf, p.Drafts)
+	}
 	return fmt.Sprintf("%s engines=%dx%d speed=%d step=%v/%d kv=%d/%d slots=%d",
-		f.kind+roles, f.engines, f.Ranks, f.speed(), p.DecodeStep, p.MaxBatchedTokens, p.KVTokens, p.BlockTokens, p.MaxSeqs)
+		f.kind+roles+timing, f.engines, f.Ranks, f.speed(), p.DecodeStep.Round(100*time.Microsecond), p.MaxBatchedTokens, p.KVTokens, p.BlockTokens, p.MaxSeqs)
 }

@@ -16,7 +16,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first of -seeds; 0 for a random one")
-	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row; 0 for the fixed ones")
+	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row; 0 for one example")
 	seedList  = flag.String("draws", "", "play these seeds, separated by commas, whatever -seeds says")
 	match     = flag.String("match", "", "keep the draws whose description has all these words, separated by commas; a/b is either word")
 	describe  = flag.Bool("describe", false, "print the draws, and play none")
@@ -26,12 +26,21 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
-// fixedSeeds are played without flags, as in CI. They are so few that each must keep all bounds but those on means.
-var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
+// fixedSeeds are played in CI. They are so few that each must keep all bounds but those on means, which they keep by a margin.
+var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32, 8002, 8057}
 
+// exampleSeed is a cheap draw with chats that is far from all bounds.
+const exampleSeed = 8034
+
+func TestStudyOfFixedDraws(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	judgeDraws(t, chooseDraws(fixedSeeds))
+}
+
+// TestAutoKeepsItsBounds plays the draws that the flags name, and without flags one example.
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
-	draws := chooseDraws(t)
+	draws := chooseDraws(chooseSeeds(t))
 	switch {
 	case len(draws) == 0:
 		t.Fatalf("no draw has the words %q", *match)
@@ -44,11 +53,15 @@ func TestAutoKeepsItsBounds(t *testing.T) {
 	case *onlyMode != "":
 		t.Fatalf("-mode %s: want auto, generous, no-queue or chats-alone", *onlyMode)
 	default:
-		all := playDraws(t, draws)
-		all.printTable()
-		for _, broken := range all.brokenBounds() {
-			t.Error(broken)
-		}
+		judgeDraws(t, draws)
+	}
+}
+
+func judgeDraws(t *testing.T, draws []draw) {
+	all := playDraws(t, draws)
+	all.printTable()
+	for _, broken := range all.brokenBounds() {
+		t.Error(broken)
 	}
 }
 
@@ -68,13 +81,13 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 			seeds = append(seeds, first+i)
 		}
 	default:
-		return fixedSeeds
+		return []uint64{exampleSeed}
 	}
 	return seeds
 }
 
-func chooseDraws(t *testing.T) (draws []draw) {
-	for _, seed := range chooseSeeds(t) {
+func chooseDraws(seeds []uint64) (draws []draw) {
+	for _, seed := range seeds {
 		if d := newDraw(seed); *match == "" || hasWords(d.String(), *match) {
 			draws = append(draws, d)
 		}

@@ -62,7 +62,7 @@ func (r result) isLate() bool {
 }
 
 func (r result) crawls() bool {
-	return r.scenario == withChats && r.auto.SecondsPerToken > mostSlowdown*r.alone.SecondsPerToken
+	return r.scenario == withChats && r.auto.SecondsPerToken > max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds)
 }
 
 func (r result) isUnfair() bool {

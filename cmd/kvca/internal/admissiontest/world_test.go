@@ -52,6 +52,9 @@ func newWorld(d draw, mode string) *world {
 	host := w.network.Host("client")
 	dial := func(ctx context.Context, _, to string) (net.Conn, error) { return host.Dial(ctx, to) }
 	w.client = &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4096, DisableCompression: true}}
+	if d.fleet.inLockstep {
+		w.fleet.Lockstep = &engine.Lockstep{Shared: 0.72} // as engine.ProfileDeepSeekV3Rank asks
+	}
 	var backends []object
 	fabric := engine.NewFabric(engine.FabricConfig{})
 	for i := range d.fleet.engines + d.fleet.prefillEngines {
@@ -86,6 +89,9 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 	entry := object{"id": id, "url": fmt.Sprintf("http://%s:8000", host.IP())}
 	if cfg.Transfer.Fabric != nil {
 		entry["role"] = cfg.Transfer.Role
+	}
+	if w.fleet.inLockstep {
+		entry["lockstep"] = "ranks"
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/", server)
