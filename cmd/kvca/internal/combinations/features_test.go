@@ -126,7 +126,9 @@ var optionFeatures = []feature{
 	{"session-wait", 3, func(s *scenario, d dice) { s.set(d, "session-wait", "3s", "20s", "1m") }},
 	{"policy", 1, func(s *scenario, d dice) {
 		s.set(d, "policy", policies...)
-		s.settings["model-policy"] = []string{fmt.Sprint(spareModel, "=", oneOf(d, policies...))}
+		if slices.Contains(s.models, spareModel) {
+			s.settings["model-policy"] = []string{fmt.Sprint(spareModel, "=", oneOf(d, policies...))}
+		}
 		s.set(d, "weights", "cache=0.5,tier=0.3,load=0.2", "cache=1,tier=0,load=0")
 		s.set(d, "min-blocks", 1, 4)
 		s.set(d, "guard", "1,1.1", "8,2")
