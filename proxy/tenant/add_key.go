@@ -69,7 +69,7 @@ func (a *KeyAddition) extend(path, text string) (string, error) {
 	for _, candidate := range a.candidates(text) {
 		after := readText(path, []byte(candidate))
 		s := after.merge(nil)
-		if after.err() != nil || len(candidate) > maxFileBytes || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil {
+		if s == nil || after.err() != nil || len(candidate) > maxFileBytes || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil {
 			continue
 		}
 		switch t := s.keys[added].tenant; {
