@@ -158,6 +158,9 @@ func TestNothingIsCutOffAtCommonWidths(t *testing.T) {
 		if got := b.text(cutOff); got != "" {
 			t.Errorf("at %d px these are cut off: %s", width, got)
 		}
+		if got := b.text(`document.querySelectorAll('[data-stacked-at]').length`); got != "0" && width > 390 {
+			t.Errorf("at %d px %s tables are stacked", width, got)
+		}
 		if got := b.text(lines + `("#backend-list th .address")`); got != "1" {
 			t.Errorf("at %d px an address takes %s lines", width, got)
 		}

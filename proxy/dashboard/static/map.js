@@ -113,17 +113,20 @@ function drawSquare(x, y, cells) {
   return svg('rect', { x, y, width: cells.width, height: cells.height, rx: 2 }, svg('title'));
 }
 
-function drawNamed(x, y, cells, [backend]) {
+// These leave room for the backend's name.
+const shortHealth = { unhealthy: 'down', draining: 'drain', starting: 'start' };
+
+function drawNamed(x, y, cells) {
   return svg('g', { transform: `translate(${x} ${y})` }, svg('title'),
     svg('rect', { class: 'chip', width: cells.width, height: cells.height, rx: 4 }),
     svg('rect', { class: 'chip-level', height: cells.height, rx: 4 }),
-    svg('text', { class: 'chip-name', x: 7, y: 15 }, clip(backend.id, cells.width - 38)),
+    svg('text', { class: 'chip-name', x: 7, y: 15 }),
     svg('text', { class: 'chip-count', x: cells.width - 7, y: 15 }));
 }
 
 function drawBox(p, { cells }) {
   const at = (i) => [pad + (i % cells.columns) * (cells.width + cells.space), headHeight + Math.floor(i / cells.columns) * (cells.height + cells.space)];
-  const drawn = p.groups.map((list, i) => (cells.named ? drawNamed(...at(i), cells, list) : drawSquare(...at(i), cells)));
+  const drawn = p.groups.map((_, i) => (cells.named ? drawNamed(...at(i), cells) : drawSquare(...at(i), cells)));
   const state = svg('text', { x: pad, y: 31, class: 'state' });
   const box = svg('a', { class: 'node', href: '#backends', 'data-owner': p.member.name, transform: `translate(${p.x} ${p.y})` },
     svg('rect', { class: 'box', width: p.width, height: p.height, rx: 8 }),
@@ -151,7 +154,9 @@ function paint(drawn, p, most, { named, width }) {
     if (named) {
       setAttr(cell, 'class', `cell ${worst.health}`);
       setAttr(cell.children[2], 'width', Math.round((active / most) * width));
-      setText(cell.lastElementChild, worst.health === 'healthy' ? count(active) : worst.health);
+      const label = shortHealth[worst.health] ?? count(active);
+      setText(cell.children[3], clip(worst.id, width - 17 - letter * Math.max(label.length, 3)));
+      setText(cell.lastElementChild, label);
       return;
     }
     const level = active <= 0 ? 0 : Math.min(1 + Math.floor((active / most) * 3.99), 4);
