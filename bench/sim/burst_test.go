@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"kvca/bench/engine"
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 	"kvca/state/ring"
@@ -43,11 +42,13 @@ func (b batch) trace() *trace.Trace {
 
 func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 	longtest.SkipIfShort(t)
-	const limit, ms = 1.1, time.Millisecond
-	sizes, delays := []int{8, 16}, []time.Duration{ms, 250 * time.Microsecond}
-	if simtest.Raced { // make test runs the others without the detector
-		sizes, delays = sizes[:1], delays[:1]
-	}
+	b := batch{prompts: 16, copies: 8, system: 2048, prompt: 4096, within: 20 * time.Millisecond}
+	b.checkAgainstOneNode(t, []int{8}, []time.Duration{time.Millisecond})
+}
+
+func TestStudyManyNodesPlaceBatchesAsOneNode(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	const ms = time.Millisecond
 	for _, c := range []struct {
 		name string
 		batch
@@ -66,19 +67,25 @@ func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 		{"64 long prompts in 5 ms", batch{prompts: 64, copies: 1, prompt: 16384, within: 5 * ms}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cfg := Config{Policy: "cost", Backends: 8, Profile: engine.Profile70B, Seed: 1}
-			_, one := play(t, cfg, c.trace())
-			for _, cfg.Nodes = range sizes {
-				for _, cfg.Delay = range delays {
-					_, many := play(t, cfg, c.trace())
-					tokens, p99 := (1-many.HitRate)/(1-one.HitRate), many.TTFT.P99/one.TTFT.P99
-					report := t.Logf
-					if tokens > limit || p99 > limit || many.Degraded > 0 {
-						report = t.Errorf
-					}
-					report("%d nodes %v apart: tokens %.2f and p99 %.2f times one node's, %d degraded", cfg.Nodes, cfg.Delay, tokens, p99, many.Degraded)
-				}
-			}
+			c.checkAgainstOneNode(t, []int{8, 16}, []time.Duration{ms, 250 * time.Microsecond})
 		})
+	}
+}
+
+// checkAgainstOneNode plays the batch on clusters of each size and delay.
+func (b batch) checkAgainstOneNode(t *testing.T, sizes []int, delays []time.Duration) {
+	const limit = 1.1
+	cfg := Config{Policy: "cost", Backends: 8, Profile: engine.Profile70B, Seed: 1}
+	_, one := play(t, cfg, b.trace())
+	for _, cfg.Nodes = range sizes {
+		for _, cfg.Delay = range delays {
+			_, many := play(t, cfg, b.trace())
+			tokens, p99 := (1-many.HitRate)/(1-one.HitRate), many.TTFT.P99/one.TTFT.P99
+			report := t.Logf
+			if tokens > limit || p99 > limit || many.Degraded > 0 {
+				report = t.Errorf
+			}
+			report("%d nodes %v apart: tokens %.2f and p99 %.2f times one node's, %d degraded", cfg.Nodes, cfg.Delay, tokens, p99, many.Degraded)
+		}
 	}
 }

@@ -97,8 +97,8 @@ func TestTooManyAgentsAreBetterWithin30MinutesOn70B(t *testing.T) {
 	})
 }
 
-func TestChatsGoBeforeTheBatchOn70B(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyChatsGoBeforeTheBatchOn70B(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	simtest.Test(t, func(t *testing.T) {
 		r := runOn70B(t, Load{Workload: chatsAndBatch}, 10*time.Minute)
 		ours, theirs := r.Sides[0], r.Sides[1]

@@ -17,21 +17,26 @@ import (
 	"kvca/bench/simtest/longtest"
 )
 
-var verdictRuns = flag.Int("runs", 20, "whole runs for each case of TestVerdictIsRightIn19Of20Runs")
+var verdictRuns = flag.Int("runs", 20, "whole runs for each case of TestStudyVerdictIsRightIn19Of20Runs")
 
 // Both sides choose engines at random, so that hits and queues differ by chance. The seeds are fixed.
-func TestVerdictIsRightIn19Of20Runs(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyVerdictIsRightIn19Of20Runs(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, workload := range []string{"agents", tooManyAgents, chatsAndBatch} {
-		t.Run(workload, func(t *testing.T) { checkVerdicts(t, workload) })
+		t.Run(workload, func(t *testing.T) { checkVerdicts(t, workload, *verdictRuns) })
 	}
 }
 
-func checkVerdicts(t *testing.T, workload string) {
+func TestVerdictNamesTheFasterSide(t *testing.T) {
+	longtest.SkipIfShort(t)
+	checkVerdicts(t, "agents", 1)
+}
+
+func checkVerdicts(t *testing.T, workload string, runs int) {
 	for want, slowdowns := range map[string][2]float64{undecided: {0, 0}, better: {0, 0.2}, worse: {0.2, 0}} {
 		var right int
 		var change, width float64
-		for seed := range uint64(*verdictRuns) {
+		for seed := range uint64(runs) {
 			inWorld(t, func(t *testing.T, w *world) {
 				w.Workload = workload
 				for side, slowdown := range slowdowns {
@@ -44,15 +49,15 @@ func checkVerdicts(t *testing.T, workload string) {
 					})
 				}
 				r := w.run(t)
-				change += 100 * r.Change.Mean / float64(*verdictRuns)
-				width += 100 * (r.Change.High - r.Change.Low) / float64(*verdictRuns)
+				change += 100 * r.Change.Mean / float64(runs)
+				width += 100 * (r.Change.High - r.Change.Low) / float64(runs)
 				if r.Verdict == want {
 					right++
 				}
 			})
 		}
-		t.Logf("%s in %d of %d runs; on average %+.2f %%, in a range of %.2f points", want, right, *verdictRuns, change, width)
-		if 20*right < 19**verdictRuns {
+		t.Logf("%s in %d of %d runs; on average %+.2f %%, in a range of %.2f points", want, right, runs, change, width)
+		if 20*right < 19*runs {
 			t.Fail()
 		}
 	}
