@@ -145,7 +145,11 @@ func (s *simulation) done(j *job) {
 		}
 		j.answered = true
 		if s.cfg.OnAnswer != nil {
-			s.cfg.OnAnswer(Answer{j.arrived, j.ttft, s.loop.now - j.arrived, j.request.PromptTokens, j.cached, j.request.OutputTokens, j.request.After >= 0})
+			s.cfg.OnAnswer(Answer{
+				Arrived: j.arrived, TTFT: j.ttft, Duration: s.loop.now - j.arrived,
+				PromptTokens: j.request.PromptTokens, CachedTokens: j.cached, OutputTokens: j.request.OutputTokens,
+				Waited: j.request.After >= 0, Backend: j.backend, Request: j.request,
+			})
 		}
 		j.reported = j.cached
 		if s.cfg.NoCachedTokens {

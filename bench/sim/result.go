@@ -1,6 +1,10 @@
 package sim
 
-import "time"
+import (
+	"time"
+
+	"kvca/bench/trace"
+)
 
 // Result is what a run came to. Its JSON form is what `kvca simulate` prints;
 // everything in it but WallS depends on the configuration and the trace alone.
@@ -120,4 +124,8 @@ type Answer struct {
 	PromptTokens, CachedTokens, OutputTokens int
 	// Waited says that its client sent it only after an earlier answer.
 	Waited bool
+	// Backend is the number of the engine that answered.
+	Backend int
+	// Request points into the trace that was played.
+	Request *trace.Request
 }

@@ -65,7 +65,7 @@ func demoCommand() *cli.Command {
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: demoNodes},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends for each gateway", Value: demoBackends},
 			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent conversations per gateway", Value: demoSessions},
-			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "8b"},
+			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: " + engine.ProfileNames, Value: "8b"},
 			&cli.Float64Flag{Name: "speed", Usage: "the backends are `X` times as fast as real ones", Value: demoSpeed},
 			&cli.BoolFlag{Name: "precise", Usage: "route by the backends' KV events", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "split", Usage: "run prefill and decode on different backends", DisableDefaultText: true},

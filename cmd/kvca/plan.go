@@ -12,6 +12,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/bench/engine"
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/plan"
@@ -49,7 +50,7 @@ func planCommand() *cli.Command {
 			&cli.StringFlag{Name: "html", Usage: "also write a self-contained page with the curves to `FILE`"},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object", DisableDefaultText: true},
 			&cli.IntFlag{Name: "backends", Usage: "`N` engines served this traffic", DefaultText: "from a recording"},
-			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` for what the file and the flags don't say of the engines: 8b, 32b or 70b", DefaultText: "the closest in speed, or " + planProfile},
+			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` for what the file and the flags don't say of the engines: " + engine.ProfileNames, DefaultText: "the closest in speed, or " + planProfile},
 		}, traceFlags()...),
 		Action: func(c *cli.Context) error {
 			p, err := makePlan(c)

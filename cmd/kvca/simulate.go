@@ -86,7 +86,7 @@ func simulateCommand() *cli.Command {
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
 			&cli.IntFlag{Name: "add-backends", Usage: "`N` more backends join during the run, as from an autoscaler"},
 			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: defaultAddAfter},
-			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: simulateProfile},
+			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: " + engine.ProfileNames, Value: simulateProfile},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.Float64Flag{Name: "shared-tier", Usage: "pool the backends' --cpu-tier into one KV store, which they read at so many `GB` a second"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},

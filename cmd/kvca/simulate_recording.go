@@ -26,6 +26,8 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 		e.Unfitted = e.Profile != "" || s.workload != ""
 		if r.Fleet.Engines == 0 && c.IsSet("backends") {
 			e.Count = s.backends
+			// With both speeds, --backends is the fleet to try, which need not be the one that served the file.
+			e.KeepGrowth = e.PrefillSpeed > 0 && e.DecodeSpeed > 0
 		}
 		fit, err = plan.NewFit(c.Context, r, e, progress)
 	}

@@ -67,7 +67,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 func TestSimulateShowsATable(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	out, errs, code := kvca(t, "", "simulate", "--trace", file, "--limit", "2")
-	if code != 0 || !strings.Contains(out, "2 requests; 1 node, 8 backends of profile 70b, seed 1") || !strings.Contains(out, "POLICY  LAST TOKEN MEAN") || strings.Count(out, "cost") != 1 {
+	if code != 0 || !strings.Contains(out, "2 requests; 1 node, 8 backends of profile 70b, seed 1") || !strings.Contains(out, "POLICY  LAST TOKEN MEAN") || strings.Count(out, "cost") != 2 {
 		t.Errorf("code %d, errors %q, output %q", code, errs, out)
 	}
 }
@@ -150,6 +150,21 @@ func TestPlanAndSimulateSayWhatTheyAssume(t *testing.T) {
 	}
 }
 
+func TestPlanAndSimulateTakeBatchSpeeds(t *testing.T) {
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
+	for _, command := range [][]string{{"plan", file, "--backends", "1"}, {"simulate", "--trace", file}} {
+		for flags, want := range map[string]string{
+			"--decode-speed 100 --batch-speeds 32x2000=30": "30 for each of 32 requests of 2000 tokens (given)",
+			"--decode-speed 100 --batch-speeds 16=9ms":     `--batch-speeds: "16=9ms": want`,
+			"--batch-speeds 16=60":                         "want --decode-speed too",
+		} {
+			if out, errs, _ := kvca(t, "", append(command, strings.Fields(flags)...)...); !strings.Contains(out+errs, want) {
+				t.Errorf("%s %s does not say %q:\n%s%s", command[0], flags, want, out, errs)
+			}
+		}
+	}
+}
+
 func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	if r := simulateOnce(t, "--trace", file, "--from", "1s"); r.Requests != 2 {
@@ -196,7 +211,7 @@ func TestSimulateSaysHowToKeepTheEnginesThatItFitsToALog(t *testing.T) {
 	_, advice, _ := strings.Cut(errs, "to compare fleets of these, add ")
 	flags, _, _ := strings.Cut(advice, "\n")
 	out, errs, _ := kvca(t, "", append(append(args, "--backends", "2"), strings.Fields(flags)...)...)
-	if strings.Count(out, "(given)") != 3 || strings.Contains(errs, "fitted") {
+	if strings.Count(out, "(given)") != 4 || strings.Contains(errs, "fitted") {
 		t.Errorf("with the flags %q:\n%s%s", flags, out, errs)
 	}
 }

@@ -19,8 +19,9 @@ const defaultTTFTGoal = 2 * time.Second
 const (
 	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
 		"Mooncake trace, the CSV of Azure or BurstGPT, JSON lines of request bodies as LiteLLM logs them, or agent sessions."
-	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four."
-	rivalsHelp   = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
+	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four. The mixtures of\n" +
+		"experts are qwen3-30b on one H100, gpt-oss-120b on two, and deepseek-v3 on eight H200."
+	rivalsHelp = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
 		"events. docs/plan.md describes these and the tuned variants."
 )
@@ -43,6 +44,7 @@ func traceFlags() []cli.Flag {
 		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
+		&cli.StringFlag{Name: "batch-speeds", Usage: "`LIST` of requests at once and the tokens a second of each, such as 16=60,64=38; needs --decode-speed", DefaultText: fromFile},
 		&cli.IntFlag{Name: "max-num-seqs", Usage: "one engine runs at most `N` requests at once", DefaultText: fromFile},
 		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played, by its name in the file: no alias", DefaultText: "the busiest"},
 		&cli.StringFlag{Name: "from", Usage: "leave out the requests before `TIME`: a date such as 2026-01-31T11:30, or 11h30m after the first request"},
@@ -59,8 +61,8 @@ type traceSettings struct {
 	file     recording.Options
 	engines  plan.Engines
 	timeUnit string
-	// fromErr and toErr are the faults of --from and --to.
-	fromErr, toErr error
+	// These are the faults of --from, --to and --batch-speeds.
+	fromErr, toErr, batchSpeedsErr error
 }
 
 func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
@@ -77,6 +79,7 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 	}
 	s.file.From, s.fromErr = recording.ParseMoment(c.String("from"))
 	s.file.To, s.toErr = recording.ParseMoment(c.String("to"))
+	s.engines.BatchSpeeds, s.batchSpeedsErr = plan.ParseBatchSpeeds(c.String("batch-speeds"))
 	if c.IsSet("profile") {
 		s.engines.Profile = c.String("profile")
 	}
@@ -92,6 +95,8 @@ func (s *traceSettings) check(wrong *config.Faults) {
 	want(e.CacheTokens == 0 || e.CacheTokens >= trace.UnitTokens && e.CacheTokens <= maxCacheTokens, "cache-tokens", "%d: want %d to %d", e.CacheTokens, trace.UnitTokens, maxCacheTokens)
 	want(e.PrefillSpeed == 0 || e.PrefillSpeed >= 1 && e.PrefillSpeed <= maxTokenSpeed, "prefill-speed", "%v: want 1 to %.0f tokens a second", e.PrefillSpeed, maxTokenSpeed)
 	want(e.DecodeSpeed == 0 || e.DecodeSpeed >= 0.1 && e.DecodeSpeed <= maxTokenSpeed, "decode-speed", "%v: want 0.1 to %.0f tokens a second", e.DecodeSpeed, maxTokenSpeed)
+	want(s.batchSpeedsErr == nil, "batch-speeds", "%v", s.batchSpeedsErr)
+	want(len(e.BatchSpeeds) == 0 || e.DecodeSpeed != 0, "batch-speeds", "%v lacks a lone request's speed: want --decode-speed too", e.BatchSpeeds)
 	want(e.MaxRequests >= 0 && e.MaxRequests <= maxNumSeqs, "max-num-seqs", "%d: want 1 to %d", e.MaxRequests, maxNumSeqs)
 	want(s.fromErr == nil, "from", "%v", s.fromErr)
 	want(s.toErr == nil, "to", "%v", s.toErr)

@@ -201,7 +201,7 @@ func (s *Settings) simulateOptions() []*Option {
 	return []*Option{
 		newOption("simulate", "simulated backends to run inside this process").
 			count(&s.Simulate, 0, 1024).withDefault("0"),
-		newOption("simulate-profile", "model size of the simulated backends: 8b, 32b or 70b").
+		newOption("simulate-profile", "model of the simulated backends: "+engine.ProfileNames).
 			value("PROFILE", store(&s.SimulateProfile, engine.ProfileNamed)).withDefault("8b"),
 		newOption("simulate-speed", "speed of the simulated backends relative to real ones").
 			value("X", store(&s.SimulateSpeed, between(readFloat, math.SmallestNonzeroFloat32, 1e6))).withDefault("1"),

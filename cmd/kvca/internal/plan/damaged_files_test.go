@@ -102,33 +102,43 @@ func (f fileFormat) write(damages []damage, random *rand.Rand) string {
 }
 
 // planFile returns the engines that a file needs, 0 if it is refused, and all that is said of it.
-func planFile(t *testing.T, text string) (engines int, said string) {
+func planFile(t *testing.T, text string, guess int) (engines int, said string) {
 	r, err := recording.Open(simtest.WriteFile(t, "traffic", text), recording.Options{})
 	if err != nil {
 		return 0, err.Error()
 	}
-	p, _ := sizeKVCA(t, r)
+	p, _ := sizeKVCANear(t, r, guess)
 	return p.Setups[0].Needed, fmt.Sprint(r.Warnings, r.Caveats)
+}
+
+func TestStudyDamagedFilesGiveTheCleanPlanOrNameTheCause(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkDamagedFiles(t, fileFormats, *damagedFiles)
 }
 
 func TestDamagedFilesGiveTheCleanPlanOrNameTheCause(t *testing.T) {
 	longtest.SkipIfShort(t)
+	checkDamagedFiles(t, fileFormats[:1], 1)
+}
+
+// checkDamagedFiles plans so many damaged files, in each of the formats in turn. The first format must be the recording.
+func checkDamagedFiles(t *testing.T, formats []fileFormat, files int) {
 	clean := make(map[string]int)
-	for _, f := range fileFormats {
-		engines, said := planFile(t, f.write(nil, nil))
+	for _, f := range formats {
+		engines, said := planFile(t, f.write(nil, nil), clean["recording"])
 		clean[f.name] = engines
 		off := engines - clean["recording"]
 		if engines < 3 || off < -1 || off > 1 && !f.blind || f.blind && !strings.Contains(said, recording.CaveatUpperBound) {
 			t.Fatalf("%s needs %d engines, and the recording %d: %s", f.name, engines, clean["recording"], said)
 		}
 	}
-	for seed := range *damagedFiles {
+	for seed := range files {
 		random := rand.New(rand.NewPCG(uint64(seed), 0))
-		f := fileFormats[seed%len(fileFormats)]
+		f := formats[seed%len(formats)]
 		drawn := slices.DeleteFunc(slices.Clone(damages), func(d damage) bool {
 			return d.formats != "" && !strings.Contains(d.formats, f.name) || random.IntN(3) > 0
 		})
-		engines, said := planFile(t, f.write(drawn, random))
+		engines, said := planFile(t, f.write(drawn, random), clean[f.name])
 		named := slices.ContainsFunc(drawn, func(d damage) bool { return d.cause != "" && strings.Contains(said, d.cause) })
 		if off := engines - clean[f.name]; max(off, -off) > 1 && !named {
 			var names []string

@@ -31,6 +31,7 @@ type Figures struct {
 // answers are in the order of arrival, and lack the warm-up.
 type answers []sim.Answer
 
+// afterWarmUp sorts all by arrival, and returns those that count.
 func afterWarmUp(all []sim.Answer) answers {
 	slices.SortStableFunc(all, func(a, b sim.Answer) int { return cmp.Compare(a.Arrived, b.Arrived) })
 	return all[int(warmUpShare*float64(len(all))):]
@@ -67,7 +68,10 @@ type simulator struct {
 	err      error
 }
 
-func (s *simulator) run(cfg sim.Config, w workload) answers {
+func (s *simulator) run(cfg sim.Config, w workload) answers { return afterWarmUp(s.runWhole(cfg, w)) }
+
+// runWhole returns the answers to all of the workload's requests, in the order of their ends.
+func (s *simulator) runWhole(cfg sim.Config, w workload) []sim.Answer {
 	if s.err != nil {
 		return nil
 	}
@@ -83,7 +87,7 @@ func (s *simulator) run(cfg sim.Config, w workload) answers {
 		s.err = fmt.Errorf("%d requests failed on %d simulated engines", result.Failed, cfg.Backends)
 	}
 	s.progress.Runs.Add(1)
-	return afterWarmUp(all[min(warmUp, len(all)):])
+	return all[min(warmUp, len(all)):]
 }
 
 func computed(a sim.Answer) float64 { return float64(a.PromptTokens - a.CachedTokens) }

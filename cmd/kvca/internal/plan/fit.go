@@ -44,6 +44,10 @@ type Engines struct {
 	CacheTokens int
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
 	PrefillSpeed, DecodeSpeed float64
+	// BatchSpeeds show how a step grows with its requests. They need DecodeSpeed.
+	BatchSpeeds BatchSpeeds
+	// KeepGrowth keeps the recording from changing how a step grows, for a Count that may not be the recorded one.
+	KeepGrowth bool
 	// MaxRequests is how many one engine runs at once.
 	MaxRequests int
 	// Goal is the time to the first token that they are to meet. A miss that is tiny against it makes no match poor.
@@ -55,6 +59,8 @@ type Sources struct {
 	Prefill string `json:"prefill_speed"`
 	Decode  string `json:"decode_speed"`
 	Cache   string `json:"cache_size"`
+	// Growth is of how a step grows with the requests that run at once.
+	Growth string `json:"batch_speeds"`
 	// MaxRequests is "" if it is the profile's.
 	MaxRequests string `json:"max_num_seqs,omitempty"`
 }
@@ -77,8 +83,20 @@ type Fit struct {
 	goal                time.Duration // 0 during the fit, which heeds every miss
 	played              workload
 	recorded, simulated answers
+	// overloaded says that most recorded requests waited. The batches were then full, and show little of other loads.
+	overloaded bool
 	// fittedToStalls says that the prefill speed comes from fitOverloaded.
 	fittedToStalls bool
+	// routerIsGuessed says that choosePolicy chose it, for several engines.
+	routerIsGuessed bool
+
+	// kinds has the usual growth of each kind that the engines may be of: dense, with experts, or both.
+	kinds         []growth
+	batchSpeeds   BatchSpeeds
+	recordedTimes tokenTimes
+	wholeRun      answers // simulated, with its warm-up
+	// alternatives are engines that explain the recording, the fitted one first. It is empty if no growth was fitted.
+	alternatives []engine.Profile
 }
 
 // NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its size. It fails
@@ -94,6 +112,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 		f.least = leastSpeeds(lines, fleet.Engines)
 		f.batch = batchOf(answersOf(lines), fleet.Engines)
 		f.recorded = recorded(lines)
+		f.recordedTimes = tokenTimesOf(answersOf(lines))
 	}
 	if e.Unfitted {
 		fleet = recording.Fleet{Engines: fleet.Engines}
@@ -102,6 +121,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
 	}
+	f.chooseGrowth(e)
 	f.chooseMaxRequests(e)
 	s := &simulator{ctx: ctx, progress: progress}
 	if f.recorded != nil && fleet.Policy == "" {
@@ -109,7 +129,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	}
 	f.chooseCache(s, e, fleet)
 	if f.recorded != nil {
-		f.replay(s, e.Goal)
+		f.replay(s, e)
 	}
 	f.explain(r, e)
 	return f, s.err
@@ -170,28 +190,35 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 
 // correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones.
 func (f *Fit) correctSpeeds(shown speeds, limit float64) {
-	streamed := f.recorded.streamed()
-	if len(streamed) < minStreamed {
+	if !f.timed() {
 		return
 	}
-	want, p := f.recorded.speeds(f.Sources.Prefill == fitted), &f.Config.Profile
-	factor := func(want, shown float64) float64 {
-		return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
-	}
-	if f.Sources.Prefill == fitted {
-		scalePrefill(p, factor(want.promptToken, shown.promptToken))
-	}
 	if f.Sources.Decode == fitted {
-		scaleDecode(p, factor(want.outputToken, shown.outputToken))
+		scaleDecode(&f.Config.Profile, correction(f.recorded.speeds(false).outputToken, shown.outputToken, limit))
 	}
-	fastest := streamed.quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
-	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
+	f.correctFirstTokens(shown, limit)
 	f.keepPlausible()
+}
+
+// correctFirstTokens is the part of correctSpeeds for the prefill speed and the overhead.
+func (f *Fit) correctFirstTokens(shown speeds, limit float64) {
+	want, p := f.recorded.speeds(f.Sources.Prefill == fitted), &f.Config.Profile
+	if f.Sources.Prefill == fitted {
+		scalePrefill(p, correction(want.promptToken, shown.promptToken, limit))
+	}
+	fastest := f.recorded.streamed().quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
+	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
+}
+
+// correction returns the factor that turns one time into another, from 1/limit to limit.
+func correction(want, shown, limit float64) float64 {
+	return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
 }
 
 // choosePolicy is for a file that does not name its router. That is taken to be round-robin, unless more was
 // cached than round-robin finds in the largest caches.
 func (f *Fit) choosePolicy(s *simulator) {
+	f.routerIsGuessed = f.Config.Backends > 1
 	if f.hitRateWith(s, maxCacheRequests*f.longest) < f.recorded.figures().HitRate-hitTolerance {
 		f.Config.Policy = "cost"
 	}
@@ -256,30 +283,29 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 }
 
 // replay fits the speeds, and judges how well the simulation then matches the recording.
-func (f *Fit) replay(s *simulator, goal time.Duration) {
-	f.simulated = s.run(f.Config, f.played)
+func (f *Fit) replay(s *simulator, e Engines) {
+	f.simulate(s)
 	for round := 0; f.timed() && round < speedRounds; round++ {
 		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
-		f.simulated = s.run(f.Config, f.played)
+		f.simulate(s)
 	}
 	f.judgeMatch()
-	if f.Sources.Prefill != given && f.Sources.Decode != assumed && f.timed() && f.looksOverloaded() {
+	f.overloaded = f.timed() && f.looksOverloaded()
+	if f.overloaded && f.Sources.Prefill != given && f.Sources.Decode != assumed {
 		f.fitOverloaded(s)
 	}
-	if f.Sources.Prefill == fitted && f.Sources.Decode == given {
-		f.fitBatchCost(s)
+	if f.Sources.Decode != assumed && !e.KeepGrowth {
+		f.fitGrowth(s)
 	}
-	f.goal = goal
+	f.goal = e.Goal
 	f.judgeMatch()
 	f.markUnknownSpeeds()
 }
 
-// fitBatchCost fits how much a batch slows each answer, which the given speed of a lone request leaves open.
-func (f *Fit) fitBatchCost(s *simulator) {
-	for _, step := range searchSteps {
-		f.descend(s, step*step, scaleLoad)
-	}
-	f.judgeMatch()
+// simulate plays the recording on the engines as they are fitted so far.
+func (f *Fit) simulate(s *simulator) {
+	f.wholeRun = s.runWhole(f.Config, f.played)
+	f.simulated = afterWarmUp(f.wholeRun)
 }
 
 // timed reports whether the times of the recorded answers could be compared with simulated ones.

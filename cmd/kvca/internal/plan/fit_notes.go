@@ -2,9 +2,11 @@ package plan
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
+	"kvca/bench/engine"
 	"kvca/cmd/kvca/internal/recording"
 )
 
@@ -30,6 +32,9 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		"%.0f prompt tokens a second; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
 	f.note(f.Sources.Decode == unknown, "the file does not show how fast a lone request is: the faster answers had %.0f tokens a second, and an idle "+
 		"engine's speed is a guess; set --decode-speed", 1/f.recorded.fasterStep())
+	f.noteMissedBatchSpeeds()
+	f.note(f.Sources.Growth == assumed && e.Profile == "" && !e.Unfitted, "the model is taken to be dense, and a mixture of experts "+
+		"may need twice the engines: name the closest --profile, or set --decode-speed and --batch-speeds as kvca bench prints them")
 	var which, flags string
 	switch prefill, decode := f.Sources.Prefill == assumed, f.Sources.Decode == assumed; {
 	case e.Unfitted, !prefill && !decode:
@@ -43,6 +48,14 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 	}
 	f.note(true, "%s, so %s assumed: set %s, or name the closest --profile", f.whyUnfitted(r), which, flags)
 	f.noteSlowerAnswers(r)
+}
+
+// noteMissedBatchSpeeds warns of given speeds that the simulated engines don't have.
+func (f *Fit) noteMissedBatchSpeeds() {
+	simulated := f.batchSpeeds.on(&f.Config.Profile)
+	isNear := func(a, b BatchSpeed) bool { return math.Abs(a.Speed/b.Speed-1) <= meanTolerance }
+	f.note(!slices.EqualFunc(simulated, f.batchSpeeds, isNear), "--batch-speeds contradicts itself, --decode-speed or the file, so the "+
+		"simulated engines have %v: each speed must be that of one request, and not the sum of all", simulated)
 }
 
 // noteSlowerAnswers warns if even the faster recorded answers took twice as long for a token as an assumed speed says.
@@ -86,9 +99,19 @@ func (f *Fit) FittedFlags() string {
 	p := &f.Config.Profile
 	add(f.Sources.Prefill, "--prefill-speed", 1/p.PerPromptToken.Seconds())
 	add(f.Sources.Decode, "--decode-speed", 1/p.DecodeStep.Seconds())
+	if len(f.alternatives) > 0 && f.Sources.Growth != given {
+		batches := BatchSpeeds{{Requests: 8}, {Requests: 32}, {Requests: 128}, {Requests: 32, ContextTokens: 8000}}
+		flags = append(flags, "--batch-speeds "+batches.on(p).String())
+	}
 	add(f.Sources.Cache, "--cache-tokens", float64(p.KVTokens))
 	add(f.Sources.MaxRequests, "--max-num-seqs", float64(p.MaxSeqs))
 	return strings.Join(flags, " ")
+}
+
+// describeGrowth gives one speed that shows how an engine slows down under load.
+func describeGrowth(p *engine.Profile) string {
+	b := BatchSpeeds{{Requests: 32, ContextTokens: 2000}}.on(p)[0]
+	return fmt.Sprintf("%.0f for each of %d requests of %d tokens", b.Speed, b.Requests, b.ContextTokens)
 }
 
 // String describes one engine.
@@ -104,6 +127,7 @@ func (f *Fit) String() string {
 	if c.CPUTier > 0 {
 		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
 	}
-	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s; otherwise as profile %s, %s",
-		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode, cache, p.Name, hardware[p.Name])
+	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s; otherwise as profile %s, %s",
+		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode,
+		describeGrowth(p), f.Sources.Growth, cache, p.Name, hardware[p.Name])
 }

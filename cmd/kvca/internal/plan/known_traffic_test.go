@@ -51,7 +51,7 @@ func (q knownRequest) messages() string {
 		}
 		return whole
 	}
-	return fmt.Sprintf(`[{"role":"system","content":%q},{"role":"user","content":%q}]`, text("sea ", systemTokens), text(fmt.Sprintf("%04d", q.id), q.input-systemTokens))
+	return fmt.Sprintf(`[{"role":"system","content":"%s"},{"role":"user","content":"%s"}]`, text("sea ", systemTokens), text(fmt.Sprintf("%04d", q.id), q.input-systemTokens))
 }
 
 func (q knownRequest) hashIDs(blockTokens int) string {

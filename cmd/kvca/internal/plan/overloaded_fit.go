@@ -51,9 +51,17 @@ func (f *Fit) fitOverloaded(s *simulator) {
 		f.descend(s, math.Sqrt(step), scalePrefill)
 	}
 	f.judgeMatch()
-	if first.mismatch() < f.mismatch() || first.Match == "good" && f.Match == "poor" {
+	if f.isWorseThan(&first) {
 		*f = first
 	}
+}
+
+// isWorseThan compares two fits of an overloaded fleet whose matches have been judged.
+func (f *Fit) isWorseThan(other *Fit) bool {
+	if f.Match != other.Match {
+		return f.Match == "poor"
+	}
+	return other.mismatch() < f.mismatch()
 }
 
 // descend scales a cost of the profile by a step, down or else up, for as long as that lowers the mismatch.
@@ -79,11 +87,11 @@ func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
 	step := answers.fasterStep
 	change(&f.Config.Profile)
 	f.keepPlausible()
-	f.simulated = s.run(f.Config, f.played)
+	f.simulate(s)
 	for round := 0; f.Sources.Decode == fitted && round < speedRounds && math.Abs(step(f.recorded)/step(f.simulated)-1) > stepTolerance; round++ {
 		scaleDecode(&f.Config.Profile, min(step(f.recorded)/step(f.simulated), maxCorrection))
 		f.keepPlausible()
-		f.simulated = s.run(f.Config, f.played)
+		f.simulate(s)
 	}
 }
 

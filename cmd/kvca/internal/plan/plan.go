@@ -10,6 +10,12 @@
 // half times as many a second. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
 // engines have filled up, or has prompts that repeat ever more toward its end.
 //
+// A fleet of another size runs at another load, so a plan depends on how a step grows with the load. One request of DeepSeek V3 takes
+// 8 ms a token and 16 requests take 17, where a dense model takes 8 and 10. A file does not say which engine served a request, but
+// it shows how times per token spread, and how they follow the whole fleet's load (token_times.go). The fit searches dense models
+// and mixtures of experts for the growths that give the same pattern (growth_fit.go). The plan sizes KVCA's fleet for the best of
+// those, the fastest and the slowest, and goes on with the one that needs most engines (fleet_range.go).
+//
 // A fitted or assumed speed is never below what the recording proves. A speed is marked as unknown if it ends at the bound of
 // what is plausible, or if even the faster answers were much slower than the lone request that the fit arrives at. In an overloaded fleet all requests wait, so the
 // prefill speed is read from how much prefills slow the answers beside them. That is too high for engines whose prefills
@@ -78,7 +84,7 @@ type Plan struct {
 	// Engines is today's fleet, 0 if it is unknown. Set-ups are then compared on the fleet that KVCA needs.
 	Engines    int `json:"engines"`
 	ComparedOn int `json:"compared_on"`
-	// Fitted describes one simulated engine.
+	// Fitted describes the simulated engine that matches the recording best.
 	Fitted    string  `json:"fitted_engine"`
 	Sources   Sources `json:"sources"`
 	Recorded  Figures `json:"recorded"`
@@ -91,6 +97,11 @@ type Plan struct {
 	// Reachable is nil unless no fleet meets the targets. It has those for which the set-ups are then sized.
 	Reachable *Targets `json:"reachable_targets,omitempty"`
 	Setups    []Setup  `json:"setups"`
+	// Range is nil unless the file leaves open how a step grows, and KVCA's fleet depends on that. The set-ups are then sized
+	// for the engines that need the largest fleet.
+	Range *FleetRange `json:"engines_range,omitempty"`
+	// SizedFor describes the engine that the set-ups have, if that is not the one of Fitted.
+	SizedFor string `json:"sized_for_engine,omitempty"`
 	// Traffic is how many times the recorded users today's engines carry with KVCA. It is 0 for less than
 	// an eighth, for an unknown fleet, and for one that refused requests for a reason that is not simulated.
 	Traffic float64 `json:"traffic_factor"`
@@ -136,20 +147,16 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 	if err != nil {
 		return nil, err
 	}
-	p := &Plan{
-		Model: r.Model, Format: r.Format, Engines: cmp.Or(o.Engines.Count, r.Fleet.Engines), Setups: setups(f.Config, &o),
-		Fitted: f.String(), Sources: f.Sources, Recorded: f.Recorded, Simulated: f.Simulated, Match: f.Match,
-		Target: o.TTFT.Seconds(), TargetTPOT: o.TPOT.Seconds(), TargetThroughput: o.Throughput, sessionWait: o.SessionWait,
-		Notes: append(append([]string{}, r.Warnings...), f.Notes...),
-	}
+	p := newPlan(r, f, &o)
 	progress.Setups.Store(int64(len(p.Setups)))
 	s := &simulator{ctx: ctx, progress: progress}
 	w := p.newSizing(r, f)
 	p.runAmple(s, w)
+	p.heedRefusals(s, w)
+	p.chooseEngines(s, f, w)
 	if s.err == nil && p.Reachable != nil && o.OnUnreachable != nil {
 		o.OnUnreachable(p.unreachable())
 	}
-	p.heedRefusals(s, w)
 	p.ComparedOn = p.Engines
 	if kvca := &p.Setups[0]; p.Engines == 0 {
 		kvca.size(minEngines, s, w)
@@ -162,6 +169,16 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 	p.judgeAnswer(r, f, w)
 	p.noteLimits(w)
 	return p, s.err
+}
+
+// newPlan returns a plan whose set-ups are not yet sized.
+func newPlan(r *recording.Recording, f *Fit, o *Options) *Plan {
+	return &Plan{
+		Model: r.Model, Format: r.Format, Engines: cmp.Or(o.Engines.Count, r.Fleet.Engines), Setups: setups(f.Config, o),
+		Fitted: f.String(), Sources: f.Sources, Recorded: f.Recorded, Simulated: f.Simulated, Match: f.Match,
+		Target: o.TTFT.Seconds(), TargetTPOT: o.TPOT.Seconds(), TargetThroughput: o.Throughput, sessionWait: o.SessionWait,
+		Notes: append(append([]string{}, r.Warnings...), f.Notes...),
+	}
 }
 
 // newSizing takes the peak of a recording, and the time that it took.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/sim"
 	"kvca/router"
 )
@@ -86,6 +87,12 @@ func shortDuration(d time.Duration) string {
 	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
 }
 
+// takeTiming gives the set-up other engines, and keeps its own size of prefill chunks.
+func (u *Setup) takeTiming(p engine.Profile) {
+	p.MaxChunkTokens = u.config.Profile.MaxChunkTokens
+	u.config.Profile = p
+}
+
 // find returns the run on that many engines, nil if there was none.
 func (u *Setup) find(engines int) *Point {
 	if i := slices.IndexFunc(u.Curve, func(p Point) bool { return p.Engines == engines }); i >= 0 {
@@ -110,9 +117,11 @@ func (u *Setup) on(engines int, s *simulator, w *sizing) Point {
 // size sets Needed, or else Useful. Its searches begin with start.
 func (u *Setup) size(start int, s *simulator, w *sizing) {
 	defer s.progress.SetupsDone.Add(1)
-	if w.reachable == nil {
+	switch {
+	case u.Needed > 0: // chooseEngines has sized it
+	case w.reachable == nil:
 		u.Needed = u.fewest(start, w.targets, s, w)
-	} else {
+	default:
 		u.Useful = u.fewest(start, *w.reachable, s, w)
 	}
 	if u.Needed+u.Useful > 0 {
@@ -146,4 +155,21 @@ func (u *Setup) fewest(start int, t Targets, s *simulator, w *sizing) int {
 		enough = min(2*enough, w.most)
 	}
 	return tooFew + 1 + sort.Search(enough-tooFew-1, func(i int) bool { return meets(tooFew + 1 + i) })
+}
+
+// fewestNear is fewest for a guess that is likely right or one engine off, which takes fewer runs.
+func (u *Setup) fewestNear(guess int, t Targets, s *simulator, w *sizing) int {
+	u.targets = t
+	meets := func(engines int) bool { return engines >= w.least && t.metBy(u.on(engines, s, w)) }
+	switch {
+	case !meets(guess):
+		if guess < w.most && meets(guess+1) {
+			return guess + 1
+		}
+	case !meets(guess - 1):
+		return guess
+	case !meets(guess - 2):
+		return guess - 1
+	}
+	return u.fewest(guess, t, s, w)
 }

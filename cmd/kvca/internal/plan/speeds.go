@@ -23,11 +23,14 @@ const (
 	leastTime = 1e-7
 )
 
-// profiles are those that a fit can start from.
+// profiles are those that a fit starts from, unless the user names one.
 var profiles = []engine.Profile{engine.Profile8B, engine.Profile32B, engine.Profile70B}
 
 // hardware says what each profile stands for.
-var hardware = map[string]string{"8b": "an 8B model on one H100", "32b": "a 32B model on two H100", "70b": "a 70B model on four H100"}
+var hardware = map[string]string{
+	"8b": "an 8B model on one H100", "32b": "a 32B model on two H100", "70b": "a 70B model on four H100",
+	"qwen3-30b": "Qwen3-30B-A3B on one H100", "gpt-oss-120b": "gpt-oss-120b on two H100", "deepseek-v3": "DeepSeek V3 on eight H200",
+}
 
 // speeds are in seconds: the fixed part of a time to the first token, and the time of one token.
 type speeds struct{ fixed, promptToken, outputToken float64 }
@@ -119,6 +122,7 @@ func scaleDecode(p *engine.Profile, factor float64) {
 	for _, cost := range []*time.Duration{&p.PrefillStep, &p.DecodeStep, &p.PerSeq, &p.PerKVToken} {
 		*cost = max(time.Duration(math.Round(float64(*cost)*factor)), 1)
 	}
+	p.Experts = time.Duration(float64(p.Experts) * factor)
 }
 
 // scaleLoad makes a step grow factor times as much with the contexts of its batch.

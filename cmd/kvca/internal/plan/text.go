@@ -80,6 +80,9 @@ func (f *Figures) timeCells() []string {
 
 func (p *Plan) matchSection() section {
 	s := section{Title: "Match of the simulation: " + p.Match, Text: []string{"Simulated engine: " + p.Fitted + "."}}
+	if p.SizedFor != "" {
+		s.Text = append(s.Text, "The fleets below have an engine that also explains the file: "+p.SizedFor+".")
+	}
 	if p.Recorded == (Figures{}) {
 		return s
 	}
@@ -106,6 +109,9 @@ func (p *Plan) neededSection() section {
 	}
 	for _, u := range p.Setups {
 		s.Rows = append(s.Rows, u.neededRow(*t, p.doubt()))
+	}
+	if p.Range != nil {
+		s.Text = append(s.Text, p.Range.sentence())
 	}
 	if slices.ContainsFunc(p.Setups, func(u Setup) bool { return u.Useful > 0 && u.targets != *t }) {
 		s.Text = append(s.Text, "\"none\": no number of engines is enough. The row is for the fleet beyond which more engines gain little.")

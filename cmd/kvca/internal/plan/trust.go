@@ -13,6 +13,7 @@ import (
 const (
 	caveatPoorMatch = "poor match"
 	caveatUntested  = "untested speeds"
+	caveatRange     = "wide range"
 	caveatUnlike    = "unlike the file"
 	caveatShortFile = "short file"
 	caveatNoWaiting = "clients don't wait"
@@ -37,19 +38,36 @@ func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 		p.Match = "poor"
 		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not size a fleet by it: %s", misses[0])
 	}
-	// A lone request's speed matters for engines that are less busy than the recorded ones.
+	// A lone request's speed matters for engines that are less busy than the recorded ones. A known growth stands in for it.
 	needed := p.Setups[0].Needed
-	if p.Match == "good" && !isKnown(p.Sources.Decode) && (needed == 0 || needed > f.Config.Backends) {
+	if p.Match == "good" && !isKnown(p.Sources.Decode) && !isKnown(p.Sources.Growth) && (needed == 0 || needed > f.Config.Backends) {
 		p.Match = "unknown"
 		p.note(true, "the plan is for engines that are less busy than the recorded ones, so it depends on a speed that the file does not show")
 	}
 	p.caveat(p.Match == "poor", caveatPoorMatch)
 	p.caveat(p.Match == "unknown" && f.timed(), caveatUntested)
+	p.judgeRange()
 	if !f.timed() {
 		p.compareBusy(w)
 	}
 	p.checkTurnsWait(w.lines)
 	p.Caveats = append(p.Caveats, r.Caveats...)
+}
+
+// judgeRange keeps a plan from being good if the engines that explain its file need different fleets.
+func (p *Plan) judgeRange() {
+	if p.Range == nil {
+		return
+	}
+	if p.Match == "good" {
+		p.Match = "unknown"
+	}
+	advice := "record for longer, or on a fleet nearer to the planned size"
+	if p.Sources.Growth != given {
+		advice = "set --decode-speed and --batch-speeds as kvca bench prints them, or " + advice
+	}
+	p.note(true, "the file does not show how fast the engines are at the planned load, so the fleet has a wide range: %s", advice)
+	p.caveat(true, caveatRange)
 }
 
 // checkTurnsWait warns if many requests are later turns that can't be played behind the answer before them. Slow answers then

@@ -43,7 +43,7 @@ func TestFittedSpeedsStayPlausible(t *testing.T) {
 	f.Sources.Prefill, f.Sources.Decode = fitted, fitted
 	f.keepPlausible()
 	f.markUnknownSpeeds()
-	if p := f.Config.Profile; p.PerPromptToken < 490 || p.DecodeStep < 13*time.Millisecond/maxSlowdown || strings.Count(f.String(), "(unknown)") != 2 {
+	if p := f.Config.Profile; p.PerPromptToken < 490 || p.DecodeStep < 13*time.Millisecond/maxSlowdown || strings.Count(f.String(), "(unknown)") != 3 {
 		t.Error(f)
 	}
 }

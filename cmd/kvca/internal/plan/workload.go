@@ -2,6 +2,7 @@ package plan
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"kvca/bench/trace"
@@ -115,6 +116,11 @@ func (before origins) cachedBefore(names []uint64, cached int) int {
 		}
 	}
 	return len(names)
+}
+
+// startsWarm reports whether the engines had served other requests before.
+func (w workload) startsWarm() bool {
+	return slices.ContainsFunc(w.cachedUnits, func(units int) bool { return units > 0 })
 }
 
 // cachedNames returns the units of a session that were computed before the start.
