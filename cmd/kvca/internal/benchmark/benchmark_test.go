@@ -38,7 +38,7 @@ func TestCheckSaysWhatAnEngineLacks(t *testing.T) {
 			if r.HitsFrom != c.hitsFrom || (r.Sides[0].HitRate == nil) != (c.hitsFrom == "") || warns(r, "unnoticed") != w.fakes[1].noMetrics {
 				t.Errorf("%s: %s", name, r.Text())
 			}
-			if want := "kvca plan --backends 2 --prefill-speed 200 --decode-speed 10.0 --cache-tokens 3000 FILE\n"; !strings.HasSuffix(r.Text(), want) {
+			if want := "kvca plan --backends 2 --prefill-speed 200 --decode-speed 10.0 --batch-speeds 4=7.69 --cache-tokens 3000 FILE\n"; !strings.HasSuffix(r.Text(), want) {
 				t.Errorf("%s: %s", name, r.PlanFlags)
 			}
 		})

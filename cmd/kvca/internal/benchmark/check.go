@@ -18,7 +18,7 @@ import (
 const sideTimeout = 15 * time.Second
 
 // check first sends one token's request everywhere, so that a wrong address, key or model shows at once.
-// Then it probes all engines side by side.
+// Then it probes all engines side by side, and then one of them with ever more requests at once.
 func (b *Benchmark) check(ctx context.Context) ([]EngineCheck, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, cmp.Or(b.Duration, defaultDuration)/2, errors.New("the check takes over half of the run: want a longer --duration"))
 	defer cancel()
@@ -32,10 +32,15 @@ func (b *Benchmark) check(ctx context.Context) ([]EngineCheck, error) {
 		}
 	}
 	checks := make([]EngineCheck, len(b.Engines))
-	return checks, b.eachEngine(ctx, func(ctx context.Context, i int) (err error) {
+	err = b.eachEngine(ctx, func(ctx context.Context, i int) (err error) {
 		checks[i], err = b.probe(ctx, b.Engines[i])
 		return err
 	})
+	if err != nil {
+		return nil, err
+	}
+	b.measureBatchSpeeds(ctx, checks)
+	return checks, nil
 }
 
 // eachEngine calls do for all engines at once, and ends at the first error.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"kvca/cmd/kvca/internal/plan"
 )
 
 // How much of an engine the sessions take. With these shares their contexts fit the caches if each is kept once, and
@@ -29,6 +31,7 @@ type fleet struct {
 	contextTokens      int
 	// prefillSpeed and decodeSpeed are tokens a second.
 	prefillSpeed, decodeSpeed float64
+	batchSpeeds               plan.BatchSpeeds
 	bytesPerToken             float64
 	// overhead is a short prompt's time to its first token, and sharedStep the time per token of a few requests at once.
 	overhead, sharedStep time.Duration
@@ -53,6 +56,7 @@ func fleetOf(checks []EngineCheck) fleet {
 	}
 	for _, c := range checks {
 		f.contextTokens = min(f.contextTokens, c.usableContext())
+		f.batchSpeeds = append(f.batchSpeeds, c.BatchSpeeds...)
 	}
 	return f
 }
@@ -97,6 +101,9 @@ func (f fleet) bytes(tokens int) int { return max(int(float64(tokens)*f.bytesPer
 // planFlags describe the fleet to `kvca plan`, for which each rank is an engine.
 func (f fleet) planFlags() string {
 	flags := fmt.Sprintf("--backends %d --prefill-speed %.0f --decode-speed %.1f", f.allRanks(), f.prefillSpeed, f.decodeSpeed)
+	if len(f.batchSpeeds) > 0 {
+		flags += " --batch-speeds " + f.batchSpeeds.String()
+	}
 	if f.cacheTokens > 0 {
 		flags += fmt.Sprintf(" --cache-tokens %d", f.cacheTokens/f.ranks)
 	}
