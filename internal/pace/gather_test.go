@@ -74,3 +74,14 @@ func TestManyStreamsSpreadWhileTheirTimeAloneIsMeasured(t *testing.T) {
 		}
 	}
 }
+
+func TestStreamsOfAQuickModelGatherUpToTheLeastGoal(t *testing.T) {
+	for idle, want := range map[float64]int{0.005: 1, 0.03: 2} {
+		s := State{IdleStep: idle}
+		s.Loads[0].Steps = 0.5
+		s.Loads[2].Duty = 0.9
+		if got := Gather(slices.Repeat([]Candidate{{State: &s}}, 4), Stream{}).Needed; got != want {
+			t.Errorf("with an idle step of %v s they use %d engines, want %d", idle, got, want)
+		}
+	}
+}

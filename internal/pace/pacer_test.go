@@ -383,3 +383,33 @@ func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
 		t.Errorf("%d beats after ten seconds of tokens, and %d after as long a silence", flowing, r.Beats())
 	}
 }
+
+func TestStepRisesAtOnceOnlyWherePromptsCannotExplainIt(t *testing.T) {
+	var s steps
+	for _, seconds := range []float64{0.01, 0.03, 0.03, 0.03, 0.03} {
+		s.add(step{seconds: seconds}, false)
+	}
+	if few, many := s.current(0.01), s.current(0.3); few < 0.028 || many != 0.01 {
+		t.Errorf("the step is %v s beside few prompts and %v s beside many, want about 0.03 and 0.01", few, many)
+	}
+}
+
+func TestIdleStepDoesNotWaitForTheLastAnswersOfALargeBatch(t *testing.T) {
+	r := newRig(0)
+	r.running = slices.Concat(slices.Repeat([]int{200}, 250), slices.Repeat([]int{math.MaxInt}, 6))
+	r.run(20 * time.Second)
+	if r.State().SeeksIdleStep {
+		t.Error("6 of 256 answers keep the batch out")
+	}
+}
+
+func TestStallsInsideLargeEventsAreNotTheStreamsOwnLoad(t *testing.T) {
+	r := newRig(0)
+	r.engine.PrefillRate = trueSpeed
+	r.shown = everyTwenty
+	r.run(time.Minute)
+	r.setStreams(30)
+	if ms, _ := r.run(5 * time.Minute); ms > 62 {
+		t.Errorf("a token takes %.0f ms, want about 55", ms)
+	}
+}
