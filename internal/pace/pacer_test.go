@@ -409,7 +409,21 @@ func TestStallsInsideLargeEventsAreNotTheStreamsOwnLoad(t *testing.T) {
 	r.shown = everyTwenty
 	r.run(time.Minute)
 	r.setStreams(30)
-	if ms, _ := r.run(5 * time.Minute); ms > 62 {
-		t.Errorf("a token takes %.0f ms, want about 55", ms)
+	for range 60 {
+		r.run(5 * time.Second)
+		if own := r.State().Loads[0].Steps; own > 0.15 {
+			t.Fatalf("the streams seem to add %.2f idle steps to a step that does not grow", own)
+		}
+	}
+}
+
+func TestTimeAloneIsMeasuredAgainAfterAPeakOfStreams(t *testing.T) {
+	r := newRig(0).withLongAnswers(expertsGrowth)
+	r.setStreams(48)
+	r.run(2 * time.Minute)
+	r.setStreams(1)
+	r.run(3 * time.Minute)
+	if ms, _ := r.run(2 * time.Minute); ms > 66 {
+		t.Errorf("a lone stream's token takes %.0f ms, want about twice 30", ms)
 	}
 }
