@@ -1,10 +1,13 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
+	"maps"
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -39,13 +42,13 @@ func (f *virtualFleet) callAsSDK(body string) (r reply) {
 	return r
 }
 
-func TestOneSDKCallCrashesTwoEnginesAtMost(t *testing.T) {
+func TestOneSDKCallCrashesThreeEnginesAtMost(t *testing.T) {
 	for name, failure := range map[string]http.HandlerFunc{"500": status(500), "broken connection": aborts} {
 		for _, attempts := range []int{1, 3} {
 			atBothDoors(t, name+", attempts "+strconv.Itoa(attempts), func(f *virtualFleet) {
 				exited := f.addFragile(failure)
-				if r := f.callAsSDK(chat("fatal")); exited.Load() != 2 || r.status < 500 || strings.Contains(r.text, "Try again") {
-					f.Errorf("%d engines exited, want 2; the client got %v", exited.Load(), r)
+				if r := f.callAsSDK(chat("fatal")); exited.Load() != 3 || r.header.Get("X-Should-Retry") != "false" || r.status < 500 || strings.Contains(r.text, "Try again") {
+					f.Errorf("%d engines exited, want 3; the client got %v", exited.Load(), r)
 				}
 			}, with(func(c *rigConfig) { c.Attempts = attempts }))
 		}
@@ -92,8 +95,8 @@ func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
 			}
 			f.want(r, 400, "request_crashed_engines")
 			seconds, _ := strconv.Atoi(r.header.Get("Retry-After"))
-			if exited.Load() != int64(2+i) || seconds != int(refusal.Seconds()) {
-				f.Errorf("%d engines exited and the refusal lasts %d s, want %d and %v", exited.Load(), seconds, 2+i, refusal)
+			if exited.Load() != int64(3+i) || seconds != int(refusal.Seconds()) {
+				f.Errorf("%d engines exited and the refusal lasts %d s, want %d and %v", exited.Load(), seconds, 3+i, refusal)
 			}
 			time.Sleep(refusal)
 		}
@@ -103,10 +106,10 @@ func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
 func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
 	inVirtualFleet(t, "500", func(f *virtualFleet) {
 		const fatal = `{"model":"m","prompt_logprobs":1,"messages":[{"role":"user","content":"hi"}]}`
-		for _, id := range []string{"a", "b"} {
+		for _, id := range []string{"a", "b", "d"} {
 			f.addCrashing(id)
 		}
-		f.ask(chatPath, fatal, "Authorization", "lab")
+		f.callAsSDK(fatal)
 		c := f.add("c", chatAnswer)
 		f.want(f.ask(chatPath, fatal, "Authorization", "lab"), 400)
 		f.want(f.ask(chatPath, fatal, "Authorization", "shop"), 200)
@@ -137,11 +140,13 @@ func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
 		for range 3 {
 			f.want(f.ask(chatPath, chat("fatal")), 500)
 		}
-		time.Sleep(30 * time.Second)
-		f.proxy.currentFindings(f.blocks) // as a node does every few seconds
-		e.routes.Delete("/health")
-		time.Sleep(time.Minute)
-		f.want(f.ask(chatPath, chat("fatal")), 500)
+		for range 2 {
+			time.Sleep(30 * time.Second)
+			f.proxy.currentFindings(f.blocks) // as a node does every few seconds
+			e.routes.Delete("/health")
+			time.Sleep(time.Minute)
+			f.want(f.ask(chatPath, chat("fatal")), 500)
+		}
 		f.want(f.ask(chatPath, chat("fatal")), 400, "request_crashed_engines")
 	})
 }
@@ -150,8 +155,9 @@ func TestOrdinary500RefusesNothing(t *testing.T) {
 	atBothDoors(t, "500", func(f *virtualFleet) {
 		f.add("a", status(500))
 		f.add("b", status(500))
+		f.add("c", status(500))
 		for range 8 {
-			f.want(f.ask(chatPath, chat("odd")), 500)
+			f.wantRetryable(f.ask(chatPath, chat("odd")))
 		}
 	})
 }
@@ -161,10 +167,12 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 	inVirtualFleet(t, "the first node", func(f *virtualFleet) {
 		f.addCrashing("a")
 		f.addCrashing("b")
+		f.addCrashing("d")
+		f.ask(chatPath, chat("fatal"))
 		f.ask(chatPath, chat("fatal"))
 	}, with(func(c *rigConfig) { c.ReportCrash = func(_ context.Context, sent []byte) { report = sent } }))
 	inVirtualFleet(t, "its peer", func(f *virtualFleet) {
-		for _, id := range []string{"a", "b"} {
+		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
 		}
 		f.proxy.HandleCrashReport(report)
@@ -172,14 +180,14 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 	})
 	inVirtualFleet(t, "a peer with other engines", func(f *virtualFleet) {
 		f.add("c", chatAnswer)
-		f.proxy.HandleCrashReport(report)
+		f.proxy.HandleCrashReport(bytes.ReplaceAll(report, []byte("true"), []byte("false"))) // it can't confirm the crashes
 		f.want(f.ask(chatPath, chat("fatal")), 200)
 	})
 }
 
 func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
 	atBothDoors(t, "500", func(f *virtualFleet) {
-		for _, id := range []string{"a", "b"} {
+		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
 		}
 		for range 4 {
@@ -187,6 +195,80 @@ func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
 			if r := f.ask(chatPath, chat("hi")); r.status < 500 {
 				f.Errorf("got %v", r)
 			}
+		}
+	})
+}
+
+func (f *virtualFleet) wantRetryable(r reply) {
+	f.Helper()
+	if r.status < 500 || r.header.Get("X-Should-Retry") != "" {
+		f.Errorf("got %v with the header %v, want an error that SDKs retry", r, r.header)
+	}
+}
+
+func TestTwoEnginesThatGoDownRefuseNothing(t *testing.T) {
+	inDiagnosedFleet(t, "a rollout", func(d *diagnosed) {
+		d.addCrashing("a")
+		d.addCrashing("b")
+		d.wantRetryable(d.ask(chatPath, chat("hi")))
+		d.add("c", chatAnswer)
+		d.wantNone(20 * time.Second)
+		d.want(d.ask(chatPath, chat("hi")), 200)
+	})
+}
+
+func TestFailuresWithAnotherCauseRefuseNothing(t *testing.T) {
+	for name, fail := range map[string]func(*virtualFleet, *virtualEngine) http.HandlerFunc{
+		"lost hosts": func(_ *virtualFleet, e *virtualEngine) http.HandlerFunc {
+			e.frozen.Store(true)
+			return staysSilent
+		},
+		"removed and stopped": func(f *virtualFleet, e *virtualEngine) http.HandlerFunc {
+			f.pool.Remove(e.id)
+			e.route("/health", aborts)
+			return aborts
+		},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			for i := range 4 {
+				e := f.add("e"+strconv.Itoa(i), chatAnswer)
+				e.answer(func(w http.ResponseWriter, r *http.Request) { fail(f, e)(w, r) })
+				f.wantRetryable(f.ask(chatPath, chat("hi")))
+			}
+		}, with(func(c *rigConfig) { c.Attempts = 1 }))
+	}
+}
+
+func TestEngineThatOutlivesItsOutagesRefusesNothing(t *testing.T) {
+	inVirtualFleet(t, "500", func(f *virtualFleet) {
+		e := f.addCrashing("a")
+		e.route("/metrics", answersJSON("process_start_time_seconds 1000\n"))
+		for range 4 {
+			time.Sleep(2 * time.Minute)
+			f.wantRetryable(f.ask(chatPath, chat("hi")))
+			time.Sleep(30 * time.Second)
+			f.proxy.currentFindings(f.blocks)
+			e.routes.Delete("/health")
+		}
+	})
+}
+
+func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
+	inVirtualFleet(t, "500", func(f *virtualFleet) {
+		var crashed sync.Map
+		for i := range 6 {
+			e := f.add("e"+strconv.Itoa(i), chatAnswer)
+			e.answer(delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
+				crashed.Store(e, true)
+				time.AfterFunc(time.Second, func() { e.route("/health", aborts) })
+				status(500)(w, r)
+			}))
+		}
+		for range 20 {
+			f.ask(chatPath, chat("fatal"))
+		}
+		if n := len(maps.Collect(crashed.Range)); n > 3 {
+			f.Errorf("%d engines crashed, want 3 at most", n)
 		}
 	})
 }

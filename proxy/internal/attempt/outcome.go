@@ -133,7 +133,7 @@ func (o *Outcome) ForbidRetry() {
 	}
 	o.Err = &apierror.Error{
 		Status: http.StatusBadGateway, Code: "backend_failed", NoRetry: true,
-		Message: "Two backends in a row failed while they had this request, so the request may crash engines. Don't send it again unchanged.",
+		Message: "Three engines went down while they had this request, so the request may crash engines. Don't send it again unchanged.",
 	}
 }
 

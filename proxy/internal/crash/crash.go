@@ -2,8 +2,11 @@
 //
 // A valid request can run an engine out of memory. The gateway would then send it to the next engine, and the client would
 // send it again, perhaps to another node. So the engines that fail under a request are counted over all of its repeats, and
-// nodes tell each other of them. At two engines the request is a suspect: the gateway does not retry it, and its error tells
-// SDKs not to. If two of those engines have gone down, its repeats are refused for a while.
+// nodes tell each other of them.
+//
+// Two such engines prove nothing, since a rollout stops engines seconds apart. The gateway then only ends its own retries, so
+// each repeat reaches one engine. Once three engines have taken the request and gone down, its error tells SDKs not to retry,
+// and its repeats are refused for a while.
 package crash
 
 import (
@@ -21,12 +24,14 @@ import (
 )
 
 const (
-	// maxVictims is how many engines may fail under one call.
+	// maxVictims is after how many failed engines the gateway does not retry a request.
 	maxVictims = 2
+	// maxCrashes is after how many crashed engines the request is refused.
+	maxCrashes = 3
 	// maxCalls bounds the calls whose victims are remembered, and maxSuspects each list of suspects. The oldest entry goes first.
 	maxCalls    = 4096
 	maxSuspects = 256
-	// listTime is for how long a suspect is listed once all of its victims have crashed.
+	// listTime is for how long a suspect is listed once maxCrashes engines have crashed.
 	listTime = 10 * time.Minute
 	// The log takes logBurst suspects at once, and then one each logGap.
 	logBurst = 20
@@ -48,7 +53,7 @@ type Trail struct {
 	hasFailed bool // an engine has failed under this try
 }
 
-// AtLimit reports whether the request is a suspect, which no further engine may get.
+// AtLimit reports whether this try of the request may reach no further engine.
 func (t *Trail) AtLimit() bool { return t.hasFailed && len(t.victims) >= maxVictims }
 
 // Suspect is a request whose engines have failed under it.
@@ -58,7 +63,7 @@ type Suspect struct {
 	Backends []string
 
 	stoppedAt time.Time
-	stillUp   victims // not seen down or restarted so far
+	victims   victims
 }
 
 // Detector counts the victims of requests. It is safe for concurrent use.
@@ -92,17 +97,16 @@ func (d *Detector) AddVictim(t *Trail, r *Request, b *backend.Backend) {
 	}
 	now := time.Now()
 	*t = Trail{key: r.Key, victims: t.victims.with(newVictim(b.ID(), b, now)), hasFailed: true}
-	if t.AtLimit() {
-		latest := t.victims[len(t.victims)-maxVictims:]
-		d.addSuspect(Suspect{ID: r.ID, Tenant: r.Tenant, Model: r.Model, Backends: latest.backendIDs(), stoppedAt: now, stillUp: slices.Clone(latest)})
+	if t.AtLimit() && d.lines.Allow() {
+		d.log.Warn("two engines failed under one request, which may crash engines and is not retried",
+			"request_id", r.ID, "tenant", r.Tenant, "model", r.Model, "backends", t.victims.backendIDs())
+	}
+	if len(t.victims) >= maxCrashes {
+		d.addSuspect(Suspect{ID: r.ID, Tenant: r.Tenant, Model: r.Model, stoppedAt: now, victims: slices.Clone(t.victims)})
 	}
 }
 
 func (d *Detector) addSuspect(s Suspect) {
-	if d.lines.Allow() {
-		d.log.Warn("two engines failed under one request, which may crash engines and is not retried",
-			"request_id", s.ID, "tenant", s.Tenant, "model", s.Model, "backends", s.Backends)
-	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.unconfirmed = appendBounded(d.unconfirmed, s)
@@ -112,7 +116,7 @@ func appendBounded(list []Suspect, s Suspect) []Suspect {
 	return append(list[max(len(list)+1-maxSuspects, 0):], s)
 }
 
-// Confirmed returns the suspects of the last ten minutes whose engines all went down, the oldest first. An engine that answers
+// Confirmed returns the suspects of the last ten minutes under which three engines went down, the oldest first. An engine that answers
 // 500 and serves on has not crashed. Confirmed looks at the engines, so call it every few seconds.
 func (d *Detector) Confirmed() []Suspect {
 	d.mu.Lock()
@@ -122,10 +126,11 @@ func (d *Detector) Confirmed() []Suspect {
 	}
 	var unconfirmed []Suspect
 	for _, s := range d.unconfirmed {
-		s.stillUp = slices.DeleteFunc(s.stillUp, d.wentDown)
+		d.markCrashes(s.victims)
+		s.Backends = s.victims.crashed().backendIDs()
 		switch {
 		case time.Since(s.stoppedAt) > confirmWindow:
-		case len(s.stillUp) == 0:
+		case len(s.Backends) >= maxCrashes:
 			d.confirmed = appendBounded(d.confirmed, s)
 		default:
 			unconfirmed = append(unconfirmed, s)
@@ -136,11 +141,22 @@ func (d *Detector) Confirmed() []Suspect {
 	return slices.Clone(d.confirmed)
 }
 
-// wentDown also counts an engine that has left the pool: discovery removes a pod that is not ready.
+// markCrashes brings victims up to date with the pool's health checks.
+func (d *Detector) markCrashes(all victims) {
+	for i, v := range all {
+		all[i].crashed = d.wentDown(v)
+	}
+}
+
+// wentDown also counts an engine that has left the pool: discovery removes a pod that is not ready. An engine whose process
+// turns out to have lived on was only out of reach.
 func (d *Detector) wentDown(v victim) bool {
-	if v.crashed || v.backend == nil {
+	if v.backend == nil {
 		return v.crashed
 	}
 	restarts, down := v.backend.Liveness()
-	return down || restarts != v.restarts || d.pool.Of(v.backend.Facts()) != v.backend
+	if restarts == v.restarts && v.backend.SurvivedOutageAfter(v.failedAt) {
+		return false
+	}
+	return v.crashed || down || restarts != v.restarts || d.pool.Of(v.backend.Facts()) != v.backend
 }

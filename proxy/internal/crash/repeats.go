@@ -25,18 +25,24 @@ func (d *Detector) MayKnow(bodyBytes uint64, now time.Time) bool {
 	return now.Unix() < d.knownUntil[bodyBytes%maxCalls].Load()
 }
 
-// Recall returns the trail of a request's earlier tries, and for how much longer the request is refused, or 0. Clients retry
-// sooner than health checks notice a crash, so Recall checks a suspect's engines itself. That may take a few seconds.
+// Recall returns the trail of a request's earlier tries, and for how much longer the request is refused, or 0. It may
+// take a few seconds.
 func (d *Detector) Recall(ctx context.Context, key Key) (t Trail, refusedFor time.Duration) {
 	d.mu.Lock()
 	all := slices.Clone(d.refresh(key))
 	d.mu.Unlock()
-	if len(all) >= maxVictims {
-		for i, v := range all {
-			all[i].crashed = v.crashed || v.backend != nil && v.backend.HasStopped(ctx)
-		}
-	}
+	all.checkEngines(ctx)
 	return Trail{key: key, victims: all}, all.refusedFor()
+}
+
+// HasCrashedEngines reports whether a try that has just failed is the last one before the request is refused. It may take a few seconds.
+func (d *Detector) HasCrashedEngines(ctx context.Context, t *Trail) bool {
+	if !t.hasFailed {
+		return false
+	}
+	d.markCrashes(t.victims)
+	t.victims.checkEngines(ctx)
+	return t.victims.refusedFor() > 0
 }
 
 // refresh brings a request's victims up to date, and returns them. d.mu is held.
@@ -47,9 +53,7 @@ func (d *Detector) refresh(key Key) victims {
 		d.calls.Remove(key)
 		return nil
 	}
-	for i, v := range all {
-		all[i].crashed = d.wentDown(v)
-	}
+	d.markCrashes(all)
 	d.calls.Add(key, all)
 	return all
 }

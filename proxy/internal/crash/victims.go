@@ -1,15 +1,21 @@
 package crash
 
 import (
+	"context"
 	"slices"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/timing"
 )
 
 const (
 	// confirmWindow is how soon after its failure an engine must be seen down or restarted to count as crashed.
 	confirmWindow = time.Minute
+	// exitTime is for how long an engine may pass its health check after its crash.
+	exitTime = 2 * time.Second
+	// exitCheckGap is the time between two checks meanwhile.
+	exitCheckGap = 200 * time.Millisecond
 	// crashMemory is for how long a crashed engine counts against a request.
 	crashMemory = 30 * time.Minute
 	// shortRefusal also meets the requests that only ran beside the one at fault. longRefusal is for a request that has
@@ -61,14 +67,36 @@ func (all victims) backendIDs() (ids []string) {
 	return ids
 }
 
+func (all victims) crashed() victims {
+	return slices.DeleteFunc(slices.Clone(all), func(v victim) bool { return !v.crashed })
+}
+
+// checkEngines asks the engines of a suspect whether they have stopped, since clients retry sooner than health checks notice
+// a crash. If some have, it gives the latest one exitTime to follow.
+func (all victims) checkEngines(ctx context.Context) {
+	if len(all) < maxCrashes {
+		return
+	}
+	exitedBy := all[len(all)-1].failedAt.Add(exitTime)
+	for {
+		for i, v := range all {
+			all[i].crashed = v.crashed || v.backend != nil && v.backend.HasStopped(ctx)
+		}
+		crashes := len(all.crashed())
+		if crashes == 0 || crashes == len(all) || time.Now().After(exitedBy) || !timing.Sleep(ctx, exitCheckGap) {
+			return
+		}
+	}
+}
+
 // refusedFor returns how much longer the request is refused, or 0.
 func (all victims) refusedFor() time.Duration {
-	crashed := slices.DeleteFunc(slices.Clone(all), func(v victim) bool { return !v.crashed })
-	if len(crashed) < maxVictims {
+	crashed := all.crashed()
+	if len(crashed) < maxCrashes {
 		return 0
 	}
 	last, refusal := crashed[len(crashed)-1].failedAt, shortRefusal
-	if last.Sub(crashed[maxVictims-1].failedAt) >= shortRefusal {
+	if last.Sub(crashed[maxCrashes-1].failedAt) >= shortRefusal {
 		refusal = longRefusal
 	}
 	return max(time.Until(last.Add(refusal)), 0)

@@ -22,8 +22,8 @@ func crashingRequests(suspects []crash.Suspect) (found []Finding) {
 		found = append(found, Finding{
 			Kind:    CrashingRequest,
 			Model:   model,
-			Problem: fmt.Sprintf("A request may crash the engines of %s. Two engines in a row went down under the request %s.", model, listSome(requests[model])),
-			Cost:    "The same request is refused for a while, but each similar one may take two more engines down.",
+			Problem: fmt.Sprintf("A request may crash the engines of %s. Three engines went down under the request %s.", model, listSome(requests[model])),
+			Cost:    "The same request is refused for a while, but each similar one may take three more engines down.",
 			Advice:  "Search the engines' logs for the request's id, and ask its sender to stop, or revoke the key.",
 		})
 	}

@@ -70,7 +70,7 @@ func (t *Try) ChooseFailure(noGrant error) {
 		t.Prompt = refusal.Prompt
 		t.Prompt.NameInRecord()
 	}
-	if t.past.MayCrashEngines() {
+	if t.past.HasCrashedEngines(t.Call) {
 		o.ForbidRetry()
 	}
 }

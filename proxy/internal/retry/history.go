@@ -151,9 +151,6 @@ func (h *History) LastRefusal() *EarlierRefusal {
 	return nil
 }
 
-// MayCrashEngines reports whether so many engines have failed under the request that its client must not retry.
-func (h *History) MayCrashEngines() bool { return h.trail.AtLimit() }
-
 // LeaveModel notes that a waiter leaves the queue of the prompt's model. If the call has tried all backends of that model,
 // the call does not come back to it.
 func (h *History) LeaveModel(p *prompt.Prompt) {

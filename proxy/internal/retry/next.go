@@ -6,7 +6,6 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/router"
@@ -96,7 +95,7 @@ func (d *decision) decide() Step {
 		return GiveUp
 	case suspected == suspectAdditions:
 		return d.sendBare()
-	case d.past.MayCrashEngines(), !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine:
+	case d.past.trail.AtLimit(), !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine:
 		return GiveUp
 	}
 	d.call.Env.Pool.AwaitReplacement(d.call.Client.Request.Context(), d.Prompt.Request.Model)
@@ -104,22 +103,6 @@ func (d *decision) decide() Step {
 		return d.moveToLongerContext()
 	}
 	return d.moveOn(suspected)
-}
-
-// countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
-func (d *decision) countVictim() {
-	o := d.Outcome
-	if o.Source != nil && (o.Failure == backend.BrokenConnection && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
-		d.addVictim()
-	}
-}
-
-func (d *decision) addVictim() {
-	if d.Outcome.Source.WasDownAt(d.SentAt) { // and was tried as a last resort
-		return
-	}
-	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Model: d.Prompt.Parsed.Model, Key: crashKey(d.call)}
-	d.past.service.Crashes.AddVictim(&d.past.trail, &request, d.Outcome.Source)
 }
 
 // sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a

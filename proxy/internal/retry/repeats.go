@@ -1,16 +1,22 @@
 package retry
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
+	"syscall"
+	"time"
 
 	"github.com/dchest/siphash"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/observe"
+	"kvca/router"
 )
 
 // Recall takes over the engines that have failed under the client's earlier tries of a call whose prompt has been read. It
@@ -31,6 +37,12 @@ func (h *History) Recall(call *intake.Call) error {
 	}
 }
 
+// HasCrashedEngines reports whether so many engines have gone down under the call that its client must not retry. It may take
+// a few seconds.
+func (h *History) HasCrashedEngines(call *intake.Call) bool {
+	return h.service.Crashes.HasCrashedEngines(call.Client.Request.Context(), &h.trail)
+}
+
 // Close keeps what the call has shown for its client's next try, at all nodes.
 func (h *History) Close(call *intake.Call) {
 	h.service.Crashes.Finish(call.Client.Request.Context(), &h.trail, call.Record.End == observe.EndWhole)
@@ -40,4 +52,33 @@ func (h *History) Close(call *intake.Call) {
 func crashKey(call *intake.Call) crash.Key {
 	name := fmt.Appendf(nil, "%q %q %d", call.Caller.Name(), call.Client.Request.URL.Path, call.Body.Checksum())
 	return crash.Key{BodyBytes: uint64(call.Record.BodyBytes), Hash: siphash.Hash(call.Config.Key.K0, call.Config.Key.K1, name)}
+}
+
+// countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
+func (d *decision) countVictim() {
+	o := d.Outcome
+	if o.Source != nil && (o.Failure == backend.BrokenConnection && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
+		d.addVictim()
+	}
+}
+
+func (d *decision) addVictim() {
+	if d.hasOtherCause() {
+		return
+	}
+	request := crash.Request{ID: d.call.Client.ID, Tenant: d.call.Caller.Name(), Model: d.Prompt.Parsed.Model, Key: crashKey(d.call)}
+	d.past.service.Crashes.AddVictim(&d.past.trail, &request, d.Outcome.Source)
+}
+
+// unreadResetTime is how soon a port resets a connection if no server is behind it. An engine that has read a request and
+// then dies closes the connection without a reset.
+const unreadResetTime = 100 * time.Millisecond
+
+// hasOtherCause reports whether the engine's failure is no evidence against the request.
+func (d *decision) hasOtherCause() bool {
+	b, err := d.Outcome.Source, d.Outcome.Err
+	isReset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	wasUnread := b.WasDownAt(d.SentAt) || errors.Is(err, backend.ErrStaleConnection) || isReset && time.Since(d.SentAt) < unreadResetTime
+	wasStopped := errors.Is(err, attempt.ErrStopped) || b.Facts().Standing() == router.Draining // as a removed backend is too
+	return wasUnread || wasStopped || errors.Is(err, backend.ErrLost)
 }
