@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"maps"
 	"slices"
 
 	"kvca/proxy/internal/dialect"
@@ -27,7 +28,7 @@ func (p *Pool) MainName(listed string) string {
 	return p.currentSpellings().MainName(listed)
 }
 
-// DefaultModel returns the model for a request that names none: the only base model, if all engines would
+// DefaultModel returns the model for a request that names none: the only base model, if an engine would
 // serve such a request. Otherwise it returns "".
 func (p *Pool) DefaultModel() string { return p.currentSpellings().Default() }
 
@@ -52,10 +53,8 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 	for _, b := range p.Backends() {
 		s.AddEngine(b.listedCards())
 	}
-	if bases := p.BaseModels(); len(bases) == 1 && len(dialects) == 1 {
-		for d := range dialects {
-			s.SetDefault(d, bases[0])
-		}
+	if bases := p.BaseModels(); len(bases) == 1 {
+		s.SetDefault(slices.Collect(maps.Keys(dialects)), bases[0])
 	}
 	p.spellings.Store(s)
 	return s

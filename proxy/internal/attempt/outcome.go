@@ -154,6 +154,12 @@ func (o *Outcome) RefusesStreamOptions() bool {
 	return o.Status()/100 == 4 && bytes.Contains(quotedStreamOptions.ReplaceAll(o.errorText(), nil), []byte("stream_options"))
 }
 
+// RefusesServiceTier reports whether a 400 or 422 speaks of the member service_tier.
+func (o *Outcome) RefusesServiceTier() bool {
+	isInvalid := o.Status() == http.StatusBadRequest || o.Status() == http.StatusUnprocessableEntity
+	return isInvalid && bytes.Contains(o.errorText(), []byte("service_tier"))
+}
+
 func (o *Outcome) errorText() []byte {
 	text, _ := upstream.ErrorText(o.Response)
 	if o.Answer != nil && o.Answer.Failed {

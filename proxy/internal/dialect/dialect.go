@@ -98,9 +98,12 @@ type Dialect struct {
 	aliases func(ModelCard) []string
 	// nameKey is the same for all names that the engine takes for one model.
 	nameKey func(name string) string
-	// DefaultModel is the name that its clients send for the engine's base model, and that it assumes
-	// where they send none.
+	// DefaultModel is the name that its clients send for the engine's base model.
 	DefaultModel string
+	// AssumesModel says that it serves a request without a model.
+	AssumesModel bool
+	// RefusesServiceTier says that a request with the member service_tier fails.
+	RefusesServiceTier bool
 
 	signs  Signs
 	errors errorWords

@@ -37,6 +37,8 @@ var llamaCpp = &Dialect{
 	contextLength: llamaContextLength,
 	aliases:       llamaAliases,
 
+	AssumesModel: true,
+
 	signs: Signs{NeverAborts: true, ProgressMember: llamaProgress},
 	errors: errorWords{
 		tooLong: []string{"exceed_context_size_error", "exceeds the available context size"},

@@ -69,6 +69,7 @@ var sglang = &Dialect{
 
 	fixCard:      nameSGLangAdapter,
 	DefaultModel: "default",
+	AssumesModel: true,
 
 	usagePaths: []string{"/v1/chat/completions", "/v1/completions"},
 

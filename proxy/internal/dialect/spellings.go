@@ -1,5 +1,7 @@
 package dialect
 
+import "slices"
+
 // maxAliases bounds the further names of one card.
 const maxAliases = 64
 
@@ -27,12 +29,14 @@ func (s *Spellings) Add(d *Dialect, c ModelCard) {
 	}
 }
 
-// SetDefault enters the one base model of a fleet whose engines all have this dialect. It does nothing
-// unless the dialect has a DefaultModel.
-func (s *Spellings) SetDefault(d *Dialect, model string) {
-	if d.DefaultModel != "" {
+// SetDefault enters the one base model of a fleet whose engines have these dialects. It becomes the default if any of them
+// AssumesModel, since the gateway writes the name into the request.
+func (s *Spellings) SetDefault(dialects []*Dialect, model string) {
+	if slices.ContainsFunc(dialects, func(d *Dialect) bool { return d.AssumesModel }) {
 		s.defaultModel = model
-		s.set(spelling{name: d.DefaultModel}, model)
+	}
+	if len(dialects) == 1 && dialects[0].DefaultModel != "" {
+		s.set(spelling{name: dialects[0].DefaultModel}, model)
 	}
 }
 

@@ -21,6 +21,8 @@ var tensorRT = &Dialect{
 	},
 	counters: counterNames{prompt: "trtllm_prompt_tokens_total", generated: "trtllm_generation_tokens_total"},
 
+	RefusesServiceTier: true,
+
 	errors: errorWords{
 		tooLong: []string{"should not exceed max_num_tokens"}, // without chunked prefill
 	},

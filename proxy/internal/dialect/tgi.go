@@ -12,6 +12,8 @@ var tgi = &Dialect{
 		"tgi_request_count":      (*scraper).addWork,
 	},
 
+	AssumesModel: true,
+
 	errors: errorWords{
 		badRequest: []string{`"validation"`}, // the type of an error event
 		noPath:     []string{""},

@@ -56,6 +56,8 @@ var vllm = &Dialect{
 
 	usagePaths: []string{"/v1/chat/completions", "/v1/completions"},
 
+	AssumesModel: true,
+
 	signs: Signs{RoleEndsPrefill: true},
 	errors: errorWords{
 		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens

@@ -132,16 +132,6 @@ func (r *reader) newRequest(parsed *cbr.Request) router.Request {
 	}
 }
 
-// identifyWithoutModel handles a request that names no model. work is as for setModel.
-func (r *reader) identifyWithoutModel(parsed cbr.Request, work int) error {
-	model, err := r.models.onlyModel()
-	if err == nil {
-		parsed.Model = model
-		r.setModel(parsed, work)
-	}
-	return err
-}
-
 var hashSeed = maphash.MakeSeed()
 
 // hashPrompt tells prompts apart, so that one prompt that fails everywhere opens no breaker. Short

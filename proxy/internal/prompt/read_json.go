@@ -3,6 +3,7 @@ package prompt
 import (
 	"cmp"
 	"encoding/json"
+	"slices"
 	"sync"
 
 	"kvca/proxy/bodyfilter"
@@ -111,13 +112,14 @@ func lacksModel(err error) bool {
 }
 
 // parseWithDefaultModel writes the fleet's default model into a body without a model, and parses it again.
-// It returns missing if the fleet has no default, or if the body has a model that is no name.
+// It returns missing if the fleet has no default, or if the body has a model that is neither null nor empty.
 func (r *reader) parseWithDefaultModel(missing error) (cbr.Request, error) {
 	model := r.models.pool.DefaultModel()
 	if model == "" {
 		return cbr.Request{}, missing
 	}
-	if given, _ := bodyfilter.Find(r.body.Data, "model"); len(given) > 0 { // the parser has accepted the syntax
+	given, _ := bodyfilter.Find(r.body.Data, "model") // the parser has accepted the syntax
+	if slices.ContainsFunc(given, func(value []byte) bool { return string(value) != "null" && string(value) != `""` }) {
 		return cbr.Request{}, missing
 	}
 	if err := r.addModel(model); err != nil {

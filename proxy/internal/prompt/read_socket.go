@@ -2,8 +2,6 @@ package prompt
 
 import (
 	"net/http"
-	"net/url"
-	"strings"
 
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/websocket"
@@ -19,27 +17,14 @@ func (r *reader) identifySocket() error {
 		}
 		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "upgrade_required", Message: "The path " + r.client.Endpoint.Path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
 	}
-	query, err := url.ParseQuery(r.client.Request.URL.RawQuery)
-	if err != nil {
-		return apierror.BadRequest("invalid_query", "The query string is ambiguous or malformed: "+err.Error()+".", "")
-	}
-	names := query["model"]
-	if len(names) > 1 {
-		return apierror.BadRequest("ambiguous_model", "The address names its model more than once: send one \"model\".", "model")
-	}
-	name := strings.Join(names, "")
-	if name == "" {
-		return r.identifyWithoutModel(cbr.Request{}, 0)
-	}
-	model, _, err := r.models.resolveModel(name)
+	name, err := r.modelInQuery()
 	if err != nil {
 		return err
 	}
-	r.setModel(cbr.Request{Model: model, ClientModel: name}, 0)
-	if name != model {
-		r.rewrittenTarget = r.client.Request.URL.EscapedPath() + "?" + websocket.WithModel(r.client.Request.URL.RawQuery, model)
+	if name == "" {
+		return r.useOnlyModel(cbr.Request{}, 0)
 	}
-	return nil
+	return r.useQueryModel(name, cbr.Request{}, 0)
 }
 
 // KeyStillValid reports whether the key of an open WebSocket is still valid for its model.

@@ -2,6 +2,7 @@ package relay
 
 import (
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,17 @@ import (
 // does. With two lines, readers that split a stream at empty lines stay in step.
 var emptyLines = []byte("\n\n")
 
+// commentLine is one keep-alive for OpenAI's Go SDK, which before 3.43 fails at an empty line without data.
+var commentLine = []byte(": waiting\n")
+
+// keepaliveFor returns the form that a client skips. A program may replace the SDK's user agent, but rarely its other headers.
+func keepaliveFor(h http.Header) []byte {
+	if h.Get("X-Stainless-Lang") == "go" || strings.HasPrefix(h.Get("User-Agent"), "OpenAI/Go") {
+		return commentLine
+	}
+	return emptyLines
+}
+
 const (
 	// maxQueueSilence bounds the time for which a stream stays silent so that the queue can refuse it with a status. Load
 	// balancers commonly cut a connection after 60 s of silence.
@@ -21,7 +33,7 @@ const (
 	queueCheckGap = time.Second
 )
 
-// keepalive sends empty lines to the client of a streamed request that has had no output for a
+// keepalive sends lines without data to the client of a streamed request that has had no output for a
 // while, so that a load balancer in between does not take the connection for dead. Keep-alives
 // commit to no backend: a request whose answer has not begun can still move on.
 //
@@ -29,6 +41,7 @@ const (
 // after pause or stop.
 type keepalive struct {
 	out      clientWriter
+	text     []byte        // one keep-alive
 	interval time.Duration // without output, until a keep-alive comes
 	// The first keep-alive fixes the status, so it waits while queued has a deadline before silenceEnds.
 	queued      *booking.Wait
@@ -49,7 +62,7 @@ type keepalive struct {
 
 // startKeepalive begins the keep-alives.
 func startKeepalive(out *clientWriter, call *intake.Call, queued *booking.Wait) *keepalive {
-	k := &keepalive{out: *out, interval: call.Config.StreamKeepalive, queued: queued}
+	k := &keepalive{out: *out, text: keepaliveFor(call.Client.Request.Header), interval: call.Config.StreamKeepalive, queued: queued}
 	if call.Config.KeepaliveWaitsForQueue {
 		k.silenceEnds = call.Record.Began.Add(maxQueueSilence)
 	}
@@ -115,7 +128,7 @@ func (k *keepalive) send() error {
 		k.out.w.WriteHeader(http.StatusOK)
 	}
 	k.wrote = time.Now()
-	return k.out.write(emptyLines)
+	return k.out.write(k.text)
 }
 
 // write sends a part of the answer. whole is whether it ends with the end of an event, behind

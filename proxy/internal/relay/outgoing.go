@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
 	"kvca/router"
@@ -31,9 +33,26 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 	if out.Body, err = t.Call.WithBodyPriority(out.Body, b); err != nil {
 		return out, err
 	}
+	if out.Body, err = t.withAcceptedTier(out.Body, b); err != nil {
+		return out, err
+	}
 	t.Reservation.Query.SetBackend(b)
 	out = rank.Attempt{Ticket: t.Reservation.Ticket, Backend: b, Routing: t.Reservation.Routing, Path: t.Call.Client.Endpoint.Path}.Name(out)
 	return out, t.Call.Body.BookVariant(out.Body)
+}
+
+var withoutServiceTier = bodyfilter.Rules{Strip: []string{"service_tier"}}
+
+// withAcceptedTier removes the service tier "flex", which is meant for the gateway, if b's engine would refuse it.
+func (t *Try) withAcceptedTier(body []byte, b *backend.Backend) ([]byte, error) {
+	if !t.Prompt.Parsed.Flex || t.past.MaySendFlex() && !b.Dialect().RefusesServiceTier {
+		return body, nil
+	}
+	body, _, err := withoutServiceTier.Apply(body)
+	if err != nil {
+		return nil, apierror.FromFilter(err)
+	}
+	return body, nil
 }
 
 // CountAttempt counts the request as sent to one more backend.

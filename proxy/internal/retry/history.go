@@ -47,6 +47,7 @@ const (
 	rankMissing                     // the engine lacks the data-parallel rank that the gateway has named
 	additionsRefused                // the gateway's rank or request id may have caused the engine's refusal
 	usageRefused                    // the engine has refused the gateway's question for the stream's usage
+	flexRefused                     // the engine has refused the member service_tier
 )
 
 // failedAttempt is one entry of a history.
@@ -124,6 +125,11 @@ func (h *History) SendsBare() bool {
 // MayAskForUsage reports whether attempts may ask for the stream's usage, since no engine has refused that.
 func (h *History) MayAskForUsage() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.verdict == usageRefused }) == nil
+}
+
+// MaySendFlex reports whether attempts may keep the client's service tier "flex", since no engine has refused it.
+func (h *History) MaySendFlex() bool {
+	return h.latest(func(f *failedAttempt) bool { return f.verdict == flexRefused }) == nil
 }
 
 // AdditionsRefusedBy returns the backend that has refused the request with the gateway's additions and not said why, or nil.

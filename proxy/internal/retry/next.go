@@ -60,6 +60,10 @@ func (h *History) Next(r Result) Step {
 		d.failure.verdict = usageRefused
 		return SameModel
 	}
+	if r.Prompt.Parsed.Flex && h.MaySendFlex() && !r.Outcome.Spent && r.Outcome.RefusesServiceTier() { // likewise
+		d.failure.verdict = flexRefused
+		return SameModel
+	}
 	next := d.decide()
 	if next != GiveUp {
 		d.keepRefusal()
