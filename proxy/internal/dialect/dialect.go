@@ -15,7 +15,7 @@ import (
 )
 
 // all lists the dialects in the order in which Detect tries them.
-var all = []*Dialect{vllm, sglang, llamaCpp, tgi, tensorRT, Ollama, Generic}
+var all = []*Dialect{vllm, sglang, llamaCpp, tgi, tensorRT, llamaSwap, lmStudio, Ollama, Generic}
 
 // Paths that most engines have.
 const (

@@ -2,6 +2,7 @@ package dialect
 
 import (
 	"encoding/json"
+	"fmt"
 	"path"
 	"strings"
 	"testing"
@@ -113,4 +114,24 @@ func TestEachEnginesErrorsAreUnderstood(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestServersThatLoadOnDemandTellTheirLoadedModels(t *testing.T) {
+	const swap, studio = `{"id":"a","owned_by":"llama-swap"}`, `{"id":"a","owned_by":"organization_owner"}`
+	for _, c := range []struct{ card, path, page, want string }{
+		{`{"id":"a","owned_by":"llama-swap","status":{"value":"loaded"}}`, "", "", "{[a] engine}"},
+		{swap, "/running", `{"running":[{"model":"a","state":"stopping"},{"model":"b","state":"ready"}]}`, "{[b] engine}"},
+		{swap, "/running", `{"running":[]}`, "{[] engine}"},
+		{swap, "", "", "{[] }"},
+		{studio, "/api/v1/models", `{"models":[{"key":"a","loaded_instances":[]},{"key":"b","loaded_instances":[{"id":"b"},{"id":"b:2"}]}]}`, "{[b b:2] engine}"},
+		{studio, "/api/v0/models", `{"data":[{"id":"a","state":"not-loaded"},{"id":"b","state":"loaded"}]}`, "{[b] engine}"},
+		{studio, "/api/v1/models", `{"error":"Unexpected endpoint or method."}`, "{[] }"},
+	} {
+		cards := []ModelCard{ReadCard([]byte(c.card))}
+		e := engineData{Pages: map[string]json.RawMessage{c.path: []byte(c.page)}}
+		p, err := Detect(cards, nil).ReadProperties(e.get, cards)
+		if got := fmt.Sprint(p.Capacity.Loaded); err != nil || got != c.want {
+			t.Errorf("%+v: got %s and %v", c, got, err)
+		}
+	}
 }

@@ -12,6 +12,8 @@ import (
 const (
 	// vllmLiveStates is how many states vLLM sets aside in each linear group for a request that does not draft.
 	vllmLiveStates = 2
+	// minLinearBlockTokens is less than the block of any model with linear attention, since one block has to hold a state.
+	minLinearBlockTokens = 64
 	// maxStateBlocks is more than the linear groups of any model take for one request.
 	maxStateBlocks = 256
 	// assumedWindowTokens is what a checkpoint is taken to need of SGLang's pool for windows. Their length is
@@ -50,6 +52,15 @@ func (p *vllmPool) layout(block int) router.Layout {
 		layout.CheckpointTokens = int(further) / (vllmLiveStates + p.draftTokens) * block
 	}
 	return layout
+}
+
+// DropImpossibleCache forgets a size that was worked out from vLLM's blocks, if it is below the model's context. vLLM does
+// not start with such a cache, so its blocks are larger than it tells.
+func (l *Load) DropImpossibleCache(cards []ModelCard) {
+	if l.isCacheDerived && len(cards) > 0 && int64(l.CacheTokens) < cards[0].ContextLength() {
+		l.CacheTokens = 0
+		l.BlockTokens = 0
+	}
 }
 
 // readVLLMDraftPosition reads a counter that has a series for each drafted token of a step.

@@ -29,6 +29,8 @@ func TestLayoutIsReadFromMetrics(t *testing.T) {
 		"linear, on two ranks":   {strings.Repeat(config(linear, "200", "400"), 2), router.Layout{Checkpoints: true, PoolTokens: 217_600, CheckpointTokens: 1632}},
 		"linear, drafting":       {config(linear, "2.985074626865672", "2.73972602739726", "97814", "89775") + drafts, router.Layout{Drafts: true, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
 		"linear, an older vLLM":  {config(`block_size="544",mamba_cache_mode="align",num_gpu_blocks="200"`), router.Layout{Checkpoints: true}},
+		"linear, without a mode": {config(linear, `mamba_cache_mode="align"`, `mamba_block_size="544"`), router.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"full, without a mode":   {config(full, `mamba_cache_mode="none"`, `mamba_block_size="None"`), router.Layout{}},
 		"some windows":           {config(window), router.Layout{Checkpoints: true, PoolTokens: 128_000}},
 		"only windows":           {config(full, `window="None"`, `window="4096"`), router.Layout{Checkpoints: true}},
 		"a senseless size":       {config(full, "1.953125", "NaN"), router.Layout{}},
@@ -39,6 +41,23 @@ func TestLayoutIsReadFromMetrics(t *testing.T) {
 	} {
 		if got := ParseMetrics([]byte(c.metrics)).Layout; got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestImpossibleCacheSizeIsUnknown(t *testing.T) {
+	cards := []ModelCard{ReadCard([]byte(`{"id":"m","max_model_len":32768}`))}
+	for labels, want := range map[string]int{
+		`block_size="16",num_gpu_blocks="4000"`:                              64_000,
+		`block_size="16",num_gpu_blocks="1000"`:                              0,
+		`block_size="16",num_gpu_blocks="1000",kv_cache_size_tokens="16000"`: 16_000,
+		`block_size="16",num_gpu_blocks="4000",mamba_cache_mode="align"`:     0,
+		`block_size="528",num_gpu_blocks="4000",mamba_cache_mode="align"`:    2_112_000,
+	} {
+		load := ParseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1.0\n"))
+		load.DropImpossibleCache(cards)
+		if load.CacheTokens != want || (load.BlockTokens == 0) != (want == 0) {
+			t.Errorf("%s: %d tokens in blocks of %d, want %d tokens", labels, load.CacheTokens, load.BlockTokens, want)
 		}
 	}
 }

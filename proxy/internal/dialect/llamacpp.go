@@ -127,3 +127,13 @@ func llamaAliases(c ModelCard) (aliases []string) {
 	_ = json.Unmarshal(c.Extra["aliases"], &aliases) // most cards have none
 	return aliases
 }
+
+// loadsOnDemand describes a server that has these models in memory, and is assumed to run them on llama.cpp with its defaults.
+func loadsOnDemand(loaded []string) Properties {
+	return Properties{Capacity: router.Capacity{
+		Kind:       router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromDefault},
+		Slots:      router.Count(llamaDefaultSlots, router.FromDefault),
+		SavesSlots: true,
+		Loaded:     FromEngine(loaded[:min(len(loaded), MaxModels)]),
+	}}
+}

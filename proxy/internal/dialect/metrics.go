@@ -43,6 +43,8 @@ type Load struct {
 	Scheduler Scheduler
 	// Counters are its totals of tokens.
 	Counters Counters
+
+	isCacheDerived bool // CacheTokens is a product of blocks, which the engine has not told itself
 }
 
 // mean of the samples of several schedulers.

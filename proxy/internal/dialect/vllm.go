@@ -137,7 +137,8 @@ func readVLLMWaitingReason(s *scraper, rest []byte) {
 
 // readVLLMCacheConfig sizes the cache: in tokens where vLLM says so, else in blocks.
 func readVLLMCacheConfig(s *scraper, rest []byte) {
-	var tokens, blocks, block int
+	var tokens, blocks, block, stateBlock int
+	var stateMode string
 	after := eachLabel(rest, func(name, value []byte) {
 		switch string(name) {
 		case "kv_cache_size_tokens":
@@ -153,8 +154,10 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 			block = max(block, number(value))
 		case "kv_cache_max_concurrency":
 			s.pool.concurrency, _ = sampleValue(value)
-		case "mamba_cache_mode":
-			s.pool.linear = string(value) == "align"
+		case "mamba_cache_mode": // 0.36 lacks it, and always aligns
+			stateMode = string(value)
+		case "mamba_block_size":
+			stateBlock = number(value)
 		case "sliding_window":
 			s.pool.windows = number(value) > 0
 		case "enable_prefix_caching":
@@ -164,12 +167,17 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	if v, ok := sampleValue(after); !ok || v == 0 {
 		return
 	}
+	s.pool.linear = stateMode == "align" || stateMode == "" && stateBlock > 0 && !s.load.PrefixCachingOff
+	if tokens == 0 && s.pool.linear && block < minLinearBlockTokens {
+		block = 0 // 0.21 tells the size from before it has enlarged its blocks
+	}
 	switch {
 	case blocks == 1: // a model without a KV cache, such as BERT
 	case tokens > 0 && tokens < MaxCacheTokens: // of one rank
 		s.load.CacheTokens += tokens
 	case tokens == 0 && block > 0 && blocks < MaxCacheTokens/block: // each rank repeats the sum over all
 		s.load.CacheTokens = blocks * block
+		s.load.isCacheDerived = true
 	}
 	s.load.BlockTokens = max(s.load.BlockTokens, block)
 	s.pool.ranks++

@@ -1,0 +1,54 @@
+package dialect
+
+import "slices"
+
+// lmStudio lists all downloaded models, and loads one at its first request. It has no metrics.
+var lmStudio = &Dialect{
+	Name:  "lm-studio",
+	owner: "organization_owner",
+
+	IgnoresCacheSalt: true,
+
+	readProperties: readLMStudioProperties,
+}
+
+// readLMStudioProperties reads which models are loaded. A request may name a model by its key, or by the id of an instance.
+func readLMStudioProperties(get Getter, _ []ModelCard) (Properties, error) {
+	var page struct {
+		Models []struct {
+			Key       string
+			Instances []struct{ ID string } `json:"loaded_instances"`
+		}
+	}
+	if err := get("/api/v1/models", &page); err != nil {
+		return Properties{}, err
+	}
+	if page.Models == nil {
+		return readOldLMStudioProperties(get)
+	}
+	loaded := []string{}
+	for _, model := range page.Models {
+		for _, instance := range model.Instances {
+			loaded = append(loaded, model.Key, instance.ID)
+		}
+	}
+	slices.Sort(loaded)
+	return loadsOnDemand(slices.Compact(loaded)), nil
+}
+
+// readOldLMStudioProperties is for versions before 0.4. It returns the zero value if a proxy passes only OpenAI's paths.
+func readOldLMStudioProperties(get Getter) (Properties, error) {
+	var page struct {
+		Data []struct{ ID, State string }
+	}
+	if err := get("/api/v0/models", &page); err != nil || page.Data == nil {
+		return Properties{}, err
+	}
+	loaded := []string{}
+	for _, model := range page.Data {
+		if model.State == "loaded" {
+			loaded = append(loaded, model.ID)
+		}
+	}
+	return loadsOnDemand(loaded), nil
+}
