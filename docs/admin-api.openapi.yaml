@@ -408,6 +408,7 @@ components:
             properties:
               model: { type: string }
               tenant: { type: string }
+              cause: { type: string, enum: [moved_system_text, dropped_reasoning], description: What the engine has changed. A change by the client has none. }
               where: { type: string }
               requests: { type: integer }
               lost_tokens: { type: integer }

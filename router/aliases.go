@@ -374,3 +374,19 @@ type Rank = ticket.Rank
 //
 // See [ticket.Ticket] for its fields and methods.
 type Ticket = ticket.Ticket
+
+// Rewrite is a miss that a chat template explains. The zero value is none.
+//
+// See [ticket.Rewrite] for its fields.
+type Rewrite = ticket.Rewrite
+
+// RewriteCause says why an engine's prompt changes where the client's does not.
+//
+// See [ticket.RewriteCause] for its values.
+type RewriteCause = ticket.RewriteCause
+
+// The causes.
+const (
+	MovedSystemText  = ticket.MovedSystemText
+	DroppedReasoning = ticket.DroppedReasoning
+)

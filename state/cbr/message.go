@@ -70,12 +70,16 @@ func (e *Encoder) noteRole(f *schemaObject) {
 	}
 	e.userText = string(role) == "user" && !toolOutput
 	e.turn.add(role, toolOutput)
+	if e.systemText && e.followUp {
+		e.turn.addsSystem = true
+	}
 }
 
-// turnState follows the messages for Request.EndsToolLoop.
+// turnState follows the messages for Request.EndsToolLoop and Request.AddsSystemText.
 type turnState struct {
-	usedTools bool // since the user last spoke
-	endsLoop  bool // the user has spoken after tools were used, and nothing has answered yet
+	usedTools  bool // since the user last spoke
+	endsLoop   bool // the user has spoken after tools were used, and nothing has answered yet
+	addsSystem bool // a system message stands behind the last answer
 }
 
 func (t *turnState) add(role []byte, toolOutput bool) {
@@ -83,9 +87,10 @@ func (t *turnState) add(role []byte, toolOutput bool) {
 	case toolOutput:
 		*t = turnState{usedTools: true}
 	case string(role) == "user":
-		*t = turnState{endsLoop: t.usedTools || t.endsLoop}
+		*t = turnState{endsLoop: t.usedTools || t.endsLoop, addsSystem: t.addsSystem}
 	case string(role) == "assistant":
 		t.endsLoop = false
+		t.addsSystem = false
 	}
 }
 

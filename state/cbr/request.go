@@ -40,6 +40,9 @@ type Request struct {
 	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
 	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
 	EndsToolLoop bool
+	// AddsSystemText says that a system or developer message follows the last answer. Where a chat template allows
+	// only one, engines move it to the top, so their prompt changes where the CBR does not.
+	AddsSystemText bool
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
 	PreviousResponseID string
@@ -123,6 +126,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
 	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
+	req.AddsSystemText = req.Phase == FollowUp && e.turn.addsSystem
 }
 
 // MaxIDBytes bounds Request.RequestID, Request.RID and Request.User.

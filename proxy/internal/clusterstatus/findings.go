@@ -49,7 +49,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		}
 	}
 	for _, c := range notes.PrefixChanges {
-		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where})
+		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where, Cause: c.Cause, LostTokens: c.LostTokens})
 	}
 	fleet.UnfairQueues = s.unfairQueues(fleet.Backends)
 	return finding.Diagnose(&fleet)

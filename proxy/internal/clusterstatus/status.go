@@ -101,6 +101,8 @@ type reservations struct {
 type PrefixChange struct {
 	Model  string `json:"model"`
 	Tenant string `json:"tenant,omitempty"`
+	// Cause is what the engine has changed, and "" for a change by the client.
+	Cause router.RewriteCause `json:"cause,omitempty"`
 	// Where is the place of the latest change, such as "byte 79 of the system text".
 	Where      string    `json:"where"`
 	Requests   int64     `json:"requests"`

@@ -107,6 +107,7 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 	}
 	if !e.Native || cached >= 0 { // Ollama may count only what it computed
 		f.Reservation.Ticket.Observe(prompt, cached)
+		f.Prompt.NoteRewrite(f.Reservation.Ticket.Rewrite)
 	}
 	f.Reservation.Ticket.ObservePrefill(a.Prefill())
 	f.Reservation.Query.Observe(f.Reservation.Ticket, prompt, cached)

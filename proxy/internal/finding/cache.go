@@ -1,11 +1,13 @@
 package finding
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
 	stats "kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/dialect"
+	"kvca/router"
 )
 
 const (
@@ -81,9 +83,10 @@ func thrashing(f *Fleet, missing []Finding) (found []Finding) {
 	return found
 }
 
-// changingPrompts reports the latest change of each model whose engines lose much by such changes.
+// changingPrompts reports the costliest change of each model whose engines lose much by such changes.
 func changingPrompts(f *Fleet) (found []Finding) {
-	for _, c := range f.Changes {
+	byCost := func(a, b Change) int { return cmp.Compare(b.LostTokens, a.LostTokens) }
+	for _, c := range slices.SortedStableFunc(slices.Values(f.Changes), byCost) {
 		var t stats.Tally
 		for _, b := range f.serving(c.Model) {
 			t.Add(&b.Minute)
@@ -92,18 +95,30 @@ func changingPrompts(f *Fleet) (found []Finding) {
 		if reported || t[stats.ChangedPrompts] < minChanges || t.Ratio(stats.LostTokens, stats.SentTokens) < minLostShare {
 			continue
 		}
-		whose := c.Model
-		if c.Tenant != "" {
-			whose += " from the tenant " + c.Tenant
-		}
+		problem, advice := c.describe()
 		found = append(found, Finding{
-			Kind: ChangingPrompt, Model: c.Model,
-			Problem: fmt.Sprintf("The start of prompts for %s changes between the turns of a conversation, most recently at %s.", whose, c.Where),
-			Cost:    fmt.Sprintf("All that follows is computed again: about %d tokens in %d requests of the last minute.", t[stats.LostTokens], t[stats.ChangedPrompts]),
-			Advice:  "Move what changes, such as a time stamp, into the last message, or remove its line with --drop-system-line.",
+			Kind: ChangingPrompt, Model: c.Model, Problem: problem, Advice: advice,
+			Cost: fmt.Sprintf("All that follows is computed again: about %d tokens in %d requests of the last minute.", t[stats.LostTokens], t[stats.ChangedPrompts]),
 		})
 	}
 	return found
+}
+
+func (c *Change) describe() (problem, advice string) {
+	whose := c.Model
+	if c.Tenant != "" {
+		whose += " from the tenant " + c.Tenant
+	}
+	switch c.Cause {
+	case router.MovedSystemText:
+		return fmt.Sprintf("Conversations for %s get further system or developer messages, and the engine moves each to the top of the prompt.", whose),
+			"Have the client send none after the first turn. For Claude Code, set CLAUDE_CODE_MODEL_CAPABILITIES=-mid_conv_system."
+	case router.DroppedReasoning:
+		return fmt.Sprintf("Conversations for %s miss the cache when the user speaks after tool calls. The chat template probably drops the reasoning of those steps.", whose),
+			`If the template can keep reasoning, have clients send "chat_template_kwargs": {"preserve_thinking": true}, or restart the engines with that default.`
+	}
+	return fmt.Sprintf("The start of prompts for %s changes between the turns of a conversation, most recently at %s.", whose, c.Where),
+		"Move what changes, such as a time stamp, into the last message, or remove its line with --drop-system-line."
 }
 
 func (f *Fleet) serving(model string) (list []*Backend) {

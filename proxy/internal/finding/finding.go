@@ -16,6 +16,7 @@ import (
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/crash"
+	"kvca/router"
 )
 
 // The kinds of finding.
@@ -122,8 +123,13 @@ type Overload struct {
 	OtherPolicy bool
 }
 
-// Change is the place, in words, where a model's turn differed from the one before. Tenant may be "".
-type Change struct{ Model, Tenant, Where string }
+// Change says where the prompts of a tenant and model have recently changed between turns.
+type Change struct {
+	Model, Tenant, Where string
+	// Cause is "" for a change by the client.
+	Cause      router.RewriteCause
+	LostTokens int64
+}
 
 // Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never nil.
 func Diagnose(f *Fleet) []Finding {

@@ -19,7 +19,7 @@ const (
 	prefixChangeShown = 10 * time.Minute
 )
 
-// PrefixChanges reports conversations that lose their cache by changing their own prefix.
+// PrefixChanges reports conversations that lose their cache because their client or a chat template changes their prefix.
 type PrefixChanges struct {
 	detector   *prefixchange.Detector
 	router     *router.Router
@@ -33,7 +33,7 @@ func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *PrefixChange
 	return &PrefixChanges{
 		detector: prefixchange.New(), router: r,
 		lostTokens: collect.With(reg).CounterVec("kvca_prefix_change_lost_tokens_total",
-			"Estimated prompt tokens that engines must compute again because a conversation's tools or system text changed between turns.", "model"),
+			"Estimated prompt tokens that engines must compute again because a conversation's tools, system text or reasoning changed between turns.", "model"),
 	}
 }
 
@@ -46,16 +46,36 @@ func (p *PrefixChanges) observe(r *reader) {
 	if change.Where == "" {
 		return
 	}
-	c := clusterstatus.PrefixChange{
-		Model: r.Parsed.Model, Tenant: r.models.caller.Name(), Where: change.Where, Requests: 1,
-		LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes)), Last: time.Now(),
+	p.add(r.Prompt, clusterstatus.PrefixChange{Where: change.Where, LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes))})
+}
+
+// rewritePlaces has PrefixChange.Where for each cause.
+var rewritePlaces = map[router.RewriteCause]string{
+	router.MovedSystemText:  "the end of the system text",
+	router.DroppedReasoning: "the start of the last tool loop",
+}
+
+// NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
+func (p *Prompt) NoteRewrite(r router.Rewrite) {
+	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
+		p.service.PrefixChanges.add(p, clusterstatus.PrefixChange{Cause: r.Cause, Where: rewritePlaces[r.Cause], LostTokens: r.LostTokens})
 	}
-	r.Call.Record.LostTokens = c.LostTokens
+}
+
+// add counts the change of one prompt. c has its cause, its place and its cost.
+func (p *PrefixChanges) add(of *Prompt, c clusterstatus.PrefixChange) {
+	c.Model = of.Parsed.Model
+	c.Tenant = of.Call.Caller.Name()
+	c.Requests = 1
+	c.Last = time.Now()
+	of.Call.Record.LostTokens = c.LostTokens
 	p.lostTokens.WithLabelValues(c.Model).Add(float64(c.LostTokens))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.dropOld()
-	if i := slices.IndexFunc(p.recent, func(o clusterstatus.PrefixChange) bool { return o.Model == c.Model && o.Tenant == c.Tenant }); i >= 0 {
+	if i := slices.IndexFunc(p.recent, func(o clusterstatus.PrefixChange) bool {
+		return o.Model == c.Model && o.Tenant == c.Tenant && o.Cause == c.Cause
+	}); i >= 0 {
 		c.Requests += p.recent[i].Requests
 		c.LostTokens += p.recent[i].LostTokens
 		p.recent = slices.Delete(p.recent, i, i+1)

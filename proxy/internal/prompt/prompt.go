@@ -31,6 +31,7 @@ type Prompt struct {
 	// PrefixChange says where a dry run's prompt parts from its conversation's last turn, "" if it does not.
 	PrefixChange string
 
+	service         *Service
 	models          ModelResolver
 	HasPermit       bool // the tenant's limits for this model have admitted the request
 	hasTools        bool

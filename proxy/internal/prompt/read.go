@@ -25,7 +25,6 @@ func NewService(e *setup.Env) *Service {
 // reader fills one prompt. Only the reader has the parser, so a request that waits holds none.
 type reader struct {
 	*Prompt
-	service      *Service
 	client       *intake.Client
 	body         *intake.Body
 	blockSize    int
@@ -35,8 +34,9 @@ type reader struct {
 
 func (p *Prompt) newReader(s *Service, c *intake.Call) reader {
 	p.Call = c
+	p.service = s
 	p.models = *NewModelResolver(c)
-	return reader{Prompt: p, service: s, client: &c.Client, body: &c.Body, blockSize: c.Env.Router.BlockSize()}
+	return reader{Prompt: p, client: &c.Client, body: &c.Body, blockSize: c.Env.Router.BlockSize()}
 }
 
 // Read fills a zero prompt from the call's body, for the model that can serve the call at this moment, and books the request

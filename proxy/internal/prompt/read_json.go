@@ -47,6 +47,9 @@ func (r *reader) identifyBody() error {
 	} else if e.Computes { // counting tokens puts nothing into a cache
 		q.Chain, q.Marks = r.Hasher.Hashes(), r.Hasher.Marks()
 		q.Bytes, q.SkipsCache = parsed.Bytes, parsed.SkipsCache
+		if parsed.AddsSystemText {
+			q.SystemTextEnd = headBytes(&r.parser.outline)
+		}
 		r.identifyConversation()
 	}
 	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
@@ -54,6 +57,14 @@ func (r *reader) identifyBody() error {
 		return r.body.ReplaceModel(parsed.ModelSpan, quoted)
 	}
 	return nil
+}
+
+// headBytes is the length of all that stands before a prompt's messages, in bytes of CBR, and at least 1.
+func headBytes(o *cbr.Outline) (bytes int64) {
+	for _, part := range o.Head {
+		bytes += int64(len(part.Encoded))
+	}
+	return max(bytes, 1)
 }
 
 // jsonWork is the prefill work of a JSON body that has no chain, in bytes.
