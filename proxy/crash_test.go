@@ -272,3 +272,18 @@ func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
 		}
 	})
 }
+
+func TestPortsThatResetRequestsUnreadRefuseNothing(t *testing.T) {
+	inVirtualFleet(t, "no server is behind them", func(f *virtualFleet) {
+		for i := range 4 {
+			e := f.add("e"+strconv.Itoa(i), chatAnswer)
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				e.route("/health", aborts)
+				f.network.CutStreams("gateway", e.id)
+			})
+		}
+		for range 4 {
+			f.wantRetryable(f.ask(chatPath, chat("hi")))
+		}
+	})
+}

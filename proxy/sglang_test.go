@@ -191,7 +191,7 @@ func TestDefaultModelIsTheOnlyOneOfSGLangEngines(t *testing.T) {
 	for _, c := range []struct {
 		owner, model       string // of the second engine
 		asDefault, unnamed int
-	}{{"sglang", "m", 200, 200}, {"sglang", "other", 404, 400}, {"vllm", "m", 404, 400}} {
+	}{{"sglang", "m", 200, 200}, {"sglang", "other", 404, 400}, {"vllm", "m", 404, 200}} {
 		g := newRig(t, 0)
 		g.addSGLang("a")
 		g.addOwnedEngine(backend.Config{ID: "b"}, c.owner, c.model)

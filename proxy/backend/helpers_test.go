@@ -217,7 +217,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		cards := make([]string, 0, len(models))
 		for _, m := range models {
-			cards = append(cards, fmt.Sprintf(`{"id":%q,"object":"model","created":7,"owned_by":"vllm","root":"/m","parent":null,"max_model_len":2048}`, m))
+			cards = append(cards, fmt.Sprintf(`{"id":%q,"object":"model","created":7,"owned_by":"vllm","root":"/m","parent":null,"max_model_len":1024}`, m))
 		}
 		_, _ = io.WriteString(w, `{"object":"list","data":[`+strings.Join(cards, ",")+`]}`)
 	case "/version", "/model_info", "/server_info":

@@ -31,8 +31,8 @@
 //     served, it is sent again without them, and then moves on once. After eight refusals that no other backend has
 //     repeated, that kind avoids the backend for 10 s. No breaker counts them.
 //   - It refuses the connection. The request moves on, and the backend is unhealthy at once.
-//   - It breaks the connection or stops, before any output or within an unstreamed answer. The request moves on, but only
-//     once if it may be what kills engines (package crash). The breaker counts it.
+//   - It breaks the connection or stops, before any output or within an unstreamed answer. The request moves on only
+//     once, since it may be what kills engines. The breaker counts it.
 //   - A later error event. If it blames the request, the client gets it, and a stream that stays open is ended after
 //     1 s. Otherwise the client gets stream_broken with the engine's text. The breaker counts it unless the engine is
 //     full or paused. The error of one answer in a batch of SGLang's passes unchanged, since the others go on.

@@ -50,11 +50,17 @@ type Request struct {
 type Trail struct {
 	key       Key
 	victims   victims
-	hasFailed bool // an engine has failed under this try
+	hasFailed bool // this try has had a victim
+	failures  int  // of engines under this try, whatever their cause
 }
 
 // AtLimit reports whether this try of the request may reach no further engine.
-func (t *Trail) AtLimit() bool { return t.hasFailed && len(t.victims) >= maxVictims }
+func (t *Trail) AtLimit() bool {
+	return t.failures >= maxVictims || t.hasFailed && len(t.victims) >= maxVictims
+}
+
+// CountFailure counts an engine that has failed under this try. Only AddVictim holds a failure against the request's repeats.
+func (t *Trail) CountFailure() { t.failures++ }
 
 // Suspect is a request whose engines have failed under it.
 type Suspect struct {
@@ -92,12 +98,11 @@ func NewDetector(pool *backend.Pool, log *slog.Logger, tellPeers func(ctx contex
 
 // AddVictim adds b to the request's trail. A request that reaches the limit is logged.
 func (d *Detector) AddVictim(t *Trail, r *Request, b *backend.Backend) {
-	if t.AtLimit() {
-		return
-	}
 	now := time.Now()
-	*t = Trail{key: r.Key, victims: t.victims.with(newVictim(b.ID(), b, now)), hasFailed: true}
-	if t.AtLimit() && d.lines.Allow() {
+	t.key = r.Key
+	t.victims = t.victims.with(newVictim(b.ID(), b, now))
+	t.hasFailed = true
+	if len(t.victims) >= maxVictims && d.lines.Allow() {
 		d.log.Warn("two engines failed under one request, which may crash engines and is not retried",
 			"request_id", r.ID, "tenant", r.Tenant, "model", r.Model, "backends", t.victims.backendIDs())
 	}

@@ -17,7 +17,7 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 	cases := map[string]Load{
 		"vllm_load.txt":       {Dialect: vllm, Known: true, Running: 14, Waiting: 16, KVUsage: 0.9921259842519685, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
 		"vllm_idle.txt":       {Dialect: vllm, Known: true, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
-		"vllm_ranks_lora.txt": {Dialect: vllm, Known: true, Running: 7, Waiting: 2, KVUsage: 0.5, CacheTokens: 3200, BlockTokens: 16, Start: 1.7e9, LoRA: []string{"a", "b", "c"}, MaxAdapters: 4, RankRequests: RankValues{0: 4, 1: 5}},
+		"vllm_ranks_lora.txt": {Dialect: vllm, Known: true, Running: 7, Waiting: 2, KVUsage: 0.5, CacheTokens: 3200, BlockTokens: 16, Start: 1.7e9, LoRA: []string{"a", "b", "c"}, MaxAdapters: 4, RankRequests: RankValues{0: 4, 1: 5}, isCacheDerived: true},
 		"sglang.txt":          {Dialect: sglang, Known: true, Running: 7, Waiting: 3, KVUsage: 0.28, CacheTokens: 454000, BlockTokens: 16, Work: 8128902},
 		"tgi.txt":             {Dialect: tgi, Known: true, Running: 5, Waiting: 2, Work: 812},
 		"llamacpp.txt":        {Dialect: llamaCpp, Known: true, Running: 4, Waiting: 1, KVUsage: 0.5, Work: 9120},

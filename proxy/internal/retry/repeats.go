@@ -63,6 +63,10 @@ func (d *decision) countVictim() {
 }
 
 func (d *decision) addVictim() {
+	if d.Outcome.Source.WasDownAt(d.SentAt) { // and was tried as a last resort
+		return
+	}
+	d.past.trail.CountFailure()
 	if d.hasOtherCause() {
 		return
 	}
@@ -78,7 +82,7 @@ const unreadResetTime = 100 * time.Millisecond
 func (d *decision) hasOtherCause() bool {
 	b, err := d.Outcome.Source, d.Outcome.Err
 	isReset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-	wasUnread := b.WasDownAt(d.SentAt) || errors.Is(err, backend.ErrStaleConnection) || isReset && time.Since(d.SentAt) < unreadResetTime
-	wasStopped := errors.Is(err, attempt.ErrStopped) || b.Facts().Standing() == router.Draining // as a removed backend is too
+	wasUnread := errors.Is(err, backend.ErrStaleConnection) || isReset && time.Since(d.SentAt) < unreadResetTime
+	wasStopped := errors.Is(err, attempt.ErrStopped) || b.Facts().Standing() == router.Draining || d.call.Env.Pool.Of(b.Facts()) != b
 	return wasUnread || wasStopped || errors.Is(err, backend.ErrLost)
 }
