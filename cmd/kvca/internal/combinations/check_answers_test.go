@@ -139,6 +139,7 @@ func (w *world) checkOutcome(r *request) {
 		return
 	}
 	w.judge(promiseInTime, promiseAnswer)
+	w.checkInnocent(r)
 	switch {
 	case r.to-r.from >= patience || r.to-r.from > w.longestTime(r):
 		w.fail(promiseInTime, "%v", r)

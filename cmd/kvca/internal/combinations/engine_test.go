@@ -164,6 +164,9 @@ func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 	if err != nil || w.requests[n].path != r.URL.Path { // the gateway may have the prompt tokenized
 		return nil
 	}
+	if own, err := strconv.Atoi(r.Header.Get(numberHeader)); err == nil && w.requests[own].repeats == w.requests[n] {
+		n = own
+	}
 	v := &visit{engine: e, span: span{w.now(), forever}, header: r.Header, body: body}
 	w.requests[n].visits = append(w.requests[n].visits, v)
 	return v

@@ -280,6 +280,7 @@ var eventFeatures = []feature{
 	{"engine-sleeps", 1, starts(engineFault((*world).sleepForAWhile))},
 	{"engine-drained", 1, starts(engineFault((*world).drainForAWhile))},
 	{"engine-removed", 1, starts(engineFault((*world).removeForAWhile))},
+	{"engine-rollout", 1.5, starts((*world).killTwoInTurn)},
 	{"outage", 1.5, starts((*world).killModelForAWhile)},
 	{"lost-events", 1, starts((*world).disturbEvents)},
 	{"abort", 3, func(s *scenario, d dice) {

@@ -24,6 +24,7 @@ var (
 	promiseWhole       = newPromise("an answer without an error is whole")
 	promiseMovesOn     = newPromise("a request without output moves on from an engine that stops")
 	promiseRetry       = newPromise("a retry goes to another engine")
+	promiseInnocent    = newPromise("no innocent request is refused for crashing engines")
 	promiseIdleFleet   = newPromise("no request waits while all healthy engines are idle")
 	promiseRights      = newPromise("engines get only what a tenant may send")
 	promisePayment     = newPromise("a tenant pays only for work")

@@ -50,6 +50,8 @@ type request struct {
 	pinned, steers bool
 	// previous is the turn before it, in a conversation of a calm seed.
 	previous *request
+	// repeats is its client's first try, whose body it has; nil for a first try.
+	repeats *request
 	// fresh says that it was sent alone, after all else.
 	fresh bool
 	// leaveAfter is when the client gives up, 0 for never.

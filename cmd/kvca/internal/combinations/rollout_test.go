@@ -1,0 +1,62 @@
+package combinations
+
+import (
+	"net/http"
+	"sync"
+	"time"
+)
+
+// killTwoInTurn kills two engines of a model within seconds, under clients that repeat their failed requests. Both hold their
+// requests first, so that those which move on from one engine are still at the other as that dies.
+func (w *world) killTwoInTurn(d dice) {
+	time.Sleep(d.duration(time.Second, busyTime/2))
+	var all sync.WaitGroup
+	defer all.Wait()
+	killed := 0
+	for _, e := range w.fleet {
+		if killed == 2 || e.model != mainModel || !e.busy.CompareAndSwap(false, true) {
+			continue
+		}
+		killed++
+		after, d := time.Duration(2*killed)*time.Second, d.fork()
+		all.Go(func() {
+			defer e.busy.Store(false)
+			w.during("hung", e.id, func() {
+				e.order(http.MethodPost, "/sim/fail", `{"mode":"hang","count":-1}`)
+				time.Sleep(after)
+			})
+			w.killForAWhile(d, e)
+		})
+	}
+	for range 6 {
+		d := d.fork()
+		all.Go(func() { w.repeatUntilAnswered(d) })
+	}
+}
+
+// repeatUntilAnswered sends one chat up to three times, as an SDK does.
+func (w *world) repeatUntilAnswered(d dice) {
+	time.Sleep(d.duration(time.Millisecond, time.Second))
+	first := w.newRequest(d)
+	first.model = mainModel
+	first.setPrompt(d, chatAPI, []string{d.words(100)}, map[string]any{"stream": false, "stream_options": nil})
+	w.send(d, first)
+	for r, tries := first, 1; tries < 3 && r.status >= http.StatusInternalServerError; tries++ {
+		time.Sleep(time.Second)
+		r = w.newRequest(d)
+		w.locked(func() {
+			*r = request{
+				number: r.number, repeats: first, span: r.span, api: first.api, method: first.method, path: first.path, header: first.header,
+				body: first.body, tenant: first.tenant, model: first.model, door: first.door, sender: first.sender,
+			}
+		})
+		w.send(d, r)
+	}
+}
+
+// checkInnocent judges a repeat. No request of a run crashes an engine.
+func (w *world) checkInnocent(r *request) {
+	if r.repeats != nil {
+		w.expect(promiseInnocent, r.gatewayCode() != "request_crashed_engines", "%v", r)
+	}
+}
