@@ -150,7 +150,7 @@ class OpenAI:
         )
         want(ours == "not_an_object", "code", ours)
         missing = refused(
-            400, openai.BadRequestError, lambda: self.client.post("/chat/completions", cast_to=object, body={"messages": []})
+            400, openai.BadRequestError, lambda: self.client.post("/chat/completions", cast_to=object, body={"model": 7, "messages": []})
         )
         want(missing == "missing_model", "code", missing)
         path = refused(404, openai.NotFoundError, lambda: self.client.post("/nowhere", cast_to=object, body={"model": MODEL}))

@@ -13,13 +13,10 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
 
-import torch  # type: ignore[import-not-found]
 from scripted_answers import generate_words
+from scripted_layers import attention_spec, layer_configs
 from tokenizers import Tokenizer  # type: ignore[import-not-found]
 from vllm.v1.executor.abstract import Executor  # type: ignore[import-not-found]
-from vllm.v1.kv_cache_interface import (  # type: ignore[import-not-found]
-    FullAttentionSpec,
-)
 from vllm.v1.outputs import ModelRunnerOutput  # type: ignore[import-not-found]
 
 STEP_SECONDS = 0.05
@@ -70,11 +67,13 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
             self.answers[new.req_id] = self.begin_answer(new)
             computed[new.req_id] = new.num_computed_tokens
         scheduled = batch.num_scheduled_tokens
-        self.output = ModelRunnerOutput(
-            list(scheduled),
-            {request: i for i, request in enumerate(scheduled)},
-            [self.answers[r].advance(computed[r] + n) for r, n in scheduled.items()],
-        )
+        tokens = [
+            self.answers[r].advance(computed[r] + n) for r, n in scheduled.items()
+        ]
+        members: dict[str, Any] = {"sampled_token_ids": tokens}
+        if "req_id_to_index" in ModelRunnerOutput.__dataclass_fields__:  # 0.36 lacks it
+            members["req_id_to_index"] = {r: i for i, r in enumerate(scheduled)}
+        self.output = ModelRunnerOutput(list(scheduled), **members)
         self.take_time(batch, computed)
         return self.sample_tokens(None, non_block)
 
@@ -86,7 +85,7 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
         return future
 
     def collective_rpc(self, method: str, *args: Any, **kwargs: Any) -> list[Any]:
-        """Answers for one worker whose cache has a single small layer. Other calls do nothing."""
+        """Answers for one worker whose cache has small layers. Other calls do nothing."""
         match method:
             case "compile_or_warm_up_model":
                 return []
@@ -97,13 +96,9 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
             case "get_supported_kv_cache_layouts":
                 return [["LBHNC"]]
             case "get_kv_cache_spec":
-                layer = FullAttentionSpec(
-                    block_size=self.cache_config.block_size,
-                    num_kv_heads=1,
-                    head_size=32,
-                    dtype=torch.bfloat16,
-                )
-                return [{"layer": layer}]
+                return [{"layer": attention_spec(self.cache_config.block_size)}]
+            case "get_kv_cache_layer_configs":
+                return [layer_configs(self.vllm_config)]
         return [None]
 
     def check_health(self) -> None:

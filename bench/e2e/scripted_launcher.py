@@ -12,6 +12,7 @@ import signal
 import sys
 from pathlib import Path
 from typing import Any, NoReturn
+from unittest.mock import patch
 
 # vLLM reads some of these on import.
 os.environ.update(
@@ -22,8 +23,15 @@ os.environ.update(
     VLLM_HOST_IP="127.0.0.1",
     VLLM_NO_USAGE_STATS="1",
     VLLM_SERVER_DEV_MODE="1",  # for /pause and /abort_requests
-    VLLM_USE_V2_MODEL_RUNNER="0",
+    VLLM_TARGET_DEVICE="cpu",  # for a build that is meant for GPUs
 )
+
+from vllm import envs, triton_utils  # type: ignore[import-not-found]  # noqa: E402
+
+# The newer model runner demands Triton, although no kernel runs here. vLLM 0.36 has no other.
+NEEDS_TRITON = "VLLM_USE_V2_MODEL_RUNNER" not in envs.environment_variables
+if not NEEDS_TRITON:
+    os.environ["VLLM_USE_V2_MODEL_RUNNER"] = "0"
 
 from vllm.entrypoints.launchers.api_server import (  # type: ignore[import-not-found]  # noqa: E402
     entry,
@@ -31,6 +39,7 @@ from vllm.entrypoints.launchers.api_server import (  # type: ignore[import-not-f
 from vllm.platforms.cpu import (  # type: ignore[import-not-found]  # noqa: E402
     CpuPlatform,
 )
+from vllm.utils import system_utils  # type: ignore[import-not-found]  # noqa: E402
 
 ARGUMENTS = """--served-model-name scripted --host 127.0.0.1 --distributed-executor-backend scripted_executor.ScriptedExecutor
     --block-size 32 --num-gpu-blocks-override 16384 --max-model-len 8192 --enforce-eager --enable-scale-out""".split()
@@ -41,10 +50,12 @@ def fork_engine_cores() -> None:
     configure = CpuPlatform.check_and_update_config
 
     def configure_and_fork(config: Any) -> None:
-        configure(config)
+        with patch.object(triton_utils, "HAS_TRITON", NEEDS_TRITON):
+            configure(config)
         os.environ["VLLM_WORKER_MULTIPROC_METHOD"] = "fork"
 
     CpuPlatform.check_and_update_config = staticmethod(configure_and_fork)
+    system_utils.cuda_is_in_bad_fork = lambda: False  # 0.36 has only looked for a GPU
     # Else the core would pass each of its signals on to the API server's event loop.
     os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))
 
