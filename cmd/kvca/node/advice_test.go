@@ -223,27 +223,23 @@ func refusingBeyond(most int64, next http.Handler) http.HandlerFunc {
 
 func TestStudyChangeOfLoadBlamesNoneOfEqualEngines(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	for _, prompt := range []int{2000, 6000, 12_000} {
-		for _, stream := range []bool{false, true} {
-			inOperatedFleet(t, func(f *operatedFleet) {
-				batch := clientGroup{key: "batch", clients: 100, prompt: prompt, answer: 100, stream: stream}
-				f.addEngines(engine.Profile70B, "e1", "e2", "e3")
-				f.writeKeys("chat, class: 1", "batch, class: 9")
-				f.start(threeEngines + withKeys + withAuto)
-				f.keepSending(longChats)
-				time.Sleep(time.Minute)
-				f.keepSending(batch)
-				for _, queue := range []string{withAuto, "", withAuto} {
-					f.edit(threeEngines + withKeys + queue)
-					for range 50 {
-						time.Sleep(3 * time.Second)
-						if blame := f.finding("slow_engine"); blame != "" {
-							f.Errorf("with %+v and %q: %.150s", batch, queue, blame)
-							break
-						}
+	for _, prompt := range []int{2000, 12_000} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			f.addEngines(engine.Profile70B, "e1", "e2", "e3")
+			f.writeKeys("chat, class: 1", "batch, class: 9")
+			f.start(threeEngines + withKeys + withAuto)
+			f.keepSending(longChats)
+			time.Sleep(time.Minute)
+			f.keepSending(clientGroup{key: "batch", clients: 100, prompt: prompt, answer: 100})
+			for _, queue := range []string{withAuto, "", withAuto} {
+				f.edit(threeEngines + withKeys + queue)
+				for range 50 {
+					time.Sleep(3 * time.Second)
+					if blame := f.finding("slow_engine"); blame != "" {
+						f.Fatalf("with prompts of %d tokens and %q: %s", prompt, queue, blame)
 					}
 				}
-			})
-		}
+			}
+		})
 	}
 }

@@ -75,7 +75,7 @@ func slowEngines(backends []Backend) (found []Finding) {
 
 // slowAmong returns the engines of one kind for which this time is too long.
 func (t *timing) slowAmong(group []*Backend) (found []Finding) {
-	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return b.Minute[t.answers] < minAnswers })
+	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return !t.describes(b) })
 	if len(group) < 2 {
 		return nil
 	}
@@ -96,6 +96,12 @@ func (t *timing) slowAmong(group []*Backend) (found []Finding) {
 		})
 	}
 	return found
+}
+
+// describes reports whether enough of an engine's answers have this time. A few chats beside an unstreamed batch show what
+// happened to run beside them, and not the engine's speed.
+func (t *timing) describes(b *Backend) bool {
+	return b.Minute[t.answers] >= max(minAnswers, b.Minute[stats.Answers]/2)
 }
 
 // of returns an engine's mean time in microseconds.

@@ -17,19 +17,22 @@ func tenFirstTokens(ms int64) *stats.Tally {
 	return &stats.Tally{stats.Slices: 6, stats.FirstTokens: 10, stats.FirstTokenMicros: 10_000 * ms, stats.FirstTokenLogs: int64(1000 * math.Log(1000*float64(ms)))}
 }
 
-func TestEnginesAreComparedWithinEachHalfOfTheMinute(t *testing.T) {
+func TestSlowEngineNeedsMostAnswersAndBothHalvesOfTheMinute(t *testing.T) {
 	for name, c := range map[string]struct {
 		own, others [2]int64 // ms in the earlier and the recent half
+		answers     int64    // streamed or not
 		findings    int
 	}{
-		"slow throughout":                {[2]int64{900, 900}, [2]int64{50, 50}, 1},
-		"chats gather as a batch begins": {[2]int64{900, 900}, [2]int64{50, 0}, 0},
-		"the batch has just begun":       {[2]int64{50, 9000}, [2]int64{50, 50}, 0},
-		"its backlog has ended":          {[2]int64{60_000, 50}, [2]int64{50, 50}, 0},
+		"slow throughout":                {[2]int64{900, 900}, [2]int64{50, 50}, 20, 1},
+		"chats gather as a batch begins": {[2]int64{900, 900}, [2]int64{50, 0}, 20, 0},
+		"the batch has just begun":       {[2]int64{50, 9000}, [2]int64{50, 50}, 20, 0},
+		"few answers are streams":        {[2]int64{900, 900}, [2]int64{50, 50}, 200, 0},
+		"its backlog has ended":          {[2]int64{60_000, 50}, [2]int64{50, 50}, 20, 0},
 	} {
 		backends := make([]Backend, 3)
 		for i, halves := range [][2]int64{c.own, c.others, c.others} {
 			backends[i].Status = &backend.Status{ID: fmt.Sprint(i)}
+			backends[i].Minute[stats.Answers] = c.answers
 			backends[i].Minute.Add(tenFirstTokens(halves[0]))
 			backends[i].Minute.AddRecent(tenFirstTokens(halves[1]))
 		}
