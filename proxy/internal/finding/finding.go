@@ -136,7 +136,7 @@ func Diagnose(f *Fleet) []Finding {
 	off := cachingOff(f.Backends)
 	balancing := balancers(f.Backends)
 	missing := slices.Concat(off, balancing)
-	slow := slowEngines(f.Backends)
+	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),

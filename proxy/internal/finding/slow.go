@@ -55,7 +55,7 @@ var timings = []timing{
 // slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
 // since its times are those of whatever models it was asked for. So is an engine whose metrics have had a gap: a full cache may
 // explain its times unseen, or it may have got less work than it can take.
-func slowEngines(backends []Backend) (found []Finding) {
+func slowEngines(backends []Backend, paces []Pace) (found []Finding) {
 	kinds := make(map[kindOfEngine][]*Backend)
 	for i := range backends {
 		b := &backends[i]
@@ -65,16 +65,17 @@ func slowEngines(backends []Backend) (found []Finding) {
 		}
 	}
 	for _, group := range kinds {
+		hasPriorities := slices.ContainsFunc(paces, func(p Pace) bool { return p.BesideLower && slices.Contains(group[0].Models, p.Model) })
 		for _, t := range timings {
-			found = append(found, t.slowAmong(group)...)
+			found = append(found, t.slowAmong(group, hasPriorities)...)
 		}
 	}
 	slices.SortStableFunc(found, func(a, b Finding) int { return strings.Compare(a.Backend, b.Backend) })
 	return slices.CompactFunc(found, func(a, b Finding) bool { return a.Backend == b.Backend })
 }
 
-// slowAmong returns the engines of one kind for which this time is too long.
-func (t *timing) slowAmong(group []*Backend) (found []Finding) {
+// slowAmong returns the engines of one kind for which this time is too long. hasPriorities says that they serve several.
+func (t *timing) slowAmong(group []*Backend, hasPriorities bool) (found []Finding) {
 	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return !t.describes(b) })
 	if len(group) < 2 {
 		return nil
@@ -86,6 +87,9 @@ func (t *timing) slowAmong(group []*Backend) (found []Finding) {
 			continue
 		}
 		if work := t.work(b, group, factor); factor < slowFactor*work*work || !t.isSteady(b, group) {
+			continue
+		}
+		if hasPriorities && !finishesLess(b, group) {
 			continue
 		}
 		found = append(found, Finding{
@@ -119,6 +123,17 @@ func (t *timing) isSteady(b *Backend, group []*Backend) bool {
 		}
 	}
 	return true
+}
+
+// finishesLess reports whether an engine gets at most half of the usual work done, with no fewer requests. Beside priorities a long
+// time proves nothing by itself: pacing keeps the chats' engines nearly empty, and fills the others with the batch.
+func finishesLess(b *Backend, group []*Backend) bool {
+	others := slices.DeleteFunc(slices.Clone(group), func(other *Backend) bool { return other == b })
+	active := func(b *Backend) float64 { return float64(b.Active) }
+	tokens := func(b *Backend) float64 {
+		return float64(b.Minute[stats.ComputedTokens] + b.Minute[stats.OutputTokens])
+	}
+	return active(b) >= median(others, active) && 2*tokens(b) <= median(others, tokens)
 }
 
 // work returns how many times the usual work an engine has, by the measure in which it has most, and at least 1.

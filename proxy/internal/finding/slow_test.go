@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/accounting"
 	stats "kvca/proxy/internal/backendstats"
 )
 
@@ -36,7 +37,29 @@ func TestSlowEngineNeedsMostAnswersAndBothHalvesOfTheMinute(t *testing.T) {
 			backends[i].Minute.Add(tenFirstTokens(halves[0]))
 			backends[i].Minute.AddRecent(tenFirstTokens(halves[1]))
 		}
-		if found := slowEngines(backends); len(found) != c.findings {
+		if found := slowEngines(backends, nil); len(found) != c.findings {
+			t.Errorf("%s: got %+v", name, found)
+		}
+	}
+}
+
+func TestSlowEngineBesidePrioritiesMustAlsoFinishLess(t *testing.T) {
+	engine := func(ms, active, tokens int64) Backend {
+		b := Backend{Status: &backend.Status{Models: []string{"m"}, Active: active}, Minute: stats.Tally{stats.ComputedTokens: tokens}}
+		b.Minute.Add(tenFirstTokens(ms))
+		b.Minute.AddRecent(tenFirstTokens(ms))
+		return b
+	}
+	paces := []Pace{{Pace: accounting.Pace{Pair: accounting.Pair{Model: "m"}, BesideLower: true}}}
+	for name, c := range map[string]struct {
+		suspect  Backend
+		findings int
+	}{
+		"throttled":               {engine(900, 4, 200), 1},
+		"full of the batch":       {engine(900, 30, 1000), 0},
+		"being emptied for chats": {engine(900, 1, 200), 0},
+	} {
+		if found := slowEngines([]Backend{c.suspect, engine(50, 4, 1000)}, paces); len(found) != c.findings {
 			t.Errorf("%s: got %+v", name, found)
 		}
 	}
