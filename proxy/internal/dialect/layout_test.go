@@ -61,3 +61,14 @@ func TestImpossibleCacheSizeIsUnknown(t *testing.T) {
 		}
 	}
 }
+
+func TestRecordedLayoutsOfVLLM036AreRead(t *testing.T) {
+	for file, want := range map[string]router.Layout{
+		"vllm_0.36_plain.txt":  {},
+		"vllm_0.36_hybrid.txt": {Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632},
+	} {
+		if got := ParseMetrics(capture(t, file)); got.Layout != want || !got.Known || got.CacheTokens == 0 {
+			t.Errorf("%s: got %+v, want the layout %+v", file, got, want)
+		}
+	}
+}
