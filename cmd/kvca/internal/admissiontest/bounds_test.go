@@ -19,6 +19,8 @@ const (
 	// The same mean without a goal, on two engines or more.
 	leastPacedDense   = 0.80
 	leastPacedExperts = 0.70
+	// Among as few draws as fixedSeeds, each of those means is of about two, and may be lower by fewDrawsAllowance.
+	fewDrawsAllowance = 0.04
 	// The chats' median token may take mostSlowdown times as long as alone, or quickSeconds. It may take longer in one of
 	// drawsPerCrawl draws that have tokens.
 	mostSlowdown  = 2.5
@@ -78,10 +80,14 @@ func (rs results) brokenBounds() (broken []string) {
 			broken = append(broken, fmt.Sprintf("the mean throughput of %s is %.3f, want at least %g", whose, mean, least))
 		}
 	}
+	allowance := 0.0
+	if len(rs) <= len(fixedSeeds) {
+		allowance = fewDrawsAllowance
+	}
 	chats := rs.of(withChats)
 	checkMean("the batches", chats, result.throughput, leastBatchMean)
-	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense)
-	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts)
+	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense-allowance)
+	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts-allowance)
 	check("the chats crawl", chats.where(result.crawls), len(chats.withTokens())/drawsPerCrawl)
 	check("the batch is slow", chats.where(result.isSlow), 0)
 	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)

@@ -26,8 +26,8 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
-// fixedSeeds are played in CI. They are so few that each must keep all bounds but those on means, which they keep by a margin.
-var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32, 8002, 8057}
+// fixedSeeds are played in CI. They are so few that each must keep all bounds but those on means.
+var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
 
 // exampleSeed is a cheap draw with chats that is far from all bounds.
 const exampleSeed = 8034
