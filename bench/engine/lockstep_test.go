@@ -3,8 +3,9 @@ package engine
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 func TestRanksInLockstepWaitForEachOther(t *testing.T) {
@@ -18,7 +19,7 @@ func TestRanksInLockstepWaitForEachOther(t *testing.T) {
 		"nothing shared": {&Lockstep{}, 50 * ms},
 		"half shared":    {&Lockstep{Shared: 0.5}, 40 * ms},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			cfg := ServerConfig{Profile: p, Lockstep: c.lockstep}
 			busy := started(t, cfg)
 			time.Sleep(time.Minute) // the servers' own clocks would differ
