@@ -61,7 +61,7 @@ func missedTokenGoals(f *Fleet) []Finding {
 		case p.BesideLower && !f.IsAuto:
 			return against, "Set --max-active auto on all nodes: without it, " + setting + " holds no lower priority back."
 		}
-		return against, "Add engines, or raise " + setting + "."
+		return against, "Add engines, or raise " + setting + ". If one end user floods the tenant, the access log can name that user."
 	})
 }
 
