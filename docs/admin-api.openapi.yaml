@@ -618,6 +618,7 @@ components:
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }
+        lockstep: { type: string, description: Backends with the same name take each step together. }
         group: { type: string }
         weight: { type: number }
         speed: { type: number }
@@ -743,6 +744,7 @@ components:
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }
+        lockstep: { type: string, description: Backends with the same name take each step together. }
         group: { type: string }
         weight: { type: number }
         speed: { type: number }
@@ -1031,6 +1033,7 @@ components:
         slots: { type: integer }
         events: { type: string }
         zone: { type: string }
+        lockstep: { type: string, description: Backends with the same name take each step together. }
         group: { type: string }
         role: { type: string }
         kv_transfer: { type: string }
