@@ -169,6 +169,7 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 		f.addCrashing("b")
 		f.addCrashing("d")
 		f.ask(chatPath, chat("fatal"))
+		time.Sleep(20 * time.Second) // health checks find the crashed engines
 		f.ask(chatPath, chat("fatal"))
 	}, with(func(c *rigConfig) { c.ReportCrash = func(_ context.Context, sent []byte) { report = sent } }))
 	inVirtualFleet(t, "its peer", func(f *virtualFleet) {
