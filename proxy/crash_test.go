@@ -20,8 +20,9 @@ func (f *virtualFleet) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 	exited := new(atomic.Int64)
 	for i := range 6 {
 		e := f.add("e"+strconv.Itoa(i), chatAnswer)
+		exit := sync.OnceFunc(func() { exited.Add(1) }) // an open connection may bring it the request again
 		e.answer(delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
-			exited.Add(1)
+			exit()
 			e.listener.Close()
 			e.route("/health", aborts)
 			failure(w, r)
