@@ -22,7 +22,7 @@ const (
 	farBelow = 3
 	// drainedPart of the lower priorities' sequences may still run when the idle step is measured, since the last answers take long.
 	drainedPart = 1.0 / 32
-	// maxDrainReadings ends that wait after about two minutes of streaming.
+	// maxDrainReadings ends that wait after about two minutes.
 	maxDrainReadings = 120
 	// answerMargin is the part of an idle step that is kept free for unwritten answers that would fill the whole memory.
 	answerMargin = 0.5
@@ -221,17 +221,18 @@ func (p *Pacer) read() {
 
 func (p *Pacer) readTokens(now, before *moment) {
 	tokens, seconds := float64(now.Events-before.Events), float64(now.Micros-before.Micros)/1e6
+	lower := float64(min(SequencesBelow(&now.Work, p.level), SequencesBelow(&before.Work, p.level)))
+	isAlone := p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
 	if tokens <= 0 || seconds <= 0 {
 		return
 	}
 	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
-	lower := float64(min(SequencesBelow(&now.Work, p.level), SequencesBelow(&before.Work, p.level)))
-	isAlone := p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
 	p.steps.add(step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}, isAlone)
 	p.stalls.addTokens(tokens, seconds, p.steps.current(p.inPrefill()), p.engine.prefillRate)
 }
 
 // readDrain takes the sequences of lower priorities, and whether they had hardly any prefill. It reports whether the streams count as alone.
+// Readings without tokens count too, or rare streams would keep an engine empty for long.
 func (p *Pacer) readDrain(lower float64, isQuiet bool) (isAlone bool) {
 	d := &p.drain
 	if p.isHeld && p.seeksIdleStep() {
@@ -242,7 +243,7 @@ func (p *Pacer) readDrain(lower float64, isQuiet bool) (isAlone bool) {
 	}
 	if isQuiet && lower <= max(fewSequences*p.engine.ranks, drainedPart*d.from) {
 		d.alone++
-	} else if d.readings == 0 { // during the search, short streams add up
+	} else if d.readings == 0 { // during the search, quiet readings add up
 		d.alone = 0
 	}
 	return d.alone >= aloneReadings || d.readings >= maxDrainReadings

@@ -427,3 +427,24 @@ func TestTimeAloneIsMeasuredAgainAfterAPeakOfStreams(t *testing.T) {
 		t.Errorf("a lone stream's token takes %.0f ms, want about twice 30", ms)
 	}
 }
+
+func TestFirstStreamOnADrainedEngineShowsTheIdleStep(t *testing.T) {
+	r := newRig(0).withLongAnswers(denseGrowth)
+	r.setStreams(0)
+	r.run(30 * time.Second)
+	for range 2 {
+		r.timer = Timer{}
+		r.setStreams(1)
+		for range 4 {
+			r.takeStep()
+		}
+		r.timer.MoveSample(&r.work)
+		r.setStreams(0)
+		r.run(2 * time.Second)
+		r.running = nil
+		r.run(10 * time.Second)
+	}
+	if r.seeksIdleStep() {
+		t.Error("the batch stays out after a stream has had the engine alone")
+	}
+}
