@@ -35,7 +35,7 @@ func startFragileFleet(t *testing.T) (g *gateway, crashed *atomic.Int64) {
 	return startGatewayWith(t, map[string][]string{"backend": urls}), crashed
 }
 
-func TestCallWithDefaultRetriesCrashesThreeEngines(t *testing.T) {
+func TestCallWithDefaultRetriesCrashesThreeEnginesAtMost(t *testing.T) {
 	for vendor, call := range map[string]func(*gateway) error{
 		"OpenAI": func(g *gateway) error {
 			client := openai.NewClient(option.WithBaseURL(g.url+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(g.client))
@@ -53,8 +53,8 @@ func TestCallWithDefaultRetriesCrashesThreeEngines(t *testing.T) {
 		},
 	} {
 		g, crashed := startFragileFleet(t)
-		if err := call(g); err == nil || crashed.Load() != 3 {
-			t.Errorf("one call of %s's SDK crashed %d engines, want 3; its error: %v", vendor, crashed.Load(), err)
+		if err := call(g); err == nil || crashed.Load() < 2 || crashed.Load() > 3 { // a repeat may meet an engine that has crashed already
+			t.Errorf("one call of %s's SDK crashed %d engines, want 2 or 3; its error: %v", vendor, crashed.Load(), err)
 		}
 	}
 }
