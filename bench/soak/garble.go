@@ -18,7 +18,7 @@ var garbled = []string{
 	"GET\r\n\r\n",
 	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 5\r\n\r\n{\"a\":",
 	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 9\r\n\r\nnot json!",
-	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 2\r\n\r\n{}",
+	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 2\r\n\r\n[]",
 	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 12\r\n\r\n{\"model\":17}",
 	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 18\r\n\r\n{\"model\":\"nobody\"}",
 	"POST /v1/chat/completions HTTP/1.1\r\nHost: g\r\nContent-Length: 4\r\nContent-Length: 5\r\n\r\n{}{}}",
