@@ -111,7 +111,7 @@ type adminCall struct {
 // adminCalls use each operation, in this order. Added backends are at url.
 func adminCalls(url string) []adminCall {
 	added := `{"id":"extra","url":"` + url + `","weight":2,"models":["other"],"cache_tokens":1000,"slots":1,` +
-		`"events":"","zone":"a","group":"next","role":"both","kv_transfer":"sglang","bootstrap_port":8998}`
+		`"events":"","zone":"a","lockstep":"host","group":"next","role":"both","kv_transfer":"sglang","bootstrap_port":8998}`
 	return []adminCall{
 		{"GET /", "", "", 200},
 		{"GET /healthz", "", "", 200},
