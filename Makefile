@@ -16,16 +16,27 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT := mvdan.cc/gofumpt@v0.12.0
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
+# A target's description follows "##". A name in brackets before it puts the target into one of these groups.
+HELP_GROUPS := daily=Daily work|checks=Single checks|long=Long tests|measure=Measurements, which overwrite files in bench/results
+HELP_GROUPS := $(HELP_GROUPS)|versus=Comparisons on real engines; ARGS=--help shows how to run less|release=Releases|other=Other targets
+
 .PHONY: help
-help: ## Print the targets.
-	@awk -F':.*## ' '/^[a-z0-9-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help:
+	@awk -F':.*## ' -v groups='$(HELP_GROUPS)' ' \
+	  /^[a-z0-9-]+:.*## / { \
+	    group = substr($$2, 2, index($$2, "]") - 2); \
+	    if (index("|" groups, "|" group "=")) sub(/^[^ ]+ /, "", $$2); else group = "other"; \
+	    lines[group] = lines[group] sprintf("  make %-17s %s\n", $$1, $$2) } \
+	  END { \
+	    count = split(groups, words, /[=|]/); \
+	    for (i = 1; i < count; i += 2) if (words[i] in lines) printf "%s%s:\n%s", (i > 1 ? "\n" : ""), words[i+1], lines[words[i]] }' $(MAKEFILE_LIST)
 
 .PHONY: run
-run: build ## Start three nodes on eight simulated backends and show them at work; ARGS=--precise with KV cache events.
+run: build ## [daily] Start three nodes on eight simulated backends and show them at work; ARGS=--precise with KV cache events.
 	bin/kvca demo $(ARGS)
 
 .PHONY: build
-build: ## Build bin/kvca, one static binary.
+build: ## [daily] Build bin/kvca, one static binary.
 	$(GO) build -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
 
 # CI replaces this by a command that also fails when a test skips.
@@ -46,16 +57,16 @@ vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),
 
 # make vet has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
-test: ## Run the Go tests of the product; needs only Go.
+test: ## [daily] Run the Go tests of the product; needs only Go.
 	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m -skip '^TestStudy' ./...
 
 .PHONY: studies
-studies: ## Run the tests that judge many seeds or long simulations.
+studies: ## [daily] Run the tests that judge many seeds or long simulations.
 	KVCATEST_STUDIES=1 $(GOTEST) -vet=off -timeout 20m -run '^TestStudy' \
 	  $$(grep -rl --include '*_test.go' '^func TestStudy' ./bench ./cluster ./cmd ./internal ./proxy ./router ./state | xargs -n 1 dirname | sort -u)
 
 .PHONY: check
-check: format vet staticcheck lint deploy-check sdk-check race ## Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
+check: format vet staticcheck lint deploy-check sdk-check race ## [daily] Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
 
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
@@ -66,49 +77,49 @@ UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedF
 # By default each of about 90 test binaries sleeps for a second before it exits.
 .PHONY: race
 race: export GORACE ?= atexit_sleep_ms=100
-race:
+race: ## [daily] Run the Go tests under the race detector; needs a C compiler.
 	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^Test(Study|$(UNRACED_TESTS))' $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 	CGO_ENABLED=1 $(GOTEST) -vet=off -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
 SDK_TESTS := cmd/kvca/internal/clients
 
 .PHONY: sdk-check
-sdk-check: ## Test a node with the Go SDKs of OpenAI and Anthropic.
+sdk-check: ## [checks] Test a node with the Go SDKs of OpenAI and Anthropic.
 	cd $(SDK_TESTS) && $(GOTEST) -vet=off .
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
 
 .PHONY: platforms
-platforms: ## Compile kvca for the released platforms that make build does not cover.
+platforms: ## [checks] Compile kvca for the released platforms that make build does not cover.
 	for p in $(filter-out $(shell $(GO) env GOOS)/$(shell $(GO) env GOARCH),$(PLATFORMS)); do \
 	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
-lint: ## Lint the Python, shell and JavaScript files; needs Python and npm.
+lint: ## [daily] Lint the Python, shell and JavaScript files; needs Python and npm.
 	.ci/lint
 
 .PHONY: docs
-docs: ## Regenerate the manual's tables of flags, metrics and error codes, and check its links.
+docs: ## [daily] Regenerate the manual's tables of flags, metrics and error codes, and check its links.
 	$(GO) test ./cmd/kvca -run '^TestManual' -update
 
 .PHONY: format
-format: tools
+format: tools ## [daily] Check the formatting of the Go files; changes nothing.
 	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 
 .PHONY: vet
-vet:
+vet: ## [daily] Run go vet on all modules.
 	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
 
 .PHONY: staticcheck
-staticcheck: tools
+staticcheck: tools ## [checks] Run staticcheck.
 	$(TOOLS)/staticcheck ./...
 	cd $(SDK_TESTS) && $(TOOLS)/staticcheck .
 
 # It is no part of make check: its result changes with its database, which it downloads.
 .PHONY: vulncheck
-vulncheck: $(TOOLS)/govulncheck ## Look for known vulnerabilities in the Go modules; VULNDB=URL names another database.
+vulncheck: $(TOOLS)/govulncheck ## [checks] Look for known vulnerabilities in the Go modules; VULNDB=URL names another database.
 	for module in . deploy/release deploy/check; do \
 	  $(TOOLS)/govulncheck -C $$module $(if $(VULNDB),-db $(VULNDB)) ./... || exit 1; done
 
@@ -129,7 +140,7 @@ RESULTS := bench/results
 
 # The KV index's benchmarks are slow to set up; docs/figures.md has their commands.
 .PHONY: bench
-bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
+bench: build ## [measure] Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
 	bin/kvca --version > $(RESULTS)/go.txt
 	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router/... | grep -v /kvindex) | tee -a $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
@@ -140,7 +151,7 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 	$(GO) run ./bench/run leavers -out leavers.txt
 
 .PHONY: bench-cluster
-bench-cluster: build ## Measure a cluster's CPU, traffic, affinity and recovery from faults.
+bench-cluster: build ## [measure] Measure a cluster's CPU, traffic, affinity and recovery from faults.
 	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
 	$(GO) run ./bench/run bystander -out cluster-bystander.txt
@@ -154,12 +165,12 @@ bench-cluster: build ## Measure a cluster's CPU, traffic, affinity and recovery 
 TRACES ?=
 
 .PHONY: sim
-sim: build ## Play traces in virtual time against other routers' rules; takes about 40 minutes.
+sim: build ## [measure] Play traces in virtual time against other routers' rules; takes about 40 minutes.
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-peers
-bench-peers: build ## Install other routers, and compare their CPU per request with KVCA's.
+bench-peers: build ## [measure] Install other routers, and compare their CPU per request with KVCA's.
 	$(GO) run ./bench/run peers-install
 	$(GO) run ./bench/run cpu -slice 1200ms -gateways all -out cpu-peers.txt
 
@@ -167,29 +178,29 @@ bench-peers: build ## Install other routers, and compare their CPU per request w
 SEED ?= 1
 
 .PHONY: soak
-soak: build ## Two million distinct prompts, a network partition, and an hour of fault injection.
+soak: build ## [measure] Two million distinct prompts, a network partition, and an hour of fault injection.
 	$(GO) run ./bench/run memory -count 2000000 -bytes 3072 -out soak.txt
 	$(GO) run ./bench/run partition -out cluster-partition.txt
 	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 
 .PHONY: soak-short
-soak-short: build ## Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
+soak-short: build ## [daily] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
 	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
 
 .PHONY: operate
-operate: build ## Test rolling restarts, rate limits over eight nodes, and a saturated node.
+operate: build ## [measure] Test rolling restarts, rate limits over eight nodes, and a saturated node.
 	$(GO) run ./bench/run rolling -out rolling.txt
 	$(GO) run ./bench/run limits -out limits.txt
 	$(GO) run ./bench/run saturate -out saturate.txt
 
 .PHONY: plans
-plans: build ## Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
+plans: build ## [measure] Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
 	$(GO) run ./bench/run plans -out plans.txt
 
 REPEATS ?= 20
 
 .PHONY: restarts
-restarts: build ## Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
+restarts: build ## [measure] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
@@ -202,7 +213,7 @@ $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.8.0 and 0.7.0, or the commits of EARLIER, and run clusters with each.
+mixed: build $(TOOLS)/apidiff ## [long] Compare flags, routes, metrics and Go names with 0.8.0 and 0.7.0, or the commits of EARLIER, and run clusters with each.
 	set -eo pipefail; for commit in $(EARLIER); do \
 	  rm -rf bin/earlier; mkdir -p bin/earlier; \
 	  git archive $$commit | tar -x -C bin/earlier; \
@@ -212,20 +223,20 @@ mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names wit
 	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
 
 .PHONY: surroundings
-surroundings: build ## Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.
+surroundings: build ## [long] Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.
 	$(GO) build -o bin/bench ./bench/run
 	python3 bench/surroundings/check.py balancers
 	python3 bench/surroundings/check.py restarts 180
 	python3 bench/surroundings/check.py names
 
 .PHONY: kube
-kube: build ## The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
+kube: build ## [long] The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
 	GO="$(GO)" bash deploy/check/internal/lab/run.sh -test.run '$(RUN)'
 
 CASES ?= 5000
 
 .PHONY: properties
-properties: ## Run each property test on CASES random cases, where make test runs 100.
+properties: ## [long] Run each property test on CASES random cases, where make test runs 100.
 	RAPID_CHECKS=$(CASES) $(GO) test -count=1 -timeout 30m \
 	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
 
@@ -234,69 +245,69 @@ TIME ?= 2m
 FROM ?= 0
 
 .PHONY: combinations
-combinations: ## Test whole gateways with random features, traffic and faults, for TIME=2m.
+combinations: ## [daily] Test whole gateways with random features, traffic and faults, for TIME=2m.
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 SEEDS ?= 100
 
 .PHONY: admission
-admission: ## Judge --max-active auto on SEEDS=100 random fleets and workloads.
+admission: ## [long] Judge --max-active auto on SEEDS=100 random fleets and workloads.
 	@echo "kvca $(VERSION)"
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 FUZZTIME ?= 60s
 
 .PHONY: fuzz
-fuzz: ## Fuzz the decoders, each for FUZZTIME.
+fuzz: ## [long] Fuzz the decoders, each for FUZZTIME.
 	for p in $$($(GO) list -f '{{.Dir}}' ./...); do \
 	  for t in $$(grep -shoE '^func Fuzz[A-Za-z0-9_]+' $$p/*_test.go | cut -d' ' -f2); do \
 	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime $(FUZZTIME) $$p || exit 1; done; done
 
 .PHONY: e2e
-e2e: ## Test with real clients, engines, routers and Envoy, where they can be installed.
+e2e: ## [measure] Test with real clients, engines, routers and Envoy, where they can be installed.
 	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
 .PHONY: versus
-versus: build ## Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then versus-dynamo; takes 100 minutes, ARGS=--help for less.
+versus: build ## [versus] Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then versus-dynamo; takes 100 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
 	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 	$(if $(ARGS),,$(MAKE) versus-dynamo)
 
 .PHONY: versus-dynamo
-versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engines; takes 40 minutes, ARGS=--help for less.
+versus-dynamo: build ## [versus] KVCA and Dynamo's real router before Dynamo's mock engines; takes 40 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" dynamo
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-vllm
-versus-vllm: build ## KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes four hours, ARGS=--help for less.
+versus-vllm: build ## [versus] KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes four hours.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-readme
-versus-readme: build ## README's table: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours, ARGS=--help for less.
+versus-readme: build ## [versus] README's table: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-bench
-versus-bench: build ## kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
+versus-bench: build ## [versus] kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-tenants
-versus-tenants: build ## Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours, ARGS=--help for less.
+versus-tenants: build ## [versus] Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-admission
-versus-admission: build ## Unstreamed batches under --max-active auto and without a queue, on real vLLM, SGLang and llama.cpp; takes 20 minutes, ARGS=--help for less.
+versus-admission: build ## [versus] Unstreamed batches under --max-active auto and without a queue, on real vLLM, SGLang and llama.cpp; takes 20 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-pace
-versus-pace: build ## The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 25 minutes, ARGS=--help for less.
+versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 25 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts --nodes 1 3 $(ARGS)'
 
@@ -305,11 +316,11 @@ CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release
 
 .PHONY: release
-release: $(TOOLS)/cyclonedx-gomod ## Make archives, Debian packages, bills of materials and checksums in bin/release.
+release: $(TOOLS)/cyclonedx-gomod ## [release] Make archives, Debian packages, bills of materials and checksums in bin/release.
 	$(RUN_RELEASE) -tools "$(TOOLS)"
 
 .PHONY: deb
-deb: ## Make the Debian package for this machine in bin/release.
+deb: ## [release] Make the Debian package for this machine in bin/release.
 	$(RUN_RELEASE) -deb
 
 RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
@@ -318,21 +329,21 @@ $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)
 
 .PHONY: release-check
-release-check: $(TOOLS)/cyclonedx-gomod ## Check that the last commit's release is reproducible.
+release-check: $(TOOLS)/cyclonedx-gomod ## [release] Check that the last commit's release is reproducible.
 	GO="$(GO)" TOOLS="$(TOOLS)" VERSION="$(VERSION)" bash deploy/release/twice.sh
 
 .PHONY: grafana-check
-grafana-check: ## Run every query of the Grafana dashboard on a real Prometheus, with traffic on two nodes.
+grafana-check: ## [checks] Run every query of the Grafana dashboard on a real Prometheus, with traffic on two nodes.
 	@command -v prometheus >/dev/null || { echo "want prometheus in PATH: Debian and conda-forge have it"; exit 1; }
 	$(GO) test ./cmd/kvca -run '^TestGrafana' -count=1 -v
 
 .PHONY: deploy-check
-deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.
+deploy-check: tools ## [checks] Validate the manifests, the chart, the Compose file and the systemd unit.
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 	cd deploy/release && $(GOTEST) -vet=off .
 	cd deploy/check && $(GOTEST) -vet=off -count=1 . # it reads files that the cache does not look at
 
 .PHONY: deploy-update
-deploy-update: ## Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
+deploy-update: ## [release] Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
 	cd deploy/check && $(GO) test -run 'TestCopiesOfTheRulesAreCurrent|TestSchemaHasTheNamesOfAllSettings' . -update
