@@ -17,18 +17,18 @@ GOFUMPT := mvdan.cc/gofumpt@v0.12.0
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
 # A target's description follows "##". A name in brackets before it puts the target into one of these groups.
-HELP_GROUPS := daily=Daily work|checks=Single checks|long=Long tests|measure=Measurements, which overwrite files in bench/results
-HELP_GROUPS := $(HELP_GROUPS)|versus=Comparisons on real engines; ARGS=--help shows how to run less|release=Releases|other=Other targets
+HELP_GROUPS := daily:Daily work|checks:Single checks|long:Long tests|measure:Measurements, which overwrite files in bench/results
+HELP_GROUPS := $(HELP_GROUPS)|versus:Comparisons on real engines; ARGS=--help shows how to run less|release:Releases|other:Other targets
 
 .PHONY: help
 help:
 	@awk -F':.*## ' -v groups='$(HELP_GROUPS)' ' \
 	  /^[a-z0-9-]+:.*## / { \
 	    group = substr($$2, 2, index($$2, "]") - 2); \
-	    if (index("|" groups, "|" group "=")) sub(/^[^ ]+ /, "", $$2); else group = "other"; \
+	    if (index("|" groups, "|" group ":")) sub(/^[^ ]+ /, "", $$2); else group = "other"; \
 	    lines[group] = lines[group] sprintf("  make %-17s %s\n", $$1, $$2) } \
 	  END { \
-	    count = split(groups, words, /[=|]/); \
+	    count = split(groups, words, /[:|]/); \
 	    for (i = 1; i < count; i += 2) if (words[i] in lines) printf "%s%s:\n%s", (i > 1 ? "\n" : ""), words[i+1], lines[words[i]] }' $(MAKEFILE_LIST)
 
 .PHONY: run
