@@ -163,9 +163,15 @@ func manualPages(t *testing.T) []string {
 	return pages
 }
 
+// experimentPages describe experiments beside their code, and their results.
+var experimentPages = []string{
+	repository + "bench/results/README.md", repository + "bench/study/README.md", repository + "bench/versus/README.md",
+	repository + "cmd/kvca/internal/admissiontest/README.md",
+}
+
 func TestManualLinksResolve(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, page := range append(manualPages(t), repository+"README.md", repository+"CHANGELOG.md", repository+"bench/results/README.md") {
+	for _, page := range slices.Concat(manualPages(t), experimentPages, []string{repository + "README.md", repository + "CHANGELOG.md"}) {
 		for _, link := range markdownLink.FindAllStringSubmatch(codeBlock.ReplaceAllString(readPage(t, page), ""), -1) {
 			target, anchor := page, link[2]
 			if strings.Contains(link[1], "://") {
@@ -198,7 +204,7 @@ func TestManualResultsNameTheirCommits(t *testing.T) {
 }
 
 func TestManualNamesPathsThatExist(t *testing.T) {
-	for _, page := range manualPages(t) {
+	for _, page := range append(manualPages(t), experimentPages...) {
 		for _, path := range sourcePath.FindAllStringSubmatch(readPage(t, page), -1) {
 			if _, err := os.Stat(repository + path[1]); err != nil {
 				t.Errorf("%s: %v", page, err)

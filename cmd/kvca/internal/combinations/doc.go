@@ -5,11 +5,15 @@
 // network in virtual time. Clients and engines note what they see, and the checks compare that with what the manual
 // promises (promises_test.go). No check knows of a particular fault.
 //
-// In a rough seed much goes wrong, so a failed request may have an excuse (excuses_test.go). Order, shares and waiting
-// can't be judged there. A calm seed (calm_test.go) has one steady workload and no fault, and nothing is excused.
+// Even seeds are rough: much goes wrong, so a failed request may have an excuse (excuses_test.go). Order, shares and waiting
+// can't be judged there. Odd seeds are calm (calm_test.go): each has one steady workload and no fault, and nothing is excused.
 //
 // Each run is a process of its own, so a crash or a hang is a failure like any other. A failing seed is run again
 // with fewer and fewer features. Most seeds repeat (seedProcess), but a failure may need several runs to come back.
+// A failure names its seed, the fewest features with which it still fails, and a file with its whole history.
+//
+// The make target starts at a random seed unless FROM is set, and stops at the first failure. The rarest checks judge
+// in one seed of 25, so give a change ARGS='-seeds 250', at about a second each.
 //
 //	make combinations TIME=30m
 //	go test ./cmd/kvca/internal/combinations -run Combinations -seed 7 -features queue,fallback -v
