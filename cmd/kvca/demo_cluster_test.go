@@ -2,7 +2,11 @@ package main
 
 import (
 	"math"
+	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/node"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
@@ -29,5 +33,26 @@ func TestQuantilesOverSeveralNodes(t *testing.T) {
 	}
 	if l.count != 202 {
 		t.Errorf("count %d", l.count)
+	}
+}
+
+func TestDemoNodesAgreeOnTheirBackends(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	d := demoSettings{listen: demoAny, admin: demoAny, backends: 2, precise: true}
+	flags := d.nodeFlags(0, nil)
+	flags["alias"] = []string{"best=sim"} // shows when the nodes have compared their settings
+	first := run(t, flags)
+	run(t, d.nodeFlags(1, []*node.Node{first.Node}))
+	var differs string
+	first.eventually(t, "compared with its peer", func() bool {
+		differs = ""
+		for _, m := range first.status(t).Members {
+			differs += m.Differs
+		}
+		return strings.Contains(differs, "alias")
+	})
+	if want := "alias unset, here best=sim"; differs != want {
+		t.Errorf("the nodes differ in %q, want only %q", differs, want)
 	}
 }

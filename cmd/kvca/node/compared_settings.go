@@ -77,10 +77,10 @@ func (n *Node) listedBackends() []ListedBackend {
 }
 
 // fleetSettings returns the listed backends and the other sources. A node that learns backends from its peers has
-// nothing to compare.
+// nothing to compare. Neither has one that simulates backends, since no peer's list can equal its own.
 func (n *Node) fleetSettings() map[string]string {
 	s := n.current.Load()
-	if s.LearnsBackends() || n.discovering() {
+	if s.LearnsBackends() || s.Simulate > 0 || n.discovering() {
 		return nil
 	}
 	backends := n.listedBackends()
