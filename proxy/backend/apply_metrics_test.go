@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -31,6 +32,17 @@ func TestScrapedFactsReachTheRouter(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		if facts.Bypass() != 0 {
 			t.Fatalf("bypass %d, want 0: all of it is ours", facts.Bypass())
+		}
+	})
+}
+
+func TestCacheSmallerThanTheContextDoesNotReachTheRouter(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		tenBlocks := strings.Replace(vllm(1, 4, 0, 0), `num_gpu_blocks="100"`, `num_gpu_blocks="10"`, 1)
+		f.engines["a"].set(func(e *engine) { e.metrics = tenBlocks })
+		time.Sleep(2 * time.Minute)
+		if s := f.Status()[0]; s.Running != 4 || f.slots.cache("a")[0] != 0 {
+			t.Errorf("%v running, cache %v: want 4, and no size below the context of 1,024 tokens", s.Running, f.slots.cache("a"))
 		}
 	})
 }
