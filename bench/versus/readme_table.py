@@ -1,4 +1,4 @@
-"""The rows of README's table, the routers that compete for each cell, and the report of their runs."""
+"""The rows of the first table in docs/figures.md, the routers that compete for each cell, and the report of their runs."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -170,7 +170,7 @@ class ReadmeResults:
         return min(filter(None, candidates), key=average, default=[])
 
     def table(self) -> Iterator[str]:
-        """Yield README's table, the settings of its cells, and all runs, in Markdown."""
+        """Yield the table, the settings of its cells, and all runs, in Markdown."""
         rows = {
             row.title: [self.cell(row, c) for c in COLUMNS] for row in ROWS.values()
         }

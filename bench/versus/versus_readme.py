@@ -1,4 +1,4 @@
-"""Measures README's table: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
+"""Measures the first table of docs/figures.md: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
 
 `make versus-readme` runs it in a network namespace. Each run has a new router and empty caches. The
 exit code is 1 if a request failed, or if the machine was too busy for a run.

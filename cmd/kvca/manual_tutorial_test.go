@@ -30,7 +30,7 @@ func codeBlocks(page, language string) (text string) {
 
 // withFreePorts replaces each of the manual's usual ports by a free one.
 func withFreePorts(t *testing.T, script string) string {
-	usual := []string{"8080", "8081", "8082", "8083", "7946", "7947", "7948", "7949"}
+	usual := []string{"8000", "8001", "8080", "8081", "8082", "8083", "7946", "7947", "7948", "7949"}
 	free, err := testbed.FreePorts(len(usual))
 	if err != nil {
 		t.Fatal(err)
@@ -66,14 +66,19 @@ func runScript(t *testing.T, script string) string {
 	return out.String()
 }
 
+func needBashAndCurl(t *testing.T) {
+	t.Helper()
+	for _, tool := range []string{"bash", "curl"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skipf("the page needs %s", tool)
+		}
+	}
+}
+
 func TestTutorialPrintsWhatItShows(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
-	for _, tool := range []string{"bash", "curl"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("the tutorial needs %s", tool)
-		}
-	}
+	needBashAndCurl(t)
 	page := readPage(t, repository+"docs/tutorial.md")
 	got, want := runScript(t, withFreePorts(t, codeBlocks(page, "sh"))), codeBlocks(page, "text")
 	anyBackend := regexp.MustCompile(`sim-\d`)

@@ -15,7 +15,7 @@ const (
 	flagTable   = "../../docs/flags.md"
 	metricTable = "../../docs/metrics.md"
 	clusterPage = "../../docs/first-cluster.md"
-	readme      = "../../README.md"
+	installPage = "../../docs/install.md"
 	recipe      = "../Containerfile"
 )
 

@@ -265,7 +265,7 @@ func first(say func(at string) string) string {
 func fromManual(t *testing.T, dir string) (serve []string) {
 	t.Helper()
 	command := regexp.MustCompile(`(?m)^bin/kvca serve .*--listen 0\.0\.0\.0(.*\\\n)*.*$`)
-	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, readme))+string(read(t, clusterPage))+string(read(t, securityPage)), -1) {
+	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, installPage))+string(read(t, clusterPage))+string(read(t, securityPage)), -1) {
 		block := found[1]
 		at := command.FindStringIndex(block)
 		if at == nil {
@@ -334,7 +334,7 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	}
 	return work, []*setUp{
 		{name: "`kvca serve`", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}},
-		{name: "README, one node", clients: "http:8080", commands: shown[:1]},
+		{name: "Install, one node", clients: "http:8080", commands: shown[:1]},
 		{name: "first cluster", clients: "http:8080", commands: shown[1:2]},
 		{name: "cluster with TLS and keys", clients: "https:8443", commands: shown[2:]},
 		{name: "systemd unit", clients: "http:8080", commands: []string{"bin/kvca serve --config " + settings(t, string(read(t, "../kvca.yaml")), dir)}},

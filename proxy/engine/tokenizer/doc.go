@@ -2,6 +2,8 @@
 // reads a tokenizer.json of the byte-level BPE kind, which Qwen, Llama 3, DeepSeek,
 // gpt-oss and most models of their time use.
 //
+// Hugging Face's tokenizer is a Rust library. Linking it needs cgo, and KVCA is one static binary.
+//
 // # Steps
 //
 // Added tokens (<|im_end|> and the like) are cut out of the text first, the longest

@@ -5,6 +5,9 @@
 // publishers connect; Dial makes one DEALER connection. Accept and Dial also take
 // the server's part (PUB, ROUTER), which simulated engines are made of.
 //
+// libzmq would need cgo. Reading KV events takes only a small part of the protocol, and needs limits on
+// the sizes of messages.
+//
 // # The wire
 //
 // Both sides send a greeting of 64 bytes and a READY command with their socket

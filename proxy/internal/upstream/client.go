@@ -9,6 +9,10 @@
 // an idle connection which the engine has just closed is sent once more. One that breaks later than a
 // connect may take is not, since the engine may have worked on it.
 //
+// This client is written here because http.Transport hands each request between three goroutines, which takes
+// 20 % of the gateway's CPU time for a short request. Each of net/http's layers also costs a cache miss per
+// token, so a stream's whole, plain chunks take a short path, here and in package listen.
+//
 // Bounds: a connection has up to 16 KiB of buffers, and requests beyond MaxConns wait as long as their
 // context. Response headers: 1 MiB. Errors' bodies: 64 KiB, 2 s. The first byte of an answer has no deadline
 // unless HeaderTimeout is set, but stallWatch ends the requests of a frozen engine or a vanished host.

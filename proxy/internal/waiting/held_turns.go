@@ -30,7 +30,7 @@ func newHeldTurns(reg prometheus.Registerer) *heldTurns {
 	f := collect.With(reg)
 	return &heldTurns{
 		ended: f.CounterBy("kvca_session_waits_total",
-			"Waiting that --session-wait has held, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload or an abort), or client_gone.",
+			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload or an abort), or client_gone.",
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
 		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),

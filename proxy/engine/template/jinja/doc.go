@@ -5,6 +5,7 @@
 //
 // It is written for exactness: a template that it doesn't render as Python would is
 // refused, by an error that says what is not supported, as is whatever Python refuses.
+// One wrong byte in a rendered chat template would change every later block hash.
 //
 // # Parts
 //
