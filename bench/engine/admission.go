@@ -28,6 +28,9 @@ func (c *call) run(jobs []*job, step func() error) error {
 	if err := c.pass(&c.s.asleep, &c.s.updating, &c.s.paused); err != nil {
 		return err
 	}
+	if err := c.waitDeferred(len(jobs)); err != nil {
+		return err
+	}
 	c.labelJobs(jobs)
 	unlessPaused := func() error {
 		if err := c.pass(&c.s.updating, &c.s.paused); err != nil {

@@ -181,13 +181,13 @@ func head(id, object string, created int64, model string) string {
 func (a *chatReply) stream(st *stream) error {
 	prefix := head(a.id, "chat.completion.chunk", a.created, a.model)
 	err := st.follow(a.jobs, func(j *job) {
-		if !j.greeted {
+		if !j.greeted && !(j.silence.holdsRole && j.isSilent()) {
 			ids := j.promptIDs(a.q.ReturnTokenIDs)
 			j.greeted = true
 			st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{"role":"assistant","content":""},"logprobs":null,`+
 				`"finish_reason":null}]`, a.running(j, 0), `,"prompt_token_ids":`, ids, `,"prompt_text":null}`)
 		}
-		if !st.c.s.hidesAbort(j) {
+		if !st.c.s.hidesAbort(j) && !j.isSilent() {
 			a.delta(st, prefix, j)
 		}
 	})
@@ -215,7 +215,7 @@ func (a *chatReply) delta(st *stream, prefix string, j *job) {
 		if delta == "" {
 			return
 		}
-		delta = `"content":` + encode(delta)
+		delta = j.textMember(delta)
 	}
 	st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{`, delta, `},"logprobs":null,`, finish, `,"token_ids":`,
 		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), st.c.s.llamaCppTimings(j), `}`)

@@ -16,6 +16,14 @@ const (
 	PictureTokensHeader = "X-Sim-Picture-Tokens"
 	// TokensPerWriteHeader is how many tokens of a stream are sent together after the first, which saves CPU.
 	TokensPerWriteHeader = "X-Sim-Tokens-Per-Write"
+	// HiddenTokensHeader is how many tokens at the start of a streamed chat are reasoning, which only the usage shows.
+	HiddenTokensHeader = "X-Sim-Hidden-Tokens"
+	// BufferedTokensHeader is how many tokens at the end of a streamed chat are a tool call, which comes in one event.
+	BufferedTokensHeader = "X-Sim-Buffered-Tokens"
+	// HoldRoleHeader, with any value, sends a chat's role with its first visible token, as Ollama does.
+	HoldRoleHeader = "X-Sim-Hold-Role"
+	// DeferredMillisHeader is for how many milliseconds others pass a request, as while vLLM waits for its adapter or grammar.
+	DeferredMillisHeader = "X-Sim-Deferred-Millis"
 )
 
 // headerTokens returns the number in a header, or 0.
@@ -37,6 +45,8 @@ func (c *call) labelJobs(jobs []*job) {
 	for _, j := range jobs {
 		j.req.Owner = owner
 		j.tokensPerWrite = c.headerTokens(TokensPerWriteHeader)
+		j.silence = c.readSilence()
+		j.sent = j.silence.hidden * tokenBytes
 	}
 }
 

@@ -20,6 +20,7 @@ type job struct {
 	digest uint64 // of the prompt, the model and the cache salt
 
 	tokensPerWrite int // see TokensPerWriteHeader
+	silence        silence
 
 	// Of a leg of a split request.
 	transferParams json.RawMessage // the answer's kv_transfer_params

@@ -97,12 +97,16 @@ func (s *Server) families(r *rank) []family {
 		st.KVUsage = 0
 	}
 	stats, shown := r.exported()
+	deferred := float64(r.deferred.Load())
 	return []family{
 		{"vllm:engine_sleep_state", "gauge", "1 for the state that the engine is in.", []sample{
 			{`,sleep_state="awake"`, awake}, {`,sleep_state="weights_offloaded"`, 1 - awake},
 		}},
 		one("vllm:num_requests_running", "gauge", "Number of requests in model execution batches.", float64(shown.running)),
-		one("vllm:num_requests_waiting", "gauge", "Number of requests waiting to be processed.", float64(st.Queued)),
+		one("vllm:num_requests_waiting", "gauge", "Number of requests waiting to be processed.", float64(st.Queued)+deferred),
+		{"vllm:num_requests_waiting_by_reason", "gauge", "Waiting requests, by what they wait for.", []sample{
+			{`,reason="capacity"`, float64(st.Queued)}, {`,reason="deferred"`, deferred},
+		}},
 		one("vllm:kv_cache_usage_perc", "gauge", "KV-cache usage. 1 means 100 percent usage.", st.KVUsage),
 		one("vllm:prefix_cache_queries_total", "counter", "Prefix cache queries, in tokens.", float64(st.PromptTokens)),
 		one("vllm:prefix_cache_hits_total", "counter", "Prefix cache hits, in tokens.", float64(st.CachedTokens)),

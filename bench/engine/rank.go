@@ -14,6 +14,7 @@ type rank struct {
 	driver    *driver
 	announcer *announcer                        // nil: events are off
 	publisher atomic.Pointer[publish.Publisher] // nil: not open
+	deferred  atomic.Int64                      // sequences; see DeferredMillisHeader
 }
 
 func newRanks(cfg ServerConfig) []*rank {

@@ -39,6 +39,8 @@ type batch struct {
 	streams                    bool
 	clients                    int
 	rampSeconds                int // within which all clients start
+	users                      int // with names
+	silence                    silence
 }
 
 func drawBatchKind(d dice, engineKind string) string {
@@ -88,7 +90,7 @@ func drawShape(d dice, f fleet, kind string) shape {
 
 // next draws one request.
 func (b batch) next(d dice) request {
-	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices}
+	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices, users: b.users, silence: b.silence}
 	r.answerTokens = d.around(b.answer)
 	r.text = d.text(d.around(b.prompt))
 	r.pictureTokens = d.around(b.picture)
@@ -121,5 +123,5 @@ func (b batch) String() string {
 	case choices:
 		text += fmt.Sprint(" n=", b.choices)
 	}
-	return text
+	return text + describeHabits(b.silence, b.users)
 }

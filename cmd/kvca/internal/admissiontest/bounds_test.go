@@ -32,6 +32,9 @@ const (
 	// A team's share may be mostSharePoints from its weight's, and further in one of drawsPerUnfair draws.
 	mostSharePoints = 10
 	drawsPerUnfair  = 10
+	// In a light draw the mean answer may take mostLightSlowdown times as long as without a queue, and longer in one of drawsPerWait.
+	mostLightSlowdown = 1.05
+	drawsPerWait      = 20
 )
 
 // results are judged together.
@@ -42,7 +45,7 @@ func (rs results) where(keep func(result) bool) results {
 }
 
 func (rs results) of(scenario string) results {
-	return rs.where(func(r result) bool { return r.scenario == scenario })
+	return rs.where(func(r result) bool { return r.saturates(scenario) })
 }
 
 func (rs results) onSeveralEngines() results {
@@ -94,6 +97,8 @@ func (rs results) brokenBounds() (broken []string) {
 	check("the shares miss the weights", rs.where(result.isUnfair), len(rs.of(twoTeams))/drawsPerUnfair)
 	check("the lone tenant is slow", rs.of(lone).where(result.isSlow), 0)
 	check("an engine was overfilled", rs.where(result.isOverfilled), 0)
+	check("a light load is refused", rs.where(result.refuses), 0)
+	check("a light load waits", rs.where(result.waitsNeedlessly), len(rs.where(result.isLight))/drawsPerWait)
 	return broken
 }
 
@@ -107,7 +112,7 @@ func (rs results) seeds() string {
 
 func (rs results) printTable() {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nENGINE\tPACED MEAN/WORST\tCRAWLING CHATS\tGENEROUS MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED")
+	fmt.Fprintln(table, "\nENGINE\tPACED MEAN/WORST\tCRAWLING CHATS\tGENEROUS MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED\tLIGHT MEAN/WORST\tLIGHT WAITS")
 	for _, kind := range engineKinds {
 		if some := rs.where(func(r result) bool { return r.fleet.kind == kind }); len(some) > 0 {
 			fmt.Fprintln(table, kind+"\t"+some.row())
@@ -122,10 +127,12 @@ func (rs results) printTable() {
 func (rs results) row() string {
 	chats := rs.of(withChats)
 	teams := rs.of(twoTeams)
+	light := rs.where(result.isLight)
 	return strings.Join([]string{
 		chats.onSeveralEngines().throughputCell(result.pacedThroughput), chats.withTokens().countCell(result.crawls),
 		chats.throughputCell(result.throughput), chats.countCell(result.isLate), teams.countCell(result.isUnfair), teams.throughputCell(result.throughput),
 		rs.of(lone).throughputCell(result.throughput), rs.countCell(result.isOverfilled),
+		light.throughputCell(result.answerSpeed), light.countCell(result.waitsNeedlessly),
 	}, "\t")
 }
 

@@ -27,6 +27,8 @@ type chats struct {
 	// pause is the least time between an answer and its follow-up, in seconds.
 	pause   float64
 	limited bool // by max_tokens
+	users   int  // with names
+	silence silence
 }
 
 // drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on
@@ -56,7 +58,7 @@ func (c chats) String() string {
 	if c.model == adapter {
 		start += " on-adapter"
 	}
-	return fmt.Sprintf("%s rate=%.2f in=%d out=%d", start, c.rate, c.prompt, c.answer)
+	return fmt.Sprintf("%s rate=%.2f in=%d out=%d", start, c.rate, c.prompt, c.answer) + describeHabits(c.silence, c.users)
 }
 
 // conversation is a chat between two turns.
@@ -92,6 +94,8 @@ func (w *world) sendTurn(d dice, paused chan conversation) {
 		}
 	}
 	r := request{tenant: chatTenant, model: w.chats.model, embeds: w.fleet.kind == embedder, streams: true, choices: 1, history: c.history}
+	r.users = w.chats.users
+	r.silence = w.chats.silence
 	r.answerTokens = d.around(w.chats.answer)
 	r.text = d.text(d.around(tokens))
 	if w.chats.limited {

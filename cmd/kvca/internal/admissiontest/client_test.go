@@ -25,8 +25,10 @@ type request struct {
 	embeds, streams bool
 	choices         int
 	maxTokens       int // 0 for none
+	users           int // of which it names one, 0 for no name
 	// Only the engine learns these.
 	answerTokens, pictureTokens int
+	silence                     silence
 }
 
 func message(role, text string) string { return `{"role":"` + role + `","content":"` + text + `"},` }
@@ -58,6 +60,7 @@ type exchange struct {
 	sent, first, last float64 // first and last are of its tokens, if it has any
 	tokens, cached    int
 	ended             bool
+	beginsLate        bool // by its silence
 	failure           error
 }
 
@@ -79,11 +82,12 @@ func (w *world) runBatch(d dice, b batch) {
 
 // send asks a random node, and returns the answer's text.
 func (w *world) send(d dice, r request) (answer string, ok bool) {
-	x := &exchange{tenant: r.tenant, sent: w.now()}
+	header, beginsLate := r.silence.drawHeaders(d, r.answerTokens)
+	x := &exchange{tenant: r.tenant, sent: w.now(), beginsLate: beginsLate}
 	w.mu.Lock()
 	w.exchanges = append(w.exchanges, x)
 	w.mu.Unlock()
-	resp, err := w.post(d, r)
+	resp, err := w.post(d, r, header)
 	if err == nil {
 		answer, err = w.readAnswer(resp, x)
 	}
@@ -94,11 +98,15 @@ func (w *world) send(d dice, r request) (answer string, ok bool) {
 	return answer, err == nil
 }
 
-func (w *world) post(d dice, r request) (*http.Response, error) {
+func (w *world) post(d dice, r request, header http.Header) (*http.Response, error) {
 	path, body := r.encode(d)
 	req, err := http.NewRequest(http.MethodPost, "http://"+oneOf(d, w.addresses...)+path, strings.NewReader(body))
 	if err != nil {
 		return nil, err
+	}
+	req.Header = header
+	if r.users > 0 {
+		req.Header.Set("X-OpenWebUI-User-Id", fmt.Sprint("user-", d.IntN(r.users)))
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("Authorization", "Bearer "+keyOf(r.tenant))
@@ -119,9 +127,12 @@ func (w *world) readAnswer(resp *http.Response, x *exchange) (string, error) {
 	for {
 		line, err := lines.ReadBytes('\n')
 		if resp.StatusCode != http.StatusOK || bytes.Contains(line, []byte(`error":`)) {
-			return "", fmt.Errorf("status %d: %.100s", resp.StatusCode, bytes.TrimSpace(line))
+			return "", fmt.Errorf("status %d: %.400s", resp.StatusCode, bytes.TrimSpace(line))
 		}
-		_, text, _ := bytes.Cut(line, []byte(`content":"`))
+		_, text, isContent := bytes.Cut(line, []byte(`content":"`))
+		if !isContent {
+			_, text, _ = bytes.Cut(line, []byte(`arguments":"`))
+		}
 		text, _, _ = bytes.Cut(text, []byte(`"`))
 		answer.Write(text)
 		w.noteTokens(x, len(text)/4+bytes.Count(line, []byte(`"embedding":`)))

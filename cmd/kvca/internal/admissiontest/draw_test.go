@@ -47,6 +47,8 @@ func newDraw(seed uint64) draw {
 		return namedModel(seed)
 	case seed >= firstFixedFleet:
 		return eightEngines(seed)
+	case seed >= firstLight:
+		return lightDraw(seed)
 	}
 	d := newDice(seed, 0)
 	kinds := uint64(len(engineKinds))
@@ -65,6 +67,7 @@ func newDraw(seed uint64) draw {
 		if w.hasOneScarceResource() && w.estimateCPU() <= budget {
 			w.end = max(w.end, min(math.Floor(w.end*cpuSeconds/w.estimateCPU()), longSeconds))
 			w.drawRoles(newDice(seed, 100))
+			w.drawSilences(newDice(seed, 102))
 			return w
 		}
 	}
@@ -133,6 +136,9 @@ func (w draw) hasOneScarceResource() bool {
 	return a.scarce == b.scarce && min(a.margin, b.margin) >= 1.3
 }
 
+// saturates reports whether the draw has that scenario, and fills its fleet.
+func (w draw) saturates(scenario string) bool { return w.scenario == scenario && !w.isLight() }
+
 // scarce is what the first batch runs out of.
 func (w draw) scarce() resource { return estimateFull(w.fleet, w.batches[0].shape).scarce }
 
@@ -146,7 +152,11 @@ func (w draw) estimateCPU() float64 {
 
 // String has the words that -match looks for.
 func (w draw) String() string {
-	text := fmt.Sprintf("%s nodes=%d %v scarce=%v window=%g-%gs", w.scenario, w.nodes, w.fleet, w.scarce(), w.warm, w.end)
+	load := "saturated"
+	if w.isLight() {
+		load = "light"
+	}
+	text := fmt.Sprintf("%s %s nodes=%d %v scarce=%v window=%g-%gs", load, w.scenario, w.nodes, w.fleet, w.scarce(), w.warm, w.end)
 	for _, b := range w.batches {
 		text += fmt.Sprint(" | ", b)
 		if w.scenario == twoTeams {

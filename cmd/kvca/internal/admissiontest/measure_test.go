@@ -3,6 +3,7 @@ package admissiontest
 import (
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"kvca/bench/engine"
@@ -23,16 +24,23 @@ type figures struct {
 	Work float64
 	// Held is each batch's mean part of the fleet's resources in the window, 0 to 1.
 	Held [][resources]float64
-	// Chats counts the turns that were sent from draw.chatsFrom on. The rest is of these, and times are in seconds.
+	// Chats counts the turns that were sent from draw.chatsFrom on, unless their silence hides the first token.
+	// The rest is of these, and times are in seconds.
 	Chats, CachedTokens                    int
 	FirstMedian, FirstP90, SecondsPerToken float64
+	// MeanAnswer is the mean seconds of the window's Answers, from the request to the last token. Only light draws have them.
+	Answers    int
+	MeanAnswer float64
 	// These count over the whole run: sequences at the engines, and the clients' requests.
-	Overflowed, Preempted, Failed int
-	Failure                       string // the last one
+	Overflowed, Preempted, Failed, Refused int
+	Failure                                string // the last one
 }
 
 // play sends the traffic of the world's mode, and measures it.
 func (w *world) play() (f figures) {
+	if w.isLight() {
+		return w.playLight()
+	}
 	end := w.end
 	if w.scenario == withChats {
 		end += graceSeconds
@@ -106,7 +114,7 @@ func (w *world) measureChats(f *figures) {
 	var firsts, paces []float64
 	for _, x := range w.exchanges {
 		switch {
-		case x.tenant != chatTenant || x.sent < w.chatsFrom:
+		case x.tenant != chatTenant || x.sent < w.chatsFrom || x.beginsLate:
 			continue
 		case x.tokens == 0:
 			firsts = append(firsts, neverSeconds)
@@ -137,6 +145,9 @@ func (w *world) countFailures(f *figures) {
 		if x.failure != nil {
 			f.Failed++
 			f.Failure = x.failure.Error()
+			if strings.Contains(f.Failure, "queue_") { // the codes of the queue's refusals
+				f.Refused++
+			}
 		}
 	}
 }

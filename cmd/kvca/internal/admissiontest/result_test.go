@@ -21,14 +21,14 @@ type result struct {
 func playDraw(ctx context.Context, d draw, kept baselines, modes ...string) (r result, err error) {
 	r.draw = d
 	r.noQueue, err = kept.get(ctx, d, noQueue)
-	if err == nil && d.scenario == withChats {
+	if err == nil && d.saturates(withChats) {
 		r.alone, err = kept.get(ctx, d, chatsAlone)
 	}
 	if err == nil {
 		r.auto, err = runChild(ctx, d, withAuto)
 	}
 	r.generous = r.auto
-	if err == nil && d.scenario == withChats && slices.Contains(modes, withGenerousGoal) {
+	if err == nil && d.saturates(withChats) && slices.Contains(modes, withGenerousGoal) {
 		r.generous, err = runChild(ctx, d, withGenerousGoal)
 	}
 	return r, err
@@ -54,19 +54,19 @@ func (r result) share() (got, want float64) {
 }
 
 func (r result) isSlow() bool {
-	return r.scenario == withChats && r.throughput() < leastBatch || r.scenario == lone && r.throughput() < leastLone
+	return r.saturates(withChats) && r.throughput() < leastBatch || r.saturates(lone) && r.throughput() < leastLone
 }
 
 func (r result) isLate() bool {
-	return r.scenario == withChats && max(r.auto.FirstP90, r.generous.FirstP90) > r.alone.FirstP90+mostDelaySeconds
+	return r.saturates(withChats) && max(r.auto.FirstP90, r.generous.FirstP90) > r.alone.FirstP90+mostDelaySeconds
 }
 
 func (r result) crawls() bool {
-	return r.scenario == withChats && r.auto.SecondsPerToken > max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds)
+	return r.saturates(withChats) && r.auto.SecondsPerToken > max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds)
 }
 
 func (r result) isUnfair() bool {
-	if r.scenario != twoTeams {
+	if !r.saturates(twoTeams) {
 		return false
 	}
 	got, want := r.share()
@@ -81,7 +81,10 @@ func (r result) isOverfilled() bool {
 // verdict has a word for each bound that the draw misses.
 func (r result) verdict() string {
 	var words []string
-	for word, missed := range map[string]bool{"SLOW": r.isSlow(), "CRAWLS": r.crawls(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled()} {
+	for word, missed := range map[string]bool{
+		"SLOW": r.isSlow(), "CRAWLS": r.crawls(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled(),
+		"WAITS": r.waitsNeedlessly(), "REFUSES": r.refuses(),
+	} {
 		if missed {
 			words = append(words, word)
 		}
@@ -92,6 +95,9 @@ func (r result) verdict() string {
 
 func (r result) String() string {
 	a := r.auto
+	if r.isLight() {
+		return fmt.Sprintf("%4d %-9s %s cpu=%.1fs | %v", r.seed, r.verdict(), r.describeLight(), a.cpu.Seconds(), r.draw)
+	}
 	text := fmt.Sprintf("%4d %-9s throughput=%.2f (%.2f/%.2f)", r.seed, r.verdict(), r.pacedThroughput(), a.Work, r.noQueue.Work)
 	switch r.scenario {
 	case withChats:
@@ -109,7 +115,7 @@ func (r result) String() string {
 		text += fmt.Sprint(" preempted=", a.Preempted)
 	}
 	if a.Overflowed+a.Failed > 0 {
-		text += fmt.Sprintf(" overflowed=%d failed=%d (%s)", a.Overflowed, a.Failed, a.Failure)
+		text += fmt.Sprintf(" overflowed=%d failed=%d (%.100s)", a.Overflowed, a.Failed, a.Failure)
 	}
 	return fmt.Sprintf("%s cpu=%.1fs | %v", text, a.cpu.Seconds(), r.draw)
 }

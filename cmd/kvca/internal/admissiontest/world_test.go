@@ -132,6 +132,8 @@ func (w *world) startNodes(backends []object) {
 	}
 	if w.mode == withAuto || w.mode == withGenerousGoal {
 		settings["max_active"] = "auto"
+	}
+	if settings["max_active"] != nil && !w.isLight() {
 		settings["queue_wait"] = "10m"
 		settings["queue_size"] = 8192
 	}
@@ -176,7 +178,7 @@ func (w *world) writeKeys() (path string) {
 		if name != chatTenant {
 			tenant["class"] = 9
 			tenant["weight"] = w.batches[i].weight
-		} else if w.mode == withGenerousGoal {
+		} else if w.mode == withGenerousGoal || w.isLight() {
 			tenant["time_per_token"] = "10s"
 		}
 		tenants = append(tenants, tenant)
