@@ -39,7 +39,7 @@ func NewQueueTransport(queue Queue) *QueueTransport {
 // Register implements cluster.Service.
 func (t *QueueTransport) Register(host *cluster.Host) cluster.Hooks {
 	t.host = host
-	return cluster.Hooks{Kinds: []byte{wire.QueueMessage, wire.SlotUsage}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
+	return cluster.Hooks{Kinds: []byte{wire.QueueMessage, wire.SlotUsage, wire.UserSeen}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
 }
 
 // Scheduler returns the node that schedules a pool, or "" if that is this node or its link is down.
@@ -86,8 +86,11 @@ func (t *QueueTransport) Broadcast(m *queuemsg.Message) {
 
 // kindOf returns the kind of frame that carries a message.
 func kindOf(m *queuemsg.Message) byte {
-	if m.Op == queuemsg.SlotUsage {
+	switch m.Op {
+	case queuemsg.SlotUsage:
 		return wire.SlotUsage
+	case queuemsg.UserSeen:
+		return wire.UserSeen
 	}
 	return wire.QueueMessage
 }

@@ -81,4 +81,6 @@ const (
 	Ranks
 	// SlotUsage carries the queue's message of that name, which earlier nodes would take for a malformed QueueMessage.
 	SlotUsage
+	// UserSeen carries the queue's message of that name, for the same reason.
+	UserSeen
 )

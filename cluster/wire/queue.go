@@ -17,7 +17,7 @@ const (
 	grantBit
 )
 
-// AppendQueueMessage appends a QueueMessage or SlotUsage frame.
+// AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
@@ -106,7 +106,7 @@ func appendUsage(b []byte, u *queuemsg.Usage) []byte {
 	return b
 }
 
-// QueueMessage reads a QueueMessage or SlotUsage frame.
+// QueueMessage reads a QueueMessage, SlotUsage or UserSeen frame.
 func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
 	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)

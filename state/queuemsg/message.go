@@ -39,6 +39,9 @@ const (
 	// SlotUsage reports the sender's use of the group of pools that Message.Pool names. Releases up to
 	// 0.4.0 neither send nor read it.
 	SlotUsage
+	// UserSeen is broadcast when Message.User has sent a request to the group that Message.Pool names. Releases up to
+	// 0.8.0 neither send nor read it.
+	UserSeen
 )
 
 // Ops is more than any Op of release 0.4.0.
@@ -47,7 +50,7 @@ const (
 const Ops Op = 9
 
 // Known reports whether this version has the Op.
-func (o Op) Known() bool { return o >= Wait && o <= SlotUsage }
+func (o Op) Known() bool { return o >= Wait && o <= UserSeen }
 
 // MaxName bounds the name of a pool or of a tenant in a message, in bytes.
 const MaxName = 1024

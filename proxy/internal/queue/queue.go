@@ -69,6 +69,9 @@ type Fleet interface {
 
 // Queue lets requests in as their pool has room.
 type Queue struct {
+	// Users has a lock of its own.
+	Users RecentUsers
+
 	metrics *metrics
 	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
 	// skipped. waiting counts local waiters.
@@ -128,6 +131,7 @@ func (q *Queue) ShareSized(peers Peers, room func(pool string, backends uint64, 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.cluster.peers, q.cluster.room = peers, room
+	q.Users.share(peers)
 }
 
 // Enter is TryLease, and then Wait if that fails. Only without a wait is an admitted request's duration 0. Such a
@@ -474,6 +478,10 @@ func (q *Queue) poll() {
 
 // HandleMessage handles a message from another node.
 func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
+	if m.Op == queuemsg.UserSeen {
+		q.Users.handleUserSeen(m)
+		return
+	}
 	q.mu.Lock()
 	mayAdmit := q.cluster.peers != nil && q.cluster.handleMessage(node, m, time.Now())
 	q.updateState()

@@ -14,6 +14,7 @@ import (
 // Priorities finds where a request's class stands among those that use the same engines.
 type Priorities struct {
 	cfg     *Config
+	users   *queue.RecentUsers         // of lone tenants
 	classes atomic.Pointer[classTable] // see classTableFor
 }
 
@@ -22,8 +23,7 @@ type classTable struct {
 	roster  *tenant.Roster
 	sharing *backend.SharingTable
 	byGroup map[string]room.Classes // by SlotSharing.Group
-	// flex has the flex requests, and users those in which a lone tenant names an end user.
-	flex, users latestRequests
+	flex    latestRequests
 }
 
 // latestRequests has the Unix time of each group's latest request of one kind at this node, or 0. It lacks the group of a
@@ -47,13 +47,14 @@ func (l latestRequests) hasRecent(group string) bool {
 // Last returns the priority of the least important requests for a model's backends.
 func (p *Priorities) Last(model string) room.Priority {
 	table, group := p.classTableFor(model)
+	last := table.byGroup[group].LastPriority()
 	switch {
 	case table.flex.hasRecent(group):
 		return room.Last
-	case table.users.hasRecent(group):
+	case last == room.Alone && p.users.HasSeveral(group):
 		return room.Equal
 	}
-	return table.byGroup[group].LastPriority()
+	return last
 }
 
 // classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or the
@@ -68,7 +69,7 @@ func (p *Priorities) classTableFor(model string) (table *classTable, group strin
 }
 
 func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
-	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), flex: latestRequests{}, users: latestRequests{}}
+	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), flex: latestRequests{}}
 	modelsOf := make(map[string][]string) // by group
 	for model, shared := range *sharing {
 		modelsOf[shared.Group] = append(modelsOf[shared.Group], model)
@@ -84,7 +85,6 @@ func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.Sha
 		}
 		table.byGroup[group] = classes
 		table.flex[group] = new(atomic.Int64)
-		table.users[group] = new(atomic.Int64)
 	}
 	return table
 }
@@ -98,10 +98,12 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 		return room.Last
 	}
 	priority := table.priorityOfTenant(described, group)
+	if priority != room.Alone {
+		return priority
+	}
+	p.users.Add(group, described.User)
 	switch {
-	case priority != room.Alone:
-	case described.User != 0: // users compete as tenants do, and take no turns in an engine's own queue
-		table.users.note(group)
+	case p.users.HasSeveral(group): // users compete as tenants do, and take no turns in an engine's own queue
 		return room.Equal
 	case table.flex.hasRecent(group):
 		return room.First

@@ -30,11 +30,26 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 	}
 }
 
-func TestUsersOfALoneTenantRankAsEqualTenants(t *testing.T) {
-	s := newService(t, 1)
-	s.cfg.Roster = func() *tenant.Roster { return nil }
-	if got := s.Priorities.priorityOf(&queue.Waiter{User: 1}, "m"); got != room.Equal {
-		t.Errorf("the priority is %d, want %d", got, room.Equal)
+func TestUsersOfALoneTenantAreEqualOnlyBesideARival(t *testing.T) {
+	for name, c := range map[string]struct {
+		users []uint64
+		want  room.Priority
+	}{
+		"no name":               {[]uint64{0, 0}, room.Alone},
+		"one name":              {[]uint64{1, 1}, room.Alone},
+		"two names":             {[]uint64{1, 2}, room.Equal},
+		"no name beside a name": {[]uint64{1, 0}, room.Equal},
+		"the first user again":  {[]uint64{0, 1, 0}, room.Equal},
+	} {
+		s := newService(t, 1)
+		s.cfg.Roster = func() *tenant.Roster { return nil }
+		var got room.Priority
+		for _, user := range c.users {
+			got = s.Priorities.priorityOf(&queue.Waiter{User: user}, "m")
+		}
+		if shown := s.Priorities.Last("m"); got != c.want || shown != c.want {
+			t.Errorf("%s: the last request has priority %d, and status judges by %d, want %d", name, got, shown, c.want)
+		}
 	}
 }
 
@@ -45,15 +60,6 @@ func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s.Priorities.priorityOf(&queue.Waiter{IsFlex: true}, "m")
 	if after := s.Priorities.Last("m"); before != room.Alone || after != room.Last {
 		t.Errorf("the last priority is %d, and then %d", before, after)
-	}
-}
-
-func TestStatusJudgesRoomForEndUsersOnceThereAreAny(t *testing.T) {
-	s := newService(t, 1)
-	s.cfg.Roster = func() *tenant.Roster { return nil }
-	want := s.Priorities.priorityOf(&queue.Waiter{User: 1}, "m")
-	if got := s.Priorities.Last("m"); got != want {
-		t.Errorf("the last priority is %d, want that of the user's request, %d", got, want)
 	}
 }
 

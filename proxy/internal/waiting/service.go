@@ -65,11 +65,13 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{})}
 	s.Reserves.service = s
 	s.Priorities.cfg = &s.cfg
+	s.Priorities.users = new(queue.RecentUsers)
 	s.timeouts = newTimeoutTable()
 	s.settings.Store(new(Settings))
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {
 		cfg.Queue.SetFleet(fleet{s})
+		s.Priorities.users = &cfg.Queue.Users
 	}
 	return s
 }
