@@ -68,5 +68,5 @@ func (r *Router) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
 	return r.fleet.RoomStatus(b, rank)
 }
 
-// EndDuePrefills gives back the load of the unstreamed answers' prefills that should be over. Run does that by itself.
+// EndDuePrefills gives back the load of the prefills that should be over. Run does that by itself.
 func (r *Router) EndDuePrefills() { r.fleet.EndDuePrefills() }

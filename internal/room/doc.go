@@ -29,7 +29,7 @@
 //
 // Shared prefixes stay in memory while requests come and go, so that part is of the remaining memory. Prefixes reduce it by
 // half at most. Requests with several choices seldom fill an engine's slots evenly, so one may take slots of the headroom while
-// other engines leave as many free. Requests that name end users count as those of several tenants, so that most of a user's
+// other engines leave as many free. Several end users count as several tenants, so that most of a user's
 // backlog waits in the gateway.
 //
 // For a lone tenant and the first class, the bound on prefill holds only while the engine shows waiting requests. Such a request

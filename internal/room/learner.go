@@ -81,9 +81,9 @@ func (l *Learner) ReadSlots(e *Engine, r *Reading) { l.slots.read(e, r) }
 // or within about two busy minutes without a queue: routing by too low a number would never show that more can run.
 func (l *Learner) LearnedSlots() int64 { return l.slots.ceiling }
 
-// AddBooking counts a request that this node has booked with so much prefill. isUnseen says that its answer will not show the end of its prefill.
-func (l *Learner) AddBooking(d *Size, prefill int64, isUnseen bool) {
-	l.speed.mix.add(d, prefill, isUnseen)
+// AddBooking counts a request that this node has booked with so much prefill. isTimed says that a timer may end that prefill.
+func (l *Learner) AddBooking(d *Size, prefill int64, isTimed bool) {
+	l.speed.mix.add(d, prefill, isTimed)
 	if d.Rank.LeavesHeadroom() {
 		l.slots.setRequestTime(d.Forecast.Seconds)
 	}

@@ -14,7 +14,7 @@ type Rank uint8
 
 // The priorities.
 const (
-	Alone  Priority = iota // there is no other tenant
+	Alone  Priority = iota // there is no other tenant or end user
 	Equal                  // all others have the same class
 	First                  // all others are later
 	Middle                 // some are earlier, and some later

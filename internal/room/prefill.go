@@ -39,7 +39,7 @@ const (
 )
 
 // prefillSpeed searches for the speed at which an engine computes prompts, as TCP does for a link. That speed sizes the bound
-// on pending prefill, and times the prefills of unstreamed answers, whose end nothing shows. It rises while it is in use and the
+// on pending prefill, and ends the prefill of an answer that has had no output by then. It rises while it is in use and the
 // engine keeps up. It falls when the engine still has prompts to compute that the timers have ended.
 type prefillSpeed struct {
 	rate float64 // in bytes a second; 0 until a reading has moved it
@@ -71,7 +71,7 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 
 	// The counter lacks the whole of a prompt that is nearly done.
 	tolerated := toleratedLag * min(rate, maxLead*s.booked.rate)
-	if !isFull && max(inQueue, byCounter-s.mix.unseenSize()) > tolerated {
+	if !isFull && max(inQueue, byCounter-s.mix.timedSize()) > tolerated {
 		s.cut(rate)
 		return false
 	}
@@ -107,7 +107,7 @@ func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 		return rate * float64(min(r.Late, 1))
 	}
 	unexpected := r.ownWaiting(e) - max(e.PendingSequences-1, 0)
-	return s.mix.unseenSize() * float64(max(unexpected, 0))
+	return s.mix.timedSize() * float64(max(unexpected, 0))
 }
 
 // lagByCounter returns the same by the counter, which shows it before a queue forms. The engine's steps must confirm it, or prompts
@@ -116,7 +116,7 @@ func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
 	if !r.PromptsFillSteps {
 		return 0
 	}
-	return s.mix.unseenPart() * max(s.uncounted-float64(e.Prefill), 0)
+	return s.mix.timedPart() * max(s.uncounted-float64(e.Prefill), 0)
 }
 
 func (s *prefillSpeed) cut(rate float64) {
@@ -184,19 +184,19 @@ func (b *bookedPrefill) read(r *Reading) {
 type promptMix struct {
 	// booked is their prefill, and counted what the engine will count for it.
 	booked, counted float64
-	// These are of the unstreamed answers.
-	unseen, unseenSequences float64
+	// These are of the requests with a timer.
+	timed, timedSequences float64
 }
 
-func (m *promptMix) add(d *Size, prefill int64, isUnseen bool) {
+func (m *promptMix) add(d *Size, prefill int64, isTimed bool) {
 	const keep = 1 - 1.0/16
 	m.booked = keep*m.booked + float64(prefill)
 	m.counted = keep*m.counted + float64(d.TruePrefill(prefill))
-	m.unseen *= keep
-	m.unseenSequences *= keep
-	if isUnseen {
-		m.unseen += float64(prefill)
-		m.unseenSequences += float64(d.Sequences)
+	m.timed *= keep
+	m.timedSequences *= keep
+	if isTimed {
+		m.timed += float64(prefill)
+		m.timedSequences += float64(d.Sequences)
 	}
 }
 
@@ -205,11 +205,11 @@ func (m *promptMix) asBooked(counted int64) float64 {
 	return float64(counted) * max(m.booked, 1) / max(m.counted, 1)
 }
 
-// unseenSize is the mean prefill of an unstreamed sequence. It fades to 0 without any.
-func (m *promptMix) unseenSize() float64 { return m.unseen / max(m.unseenSequences, 0.25) }
+// timedSize is the mean prefill of a timed sequence. It fades to 0 without any.
+func (m *promptMix) timedSize() float64 { return m.timed / max(m.timedSequences, 0.25) }
 
-// unseenPart is their part of all prefill, 0 to 1.
-func (m *promptMix) unseenPart() float64 { return m.unseen / max(m.booked, 1) }
+// timedPart is their part of all prefill, 0 to 1.
+func (m *promptMix) timedPart() float64 { return m.timed / max(m.booked, 1) }
 
 // duration is an hour at most.
 func duration(seconds float64) time.Duration {

@@ -9,19 +9,21 @@ import (
 	"kvca/router/internal/routertest"
 )
 
-func TestCounterEndsAnUnseenPrefillAheadOfItsTimer(t *testing.T) {
-	g := routertest.NewAuto(t, 1)
-	b, req := g.Members[0], routertest.OfRank(room.Last, routertest.Text(1, 60_000))
-	g.LearnRoom(b, router.EngineMetrics{Known: true})
-	req.Unstreamed = true
-	defer g.MustRoute(req).Close()
-	for _, tokens := range []float64{0, 15_000} {
-		g.Clock += 200 * time.Millisecond
-		g.LearnRoom(b, router.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
-		if o := g.Ledger.Occupancy(0); (o.Novel+o.PendingSequences == 0) != (tokens > 0) {
-			t.Errorf("after %v tokens: %+v", tokens, o)
+func TestCounterEndsAPrefillAheadOfItsTimer(t *testing.T) {
+	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
+		g := routertest.NewAuto(t, 1)
+		b, req := g.Members[0], routertest.OfRank(room.Last, routertest.Text(1, 60_000))
+		g.LearnRoom(b, router.EngineMetrics{Known: true})
+		req.Unstreamed = isUnstreamed
+		defer g.MustRoute(req).Close()
+		for _, tokens := range []float64{0, 15_000} {
+			g.Clock += 200 * time.Millisecond
+			g.LearnRoom(b, router.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			if o := g.Ledger.Occupancy(0); (o.Novel+o.PendingSequences == 0) != (tokens > 0) {
+				t.Errorf("after %v tokens: %+v", tokens, o)
+			}
 		}
-	}
+	})
 }
 
 func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
@@ -135,6 +137,32 @@ func TestUnusuallyLongAnswerIsLateOnlyBriefly(t *testing.T) {
 		g.Fleet.LearnFromAnswers(false)
 		if late := g.Ledger.Occupancy(0).LateRequests; late != want {
 			t.Errorf("%d are late after %v", late, g.Clock)
+		}
+	}
+}
+
+func withAndWithoutStream(t *testing.T, test func(t *testing.T, isUnstreamed bool)) {
+	t.Run("streamed", func(t *testing.T) { test(t, false) })
+	t.Run("unstreamed", func(t *testing.T) { test(t, true) })
+}
+
+func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
+	for _, isOvertaken := range []bool{false, true} {
+		g := routertest.NewAuto(t, 1)
+		silent := g.MustRoute(routertest.OfRank(room.First, routertest.Text(1, 20_000)))
+		if isOvertaken {
+			g.Decoding(routertest.OfRank(room.First, "b"))
+		}
+		g.Clock += 3 * time.Second
+		g.Fleet.LearnFromAnswers(false)
+		if late := g.Ledger.Occupancy(0).LateRequests; (late == 0) != isOvertaken {
+			t.Errorf("overtaken %t: %d requests are late", isOvertaken, late)
+		}
+		silent.Begin()
+		g.Clock += 3 * time.Second
+		silent.Close()
+		if rate, isLearned := g.Fleet.Model("m").PrefillRate(); isLearned == isOvertaken {
+			t.Errorf("overtaken %t: the speed of prefill is %.0f bytes a second", isOvertaken, rate)
 		}
 	}
 }

@@ -37,17 +37,19 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	}
 }
 
-func TestAutoTimesThePrefillOfUnstreamedAnswers(t *testing.T) {
-	g := routertest.NewAuto(t, 1)
-	req := routertest.OfRank(room.Last, routertest.Text(1, 40_000)) // one second at the assumed speed
-	req.Unstreamed = true
-	defer g.MustRoute(req).Close()
-	for _, want := range []bool{false, true} {
-		g.Clock += 600 * time.Millisecond
-		if free := g.RoomForNeed(&router.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
-			t.Errorf("after %v there is room for %d", g.Clock, free)
+func TestAutoEndsASilentPrefillByItsTime(t *testing.T) {
+	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
+		g := routertest.NewAuto(t, 1)
+		req := routertest.OfRank(room.Last, routertest.Text(1, 40_000)) // one second at the assumed speed
+		req.Unstreamed = isUnstreamed
+		defer g.MustRoute(req).Close()
+		for _, want := range []bool{false, true} {
+			g.Clock += 600 * time.Millisecond
+			if free := g.RoomForNeed(&router.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
+				t.Errorf("after %v there is room for %d", g.Clock, free)
+			}
 		}
-	}
+	})
 }
 
 func TestEqualRequestsGetEqualPrefillWhileTheSpeedIsLearned(t *testing.T) {

@@ -11,14 +11,16 @@ import (
 
 // An unstreamed answer does not show when its prefill ends. If its novel-block load stayed booked to the last token, a
 // backend that only decodes would seem to have a queue of prompts. So under the cost policy that load is released when the
-// prefill should be over, at the speed that answers have taught. Under AutoMaxActive that load keeps requests out, so it is
-// released under any policy, at the speed of room.Learner.
+// prefill should be over, at the speed that answers have taught.
+//
+// Under AutoMaxActive that load keeps requests out, so it is released under any policy, at the speed of room.Learner. That holds for
+// streams too, since a parser may hold their first output back, or the engine may defer them.
 
-// maxUnseenPrefills bounds the prefills that are timed. A further one stays booked until its answer comes.
-const maxUnseenPrefills = 1 << 16
+// maxPrefillTimers bounds the prefills that are timed. A further one stays booked until its answer comes.
+const maxPrefillTimers = 1 << 16
 
-// unseenPrefills are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
-type unseenPrefills struct {
+// prefillTimers are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
+type prefillTimers struct {
 	count atomic.Int32 // of ends, to be read without the lock
 	mu    sync.Mutex
 	ends  prefillEnds
@@ -49,44 +51,44 @@ func (e *prefillEnds) Pop() any {
 	return last
 }
 
-func (u *unseenPrefills) add(end PrefillEnd) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if len(u.ends) < maxUnseenPrefills {
-		heap.Push(&u.ends, end)
-		u.count.Add(1)
+func (t *prefillTimers) add(end PrefillEnd) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.ends) < maxPrefillTimers {
+		heap.Push(&t.ends, end)
+		t.count.Add(1)
 	}
 }
 
 // popEnded returns a reservation whose prefill should have ended by now, if there is one.
-func (u *unseenPrefills) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
-	if u.count.Load() == 0 {
+func (t *prefillTimers) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
+	if t.count.Load() == 0 {
 		return end, false
 	}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if len(u.ends) == 0 || u.ends[0].At > now {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.ends) == 0 || t.ends[0].At > now {
 		return end, false
 	}
-	u.count.Add(-1)
-	return heap.Pop(&u.ends).(PrefillEnd), true
+	t.count.Add(-1)
+	return heap.Pop(&t.ends).(PrefillEnd), true
 }
 
-// EndDuePrefills is ReleaseUnseenPrefills for a caller that has not read the clock.
+// EndDuePrefills is EndPrefillsDueAt for a caller that has not read the clock.
 func (f *Fleet) EndDuePrefills() {
 	if f.prefills.count.Load() > 0 {
-		f.ReleaseUnseenPrefills(f.tables.Now())
+		f.EndPrefillsDueAt(f.tables.Now())
 	}
 }
 
-// ReleaseUnseenPrefills gives back the novel-block load of the prefills that should be over.
-func (f *Fleet) ReleaseUnseenPrefills(now time.Duration) {
+// EndPrefillsDueAt gives back the novel-block load of the prefills that should be over.
+func (f *Fleet) EndPrefillsDueAt(now time.Duration) {
 	for end, ok := f.prefills.popEnded(now); ok; end, ok = f.prefills.popEnded(now) {
-		f.endUnseenPrefill(end)
+		f.endTimedPrefill(end)
 	}
 }
 
-func (f *Fleet) endUnseenPrefill(end PrefillEnd) {
+func (f *Fleet) endTimedPrefill(end PrefillEnd) {
 	if p := end.Booked; p != nil {
 		f.changeAccount(p.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
 	}
