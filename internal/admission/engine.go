@@ -10,6 +10,7 @@ const (
 	Whole   Role = iota // it can compute the prompt and the answer
 	Decode              // it always leaves the prompt to a Prefill engine
 	Prefill             // it computes prompts only
+	Either              // it is Whole, but leaves a prompt to a Prefill engine if that is cheaper, or by room.Engine.WantsSplit
 )
 
 // RunningPrefixes knows what the running requests of all nodes keep in one engine's memory.

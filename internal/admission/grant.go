@@ -98,6 +98,13 @@ func (o *option) count(saved int64) {
 	}
 }
 
+// countAsSplit counts the room for the request's answer alone.
+func (o *option) countAsSplit() {
+	saved := o.need.Prefill
+	o.need.Prefill = 0
+	o.count(saved)
+}
+
 type options []option
 
 // listOptions returns the engines that the request may use, full ones too, in the memory of scratch.
@@ -115,6 +122,11 @@ func (r *request) listOptions(scratch options) options {
 	for _, o := range all {
 		if o.Role == Prefill && o.spare > 0 && !slices.Contains(transfers, o.Transfer) {
 			transfers = append(transfers, o.Transfer)
+		}
+	}
+	for i := range all {
+		if o := &all[i]; o.Role == Either && slices.Contains(transfers, o.Transfer) && o.WantsSplit(o.need) {
+			o.countAsSplit()
 		}
 	}
 	return slices.DeleteFunc(all, func(o option) bool { return r.isSplitOn(o.Engine) && !slices.Contains(transfers, o.Transfer) })

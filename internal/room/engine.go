@@ -179,6 +179,13 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 	return math.Ceil(free / size)
 }
 
+// WantsSplit reports whether a request should leave its prompt to a prefill engine, whatever the transfer costs. That is a request
+// of a lower priority, with a mostly uncached prompt for which it would have to wait here. The bound on prefill keeps this
+// engine's queue so short that the cost alone would leave the prefill engines idle.
+func (e *Engine) WantsSplit(n Need) bool {
+	return n.Rank.LeavesHeadroom() && 2*n.Prefill >= n.Prompt && e.fitsPrefill(n, n.Rank.limits()) <= 0
+}
+
 // rateFor returns the speed for requests with those limits. PrefillRate is tested only by the requests that it holds back. For the
 // others it may be far too high, and the cost of routing reads their timers too.
 func (e *Engine) rateFor(l *limits) float64 {

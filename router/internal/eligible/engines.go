@@ -16,8 +16,8 @@ func (s *Set) AppendEngines(to []admission.Engine) []admission.Engine {
 	}
 	for _, b := range s.Backends {
 		e := s.fleet.ReadEngine(b, most)
-		if _, transfer := b.Role(); most == fleet.AutoMaxActive && s.fleet.AlwaysSplits(transfer) && s.groupOf(transfer, false) != nil {
-			e.Role = admission.Decode
+		if _, transfer := b.Role(); most == fleet.AutoMaxActive && s.groupOf(transfer, false) != nil {
+			e.Role = s.fleet.RoleWithPartner(transfer)
 		}
 		to = append(to, e)
 	}

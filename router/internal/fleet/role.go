@@ -1,6 +1,10 @@
 package fleet
 
-import "slices"
+import (
+	"slices"
+
+	"kvca/internal/admission"
+)
 
 // Role says which half of a request a backend takes.
 type Role uint8
@@ -67,8 +71,16 @@ func IsPrefillEngine(b *Backend) bool {
 	return role == RolePrefill
 }
 
-// AlwaysSplits reports whether an engine with that transfer computes no prompt for which it has a partner.
-func (f *Fleet) AlwaysSplits(t Transfer) bool { return t.Required || f.cfg.SplitsAlways }
+// RoleWithPartner returns the role in admission of an engine with that transfer, beside a prefill engine.
+func (f *Fleet) RoleWithPartner(t Transfer) admission.Role {
+	switch {
+	case t.Required || f.cfg.SplitsAlways:
+		return admission.Decode
+	case f.cfg.SplitsNever:
+		return admission.Whole
+	}
+	return admission.Either
+}
 
 // SplitsAll reports whether prefill engines compute all prompts of a model with these backends. Only their caches
 // can then save any work.

@@ -5,6 +5,8 @@ import (
 	"math"
 	"time"
 
+	"kvca/internal/admission"
+	"kvca/internal/room"
 	"kvca/router/internal/cost"
 	"kvca/router/internal/eligible"
 	"kvca/router/internal/fleet"
@@ -175,12 +177,26 @@ func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 	s := pair{leg: g, handover: p.handoverCost(g, novel)}
 	s.maxScore = alone - s.handover
 	switch {
-	case p.plan.Fleet.AlwaysSplits(transfer):
+	case p.plan.Fleet.RoleWithPartner(transfer) == admission.Decode:
 		s.maxScore = math.Inf(1)
-	case c.Mode == SplitNever || g.lacksRoom || g.bytes > c.MaxPrefill.Seconds()*p.plan.Offer.Input.Model.PrefillRate || g.best.Score >= s.maxScore:
+	case c.Mode == SplitNever || g.lacksRoom || g.bytes > c.MaxPrefill.Seconds()*p.plan.Offer.Input.Model.PrefillRate:
+		return pair{}
+	case p.wantsSplit(b, novel):
+		s.maxScore = math.Inf(1)
+	case g.best.Score >= s.maxScore:
 		return pair{}
 	}
 	return s
+}
+
+// wantsSplit is room.Engine.WantsSplit for the novel bytes of CBR on b.
+func (p *pairs) wantsSplit(b *fleet.Backend, novel int64) bool {
+	q := p.plan.Query
+	if !q.Rank.LeavesHeadroom() { // which spares other requests the account's lock
+		return false
+	}
+	e := p.plan.Fleet.ReadRoom(b)
+	return e.WantsSplit(room.Need{Prompt: q.Bytes, Prefill: novel, Rank: q.Rank})
 }
 
 // pair is the plan to have a candidate's prompt computed elsewhere.

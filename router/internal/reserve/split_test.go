@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"kvca/internal/room"
 	"kvca/router"
 	"kvca/router/internal/routertest"
 	"kvca/state/cbr"
@@ -50,6 +51,34 @@ func TestRequestIsSplitWhereThePairIsCheaper(t *testing.T) {
 			t.Errorf("%s: decode on %s, prefill on %q, explained as %q; want %q", name, d.Backend, d.Prefill, explained.Prefill, c.want)
 		}
 		ticket.Close()
+	}
+}
+
+func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
+	for mode, want := range map[router.SplitMode]string{router.SplitByCost: "whole split waits ", router.SplitNever: "whole waits waits "} {
+		g := newPair(t, router.Transfer{Group: "nixl"}, func(c *router.Config) {
+			c.Split.Mode = mode
+			c.Split.TransferRate = 1e9 // so that no pair is cheaper
+		})
+		g.SetMaxActive(router.AutoMaxActive)
+		got := ""
+		for i := range 3 {
+			req := routertest.OfRank(room.Last, routertest.Text(i+1, 20_000))
+			req.MaySplit = true
+			switch ticket, err := g.Route(t.Context(), req, g.Members); {
+			case err != nil:
+				got += "waits "
+			case ticket.Prefill != nil:
+				got += "split "
+				t.Cleanup(ticket.Close)
+			default:
+				got += "whole "
+				t.Cleanup(ticket.Close)
+			}
+		}
+		if got != want {
+			t.Errorf("split %s: got %q, want %q", mode, got, want)
+		}
 	}
 }
 
