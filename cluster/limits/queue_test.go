@@ -135,11 +135,22 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 	})
 }
 
+func TestUserSeenReachesPeersInAFrameThatEarlierNodesSkip(t *testing.T) {
+	inVirtualTime(t, 53, func(w *world) {
+		queues, m := w.withQueues(2, 1), &queuemsg.Message{Op: queuemsg.UserSeen, Pool: "p", User: 7}
+		w.Nodes[0].turns.Broadcast(m)
+		time.Sleep(time.Second)
+		if got := queues["n1"].take(); !strings.Contains(got, fmt.Sprintf("n0 says %d of p", m.Op)) || kindOf(m) != wire.UserSeen {
+			t.Errorf("the peer got %q in a frame of kind %d", got, kindOf(m))
+		}
+	})
+}
+
 func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 	n := newScriptedNode(t)
 	for name, body := range map[string][]byte{
 		"empty":       nil,
-		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.SlotUsage + 1}),
+		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.UserSeen + 1}),
 		"cut off":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})[:5],
 		"a long name": wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: strings.Repeat("x", queuemsg.MaxName+1)}),
 	} {
