@@ -27,7 +27,7 @@ var (
 )
 
 // fixedSeeds are played in CI. They are so few that each must keep all bounds but those on means.
-var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
+var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32, firstLight + 103, firstLight + 160}
 
 // exampleSeed is a cheap draw with chats that is far from all bounds.
 const exampleSeed = 8034
