@@ -34,8 +34,8 @@ const (
 	linger = 15 * time.Second
 	// timedMemory is for how long after that token a new stream is paced from its start.
 	timedMemory = time.Hour
-	// maxSilence is longer than a prefill and the first sample behind it.
-	maxSilence = 4 * time.Second
+	// MaxSilence is longer than a prefill and the first sample behind it.
+	MaxSilence = 4 * time.Second
 )
 
 // Level returns the index of a priority in ledger.Work.ByPriority.
@@ -140,7 +140,7 @@ func (p *Pacer) seeksIdleStep() bool {
 func (p *Pacer) Beats() int64 { return p.beats }
 
 // IsSilent reports whether several streams had all got nothing for seconds at the last call of limit. The engine may hang.
-func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > maxSilence }
+func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > MaxSilence }
 
 // keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
 func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }

@@ -231,10 +231,10 @@ func TestOnlySeveralSilentStreamsSuggestAHang(t *testing.T) {
 	for streams, want := range map[int64]bool{1: false, 2: true} {
 		r := newRig(0)
 		r.work.ByPriority[0].Streams = streams
-		r.run(2 * maxSilence)
+		r.run(2 * MaxSilence)
 		wasSilent := r.IsSilent()
 		r.shown = func(int64) int64 { return 0 }
-		r.run(2 * maxSilence)
+		r.run(2 * MaxSilence)
 		if wasSilent || r.IsSilent() != want {
 			t.Errorf("%d streams: silent is %v while they flow, and %v after they stop", streams, wasSilent, r.IsSilent())
 		}

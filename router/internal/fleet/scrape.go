@@ -66,6 +66,7 @@ func booksRoom(b *Backend) bool { return Of(b) != nil && Of(b).IsAuto() }
 // checkScrape records whether a scrape's gauges can be believed. It returns a reading without gauges if not. Call SetUsage first.
 func checkScrape(b *Backend, s *Scrape) room.Reading {
 	a, usage := AccountOf(b), CacheUsage(b)
+	a.progress.readCounter(s.Work)
 	hasCounter := s.Work > 0 || s.CountsPrefill
 	b.capacity.freeze.read(metricsFigures{s.Running, s.Waiting, usage, s.Work}, hasCounter && s.ComputedTokens == 0)
 	hasGauges := s.Known && !b.HasFrozenMetrics()

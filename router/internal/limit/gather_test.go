@@ -22,6 +22,20 @@ func gatherOnLast(g *routertest.Rig) {
 	}
 }
 
+// silenceLast gives the last backend two streams that have got nothing for seconds. It returns a batch's request there.
+func silenceLast(g *routertest.Rig) *router.Ticket {
+	job := routertest.OfRank(room.Last, "job")
+	job.Pin = g.Members[2]
+	batch := g.MustRoute(job)
+	g.Cleanup(batch.Close)
+	chat := routertest.OfRank(room.First, "hi")
+	chat.Pin = g.Members[2]
+	g.Decoding(chat)
+	g.Decoding(chat).Units()
+	g.Clock += 5 * time.Second
+	return batch
+}
+
 func setLocksteps(g *routertest.Rig, names ...string) {
 	for i, b := range g.Members {
 		b.SetLockstep(names[i])
@@ -49,12 +63,20 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 			g.Decoding(other)
 		}, []string{"a", "c"}},
 		"not on an engine that hangs": {func(g *routertest.Rig, _ *router.Request) {
-			other := routertest.OfRank(room.First, "hi")
-			other.Pin = g.Members[2]
-			g.Decoding(other)
-			g.Decoding(other).Units()
-			g.Clock += 5 * time.Second
+			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
+			router.NoteTokens(silenceLast(g), 0) // a comment of the engine
+			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
 		}, []string{"a", "c"}},
+		"beside silent streams, if a batch's stream flows": {func(g *routertest.Rig, _ *router.Request) {
+			router.NoteTokens(silenceLast(g), 1)
+		}, []string{"a", "b"}},
+		"beside silent streams, if a batch is answered": {func(g *routertest.Rig, _ *router.Request) {
+			silenceLast(g).Begin()
+		}, []string{"a", "b"}},
+		"beside silent streams, if the counters move": {func(g *routertest.Rig, _ *router.Request) {
+			silenceLast(g)
+			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
+		}, []string{"a", "b"}},
 		"on all ranks that step together": {func(g *routertest.Rig, _ *router.Request) { setLocksteps(g, "", "x", "x") }, []string{"a"}},
 		"not on a rank that has left them": {func(g *routertest.Rig, _ *router.Request) {
 			setLocksteps(g, "", "x", "x")

@@ -39,7 +39,7 @@ func (r *planReader) learnPause() {
 	}
 }
 
-// TimesEvents reports whether NoteEvents has an effect: under AutoMaxActive, for a stream beside lower priorities.
+// TimesEvents reports whether NoteEvents times the tokens: under AutoMaxActive, for a stream beside lower priorities.
 func (t *Ticket) TimesEvents() bool {
 	return t.context != nil && t.context.Work != nil && t.context.Work.Timer != nil
 }
@@ -49,6 +49,9 @@ func (t *Ticket) NoteEvents(events int64) { NoteTokens(t, float64(events)) }
 
 // NoteTokens is router.NoteTokens.
 func NoteTokens(t *Ticket, tokens float64) {
+	if t.context != nil && t.streamed.Swap(int64(tokens)) < int64(tokens) {
+		fleet.AccountOf(t.Backend).NoteProgress()
+	}
 	if !t.TimesEvents() {
 		return
 	}

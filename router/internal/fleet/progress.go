@@ -1,0 +1,39 @@
+package fleet
+
+import (
+	"math"
+	"sync/atomic"
+	"time"
+
+	"kvca/internal/pace"
+)
+
+// progress follows whether an engine works, by its counters and by the output of this node's requests. Its timed streams may all be
+// silent meanwhile, since a parser holds their tool calls back.
+type progress struct {
+	isNew  atomic.Bool   // there has been some since seenAt
+	work   atomic.Uint64 // the bits of the last Scrape.Work
+	seenAt time.Duration // guarded by the account's lock
+}
+
+// note records progress. All streams of a backend call it for each token, so it seldom writes.
+func (p *progress) note() {
+	if !p.isNew.Load() {
+		p.isNew.Store(true)
+	}
+}
+
+// readCounter takes Scrape.Work.
+func (p *progress) readCounter(work float64) {
+	if bits := math.Float64bits(work); work > 0 && p.work.Swap(bits) != bits {
+		p.note()
+	}
+}
+
+// isRecent reports whether there was progress within pace.MaxSilence. Progress is dated by the next call, which each reading makes.
+func (p *progress) isRecent(now time.Duration) bool {
+	if p.isNew.Swap(false) {
+		p.seenAt = now
+	}
+	return now-p.seenAt <= pace.MaxSilence
+}
