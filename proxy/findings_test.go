@@ -306,7 +306,7 @@ func TestAHealthyFleetHasNoFinding(t *testing.T) {
 
 func TestEachBackendHasItsOwnFigures(t *testing.T) {
 	inDiagnosedFleet(t, "a failure, and then another backend's answer", func(d *diagnosed) {
-		usage := `data: {"choices":[],"usage":{"prompt_tokens":1000,"completion_tokens":11,"prompt_tokens_details":{"cached_tokens":750}}}` + "\n\ndata: [DONE]\n\n"
+		usage := strings.Repeat(chunk, 10) + `data: {"choices":[],"usage":{"prompt_tokens":1000,"completion_tokens":11,"prompt_tokens_details":{"cached_tokens":750}}}` + "\n\ndata: [DONE]\n\n"
 		d.add("bad", status(http.StatusBadGateway))
 		d.add("good", delayed(200*time.Millisecond, streamAPIs["chat"].sends(chunk, delayed(100*time.Millisecond, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, usage) }))))
 		for i := range 4 {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy/internal/tokentime"
 )
 
 const (
@@ -15,32 +17,19 @@ const (
 
 // stream is the output of an Entry.
 type stream struct {
-	// tokens is what all choices have had so far. Its first store passes the other fields from the request to Book.mu.
-	tokens atomic.Int64
-	// latest is when the last of them came, in nanoseconds since the book's start.
-	latest  atomic.Int64
-	choices int64
-	// counted tokens are in the book, with the time up to countedAt, since the book's start.
-	counted   int64
-	countedAt time.Duration
+	// tokens and took are those of the last call of NoteLater.
+	tokens, took atomic.Int64
+	// counted is the part of them that is in the book. Book.mu guards it.
+	counted laterTokens
 }
 
-// NoteTokens says that a stream has had so many tokens, over so many choices that are written side by side. The time per token
-// counts from the first call with any. A number that has not grown is ignored.
-func (e *Entry) NoteTokens(tokens, choices int64) {
-	s := &e.stream
-	before := s.tokens.Load()
-	if tokens <= before || e.book == nil || e.isFlex() {
+// NoteLater takes all that a stream has had so far. The number of tokens may fall, but what the book has counted stays.
+func (e *Entry) NoteLater(l tokentime.Later) {
+	if e.book == nil || e.isFlex() {
 		return
 	}
-	now := time.Since(e.book.started)
-	if before == 0 {
-		s.choices = max(choices, 1)
-		s.counted = tokens
-		s.countedAt = now
-	}
-	s.latest.Store(int64(now))
-	s.tokens.Store(tokens)
+	e.stream.took.Store(int64(l.Took))
+	e.stream.tokens.Store(l.Tokens)
 }
 
 // countStreams counts what all running streams have written since they were last counted.
@@ -52,17 +41,16 @@ func (b *Book) countStreams() {
 	}
 }
 
-// countStream counts a silence only with the tokens that end it, since a parser may hold them back. b.mu is held.
+// countStream is countStreams for one entry. b.mu is held.
 func (b *Book) countStream(e *Entry) {
 	s := &e.stream
 	tokens := s.tokens.Load()
 	if tokens == 0 {
 		return
 	}
-	now, latest := time.Since(b.started), time.Duration(s.latest.Load())
-	added := laterTokens{(tokens - s.counted) / s.choices, latest - s.countedAt}
-	s.counted += added.tokens * s.choices
-	s.countedAt = latest
+	now := time.Since(b.started)
+	added := laterTokens{max(tokens-s.counted.tokens, 0), max(time.Duration(s.took.Load())-s.counted.took, 0)}
+	s.counted.add(added)
 
 	pair := b.boundTenant(e.pair)
 	counts := Counts{LaterTokens: added.tokens, LaterTokenMicros: added.took.Microseconds()}

@@ -6,6 +6,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/internal/waitlist"
+	"kvca/proxy/internal/tokentime"
 )
 
 func opened(b *Book, tenant string, class int) *Entry {
@@ -15,13 +16,11 @@ func opened(b *Book, tenant string, class int) *Entry {
 }
 
 // streamFor lets a new stream run for so long after a late first token, and leaves it open.
-func streamFor(e *Entry, length, step time.Duration, choices int64) *Entry {
-	e.NoteTokens(0, choices)
+func streamFor(e *Entry, length, step time.Duration) *Entry {
 	time.Sleep(time.Second)
-	e.NoteTokens(choices, choices)
 	for i := range int64(length / step) {
 		time.Sleep(step)
-		e.NoteTokens((i+2)*choices, choices)
+		e.NoteLater(tokentime.Later{Tokens: i + 1, Took: time.Duration(i+1) * step})
 		e.book.SamplePaces()
 	}
 	return e
@@ -30,16 +29,18 @@ func streamFor(e *Entry, length, step time.Duration, choices int64) *Entry {
 func TestTimePerTokenHasRunningAndEndedStreamsOfAllNodesWithoutFlex(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		here, peer := NewBook(), NewBook()
-		streamFor(opened(here, "chat", waitlist.FlexClass), 5*time.Second, time.Second, 1).Close()
-		ended := streamFor(opened(peer, "chat", 1), time.Second, 50*time.Millisecond, 1)
-		ended.NoteTokens(41, 1) // by the engine's count, each event had two
+		streamFor(opened(here, "chat", waitlist.FlexClass), 5*time.Second, time.Second).Close()
+		ended := streamFor(opened(peer, "chat", 1), time.Second, 50*time.Millisecond)
+		ended.NoteLater(tokentime.Later{Tokens: 40, Took: time.Second}) // by the engine's count, each event had two
+		peer.SamplePaces()
+		ended.NoteLater(tokentime.Later{Tokens: 30, Took: time.Second}) // no counter falls
 		ended.Close()
-		silent := streamFor(opened(here, "chat", 1), 2*time.Second, 200*time.Millisecond, 3)
+		silent := streamFor(opened(here, "chat", 1), 2*time.Second, 200*time.Millisecond)
 		time.Sleep(time.Second)
 		values, _ := scrape(t, here)
 		wantValues(t, values, map[string]float64{"later_tokens_total m chat": 10, "later_token_seconds_total m chat": 2})
 		time.Sleep(time.Second)
-		silent.NoteTokens(3*61, 3) // the silence counts with the tokens that were held back
+		silent.NoteLater(tokentime.Later{Tokens: 60, Took: 4 * time.Second}) // the silence counts with the tokens that were held back
 		if got := *here.Overview(map[string][]byte{"peer": peer.Report()}).Tenants[0].TimePerToken; got != 50 {
 			t.Errorf("100 tokens in 5 s took %v ms each", got)
 		}
@@ -52,7 +53,7 @@ func TestUsualPaceIsTheQuickestOfADayWithoutLowerPriorities(t *testing.T) {
 		b := NewBook()
 		want := func(step, usual time.Duration, besideLower bool) {
 			t.Helper()
-			streamFor(opened(b, "chat", 1), 2*time.Minute, step, 1).Close()
+			streamFor(opened(b, "chat", 1), 2*time.Minute, step).Close()
 			if p := b.SamplePaces()[0]; p.TimePerToken != step || p.Usual != usual || p.BesideLower != besideLower {
 				t.Errorf("at %v a token: got %+v, want %v as usual", step, p, usual)
 			}
@@ -89,10 +90,10 @@ func TestFlexWaitsAreKeptApartAlsoBesideAnEarlierRelease(t *testing.T) {
 	})
 }
 
-func BenchmarkNoteTokens(b *testing.B) {
+func BenchmarkNoteLater(b *testing.B) {
 	e := opened(NewBook(), "chat", 1)
 	b.ReportAllocs()
 	for tokens := int64(1); b.Loop(); tokens++ {
-		e.NoteTokens(tokens, 1)
+		e.NoteLater(tokentime.Later{Tokens: tokens})
 	}
 }

@@ -58,7 +58,7 @@ func (o *outputEstimate) add(data []byte, style apierror.Style) {
 // token for each event.
 func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
 	u, hasUsage := w.Usage()
-	estimate := max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
+	estimate := w.TokensByText()
 	isCurrent := w.Native || w.output.counted == w.output.events || w.complete && !w.Failed
 	switch {
 	case u.Completion > 0 && isCurrent, hasUsage && (estimate == 0 || !w.Events):
@@ -72,8 +72,15 @@ func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
 // StreamedText returns how many bytes of text a stream's events have had so far, over all its choices.
 func (w *Scanner) StreamedText() int64 { return w.output.textBytes }
 
-// TextEvents returns how many of a stream's events have had text so far, over all its choices.
-func (w *Scanner) TextEvents() int64 { return w.output.events }
+// TokensByText estimates an answer's tokens from its text, over all its choices, with at least a token for each event.
+func (w *Scanner) TokensByText() int64 {
+	return max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
+}
+
+// ShowsFirstToken reports whether a stream has had an event that its engine sends with the first token, even if that token is hidden.
+func (w *Scanner) ShowsFirstToken() bool {
+	return w.WritesUnseen() || w.signs.RoleEndsPrefill && w.style == apierror.OpenAI && w.opened
+}
 
 // StreamedTokens estimates the tokens that a stream has shown so far, over all its choices. A long event counts by its text. The text
 // of a short one says little, so it counts as perEvent tokens.

@@ -24,6 +24,7 @@ type textWalker struct {
 	status    word  // the top-level member of that name
 
 	depth             int
+	argumentsDepth    int // that of a tool call's arguments while they are read, if they are an object as in Ollama; else 0
 	inString, escaped bool
 	isValue           bool // a colon stands before the current string
 	isOutput          bool // the current string is generated text
@@ -44,10 +45,13 @@ func (t *textWalker) feed(b []byte) {
 // skipToString returns what follows the next opening quote.
 func (t *textWalker) skipToString(b []byte) []byte {
 	for i, c := range b {
+		if t.argumentsDepth > 0 {
+			t.textBytes++
+		}
 		switch c {
 		case '"':
 			t.inString = true
-			t.isOutput = t.isValue && t.namesOutput()
+			t.isOutput = t.argumentsDepth > 0 || t.isValue && t.namesOutput()
 			t.current.size = 0
 			return b[i+1:]
 		case ':':
@@ -56,12 +60,23 @@ func (t *textWalker) skipToString(b []byte) []byte {
 			t.isValue = false
 		case '{', '[':
 			t.depth++
+			if t.argumentsDepth == 0 && t.opensArguments() {
+				t.argumentsDepth = t.depth
+			}
 			t.isValue = false
 		case '}', ']':
+			if t.depth == t.argumentsDepth {
+				t.argumentsDepth = 0
+			}
 			t.depth--
 		}
 	}
 	return nil
+}
+
+// opensArguments reports whether the value that begins is the arguments of a streamed tool call.
+func (t *textWalker) opensArguments() bool {
+	return t.inStream && !t.deltasOnly && t.isValue && string(t.name.text()) == "arguments"
 }
 
 // readString reads up to the string's end or its next escape, and returns what follows.

@@ -9,6 +9,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/proxy/internal/tokentime"
 	"kvca/proxy/observe"
 )
 
@@ -142,6 +143,8 @@ type Request struct {
 	Empty bool
 	// LostTokens is what a change of its tools or system text has cost, 0 without one.
 	LostTokens int64
+	// Later gives a stream's time per token.
+	Later tokentime.Later
 }
 
 // promptTally counts the request for the backend that computed its prompt.
@@ -184,8 +187,8 @@ func (r *Request) answerTally() (t Tally) {
 	if r.isTimed() {
 		t.setTime(TimedAnswers, AnswerMicros, AnswerLogs, r.atBackend(r.Duration))
 	}
-	if r.Answered && r.Streamed && r.FirstByte > 0 && output > minLaterTokens {
-		t[LaterTokens], t[LaterTokenMicros] = output-1, max(r.Duration-r.FirstByte, 0).Microseconds()
+	if r.Answered && r.Later.Tokens >= minLaterTokens {
+		t[LaterTokens], t[LaterTokenMicros] = r.Later.Tokens, r.Later.Took.Microseconds()
 		t[DecodedAnswers], t[LaterTokenLogs] = 1, logOf(t[LaterTokenMicros]/t[LaterTokens])
 	}
 	return t

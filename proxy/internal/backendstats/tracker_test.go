@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/internal/tokentime"
 	"kvca/proxy/internal/upstream"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -12,7 +13,7 @@ import (
 
 // answer is a streamed answer of the backend a to a prompt of 1,000 tokens.
 func answer(cached int64, firstToken time.Duration) *Request {
-	return &Request{Answered: true, Record: &observe.Record{
+	return &Request{Answered: true, Later: tokentime.Later{Tokens: 9, Took: time.Second - firstToken}, Record: &observe.Record{
 		Decision: &router.Decision{Backend: "a"}, Attempts: 1, Streamed: true, FirstByte: firstToken, Duration: time.Second,
 		PromptTokens: 1000, CachedTokens: cached, OutputTokens: 10,
 	}}

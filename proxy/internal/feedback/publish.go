@@ -49,7 +49,7 @@ func (s *Service) countForBackend(r *intake.Record) {
 	answered := r.End == observe.EndWhole
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Backend != nil && r.Work != router.WorkNone {
-		s.backendStats.CountRequest(&backendstats.Request{Record: &r.Record, Answered: answered, Empty: r.Empty, LostTokens: r.LostTokens})
+		s.backendStats.CountRequest(&backendstats.Request{Record: &r.Record, Answered: answered, Empty: r.Empty, LostTokens: r.LostTokens, Later: r.Later})
 		s.countForTrial(r)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/retry"
+	"kvca/proxy/internal/tokentime"
 	"kvca/router"
 )
 
@@ -24,6 +25,7 @@ type Reporter struct {
 	Past        *retry.History
 	// tokensPerEvent is that of the backend at the stream's first chunk, and 0 before it.
 	tokensPerEvent float64
+	meter          tokentime.Meter
 }
 
 // NewReporter returns the reporter of the attempt that has the reservation.
@@ -36,6 +38,7 @@ func (f *Reporter) NoteSent(at time.Time) {
 	r := &f.Call.Record
 	f.Prompt.RecordHashes()
 	r.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 1)
+	f.meter.NoteSent(at.Sub(r.Began))
 	r.Attempts++
 	if r.Attempts == 1 {
 		r.Gateway = at.Sub(r.Began) - r.Queued
@@ -86,6 +89,9 @@ func (f *Reporter) noteResponseID(id string) {
 func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 	if o.Answer.Opened() {
 		backend.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
+	}
+	if o.Answer.ShowsFirstToken() {
+		f.meter.NoteFirstToken(time.Since(f.Call.Record.Began))
 	}
 	if o.Answer.WritesUnseen() && !o.DecodeLeg { // a decode engine sends the role also if its transfer has failed
 		f.Reservation.Ticket.EndPrefill()

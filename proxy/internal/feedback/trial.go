@@ -51,6 +51,9 @@ func (s *Service) countForTrial(r *intake.Record) {
 	if r.Work == router.WorkAnswer && !r.Background {
 		a.OutputTokens = r.OutputTokens
 	}
+	if r.Streamed {
+		a.Writing = r.Later.Mean() * time.Duration(r.OutputTokens-1)
+	}
 	if r.PromptTokens > 0 && r.CachedTokens >= 0 {
 		a.PromptTokens, a.CachedTokens = r.PromptTokens, r.CachedTokens
 	}

@@ -9,42 +9,20 @@ import (
 	"kvca/state/cbr"
 )
 
-// NoteChunk counts a stream's tokens, for pacing and for its tenant's time per token.
-func (f *Reporter) NoteChunk(a *answer.Scanner) {
-	if !a.Events || f.Prompt.Request.Work == router.WorkNone {
-		return
-	}
-	if f.tokensPerEvent == 0 {
-		f.tokensPerEvent = f.service.backendStats.TokensPerEvent(f.Reservation.Ticket.Backend.ID)
-	}
-	tokens := a.StreamedTokens(f.tokensPerEvent)
-	f.Call.Account.NoteTokens(int64(tokens), f.Prompt.Parsed.Choices)
-	router.NoteTokens(f.Reservation.Ticket, tokens)
-}
-
-// correctStreamedTokens corrects NoteChunk by the engine's count for a stream that has ended, also for its backend's next streams.
-// A count that the text could not hold has hidden reasoning, whose time was not measured.
-func (f *Reporter) correctStreamedTokens(a *answer.Scanner) {
-	r := &f.Call.Record
-	if r.OutputEstimated {
-		return
-	}
-	if a.TextEvents() > 1 && r.OutputTokens <= a.StreamedText() {
-		f.Call.Account.NoteTokens(r.OutputTokens, f.Prompt.Parsed.Choices)
-	}
-	if perEvent, ok := a.TokensPerEvent(r.OutputTokens); ok && !f.HasUnknownSource() {
-		f.service.backendStats.AddTokensPerEvent(f.Reservation.Ticket.Backend.ID, perEvent)
-	}
-}
-
 // RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
 func (f *Reporter) RecordUsage(a *answer.Scanner) {
-	r := &f.Call.Record
 	if f.Prompt.Request.Work == router.WorkNone { // a stored response repeats the counts of the request that made it
 		f.recordJobOutput(a)
 		return
 	}
 	f.noteUncountedJob(a)
+	f.recordTokens(a)
+	f.correctStreamedTokens(a)
+}
+
+// recordTokens is RecordUsage for a request that computes.
+func (f *Reporter) recordTokens(a *answer.Scanner) {
+	r := &f.Call.Record
 	u, reported := a.Usage()
 	if tokens, estimated := a.OutputTokens(); tokens > 0 || reported {
 		r.OutputTokens, r.OutputEstimated = tokens, estimated
@@ -57,7 +35,6 @@ func (f *Reporter) RecordUsage(a *answer.Scanner) {
 	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
 		f.recordChoices(apart)
 	}
-	f.correctStreamedTokens(a)
 	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
 		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
 	}
@@ -128,6 +105,9 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	choices := max(f.Prompt.Parsed.Choices, a.Answers())
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Reservation.Ticket.ObserveOutput(tokens)
+		if a.Events {
+			router.ObserveTimePerToken(f.Reservation.Ticket, f.Call.Record.Later.Mean())
+		}
 		if f.Prompt.HasPermit {
 			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)
 		}

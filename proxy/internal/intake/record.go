@@ -3,6 +3,7 @@ package intake
 import (
 	"time"
 
+	"kvca/proxy/internal/tokentime"
 	"kvca/proxy/internal/trial"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
@@ -27,6 +28,8 @@ type Record struct {
 	Backend *router.Backend
 	// WritingSince is that backend's load at a stream's first token, or else when the request was sent.
 	WritingSince trial.LoadReading
+	// Later gives a stream's time per token.
+	Later tokentime.Later
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool
 	// IsFlex is as in Caller, for a request that was accepted.

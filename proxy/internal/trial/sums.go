@@ -120,7 +120,7 @@ func (s *Sums) AddAnswer(a *Answer) {
 		s.Load.add(mean{a.Load, 1})
 	}
 	switch {
-	case a.Load <= 0 || a.OutputTokens < minTimedTokens:
+	case a.Load <= 0 || a.Writing <= 0 || a.OutputTokens < minTimedTokens:
 	case a.Streamed:
 		s.Streamed.addTime(a.Writing.Seconds()/float64(a.OutputTokens-1), a.Load)
 	default:

@@ -195,6 +195,20 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	}
 }
 
+func TestHiddenTokensTeachNoStepTime(t *testing.T) {
+	for perToken, want := range map[time.Duration]bool{0: false, 500 * time.Millisecond: false, 20 * time.Millisecond: true} {
+		g := routertest.New(t, 1, nil)
+		ticket := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
+		g.Clock += time.Second
+		ticket.ObserveOutput(500)
+		router.ObserveTimePerToken(ticket, perToken)
+		ticket.Close()
+		if slices.Contains(taught(g), "step") != want {
+			t.Errorf("a second at %v a token taught %v", perToken, taught(g))
+		}
+	}
+}
+
 func TestSlowStartTeachesNoStepTime(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.Members[0].SetSpeed(0.1)
