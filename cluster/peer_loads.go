@@ -30,9 +30,10 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 }
 
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
-	var figures, batches, memories, prefills []byte
+	var figures, batches, memories, prefills, models []byte
 	n := 0
 	hasMemory := slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot) != ledger.Memory{} })
+	hasModels := hasMemory && slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot).Models != nil })
 	for _, s := range list {
 		if e := l.backends.atSlot(s.Slot); e != nil {
 			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
@@ -42,10 +43,13 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 				memories = wire.AppendMemory(memories, memory)
 				prefills = wire.AppendPrefills(prefills, memory)
 			}
+			if hasModels {
+				models = wire.AppendModels(models, l.cfg.Ledger.SentMemory(s.Slot).Models)
+			}
 			n++
 		}
 	}
-	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills)
+	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills, models)
 }
 
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
@@ -79,7 +83,7 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	}
 }
 
-// applySubtotals applies n figures and the batches, memories and prefills behind them. It returns false if they are malformed.
+// applySubtotals applies n figures and the batches, memories, prefills and models behind them. It returns false if they are malformed.
 // It adds their backends to listed, unless that is nil.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[state.BackendNumber]bool) bool {
 	batches := *figures
@@ -97,6 +101,11 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		prefills.Memory()
 	}
 	hasPrefills := prefills.Rest() > 0
+	models := prefills
+	for i := 0; hasPrefills && i < n; i++ {
+		models.Prefills(new(ledger.Memory))
+	}
+	hasModels := models.Rest() > 0
 	for range n {
 		f := figures.Figure()
 		var batch ledger.Batch
@@ -110,14 +119,17 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		if hasPrefills {
 			prefills.Prefills(&memory)
 		}
-		if e := l.backends.withKey(f.Key); e != nil && !prefills.Bad() {
+		if hasModels {
+			memory.Models = models.Models()
+		}
+		if e := l.backends.withKey(f.Key); e != nil && !models.Bad() {
 			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
 			if listed != nil {
 				listed[e.slot] = true
 			}
 		}
 	}
-	return !prefills.Bad()
+	return !models.Bad()
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.

@@ -65,3 +65,21 @@ func TestReleasedNodesCanReadSubtotalsWithBatches(t *testing.T) {
 		t.Errorf("complete %v, %d figures: %+v, %+v", complete, count, first, second)
 	}
 }
+
+func TestSubtotalsCountWithAndWithoutModels(t *testing.T) {
+	released := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0))})
+	memory := ledger.Memory{Prompts: 7}
+	released = wire.AppendPrefills(wire.AppendMemory(wire.AppendBatch(released, ledger.Batch{}), memory), memory)
+	current := wire.AppendModels(released[:len(released):len(released)], &ledger.ModelLoads{{Key: 1, Requests: 2}})
+	n := newSteppedCluster(t).nodes[0]
+	for _, c := range []struct {
+		name  string
+		frame []byte
+		want  int64
+	}{{"with models", current, 2}, {"from 0.8.0", released, 0}, {"cut off in a model", current[:len(current)-1], 0}} {
+		n.Deliver("n1", wire.Subtotals, c.frame)
+		if got := n.cfg.Ledger.Occupancy(0); got.Prompts != 7 || got.Models.Except(0).Requests != c.want {
+			t.Errorf("%s: %+v, want %d requests of known models", c.name, got, c.want)
+		}
+	}
+}

@@ -583,6 +583,7 @@ components:
             max_checkpoints: { type: integer, description: The size of a separate pool for checkpoints. }
         slots: { $ref: "#/components/schemas/SourcedInteger" }
         shared_context: { $ref: "#/components/schemas/SourcedInteger" }
+        slots_per_model: { type: boolean, description: Each model has that many slots of its own. }
         saves_slots: { type: boolean }
         prefill_tokens_per_s: { $ref: "#/components/schemas/SourcedInteger" }
         answer_tokens: { $ref: "#/components/schemas/SourcedInteger" }

@@ -73,6 +73,33 @@ func (r *Reader) Prefills(m *ledger.Memory) {
 	m.Work = r.work()
 }
 
+// AppendModels appends ledger.Memory.Models. A Subtotals frame may have them for each of its figures behind the prefills. Releases
+// up to 0.8.0 send none, and skip them.
+func AppendModels(b []byte, models *ledger.ModelLoads) []byte {
+	b = binary.AppendUvarint(b, uint64(len(models.All())))
+	for _, m := range models.All() {
+		b = appendAmount(appendAmount(appendU64(b, m.Key), m.Requests), m.ExtraSequences)
+	}
+	return b
+}
+
+// Models reads what AppendModels has written. It skips models beyond ledger.MaxModels.
+func (r *Reader) Models() *ledger.ModelLoads {
+	const modelBytes = 10 // at least
+	n := r.Count(modelBytes)
+	if n == 0 {
+		return nil
+	}
+	models := make(ledger.ModelLoads, min(n, ledger.MaxModels))
+	for i := range n {
+		m := ledger.ModelLoad{Key: r.U64(), Requests: r.Amount(), ExtraSequences: r.Amount()}
+		if i < len(models) {
+			models[i] = m
+		}
+	}
+	return &models
+}
+
 // timesBit follows the flags of a work's priorities, which are their indexes. A part without its flag is zero.
 const timesBit = 1 << ledger.Priorities
 

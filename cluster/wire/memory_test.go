@@ -18,3 +18,16 @@ func TestMemoryKeepsItsFirstPrefixes(t *testing.T) {
 		prefixes = append(prefixes, ledger.Prefix{Hash: uint64(n), Bytes: int64(1000 * n)})
 	}
 }
+
+func TestModelsAreBounded(t *testing.T) {
+	var models ledger.ModelLoads
+	var sum *ledger.ModelLoads
+	for n := range 2 * ledger.MaxModels {
+		r, want := NewReader(AppendModels(nil, &models)), models[:min(n, ledger.MaxModels)]
+		if got := r.Models(); r.Bad() || r.Rest() > 0 || !slices.Equal(got.All(), want) || !slices.Equal(sum.All(), want) {
+			t.Errorf("with %d models, it reads %v, and the sum is %v", n, got, sum)
+		}
+		models = append(models, ledger.ModelLoad{Key: uint64(n), Requests: 2, ExtraSequences: int64(n)})
+		sum = sum.Plus(models[n])
+	}
+}

@@ -24,6 +24,9 @@ type Engine struct {
 	room.Engine
 	// Key is ring.Key of the backend's ID.
 	Key uint64
+	// Model is 0 unless the backend has slots for each model. The reading is then of one model's slots, and leaves out OtherRequests.
+	Model         uint64
+	OtherRequests int64
 	// HasSlotsOnly says that --max-active is a number. Of room.Engine only Slots and Foreign count then.
 	HasSlotsOnly bool
 	// Requests counts those of the gateway. Unsized of them have just been booked, and their memory is not known yet.
@@ -45,6 +48,11 @@ type Engine struct {
 	// blockedFor is the highest priority that has to keep off it, or 0 for none. See rivalOf.
 	blockedFor room.Priority
 }
+
+// slotsID is the same for the readings whose requests compete for slots.
+type slotsID struct{ key, model uint64 }
+
+func (e *Engine) slotsID() slotsID { return slotsID{e.Key, e.Model} }
 
 // notQueued is the saving of a request that must not wait inside the engine.
 const notQueued = -1

@@ -178,7 +178,7 @@ func (all options) claims() (claims []claim) {
 			continue
 		}
 		isAlternative := func(o option) bool { return o.Engine != best.Engine && (o.Role == Prefill) == isPrefill }
-		claims = append(claims, claim{key: best.Key, need: best.need, isCertain: !slices.ContainsFunc(all, isAlternative)})
+		claims = append(claims, claim{slotsID: best.slotsID(), need: best.need, isCertain: !slices.ContainsFunc(all, isAlternative)})
 	}
 	return claims
 }
@@ -191,6 +191,9 @@ func (all options) grant(claims ...claim) (g Grant) {
 		isCertain := slices.ContainsFunc(claims, func(c claim) bool { return c.isCertain && c.key == o.Key })
 		if isCertain && !o.HasSlotsOnly && !o.FailsWhenFull {
 			limit = int(o.Slots)
+		}
+		if limit > 0 { // the engine's owner counts the requests of all models
+			limit += int(o.OtherRequests)
 		}
 		g = append(g, GrantedEngine{Key: o.Key, Limit: limit})
 	}

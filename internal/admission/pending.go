@@ -14,7 +14,7 @@ const GrantTimeout = time.Second
 // claim is the room that a pending grant takes. It counts on one engine, however many the router may choose from. On all of them,
 // a few requests on their way would fill a large fleet.
 type claim struct {
-	key  uint64
+	slotsID
 	need room.Need
 	// isCertain says that the router has no other choice.
 	isCertain bool

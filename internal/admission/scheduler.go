@@ -74,7 +74,7 @@ type Scheduler struct {
 
 	// The rest is of one call of Schedule, and is kept for its memory.
 	pools    map[string]*pool
-	engines  map[uint64]*Engine // by key
+	engines  map[slotsID]*Engine
 	readings []Engine
 	options  options
 }
@@ -82,7 +82,7 @@ type Scheduler struct {
 // NewScheduler returns a scheduler for requests that wait for maxWait at most.
 func NewScheduler(fleet Fleet, maxWait time.Duration) *Scheduler {
 	return &Scheduler{
-		Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), pools: make(map[string]*pool), engines: make(map[uint64]*Engine),
+		Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), pools: make(map[string]*pool), engines: make(map[slotsID]*Engine),
 	}
 }
 
@@ -105,7 +105,7 @@ func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool str
 		claims := room.claims()
 		admitted = append(admitted, Admission{Waiter: w, Grant: room.grant(claims...), UsesHeadroom: w.IsUrgent()})
 		for _, c := range claims {
-			s.engines[c.key].addClaim(c)
+			s.engines[c.slotsID].addClaim(c)
 		}
 		s.Pending.add(w, group, claims, now)
 		s.List.Admit(&w.Entry, now)
@@ -117,7 +117,7 @@ func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool str
 	return admitted
 }
 
-// poolNamed reads a pool's engines once in a call of Schedule. Pools share the reading of an engine that they have in common.
+// poolNamed reads a pool's engines once in a call of Schedule. Pools share the reading of the slots that they have in common.
 func (s *Scheduler) poolNamed(name string) *pool {
 	if p := s.pools[name]; p != nil {
 		return p
@@ -130,17 +130,17 @@ func (s *Scheduler) poolNamed(name string) *pool {
 	s.pools[name] = p
 	for i := range s.Pending.grants {
 		for _, c := range s.Pending.grants[i].claims {
-			if e := p.find(c.key); e != nil {
+			if e := p.find(c.key); e != nil && e.Model == c.model {
 				e.addClaim(c)
 			}
 		}
 	}
 	p.byKey = nil
 	for i, e := range p.engines {
-		if earlier := s.engines[e.Key]; earlier != nil {
+		if earlier := s.engines[e.slotsID()]; earlier != nil {
 			p.engines[i] = earlier
 		} else {
-			s.engines[e.Key] = e
+			s.engines[e.slotsID()] = e
 		}
 	}
 	return p

@@ -21,6 +21,8 @@ type Memory struct {
 	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence. Those releases don't tell it either.
 	PrefillingRanks uint64
 	Work            Work
+	// Models is booked only on backends that load models on demand. Releases up to 0.8.0 tell none.
+	Models *ModelLoads
 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -109,6 +111,9 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum.LateRequests += m.LateRequests - was.LateRequests
 	if m.PrefillingRanks != was.PrefillingRanks {
 		sum.PrefillingRanks = l.prefillingRanks(s)
+	}
+	if !slices.Equal(m.Models.All(), was.Models.All()) {
+		sum.Models = l.sumModels(s)
 	}
 	if m.Work != was.Work {
 		if was.Work != (Work{}) || t == l.holders[Self] {

@@ -70,6 +70,7 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 		Loaded:     llamaLoadedModels(cards),
 		NoAutoload: props.Autoload != nil && !*props.Autoload,
 	}
+	c.SlotsPerModel = runsSideBySide(c.Loaded.Value)
 	if props.Slots > 0 && props.Slots <= MaxSlots {
 		c.Slots = FromEngine(props.Slots)
 		c.Tokens = router.Count(props.Slots*int(props.Slot.Context), router.FromEngine)
@@ -135,5 +136,11 @@ func loadsOnDemand(loaded []string) Properties {
 		Slots:      router.Count(llamaDefaultSlots, router.FromDefault),
 		SavesSlots: true,
 		Loaded:     FromEngine(loaded[:min(len(loaded), MaxModels)]),
+
+		SlotsPerModel: runsSideBySide(loaded),
 	}}
 }
+
+// runsSideBySide reports whether a server has shown that it runs several models at once. One that swaps them serves one model at a time.
+// Requests for the others then wait better in the gateway, where priorities hold and another server may become free.
+func runsSideBySide(loaded []string) bool { return len(loaded) > 1 }

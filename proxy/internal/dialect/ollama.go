@@ -48,7 +48,7 @@ func ollamaNameKey(name string) string {
 }
 
 // readOllamaProperties reads which models are loaded. It returns the zero value if a proxy passes only
-// OpenAI's paths. Ollama does not tell its OLLAMA_NUM_PARALLEL, whose default is 1.
+// OpenAI's paths. Ollama does not tell its OLLAMA_NUM_PARALLEL, whose default is 1, and which holds for each model.
 func readOllamaProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var running struct {
 		Models []struct {
@@ -75,5 +75,7 @@ func readOllamaProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Slots:  router.Count(1, router.FromDefault),
 		Tokens: router.Count(tokens, router.FromDefault),
 		Loaded: FromEngine(names),
+
+		SlotsPerModel: true,
 	}}, nil
 }

@@ -26,7 +26,7 @@ func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admi
 		return to, true
 	}
 	backends := s.Backends(p)
-	engines = s.cfg.Router.AppendEngines(to, backends, p.pinAmong(backends))
+	engines = s.cfg.Router.AppendModelEngines(to, p.Model, backends, p.pinAmong(backends))
 	return engines, len(engines) > len(to)
 }
 

@@ -128,9 +128,9 @@ func (s *Service) room(p Pool, need room.Need) int {
 	case s.lacksEngines(p):
 		return 0
 	case most == router.AutoMaxActive:
-		return s.cfg.Router.RoomForNeed(&router.Request{Pin: p.pinAmong(backends)}, backends, need)
+		return s.cfg.Router.RoomForNeed(&router.Request{Model: p.Model, Pin: p.pinAmong(backends)}, backends, need)
 	}
-	return s.cfg.Router.RoomFor(&router.Request{Pin: p.pinAmong(backends)}, backends, most)
+	return s.cfg.Router.RoomFor(&router.Request{Model: p.Model, Pin: p.pinAmong(backends)}, backends, most)
 }
 
 // RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here, or if the

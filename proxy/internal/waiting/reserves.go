@@ -153,9 +153,9 @@ func (x *Reserves) reserveSetOf(model string) *reserveSet {
 	return table.sets[(*table.sharing)[model].Pool]
 }
 
-// reservesIn returns a table's reserves in the slots of a model on one side. table may be nil.
-func (x *Reserves) reservesIn(table *waitlist.ReserveTable, model, side string) waitlist.Reserves {
-	slots, free := x.service.cfg.Router.Slots(x.service.Backends(Pool{Model: model, Side: side}), x.service.settings.Load().MaxActive)
+// reservesIn returns a table's reserves in the backends of a pool, as the requests of a model find their slots. table may be nil.
+func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model string) waitlist.Reserves {
+	slots, free := x.service.cfg.Router.ModelSlots(model, x.service.Backends(in), x.service.settings.Load().MaxActive)
 	if table == nil {
 		table = noReserves
 	}
@@ -174,15 +174,15 @@ func (x *Reserves) ofPool(pool string) []waitlist.Reserves {
 	if set == nil {
 		return nil
 	}
-	all := []waitlist.Reserves{x.reservesIn(set.all, model, side)}
+	all := []waitlist.Reserves{x.reservesIn(set.all, Pool{Model: model, Side: side}, model)}
 	for _, other := range set.apart {
 		all[0].Apart = append(all[0].Apart, x.partName(other.model, side))
 	}
 	for _, other := range set.within {
-		all = append(all, x.reservesIn(other.all, other.model, side))
+		all = append(all, x.reservesIn(other.all, Pool{Model: other.model, Side: side}, model))
 	}
 	for _, other := range set.nested {
-		r := x.reservesIn(other.only, other.model, side)
+		r := x.reservesIn(other.only, Pool{Model: other.model, Side: side}, model)
 		r.Nested = true
 		r.Engines = other.keys
 		r.Pinned = other.backends[pin]
@@ -232,9 +232,9 @@ func (x *Reserves) OfGroup(group, side string, slots int) waitlist.Reserves {
 			whole.Percent[name] = max(whole.Percent[name], percent*float64(r.Slots)/float64(slots))
 		}
 	}
-	add(x.reservesIn(table.sets[group].all, group, side))
+	add(x.reservesIn(table.sets[group].all, Pool{Model: group, Side: side}, group))
 	for _, set := range table.narrow[group] {
-		add(x.reservesIn(set.only, set.model, side))
+		add(x.reservesIn(set.only, Pool{Model: set.model, Side: side}, set.model))
 	}
 	return whole
 }

@@ -12,10 +12,10 @@ import (
 func (s *Set) AppendEngines(to []admission.Engine) []admission.Engine {
 	most := s.fleet.MaxActive()
 	if slices.Contains(s.Backends, s.req.Pin) {
-		return append(to, s.fleet.ReadEngine(s.req.Pin, most))
+		return append(to, s.fleet.ReadEngine(s.req.Pin, s.req.Model, most))
 	}
 	for _, b := range s.Backends {
-		e := s.fleet.ReadEngine(b, most)
+		e := s.fleet.ReadEngine(b, s.req.Model, most)
 		if _, transfer := b.Role(); most == fleet.AutoMaxActive && s.groupOf(transfer, false) != nil {
 			e.Role = s.fleet.RoleWithPartner(transfer)
 		}
@@ -26,7 +26,7 @@ func (s *Set) AppendEngines(to []admission.Engine) []admission.Engine {
 	}
 	for _, g := range s.Groups {
 		for _, b := range g.Backends {
-			e := s.fleet.ReadEngine(b, most)
+			e := s.fleet.ReadEngine(b, s.req.Model, most)
 			e.Role = admission.Prefill
 			to = append(to, e)
 		}

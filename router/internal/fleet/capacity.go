@@ -54,6 +54,8 @@ type Capacity struct {
 	Layout Layout `json:"layout,omitzero"`
 	// Slots is how many requests the engine runs at once.
 	Slots Sourced[int] `json:"slots,omitzero"`
+	// SlotsPerModel says that each model has so many Slots of its own.
+	SlotsPerModel bool `json:"slots_per_model,omitempty"`
 	// SharedContext is how many tokens all running requests may have together before they fail.
 	SharedContext Sourced[int] `json:"shared_context,omitzero"`
 	// SavesSlots says that the engine may save a slot's prompt before it overwrites it.

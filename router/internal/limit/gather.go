@@ -97,7 +97,7 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 		if l.bounds[i].Full {
 			continue
 		}
-		if e := l.fleet.ReadRoom(l.set.Backends[i]); !e.IsSilent && e.StartsAtOnce(l.match.NovelOn(i)) {
+		if e := l.fleet.ReadModelRoom(l.set.Backends[i], l.req.Model); !e.IsSilent && e.StartsAtOnce(l.match.NovelOn(i)) {
 			to = append(to, i)
 		}
 	}

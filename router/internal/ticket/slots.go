@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"kvca/router/internal/fleet"
+	"kvca/state/ledger"
+	"kvca/state/ring"
 	"kvca/state/session"
 )
 
@@ -60,5 +62,21 @@ func (u *slotUse) learnSaved(m *fleet.Model, cached int64) {
 	if u.backend != nil {
 		u.overwrite.Learn(&m.Survival[u.overwrite.Cause], cached)
 		u.evicted.Learn(&fleet.SlotCacheOf(u.backend).Saved, cached)
+	}
+}
+
+// bookModel tells all nodes which model's slot the request takes. Any backend that loads models may come to have slots for each while
+// the request runs.
+func (r *planReader) bookModel(t *Ticket) {
+	if c := fleet.Described(t.Backend); c.SlotsPerModel || c.Loaded.From != "" {
+		t.modelKey = ring.Key(r.Query.Model)
+		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: 1, ExtraSequences: t.extraSequences})
+	}
+}
+
+// releaseModel undoes bookModel.
+func (t *Ticket) releaseModel() {
+	if t.modelKey != 0 {
+		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: -1, ExtraSequences: -t.extraSequences})
 	}
 }
