@@ -306,6 +306,11 @@ versus-admission: build ## [versus] Unstreamed batches under --max-active auto a
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-ollama
+versus-ollama: build ## [versus] Real Ollama with two loaded models answers for one while the other is busy; takes a minute.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" ollama model
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 .PHONY: versus-pace
 versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 25 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm

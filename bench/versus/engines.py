@@ -46,6 +46,18 @@ def start_llama(bed: Testbed, cores: str, flags: str) -> Engine:
     return Engine(port, lambda: total(counter, fetch(port, "/metrics")))
 
 
+def create_ollama_model(bed: Testbed, port: int, name: str, weights: Path) -> None:
+    """Give a running Ollama a model, and load it."""
+    (bed.scratch / "Modelfile").write_text(
+        f"FROM {weights}\nPARAMETER num_thread 1\n"
+        "PARAMETER num_predict 16\n"  # unless a request says more: random weights never stop
+        f'TEMPLATE """{OLLAMA_TEMPLATE}"""\n'
+    )
+    command = [bed.tools / "ollama/bin/ollama", "create", name]
+    bed.start(*command, OLLAMA_HOST=f"{HOST}:{port}").finish(START_SECONDS)
+    greet(port, name)
+
+
 def start_ollama(bed: Testbed, cores: str) -> Engine:
     """Start Ollama with its default of one slot. Only its debug log has the counts."""
     port = next(PORTS)
@@ -59,13 +71,7 @@ def start_ollama(bed: Testbed, cores: str) -> Engine:
     }
     server = bed.start("taskset", "-c", cores, program, "serve", **variables)
     server.wait_until(lambda: fetch(port, "/api/version"))
-    (bed.scratch / "Modelfile").write_text(
-        f"FROM {bed.tools}/model/model.gguf\nPARAMETER num_thread 1\n"
-        "PARAMETER num_predict 16\n"  # unless a request says more: random weights never stop
-        f'TEMPLATE """{OLLAMA_TEMPLATE}"""\n'
-    )
-    bed.start(program, "create", MODEL, **variables).finish(START_SECONDS)
-    greet(port)
+    create_ollama_model(bed, port, MODEL, bed.tools / "model/model.gguf")
     line = r"loading cache slot.*remaining=(\d+)"
     return Engine(port, lambda: total(line, server.log.read_text(errors="replace")))
 
