@@ -312,9 +312,9 @@ versus-ollama: build ## [versus] Real Ollama with two loaded models answers for 
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-pace
-versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 25 minutes.
+versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 35 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts --nodes 1 3 $(ARGS)'
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts agents tool-calls --nodes 1 3 $(ARGS)'
 
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0

@@ -10,6 +10,12 @@ from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
 
 # Without a queue a timed engine always has work, so it pauses only if it lacks CPU.
 LEAST_GPU_PERCENT = 90
+# Beside buffered tool calls, a batch keeps this part of its throughput beside plain streams.
+LEAST_OF_PLAIN = 0.8
+# A call counts as buffered if its answer pauses for this part of its time.
+LEAST_PAUSE_PERCENT = 60
+# The time per token in status may differ from that of the clients by this part.
+STATUS_TOLERANCE = 0.25
 COLUMNS = {
     "setup": "set-up",
     "queue": "queue",
@@ -55,6 +61,10 @@ class AdmissionResults:
                 and not plain["failed"]
             ):
                 run["ratio"] = round(run["throughput"] / plain["throughput"], 3)
+            name = SETUPS[run["setup"]].plain_twin
+            twin = runs.get((name, run["streamed"], run["queue"], run["nodes"]))
+            if twin and twin["throughput"] and not twin["failed"]:
+                run["of_plain"] = round(run["throughput"] / twin["throughput"], 3)
 
     def table(self) -> Iterator[str]:
         """Yield what was measured, and a Markdown table."""
@@ -100,6 +110,32 @@ def lacked_cpu(run: Run) -> bool:
     return bool(paused or run["lag_ms"] > MOST_LAG_MS)
 
 
+def check_status(run: Run) -> Promises:
+    """Compare the times per token in status with what the clients have measured."""
+    measured = run.get("token_ms", math.inf)
+    for row in ("tenant", "backend"):
+        shown = run[f"{row}_token_ms"]
+        yield (
+            abs(shown / measured - 1) <= STATUS_TOLERANCE,
+            f"status has {shown} ms a token for the {row}, want {measured} within {STATUS_TOLERANCE:.0%}",
+        )
+
+
+def check_tool_calls(run: Run) -> Promises:
+    """Check that the parser has buffered the calls, and that the batch has not paid for that."""
+    yield (
+        run["pause_percent"] >= LEAST_PAUSE_PERCENT,
+        f"the median answer pauses for {run['pause_percent']}% of its time, want {LEAST_PAUSE_PERCENT}% or more",
+    )
+    if "of_plain" not in run:
+        yield False, "want a run with plain streams and without failures, to compare"
+        return
+    yield (
+        run["of_plain"] >= LEAST_OF_PLAIN,
+        f"{run['of_plain']} of the throughput beside plain streams, want {LEAST_OF_PLAIN}",
+    )
+
+
 def check_auto(run: Run) -> Promises:
     """Check a run against the bounds of its set-up."""
     setup = SETUPS[run["setup"]]
@@ -124,6 +160,10 @@ def check_auto(run: Run) -> Promises:
         yield low <= token_ms <= high, text
         if run["unfinished"]:
             yield False, f"{run['unfinished']} chats did not end"
+    if setup.checks_status:
+        yield from check_status(run)
+    if setup.plain_twin:
+        yield from check_tool_calls(run)
     if least := setup.least_throughput:
         if "ratio" in run:
             yield (

@@ -13,6 +13,7 @@ from admission_fleets import (
 from processes import Testbed
 from tenant_clients import BATCHES, Batch, Chats
 from tenant_results import GENEROUS_GOAL_MS
+from tool_calls import PARSER_FLAGS
 
 # Single questions of about 200 tokens. Their first tokens say little about an engine's speed.
 SHORT_CHATS = Chats(system_tokens=30, most_messages=1)
@@ -32,7 +33,8 @@ class AdmissionSetup:
     description: str
     start: Callable[[Testbed], Fleet]
     batch: Batch
-    chats: Chats | None = SHORT_CHATS  # without them the gateway has no tenants
+    # Without chats the gateway has no tenants. A Batch stands for agents, whose answers are streamed.
+    chats: Chats | Batch | None = SHORT_CHATS
     warm_seconds: int = 15  # which don't count
     seconds: int = 50  # or until the batch ends
     least_throughput: float | None = 0.8  # of that without a queue
@@ -43,6 +45,9 @@ class AdmissionSetup:
     lead_seconds: int = 3  # in service, a gateway has seen chats before a batch begins
     # The set-up whose batch gives the full throughput, without a queue and without chats. Empty for this one with its chats.
     baseline: str = ""
+    # Set if the chats' answers are mostly a buffered tool call: the same set-up with plain streams.
+    plain_twin: str = ""
+    checks_status: bool = False  # against the chats' own time per token
 
 
 ENGINE_SETUPS = {
@@ -113,6 +118,20 @@ CLASSIFICATION = AdmissionSetup(
     lead_seconds=10,
     baseline="classification",
 )
+# One engine, so that the batch can't avoid the agents. They are so few that all are often silent at once.
+AGENTS = replace(
+    CLASSIFICATION,
+    description="one vLLM with a GPU's timing, and three agents with plain streams",
+    start=TimedVLLM(flags=f"{PARSER_FLAGS} --stream-interval 1").start,
+    batch=replace(CLASSIFICATION.batch, workers=16, prompts=(1000, 3000)),
+    chats=Batch(3, (200, 600), (150, 300), "output"),
+    seconds=60,  # as long as status looks back
+    least_throughput=None,
+    most_median_seconds=None,
+    most_p90_seconds=None,
+    baseline="agents",
+    checks_status=True,
+)
 # These judge the chats' later tokens. Neighbours with the same start share their engines.
 PACE_SETUPS = {
     "classification": CLASSIFICATION,
@@ -151,6 +170,12 @@ PACE_SETUPS = {
         least_throughput=0.7,
         token_ms=(0, 30),
         baseline="experts",
+    ),
+    "agents": AGENTS,
+    "tool-calls": replace(
+        AGENTS,
+        description="the same, but vLLM's parser holds each agent's tool call until it is whole",
+        plain_twin="agents",
     ),
 }
 SETUPS = ENGINE_SETUPS | PACE_SETUPS

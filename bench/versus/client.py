@@ -29,6 +29,7 @@ class Call:
     last_token: float = math.inf  # of a whole answer
     prompt_tokens: int = 0  # as the whole answer reports them
     cached_tokens: int = 0
+    longest_pause: float = 0  # in seconds, between two events behind the first token
     failed: bool = False  # set by the sender, which knows whether the run was over
 
     def post(self, port: int, path: str, body: str, headers: dict[str, str]) -> None:
@@ -51,12 +52,17 @@ class Call:
         self.last_token = end
 
     def read_stream(self, response: HTTPResponse) -> bytes:
-        """Note the time of the first token, and return the stream's end."""
+        """Note the time of the first token and the longest pause, and return the stream's end."""
         tail = b""
+        last_event = math.inf
         while piece := response.read1():
             tail = tail[-TAIL_BYTES:] + piece
             if self.first_token == math.inf and TOKEN.search(tail):
                 self.first_token = time.monotonic()
+            if self.first_token < math.inf and b"data:" in piece:
+                now = time.monotonic()
+                self.longest_pause = max(self.longest_pause, now - last_event)
+                last_event = now
         return tail
 
 

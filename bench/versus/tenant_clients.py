@@ -16,6 +16,7 @@ from mock_workloads import Text
 from tenant_meter import TENANT_SEED, TENANTS
 from timed_fleet import MODEL
 from timed_workloads import Chance, answer_text
+from tool_calls import CALL_SEED, TOOLS
 from tuned import TUNED
 
 CONVERSATIONS = 20  # for each turn a second
@@ -72,6 +73,7 @@ class TenantClients:
         False  # by max_tokens, for models whose random weights never stop
     )
     router: str = "kvca"
+    chats_call_tools: bool = False  # as tool_calls.py describes
     stopped: Event = field(default_factory=Event)
     calls: list[Call] = field(default_factory=list)
     threads: list[Thread] = field(default_factory=list)
@@ -158,7 +160,11 @@ class TenantClients:
                 "temperature": 0,
             }
         else:
-            body["seed"] = TENANTS.index(call.tenant) * TENANT_SEED + call.answer_tokens
+            seed = TENANTS.index(call.tenant) * TENANT_SEED + call.answer_tokens
+            if self.chats_call_tools and call.tenant == "chat":
+                seed += CALL_SEED
+                body["tools"] = TOOLS
+            body["seed"] = seed
         if call.streamed:
             body |= {"stream": True, "stream_options": {"include_usage": True}}
         return CHAT_PATH, json.dumps(body)

@@ -7,10 +7,11 @@ from typing import Any
 from scripted_executor import Answer
 from tenant_meter import TENANT_SEED, TENANTS, Progress, meter_step
 from timed_executor import TimedExecutor
+from tool_calls import CALL_SEED, with_call
 
 
 class TenantExecutor(TimedExecutor):
-    """A request's seed also names its tenant."""
+    """A request's seed also names its tenant, and may ask for a tool call."""
 
     def _init_executor(self) -> None:
         super()._init_executor()
@@ -18,7 +19,13 @@ class TenantExecutor(TimedExecutor):
         self.meter = (self.flags / f"{os.getpid()}.meter").open("w", buffering=1)
 
     def answer_tokens(self, request: Any) -> int:
-        return super().answer_tokens(request) % TENANT_SEED
+        return super().answer_tokens(request) % TENANT_SEED % CALL_SEED
+
+    def write_answer(self, request: Any) -> list[int]:
+        tokens = super().write_answer(request)
+        if (request.sampling_params.seed or 0) % TENANT_SEED < CALL_SEED:
+            return tokens
+        return with_call(tokens, lambda text: self.tokenizer.encode(text).ids)
 
     def begin_answer(self, request: Any) -> Answer:
         tenant = TENANTS[(request.sampling_params.seed or 0) // TENANT_SEED]

@@ -66,9 +66,13 @@ class TimedExecutor(ScriptedExecutor):
         asked = request.sampling_params
         return int(asked.seed or (asked.max_tokens + 1 if asked.ignore_eos else 2))
 
-    def begin_answer(self, request: Any) -> Answer:
+    def write_answer(self, request: Any) -> list[int]:
+        """Return the tokens of a request's answer, without the one that ends it."""
         text = answer_text(self.answer_tokens(request))
-        tokens = self.tokenizer.encode(spell(text, self.words)).ids[: text.tokens]
+        return list(self.tokenizer.encode(spell(text, self.words)).ids[: text.tokens])
+
+    def begin_answer(self, request: Any) -> Answer:
+        tokens = self.write_answer(request)
         end = repeat(self.model_config.hf_config.eos_token_id)
         return Answer(len(request.prompt_token_ids), chain(tokens, end))
 

@@ -5,6 +5,7 @@ learned nothing. The exit code is 1 if auto breaks a promise, or if the machine 
 """
 
 import argparse
+import json
 import math
 import shutil
 import sys
@@ -13,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from itertools import groupby, product
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from admission_fleets import Fleet
@@ -30,7 +32,7 @@ from report import (
     write_report,
 )
 from routers import SETTLE_SECONDS, start_kvca
-from tenant_clients import Chats, TenantClients
+from tenant_clients import Batch, Chats, TenantClients
 from tenant_meter import read_meters
 from timed_fleet import MODEL, require_own_network
 from versus_tenants import (
@@ -52,6 +54,22 @@ def longest_chat_wait(calls: list[Call], begin: float, end: float) -> float:
     return round(max([0, *(min(c.first_token, end) - c.start for c in chats)]), 2)
 
 
+def agent_figures(calls: list[Call], admin: int) -> dict[str, float]:
+    """Return the chats' time per token by a node's status, and how much of their answers was one pause. Missing figures are 0."""
+    status = json.loads(fetch(admin, "/cluster/status"))
+    tenants = {row["name"]: row["tpot_ms"] for row in status["usage"]["tenants"]}
+    pauses = [
+        call.longest_pause / (call.last_token - call.first_token)
+        for call in calls
+        if call.tenant == "chat" and call.first_token < call.last_token < math.inf
+    ]
+    return {
+        "tenant_token_ms": round(tenants.get("chat") or 0),
+        "backend_token_ms": round(status["backends"][0]["last_minute"]["tpot_ms"] or 0),
+        "pause_percent": round(100 * median(pauses or [0])),
+    }
+
+
 @dataclass(frozen=True)
 class Comparison:
     """The runs of one set-up, on the same engines."""
@@ -66,7 +84,7 @@ class Comparison:
         """The engines and their traffic."""
         return SETUPS[self.name]
 
-    def chats(self, queue: str) -> Chats | None:
+    def chats(self, queue: str) -> Chats | Batch | None:
         """Return the chats of a run, or None if its batch runs alone."""
         return None if queue == "none" and self.setup.baseline else self.setup.chats
 
@@ -81,6 +99,7 @@ class Comparison:
             args.seed,
             batches_stream=args.streamed,
             limits_answers=not self.fleet.gpu_rate,
+            chats_call_tools=bool(self.setup.plain_twin),
         )
         with ThreadPoolExecutor(1) as pool, testbed(args.tools, args.kvca) as bed:
             admin = self.start_traffic(bed, queue, clients)
@@ -88,6 +107,8 @@ class Comparison:
             watch = pool.submit(self.watch_engines, clients, begin)
             figures = asdict(watch_machine(watch.done))
             readings = watch.result()
+            if self.chats(queue) and self.setup.checks_status:
+                figures |= agent_figures(clients.calls, admin)
             if self.chats(queue):
                 figures |= chat_figures(clients, begin, readings[-1].at)
                 figures["max"] = longest_chat_wait(clients.calls, 0, time.monotonic())
