@@ -28,7 +28,8 @@ from processes import (
 from routers import SETTLE_SECONDS, start_kvca
 from timed_fleet import require_own_network
 
-OTHER_MODEL = "other:latest"
+# Its name comes after MODEL, so it does not name the queue that models with the same backends may share.
+OTHER_MODEL = "twin:latest"
 LONG_ANSWER = {"model": MODEL, "prompt": "Hello", "options": {"num_predict": 80_000}}
 QUEUE_SECONDS = 10  # for a request to show in a node's queue
 

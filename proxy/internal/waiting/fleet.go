@@ -30,11 +30,12 @@ func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admi
 	return engines, len(engines) > len(to)
 }
 
-// Matches takes a fingerprint of 0 for any.
+// Matches takes a fingerprint of 0 for any. It takes that of an earlier release too, whose waiters would else seldom find a backend with
+// slots for each model empty.
 func (s fleet) Matches(pool string, backends uint64) bool {
 	p := ParsePool(pool)
 	members, _ := s.cfg.Fleet.Model(p.Model)
-	sameFleet := len(members) > 0 && (backends == 0 || backends == s.fingerprint(p))
+	sameFleet := len(members) > 0 && (backends == 0 || backends == s.fingerprint(p) || backends == s.releasedFingerprint(p))
 	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
 	return s.settings.Load().MaxActive != 0 && sameFleet && hasOnly
 }

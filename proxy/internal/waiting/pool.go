@@ -13,7 +13,7 @@ import (
 
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
 type Pool struct {
-	// Model stands for all models that have the same backends. It is "" for all backends.
+	// Model stands for all models that have the same backends, unless those have slots for each model. It is "" for all backends.
 	Model string
 	// Side is the side of a trial, or group.Rest.
 	Side string
@@ -92,6 +92,9 @@ func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
 	if len(choices) == 0 {
 		return p
 	}
+	if slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
+		p.Model = model
+	}
 	all := s.Backends(p)
 	switch {
 	case slices.Equal(choices, all) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, all)):
@@ -145,6 +148,15 @@ func (s *Service) RoomForPeer(name string, backends uint64) (free int, known boo
 // fingerprint is the same on the nodes that would find the same room in a pool. Each node judges the health of engines
 // alone, so one that disagrees with the scheduler schedules its own waiters. The backends' owners still guard the slots.
 func (s *Service) fingerprint(p Pool) uint64 {
+	sum := s.releasedFingerprint(p)
+	if slices.ContainsFunc(s.Backends(p), router.HasSlotsPerModel) {
+		sum += ring.Key("slots per model") // no backend's ID has a space
+	}
+	return sum
+}
+
+// releasedFingerprint is that of releases up to 0.8.0, which count the slots of all models together.
+func (s *Service) releasedFingerprint(p Pool) uint64 {
 	sum := s.cfg.Fleet.Fingerprint(p.Model)
 	if s.isAuto() {
 		sum = ring.Mix(sum)

@@ -50,3 +50,12 @@ func TestSchedulerDeclinesAPeerThatFindsOtherRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestEarlierReleasesScheduleNoWaiterForAModelsOwnSlots(t *testing.T) {
+	s := newService(t, 2)
+	s.cfg.Fleet.All()[1].Describe(router.Capacity{SlotsPerModel: true})
+	own, earlier := s.fingerprint(Pool{Model: "m"}), s.cfg.Fleet.Fingerprint("m")
+	if own == earlier || !(fleet{s}).Matches("m", own) || !(fleet{s}).Matches("m", earlier) {
+		t.Errorf("the fingerprints are %x and %x: want different ones, which this node both takes", own, earlier)
+	}
+}
