@@ -69,4 +69,4 @@ func (r *Router) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
 }
 
 // EndDuePrefills gives back the load of the prefills that should be over. Run does that by itself.
-func (r *Router) EndDuePrefills() { r.fleet.EndDuePrefills() }
+func (r *Router) EndDuePrefills() { r.fleet.Prefills.EndDue() }

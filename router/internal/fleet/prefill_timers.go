@@ -19,8 +19,9 @@ import (
 // maxPrefillTimers bounds the prefills that are timed. A further one stays booked until its answer comes.
 const maxPrefillTimers = 1 << 16
 
-// prefillTimers are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
-type prefillTimers struct {
+// PrefillTimers are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
+type PrefillTimers struct {
+	fleet *Fleet
 	count atomic.Int32 // of ends, to be read without the lock
 	mu    sync.Mutex
 	ends  prefillEnds
@@ -28,9 +29,11 @@ type prefillTimers struct {
 
 // PrefillEnd is the time at which a reservation's prefill should be over.
 type PrefillEnd struct {
-	At     time.Duration
-	ID     ledger.ID
-	Booked *BookedPrefill // nil without AutoMaxActive
+	At time.Duration
+	ID ledger.ID
+	// These are nil without AutoMaxActive.
+	Booked  *BookedPrefill
+	Backend *Backend
 }
 
 // prefillEnds is a heap, the earliest first.
@@ -51,7 +54,8 @@ func (e *prefillEnds) Pop() any {
 	return last
 }
 
-func (t *prefillTimers) add(end PrefillEnd) {
+// Add has a reservation's novel-block load given back at a time.
+func (t *PrefillTimers) Add(end PrefillEnd) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.ends) < maxPrefillTimers {
@@ -61,7 +65,7 @@ func (t *prefillTimers) add(end PrefillEnd) {
 }
 
 // popEnded returns a reservation whose prefill should have ended by now, if there is one.
-func (t *prefillTimers) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
+func (t *PrefillTimers) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
 	if t.count.Load() == 0 {
 		return end, false
 	}
@@ -74,26 +78,39 @@ func (t *prefillTimers) popEnded(now time.Duration) (end PrefillEnd, ok bool) {
 	return heap.Pop(&t.ends).(PrefillEnd), true
 }
 
-// EndDuePrefills is EndPrefillsDueAt for a caller that has not read the clock.
-func (f *Fleet) EndDuePrefills() {
-	if f.prefills.count.Load() > 0 {
-		f.EndPrefillsDueAt(f.tables.Now())
+// EndDue is EndDueAt for a caller that has not read the clock.
+func (t *PrefillTimers) EndDue() {
+	if t.count.Load() > 0 {
+		t.EndDueAt(t.fleet.tables.Now())
 	}
 }
 
-// EndPrefillsDueAt gives back the novel-block load of the prefills that should be over.
-func (f *Fleet) EndPrefillsDueAt(now time.Duration) {
-	for end, ok := f.prefills.popEnded(now); ok; end, ok = f.prefills.popEnded(now) {
-		f.endTimedPrefill(end)
+// EndDueAt gives back the novel-block load of the prefills that should be over.
+func (t *PrefillTimers) EndDueAt(now time.Duration) {
+	for end, ok := t.popEnded(now); ok; end, ok = t.popEnded(now) {
+		t.endPrefill(end)
 	}
 }
 
-func (f *Fleet) endTimedPrefill(end PrefillEnd) {
+func (t *PrefillTimers) endPrefill(end PrefillEnd) {
 	if p := end.Booked; p != nil {
-		f.changeAccount(p.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
+		t.fleet.changeAccount(end.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
 	}
-	f.tables.Loads.Prefilled(end.ID)
+	t.fleet.tables.Loads.Prefilled(end.ID)
 }
 
-// TimePrefill has a reservation's novel-block load given back at a time.
-func (f *Fleet) TimePrefill(end PrefillEnd) { f.prefills.add(end) }
+// endAllOn ends the timed prefills on b, ahead of their timers.
+func (t *PrefillTimers) endAllOn(b *Backend) {
+	var ended []*BookedPrefill
+	a := &b.capacity.account
+	a.mu.Lock()
+	for p := range a.prefills.all {
+		if p.IsTimed && p.Pending > 0 {
+			ended = append(ended, p)
+		}
+	}
+	a.mu.Unlock()
+	for _, p := range ended {
+		t.endPrefill(PrefillEnd{ID: p.ID, Booked: p, Backend: b})
+	}
+}

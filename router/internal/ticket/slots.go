@@ -73,10 +73,3 @@ func (r *planReader) bookModel(t *Ticket) {
 		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: 1, ExtraSequences: t.extraSequences})
 	}
 }
-
-// releaseModel undoes bookModel.
-func (t *Ticket) releaseModel() {
-	if t.modelKey != 0 {
-		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: -1, ExtraSequences: -t.extraSequences})
-	}
-}
