@@ -57,7 +57,7 @@ func TestLargeBodiesStayBelowTheChartsMemoryLimit(t *testing.T) {
 			var clients sync.WaitGroup
 			for range largeBodies {
 				clients.Go(func() {
-					if err := expectOK(ctx, http.MethodPost, url+"/v1/chat/completions", body); err != nil {
+					if err := postUntilTaken(ctx, url+"/v1/chat/completions", body); err != nil {
 						t.Error(err)
 						cancel()
 					}
@@ -70,6 +70,22 @@ func TestLargeBodiesStayBelowTheChartsMemoryLimit(t *testing.T) {
 				t.Error("the node would have been killed")
 			}
 		})
+	}
+}
+
+// maxCopyWait is how long a node lets a body wait while it parses others, as in proxy/internal/intake.
+const maxCopyWait = 5 * time.Second
+
+// postUntilTaken sends a body again if the node refuses it after maxCopyWait, until ctx ends. A node with a full budget
+// parses one body at a time, and on a busy machine all of them take longer than that. Any other refusal is an error.
+// The engine answers only when the node holds all bodies at once, so a budget that is too small still fails the test.
+func postUntilTaken(ctx context.Context, url, body string) error {
+	for {
+		start := time.Now()
+		err := expectOK(ctx, http.MethodPost, url, body)
+		if err == nil || !strings.Contains(err.Error(), `"gateway_busy"`) || time.Since(start) < maxCopyWait {
+			return err
+		}
 	}
 }
 

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 	}
 	program = filepath.Join(dir, "kvca")
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	build := exec.CommandContext(ctx, "go", "build", "-o", program, "./cmd/kvca")
+	build := exec.CommandContext(ctx, "go", "build", "-ldflags", "-s -w", "-o", program, "./cmd/kvca")
 	build.Dir = "../.."
 	out, err := build.CombinedOutput()
 	cancel()
