@@ -84,6 +84,9 @@ func (l Closed) runClient(ctx context.Context, began time.Time, client int, res 
 		if l.Rate > 0 {
 			due := began.Add(time.Duration(float64(n) / l.Rate * float64(time.Second)))
 			_ = Sleep(ctx, time.Until(due)) // ctx is checked below
+			if due.Sub(began) > l.Duration {
+				return // on a busy machine, ctx ends late
+			}
 		}
 		if ctx.Err() != nil {
 			return
