@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -63,9 +62,15 @@ func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
 	if err != nil {
 		t.Skip("promtool is not installed (Debian's package prometheus has it)")
 	}
-	var states sync.WaitGroup // some take seconds of waiting, so all run at once
+	// Some states take seconds of waiting. All of them at once would starve each other's nodes on a busy machine.
+	turns := make(chan struct{}, 4)
+	var states sync.WaitGroup
 	for _, s := range alertStates {
-		states.Go(func() { t.Run(s.name, func(t *testing.T) { s.check(t, promtool) }) })
+		turns <- struct{}{}
+		states.Go(func() {
+			defer func() { <-turns }()
+			t.Run(s.name, func(t *testing.T) { s.check(t, promtool) })
+		})
 	}
 	states.Wait()
 }
@@ -83,8 +88,6 @@ func (s *alertState) check(t *testing.T, promtool string) {
 	for i, n := range nodes {
 		series = append(series, s.drawOut(t, fmt.Sprint("node-", i), before[i], n.scrape(t))...)
 	}
-	promtoolTurn.Lock()
-	defer promtoolTurn.Unlock()
 	evaluate := exec.CommandContext(t.Context(), promtool, "test", "rules", s.writeRuleTest(t, series))
 	evaluate.Env = append(os.Environ(), "GOMAXPROCS=1") // more threads only cost it CPU
 	if out, err := evaluate.CombinedOutput(); err != nil {
@@ -92,8 +95,18 @@ func (s *alertState) check(t *testing.T, promtool string) {
 	}
 }
 
-// promtoolTurn leaves CPU to the nodes of the other states.
-var promtoolTurn sync.Mutex
+// alertRule matches one rule of alertsFile with its indented lines, and captures its name.
+var alertRule = regexp.MustCompile(`(?m)^ {6}- alert: (\w+)\n(?: {8}.*\n)+`)
+
+// judgedRules returns alertsFile without the alerts that the state's test doesn't look at, which take most of promtool's time.
+func (s *alertState) judgedRules(t *testing.T) string {
+	return alertRule.ReplaceAllStringFunc(readRules(t), func(rule string) string {
+		if len(s.fires) == 0 || slices.Contains(s.fires, alertRule.FindStringSubmatch(rule)[1]) {
+			return rule
+		}
+		return ""
+	})
+}
 
 func readRules(t *testing.T) string {
 	t.Helper()
@@ -142,7 +155,7 @@ func (r *running) repeatUntil(t *testing.T, prefix string, act func()) {
 // drawOut returns promtool's input for the series that the rules name: ten minutes of the first scrape,
 // and then an hour in the state.
 func (s *alertState) drawOut(t *testing.T, instance string, before, after samples) (input []map[string]string) {
-	rules, all := readRules(t), maps.Clone(before)
+	rules, all := s.judgedRules(t), maps.Clone(before)
 	maps.Copy(all, after)
 	for series := range all {
 		name, labels, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
@@ -173,10 +186,7 @@ func (s *alertState) drawOut(t *testing.T, instance string, before, after sample
 
 // writeRuleTest writes a file for promtool that expects the state's alerts, or none at all if it has none.
 func (s *alertState) writeRuleTest(t *testing.T, series []map[string]string) (file string) {
-	rules, err := filepath.Abs(alertsFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	rules := simtest.WriteFile(t, "alerts.yaml", s.judgedRules(t))
 	at, selector := "65m", `alertstate="firing"`
 	if s.once {
 		at = "15m"
