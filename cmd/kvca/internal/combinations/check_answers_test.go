@@ -168,10 +168,25 @@ func (r *request) finalStatus() int {
 }
 
 var (
-	errorEvent = regexp.MustCompile(`data: \{"error"|event: error|event: response.failed|"status_code": ?[45]`)
-	abortedEnd = regexp.MustCompile(`"type": ?"abort"|"finish_reason": ?"abort"`)
+	errorEvent = anyOf(`data: \{"error"`, `event: error`, `event: response.failed`, `"status_code": ?[45]`)
+	abortedEnd = anyOf(`"type": ?"abort"`, `"finish_reason": ?"abort"`)
 	answerID   = regexp.MustCompile(`"id": ?"[^"]+"`)
 )
+
+// alternatives are patterns that each begin with plain text. Package regexp finds those much faster than one pattern with "|".
+type alternatives []*regexp.Regexp
+
+func anyOf(patterns ...string) (all alternatives) {
+	for _, p := range patterns {
+		all = append(all, regexp.MustCompile(p))
+	}
+	return all
+}
+
+// Match reports whether any of the patterns occurs in text.
+func (a alternatives) Match(text []byte) bool {
+	return slices.ContainsFunc(a, func(r *regexp.Regexp) bool { return r.Match(text) })
+}
 
 // hasWholeAnswer reports whether the client has the whole of a good answer that an engine gave to this request.
 // The answer of a decode engine loses its transfer parameters on the way.
