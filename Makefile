@@ -73,6 +73,8 @@ check: format vet staticcheck lint deploy-check sdk-check race ## [daily] Run th
 UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest)
 # These long tests of other packages have a single goroutine too. make test runs them.
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
+UNRACED_TESTS := $(UNRACED_TESTS)|ScreenFitsEveryTerminal|ASurveysMemory|SimulatedQueueTakesNodes|ManualLinksResolve
+UNRACED_TESTS := $(UNRACED_TESTS)|AlertsFireOnWhatTheyAreFor|OldRequestsGetASmallShare
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
 .PHONY: race

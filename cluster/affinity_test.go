@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -141,10 +140,15 @@ func randomText(rng *rand.Rand, n int) []byte {
 // stay where the turn before was served, and load spreads.
 func TestFollowUpsStayOverManyNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
-	counts, seeds := []int{1, 3, 8, 16}, uint64(3)
-	if simtest.Raced {
-		counts, seeds = []int{3, 8}, 1
-	}
+	checkFollowUps(t, []int{3}, 1)
+}
+
+func TestStudyFollowUpsStayOverManyNodes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkFollowUps(t, []int{1, 3, 8, 16}, 3)
+}
+
+func checkFollowUps(t *testing.T, counts []int, seeds uint64) {
 	for _, nodes := range counts {
 		for _, c := range []struct {
 			atOnce, shared, turn int
@@ -178,7 +182,8 @@ func TestFollowUpsStayOverManyNodes(t *testing.T) {
 				slices.Sort(most)
 				middle := len(kept) / 2
 				t.Logf("kept %.3f, max/mean %.2f (medians of %d)", kept[middle], most[middle], seeds)
-				if !simtest.Raced && (kept[middle] < c.kept || most[middle] > c.most) {
+				// The bounds are for a median. One seed can miss them by chance.
+				if seeds > 1 && (kept[middle] < c.kept || most[middle] > c.most) {
 					t.Errorf("kept %v, want %v or more; max/mean %v, want %v at most", kept, c.kept, most, c.most)
 				}
 			})

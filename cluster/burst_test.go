@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
@@ -74,10 +73,15 @@ func TestBurstDoesNotHerdOnEmptyBackend(t *testing.T) {
 
 func TestRefusalsPerRequestStayBoundedAsTrafficGrows(t *testing.T) {
 	longtest.SkipIfShort(t)
-	rates := []int{500, 5000, 20000}
-	if simtest.Raced {
-		rates = rates[:1] // the others take a minute there; make test runs them without the detector
-	}
+	checkRefusals(t, 500)
+}
+
+func TestStudyRefusalsPerRequestStayBoundedAsTrafficGrows(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkRefusals(t, 5000, 20000)
+}
+
+func checkRefusals(t *testing.T, rates ...int) {
 	for _, perSecond := range rates {
 		inBubble(t, 81, func(w *world) {
 			fronts := w.startFronts(16, 64, 250*time.Microsecond)

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -17,16 +16,21 @@ import (
 )
 
 // To see one story again: go test ./cluster -run RestartsKeep -schedule SEED.
-var restartSeeds = flag.Uint64("restart-seeds", 9, "seeds of TestRestartsKeepWhatALoneNodeKnows")
+var restartSeeds = flag.Uint64("restart-seeds", 9, "the last seed of TestStudyRestartsKeepWhatALoneNodeKnows")
 
 // Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links. One
 // ready node always remains.
 func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
-	first, last := uint64(1), *restartSeeds
-	if simtest.Raced { // make test runs the others without the detector
-		last = min(last, 2)
-	}
+	playRestarts(t, 1, 1)
+}
+
+func TestStudyRestartsKeepWhatALoneNodeKnows(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playRestarts(t, 2, *restartSeeds)
+}
+
+func playRestarts(t *testing.T, first, last uint64) {
 	if *oneSchedule != 0 {
 		first, last = *oneSchedule, *oneSchedule
 	}

@@ -16,11 +16,23 @@ import (
 // To see one again: go test ./cluster -run Schedules -schedule SEED.
 var oneSchedule = flag.Uint64("schedule", 0, "run only the schedule of this seed")
 
-const schedules = 120
+const (
+	schedules = 120
+	// quickSchedules of them are no study, so they also run under the race detector.
+	quickSchedules = 20
+)
 
 func TestSchedules(t *testing.T) {
 	longtest.SkipIfShort(t)
-	first, last := uint64(1), uint64(schedules)
+	playSchedules(t, 1, quickSchedules)
+}
+
+func TestStudySchedules(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playSchedules(t, quickSchedules+1, schedules)
+}
+
+func playSchedules(t *testing.T, first, last uint64) {
 	if *oneSchedule != 0 {
 		first, last = *oneSchedule, *oneSchedule
 	}
@@ -219,7 +231,16 @@ func (s *schedule) check() {
 
 func TestSchedulesOfLargerClusters(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for seed := range uint64(8) {
+	playLargerSchedules(t, 0, 1)
+}
+
+func TestStudySchedulesOfLargerClusters(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playLargerSchedules(t, 2, 7)
+}
+
+func playLargerSchedules(t *testing.T, first, last uint64) {
+	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			inBubble(t, seed, func(w *world) { newSchedule(w).play(6) })
 		})

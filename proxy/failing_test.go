@@ -27,8 +27,17 @@ func (f *virtualFleet) askInTurn(n int, tenants ...string) (failed int) {
 
 func TestFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, ids := range [][]string{{"a"}, {"a", "b"}} {
-		for _, tenants := range [][]string{{"one"}, {"one", "two"}} {
+	checkFailingEnginesGiveWay(t, [][]string{{"a", "b"}}, [][]string{{"one", "two"}})
+}
+
+func TestStudyFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkFailingEnginesGiveWay(t, [][]string{{"a"}, {"a", "b"}}, [][]string{{"one"}, {"one", "two"}})
+}
+
+func checkFailingEnginesGiveWay(t *testing.T, fleets, tenantSets [][]string) {
+	for _, ids := range fleets {
+		for _, tenants := range tenantSets {
 			atBothDoors(t, fmt.Sprint(ids, tenants), func(f *virtualFleet) {
 				f.addListing("spare", `{"id":"small"}`, chatAnswer)
 				var engines []*virtualEngine

@@ -32,7 +32,16 @@ func (f *virtualFleet) addTrial(answer http.HandlerFunc) (old, next *virtualEngi
 
 func TestConversationsStayInTheirGroup(t *testing.T) {
 	longtest.SkipIfShort(t)
-	const conversations = 100
+	checkConversationsStay(t, 20, 1, 19)
+}
+
+func TestStudyConversationsStayInTheirGroup(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkConversationsStay(t, 100, 15, 45)
+}
+
+// checkConversationsStay wants between least and most of the conversations in a group with a share of 30 %.
+func checkConversationsStay(t *testing.T, conversations, least, most int) {
 	system := long(-1, 2000)
 	for name, turn := range map[string]func(f *virtualFleet, i, turn int) reply{
 		"chats that differ only in their middle": func(f *virtualFleet, i, turn int) reply {
@@ -63,8 +72,8 @@ func TestConversationsStayInTheirGroup(t *testing.T) {
 				}
 				tried += strings.Count(first, "new")
 			}
-			if tried < 15 || tried > 45 {
-				f.Errorf("the group got %d of %d conversations, want about 30", tried, conversations)
+			if tried < least || tried > most {
+				f.Errorf("the group got %d of %d conversations, want %d to %d", tried, conversations, least, most)
 			}
 		}, withShare(30), with(func(c *rigConfig) { c.SessionHeaders = []string{"x-openwebui-chat-id"} }))
 	}

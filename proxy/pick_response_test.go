@@ -17,8 +17,17 @@ import (
 // An engine that refuses at once always looks idle.
 func TestEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
 	longtest.SkipIfShort(t)
+	checkRefusingEngineDrawsFew(t, map[string]streamAPI{"chat": streamAPIs["chat"]})
+}
+
+func TestStudyEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkRefusingEngineDrawsFew(t, streamAPIs)
+}
+
+func checkRefusingEngineDrawsFew(t *testing.T, apis map[string]streamAPI) {
 	const requests, full, tooLong = 100, "The request queue is full.", "Input length exceeds the maximum allowed length"
-	for name, api := range streamAPIs {
+	for name, api := range apis {
 		for kind, refusal := range map[string]http.HandlerFunc{
 			"full, in the stream":     api.sends(api.opening+fmt.Sprintf(api.failure, 503, "SERVICE_UNAVAILABLE", full), nil),
 			"too long, in the stream": api.sends(api.opening+fmt.Sprintf(api.failure, 400, "BAD_REQUEST", tooLong), nil),

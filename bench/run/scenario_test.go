@@ -85,8 +85,8 @@ func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
 
 // Chance moves the hit rate of this short workload by about 0.014 with round-robin. The tolerance is
 // four times that, while the policies are 0.29 apart.
-func TestSimulatorAgreesWithProcesses(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudySimulatorAgreesWithProcesses(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	r := testRig(t)
 	for policy, nodes := range map[string]int{"cost": 3, "round-robin": 1} {
 		c := worldCase{policy: policy, nodes: nodes, speedup: 10, cacheTokens: 6000, workload: trace.TenantOptions{

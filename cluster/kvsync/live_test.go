@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/state/kvindex"
@@ -67,14 +66,19 @@ func (d *liveEngine) lose(n *testNode) {
 // while their blocks are copied.
 func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 	longtest.SkipIfShort(t)
-	seeds := uint64(12)
-	if simtest.Raced {
-		seeds = 6
+	playSourceFaults(t, 1, 3)
+}
+
+func TestStudySourcesAgreeAfterRandomFaults(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playSourceFaults(t, 4, 12)
+}
+
+func playSourceFaults(t *testing.T, first, last uint64) {
+	if *oneSchedule != 0 {
+		first, last = *oneSchedule, *oneSchedule
 	}
-	for seed := uint64(1); seed <= seeds; seed++ {
-		if *oneSchedule != 0 && seed != *oneSchedule {
-			continue
-		}
+	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			inVirtualTime(t, seed, func(w *world) { sourcesUnderFaults(newSchedule(w)) })
 		})

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/state"
@@ -194,14 +193,19 @@ func (s *simSchedule) disagrees() string {
 // each engine what it holds, if anybody reads it, and else nothing.
 func TestEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
-	tales := uint64(60)
-	if simtest.Raced {
-		tales = 20
+	playSimSchedules(t, 1, 5)
+}
+
+func TestStudyEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playSimSchedules(t, 6, 60)
+}
+
+func playSimSchedules(t *testing.T, first, last uint64) {
+	if *oneSchedule != 0 {
+		first, last = *oneSchedule, *oneSchedule
 	}
-	for seed := uint64(1); seed <= tales; seed++ {
-		if *oneSchedule != 0 && seed != *oneSchedule {
-			continue
-		}
+	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			s := newSimSchedule(t, seed)
 			for range 150 {

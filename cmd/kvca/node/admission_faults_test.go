@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/limits"
 	"kvca/cmd/kvca/config"
 	"kvca/state/queuemsg"
@@ -44,8 +45,18 @@ func (c *loadedCluster) expectAnswersAtNodes(t *testing.T, when string, except i
 }
 
 func TestLossOfTheSchedulerFailsOnlyAKilledNodesRequests(t *testing.T) {
-	for _, maxActive := range []string{"auto", "4"} {
-		for _, fault := range []string{"kill", "pause", "cut"} {
+	longtest.SkipIfShort(t)
+	checkLossOfScheduler(t, map[string][]string{"auto": {"cut"}})
+}
+
+func TestStudyLossOfTheSchedulerFailsOnlyAKilledNodesRequests(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkLossOfScheduler(t, map[string][]string{"auto": {"kill", "pause"}, "4": {"kill", "pause", "cut"}})
+}
+
+func checkLossOfScheduler(t *testing.T, faultsByMaxActive map[string][]string) {
+	for maxActive, faults := range faultsByMaxActive {
+		for _, fault := range faults {
 			t.Run(maxActive+"/"+fault, func(t *testing.T) {
 				inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 					backlogOnEachNode.startCluster(t, v, 3, maxActive).loseScheduler(t, fault)
@@ -86,7 +97,21 @@ func (c *loadedCluster) loseScheduler(t *testing.T, fault string) {
 	c.replies.filter(func(r reply) bool { return r.node != killed }).expectNoFailure(t)
 }
 
-func TestRollingChangeOfMaxActiveStarvesNoNode(t *testing.T) {
+func TestNodesWithDifferentMaxActiveStarveNone(t *testing.T) {
+	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+		c := backlogOnEachNode.startCluster(t, v, 3, "4")
+		stop := c.startClients(t, 1, time.Second)
+		defer stop(0)
+		time.Sleep(2 * time.Second)
+		c.restartNode(t, 1, "auto")
+		c.reloadNode(t, 0, "auto")
+		time.Sleep(10 * time.Second) // new waiters reach the front
+		c.expectAnswersAtNodes(t, "two nodes have changed to auto", noNode)
+	})
+}
+
+func TestStudyRollingChangeOfMaxActiveStarvesNoNode(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	values := []string{"0", "4", "8", "auto", "0"}
 	for name, change := range map[string]func(*loadedCluster, *testing.T, int, string){
 		"restart": (*loadedCluster).restartNode,
@@ -149,22 +174,30 @@ func (c countingTransport) Send(node string, m *queuemsg.Message) bool {
 }
 
 func TestQueueSendsMessagesOnlyWhileRequestsWait(t *testing.T) {
+	longtest.SkipIfShort(t)
+	checkQueueMessages(t, "8")
+}
+
+func TestStudyQueueSendsMessagesOnlyWhileRequestsWait(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkQueueMessages(t, "auto")
+}
+
+func checkQueueMessages(t *testing.T, maxActive string) {
 	light := workload{engines: 2, teams: []team{chatTeam, {name: "batch", class: 9, clients: 1, prompt: tokenRange{100, 300}}}}
-	for _, maxActive := range []string{"auto", "8"} {
-		for hasWaiters, w := range map[bool]workload{false: light, true: backlogOnEachNode} {
-			inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
-				c := w.startCluster(t, v, 3, maxActive)
-				var sent atomic.Int64
-				for _, n := range c.nodes {
-					n.services.Queue.Share(countingTransport{n.peers.queue, &sent}, n.proxy.Room)
-				}
-				stop := c.startClients(t, 1, 5*time.Second)
-				answers := len(c.watch(30 * time.Second).answers())
-				stop(0)
-				if answers < 10 || (sent.Load() > 0) != hasWaiters {
-					t.Errorf("max-active %s, with waiters: %t; %d messages for %d answers", maxActive, hasWaiters, sent.Load(), answers)
-				}
-			})
-		}
+	for hasWaiters, w := range map[bool]workload{false: light, true: backlogOnEachNode} {
+		inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+			c := w.startCluster(t, v, 3, maxActive)
+			var sent atomic.Int64
+			for _, n := range c.nodes {
+				n.services.Queue.Share(countingTransport{n.peers.queue, &sent}, n.proxy.Room)
+			}
+			stop := c.startClients(t, 1, 5*time.Second)
+			answers := len(c.watch(30 * time.Second).answers())
+			stop(0)
+			if answers < 10 || (sent.Load() > 0) != hasWaiters {
+				t.Errorf("max-active %s, with waiters: %t; %d messages for %d answers", maxActive, hasWaiters, sent.Load(), answers)
+			}
+		})
 	}
 }

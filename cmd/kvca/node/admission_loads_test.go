@@ -43,8 +43,12 @@ func shortAndLong(shortClients, longClients int, longModel string) []team {
 	}
 }
 
-func TestThreeNodesAdmitABacklogAsOneDoes(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestThreeNodesCountEachAdmissionAndWaitOnce(t *testing.T) {
+	backlogOnEachNode.playBacklog(t, 3, 1, 30*time.Second)
+}
+
+func TestStudyThreeNodesAdmitABacklogAsOneDoes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	workloads, seeds := usualWorkloads, uint64(1)
 	if *allLoads {
 		workloads, seeds = append(workloads, furtherWorkloads...), 3
@@ -53,8 +57,8 @@ func TestThreeNodesAdmitABacklogAsOneDoes(t *testing.T) {
 		t.Run(w.name, func(t *testing.T) {
 			var one, three replies
 			for seed := range seeds {
-				one = append(one, w.playBacklog(t, 1, seed+1)...)
-				three = append(three, w.playBacklog(t, 3, seed+1)...)
+				one = append(one, w.playBacklog(t, 1, seed+1, 150*time.Second)...)
+				three = append(three, w.playBacklog(t, 3, seed+1, 150*time.Second)...)
 			}
 			expectAtLeast(t, "tokens of three nodes against one", three.promptTokens()/one.promptTokens(), 0.95)
 			if w.name == "adapter" {
@@ -74,12 +78,12 @@ func expectAtLeast(t *testing.T, what string, got, least float64) {
 }
 
 // playBacklog checks what must hold in every run, and returns the replies.
-func (w workload) playBacklog(t *testing.T, nodes int, seed uint64) (all replies) {
+func (w workload) playBacklog(t *testing.T, nodes int, seed uint64, duration time.Duration) (all replies) {
 	t.Run(fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), func(t *testing.T) {
 		inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 			c := w.startCluster(t, v, nodes, "auto")
 			stop := c.startClients(t, seed, 5*time.Second)
-			all = c.watch(150 * time.Second)
+			all = c.watch(duration)
 			c.checkAdmissions(t)
 			c.checkWaitMetric(t)
 			stop(0)

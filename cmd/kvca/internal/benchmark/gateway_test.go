@@ -86,8 +86,8 @@ func runOn70B(t *testing.T, l Load, duration time.Duration) *Report {
 	return r
 }
 
-func TestTooManyAgentsAreBetterWithin30MinutesOn70B(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyTooManyAgentsAreBetterWithin30MinutesOn70B(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	simtest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		r := runOn70B(t, Load{Workload: tooManyAgents}, 0)

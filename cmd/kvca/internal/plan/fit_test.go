@@ -61,8 +61,8 @@ func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
 	return r
 }
 
-func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	// No engine has the speed from which the fit starts. Prefills that are short against a step hardly stall the
 	// answers beside them.
 	for _, c := range []struct {

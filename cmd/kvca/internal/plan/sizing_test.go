@@ -66,8 +66,8 @@ func TestAPlanIsForTheTimeWithTheMostWork(t *testing.T) {
 	}
 }
 
-func TestTheLengthOfALogDoesNotChangeThePlan(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyTheLengthOfALogDoesNotChangeThePlan(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	const rate, input, output = 3, 4000, 2400
 	long, _ := sizeKVCA(t, openTable(t, steadyRows(0, 900, rate, input, output)))
 	for name, rows := range map[string]string{
