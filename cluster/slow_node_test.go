@@ -11,16 +11,26 @@ import (
 
 func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
 	longtest.SkipIfShort(t)
+	checkSlowNodes(t, 1)
+}
+
+func TestStudySlowNodeCostsOthersNoFollowUps(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	checkSlowNodes(t, 8)
+}
+
+// checkSlowNodes slows count of eight nodes, one after another. The bound on the mean needs all of them.
+func checkSlowNodes(t *testing.T, count int) {
 	inBubble(t, 110, func(w *world) {
 		fronts := w.startFronts(8, 8, 250*time.Microsecond)
 		moments := []string{"at first", "12 s later"}
 		mean := make([]float64, len(moments))
-		for i, slow := range fronts {
+		for i, slow := range fronts[:count] {
 			others := slices.Delete(slices.Clone(fronts), i, i+1)
 			slow.host.SetStreamDelay(300 * time.Millisecond)
 			for k, when := range moments {
 				kept, _ := w.talks(others, 40, 20, 0, 5000)
-				mean[k] += kept / float64(len(fronts))
+				mean[k] += kept / float64(count)
 				if kept < 0.9 { // of 160 follow-ups, up to 6 move for chance differences of load
 					t.Errorf("%s is slow: %s the others keep %.3f of follow-ups, want 0.9", slow.name, when, kept)
 				}
@@ -30,7 +40,7 @@ func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 		t.Logf("the others keep %.3f of follow-ups %q", mean, moments)
-		if slices.Min(mean) < 0.985 {
+		if count == len(fronts) && slices.Min(mean) < 0.985 {
 			t.Error("want 0.985 or more")
 		}
 	})

@@ -26,10 +26,10 @@ import (
 )
 
 var (
-	trialRuns    = flag.Int("trial-runs", 1, "runs of each version in TestTrialGivesATrueVerdict, each with another seed")
-	trialAnswers = flag.Int("trial-answers", 400, "answers of the trial's side in each run of TestTrialGivesATrueVerdict")
-	trialPrompt  = flag.Int("trial-prompt", 400, "bytes of each prompt in TestTrialGivesATrueVerdict")
-	trialRate    = flag.Float64("trial-rate", 60, "requests a second in TestTrialGivesATrueVerdict")
+	trialRuns    = flag.Int("trial-runs", 1, "runs of each version in TestStudyTrialGivesATrueVerdict, each with another seed")
+	trialAnswers = flag.Int("trial-answers", 400, "answers of the trial's side in each run of TestStudyTrialGivesATrueVerdict")
+	trialPrompt  = flag.Int("trial-prompt", 400, "bytes of each prompt in TestStudyTrialGivesATrueVerdict")
+	trialRate    = flag.Float64("trial-rate", 60, "requests a second in TestStudyTrialGivesATrueVerdict")
 )
 
 // version is how a trial's engines differ from the others.
@@ -97,8 +97,8 @@ func (d *diagnosed) askAtRandom(seed uint64, answers int) {
 	}
 }
 
-func TestTrialGivesATrueVerdict(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyTrialGivesATrueVerdict(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for name, c := range map[string]struct {
 		version
 		worseIn string
