@@ -75,6 +75,7 @@ UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissi
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 UNRACED_TESTS := $(UNRACED_TESTS)|ScreenFitsEveryTerminal|ASurveysMemory|SimulatedQueueTakesNodes|ManualLinksResolve
 UNRACED_TESTS := $(UNRACED_TESTS)|AlertsFireOnWhatTheyAreFor|OldRequestsGetASmallShare
+UNRACED_TESTS := $(UNRACED_TESTS)|HostileBodiesCostNoMore|ScratchBytesCovers|OlderProcessorsDecodeAlike
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
 .PHONY: race
