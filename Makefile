@@ -290,7 +290,7 @@ versus-vllm: build ## [versus] KVCA, smg, vllm-router and llm-d in front of real
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-readme
-versus-readme: build ## [versus] README's table: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours.
+versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
