@@ -21,6 +21,8 @@ const (
 type Outcome struct {
 	// AnswerTokens is the length of each of its answers, if they were whole.
 	AnswerTokens int64
+	// SilentTokens is how many of them the engine wrote before a stream's first output.
+	SilentTokens float64
 	// TokensPerByte is the engine's count of its prompt, divided by its length.
 	TokensPerByte float64
 	// Seconds is the time from its booking to its successful end.
@@ -38,6 +40,8 @@ type Forecast struct {
 	MostTokens float64
 	// SeenTokens is the longest recent answer, or MostTokens before any has ended.
 	SeenTokens float64
+	// SilentTokens is the highest recent Outcome.SilentTokens.
+	SilentTokens float64
 
 	// These are the mean and the highest Outcome.TokensPerByte, and the mean Outcome.Seconds. Each is 0 if it is unknown.
 	TokensPerByte, MostTokensPerByte, Seconds float64
@@ -55,9 +59,9 @@ type History struct {
 
 // job is the part of a History that holds while a tenant sends similar requests.
 type job struct {
-	answers, prompts, seconds samples
-	learned                   Forecast // from those
-	limit                     float64  // the highest that a request had, in tokens
+	answers, silences, prompts, seconds samples
+	learned                             Forecast // from those
+	limit                               float64  // the highest that a request had, in tokens
 }
 
 // samples has the latest values of something.
@@ -133,6 +137,7 @@ func (h *History) End(isGuessed bool, o Outcome, now time.Duration) {
 	}
 	if o.AnswerTokens > 0 {
 		h.learned.setAnswers(h.answers.add(float64(o.AnswerTokens)))
+		h.learned.SilentTokens = slices.Max(h.silences.add(o.SilentTokens))
 	}
 	if o.TokensPerByte > 0 {
 		ratios := h.prompts.add(o.TokensPerByte)

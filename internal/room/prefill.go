@@ -33,6 +33,9 @@ const (
 	keptThroughput = 0.9
 	// minPrefillRate is in bytes a second: 25 tokens.
 	minPrefillRate = 100
+	// restartRate, in bytes a second, is 10,000 tokens. An engine without gauges has at least that speed after each pause. Its late first
+	// outputs may have been silent streams, and nothing else would take their cuts back.
+	restartRate = 40_000
 
 	// counterDrift is the part of a difference between the counter and the timers that each reading forgets. Bytes are not quite tokens.
 	counterDrift = 0.25
@@ -61,6 +64,9 @@ type prefillSpeed struct {
 func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 	s.booked.read(r)
 	isOver = s.followCounter(e, r)
+	if !r.HasGauges && s.hasPaused(e, r) {
+		s.rate = max(s.rate, e.PrefillRate, restartRate)
+	}
 	rate := cmp.Or(s.rate, e.PrefillRate)
 	inQueue, byCounter := s.lagInQueue(e, r, rate), s.lagByCounter(e, r)
 	lag := max(inQueue, byCounter)
@@ -83,6 +89,11 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 		s.probe(e, r, rate, isFull)
 	}
 	return isOver
+}
+
+// hasPaused reports whether the engine has got no prompt since the last reading, although it has none to compute.
+func (s *prefillSpeed) hasPaused(e *Engine, r *Reading) bool {
+	return s.booked.total > 0 && s.booked.last == 0 && s.busyUntil == 0 && e.Prefill == 0 && r.Late == 0
 }
 
 // followCounter reports whether the engine's counter has passed all booked prefill, as far as bytes can tell.

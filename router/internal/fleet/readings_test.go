@@ -166,3 +166,45 @@ func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
 		}
 	}
 }
+
+func TestStreamsThatWroteUnseenTeachNoSpeedAndAreNotLate(t *testing.T) {
+	for tokens, wroteUnseen := range map[int64]bool{100: false, 500: true} {
+		g := routertest.NewAuto(t, 1)
+		first := g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(1, 20_000)))
+		g.Clock += time.Second
+		first.Begin()
+		g.Clock += time.Second
+		first.ObserveOutput(tokens)
+		router.ObserveTimePerToken(first, 10*time.Millisecond)
+		first.Close()
+		if rate, _ := g.Fleet.Model("m").PrefillRate(); (rate == 20_000) == wroteUnseen {
+			t.Errorf("after 100 visible tokens of %d, the speed of prefill is %.0f bytes a second", tokens, rate)
+		}
+		t.Cleanup(g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(2, 20_000))).Close)
+		g.Clock += 4 * time.Second
+		g.Fleet.LearnFromAnswers(false)
+		if late := g.Ledger.Occupancy(0).LateRequests; (late == 0) != wroteUnseen {
+			t.Errorf("after 100 visible tokens of %d, %d streams are late", tokens, late)
+		}
+	}
+}
+
+func TestSilenceDoesNotSlowTheNextBurstOnAnEngineWithoutMetrics(t *testing.T) {
+	g := routertest.NewAuto(t, 1)
+	wait := func(seconds int) {
+		for range seconds {
+			g.Clock += time.Second
+			g.Fleet.LearnFromAnswers(true)
+		}
+	}
+	silent := g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(1, 20_000)))
+	wait(10)
+	silent.Begin()
+	silent.Close() // without a count of its tokens
+	wait(2)
+	defer g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(2, 20_000))).Close()
+	wait(1)
+	if g.FullError(routertest.OfRank(room.Equal, "b")) != nil {
+		t.Error("a prompt of 5,000 tokens keeps another user out for over a second")
+	}
+}
