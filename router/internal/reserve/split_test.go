@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"kvca/internal/room"
 	"kvca/router"
@@ -78,6 +79,21 @@ func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("split %s: got %q, want %q", mode, got, want)
+		}
+	}
+}
+
+func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
+	g := newPair(t, router.Transfer{Group: "nixl"}, func(c *router.Config) { c.Split.Mode = router.SplitAlways })
+	g.SetMaxActive(router.AutoMaxActive)
+	req := routertest.OfRank(room.Last, routertest.Text(1, 20_000)) // 0.5 s at the assumed speed
+	req.MaySplit = true
+	defer g.MustRoute(req).Close()
+	for _, isPending := range []bool{true, false} {
+		g.Clock += 700 * time.Millisecond
+		g.EndDuePrefills()
+		if novel := g.Ledger.Occupancy(0).Novel; (novel > 0) != isPending {
+			t.Errorf("after %v the prefill engine has %d bytes to compute", g.Clock, novel)
 		}
 	}
 }
