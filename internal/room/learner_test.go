@@ -195,6 +195,18 @@ func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
 	}
 }
 
+func TestQueueBehindPendingPromptsShowsNoCeiling(t *testing.T) {
+	for pending, want := range map[int64]int64{4: 2, 6: 0} {
+		w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 6, PendingSequences: pending}}
+		for range lastingReadings {
+			w.read(Reading{HasGauges: true, Running: 2, Waiting: 4})
+		}
+		if got := w.LearnedSlots(); got != want {
+			t.Errorf("with %d of 6 sequences before the end of their prefill, the ceiling is %d, want %d", pending, got, want)
+		}
+	}
+}
+
 func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 	for name, c := range map[string]struct {
 		Reading

@@ -148,6 +148,10 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	}
 	s.next = max(taken, 1)
 	running := float64(r.Running)
+	// Without counters, only the bookings tell a queue behind prompts from one for slots: most running sequences are still in prefill.
+	if !r.HasCounter && e.PendingSequences > r.Waiting+r.Running/2 {
+		return
+	}
 	// The gauge bounds a full memory better, since later requests may be smaller.
 	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemory() {
 		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
