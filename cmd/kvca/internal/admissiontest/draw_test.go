@@ -38,6 +38,7 @@ type draw struct {
 	warm, end float64
 	// chatsFrom is from when the chats count.
 	chatsFrom float64
+	isPlain   bool // see dropSilences
 }
 
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.

@@ -19,6 +19,7 @@ var (
 	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row, each saturated and light; 0 for one example")
 	seedList  = flag.String("draws", "", "play these seeds, separated by commas, whatever -seeds says")
 	match     = flag.String("match", "", "keep the draws whose description has all these words, separated by commas; a/b is either word")
+	plain     = flag.Bool("plain", false, "play the draws without their silences and named users")
 	describe  = flag.Bool("describe", false, "print the draws, and play none")
 	workers   = flag.Int("workers", 1, "how many draws are played at a time")
 	keptFile  = flag.String("baselines", "", "a file that keeps the figures of the runs without auto")
@@ -26,21 +27,34 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
-// fixedSeeds are played in CI. They are so few that each must keep all bounds but those on means.
-var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32, firstLight + 103, firstLight + 160}
+// fixedSeeds are played in CI, with plain streams. They are so few that each must keep all bounds but those on means.
+var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
+
+// silentSeeds are played in CI too. A gateway that takes silence for prefill, or a name for a rival, is slow in the saturated ones.
+// They are chosen to be hard, so their means say nothing.
+var silentSeeds = []uint64{30, 103, 211, firstLight + 103, firstLight + 160}
 
 // exampleSeed is a cheap draw with chats that is far from all bounds.
 const exampleSeed = 8034
 
 func TestStudyOfFixedDraws(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	judgeDraws(t, chooseDraws(fixedSeeds))
+	judgeDraws(t, chooseDraws(fixedSeeds, true))
+}
+
+func TestStudyOfSilentDraws(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	for _, r := range playDraws(t, chooseDraws(silentSeeds, false)) {
+		if verdict := r.verdict(); verdict != "ok" {
+			t.Errorf("-draws %d is %s", r.seed, verdict)
+		}
+	}
 }
 
 // TestAutoKeepsItsBounds plays the draws that the flags name, and without flags one example.
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
-	draws := chooseDraws(chooseSeeds(t))
+	draws := chooseDraws(chooseSeeds(t), *plain)
 	switch {
 	case len(draws) == 0:
 		t.Fatalf("no draw has the words %q", *match)
@@ -86,9 +100,13 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 	return seeds
 }
 
-func chooseDraws(seeds []uint64) (draws []draw) {
+func chooseDraws(seeds []uint64, isPlain bool) (draws []draw) {
 	for _, seed := range seeds {
-		if d := newDraw(seed); *match == "" || hasWords(d.String(), *match) {
+		d := newDraw(seed)
+		if isPlain {
+			d.dropSilences()
+		}
+		if *match == "" || hasWords(d.String(), *match) {
 			draws = append(draws, d)
 		}
 	}

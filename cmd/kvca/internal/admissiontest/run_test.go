@@ -58,7 +58,7 @@ func runChild(ctx context.Context, d draw, mode string) (r run, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
 	child := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestAutoKeepsItsBounds$",
-		"-draws", fmt.Sprint(d.seed), "-mode", mode, "-timeline", timeline.String())
+		"-draws", fmt.Sprint(d.seed), "-mode", mode, fmt.Sprint("-plain=", d.isPlain), "-timeline", timeline.String())
 	child.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
 	text, err := child.CombinedOutput()
 	output, last, _ := strings.Cut(string(text), figuresPrefix)

@@ -40,6 +40,17 @@ func (w *draw) drawSilences(d dice) {
 	w.chats.silence = newSilence(w.fleet, oneOf(d, "", toolCalls, hiddenReasoning, largeEvents, deferred), oneOf(d, 20, 50), holdsRole)
 }
 
+// dropSilences undoes drawSilences.
+func (w *draw) dropSilences() {
+	w.isPlain = true
+	for i := range w.batches {
+		w.batches[i].users = 0
+		w.batches[i].silence = silence{}
+	}
+	w.chats.users = 0
+	w.chats.silence = silence{}
+}
+
 // newSilence drops a reason that the fleet can't have.
 func newSilence(f fleet, reason string, percent int, holdsRole bool) silence {
 	switch {
