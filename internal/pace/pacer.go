@@ -16,6 +16,8 @@ const (
 	leastGoal = 0.025
 	// leastSlowdown replaces a stated goal that is lower, so that no goal starves lower priorities.
 	leastSlowdown = 1.15
+	// overshoot is the factor by which both the last tokens and their mean must miss the goal for lower priorities to stop.
+	overshoot = 1.1
 	// leastDuty is the part of the time that lower priorities get for their prefill in any case.
 	leastDuty = 0.03
 	// farBelow is the factor by which a stated goal must exceed the measured time to need no pacing.
@@ -117,18 +119,18 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 func (p *Pacer) allowance() (duty, sequences float64) {
 	goal, unwritten := p.goal(), p.engine.unwritten/p.engine.memory
 	longestStep := goal*(1-p.loads[p.level].Duty) - answerMargin*unwritten*p.steps.idle.seconds
-	step := p.steps.current(p.inPrefill())
+	step := p.step()
 	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
 		step = p.steps.idle.seconds
-	} else if p.seeksIdleStep() || longestStep <= p.steps.quickest(recentReadings) {
+	} else if p.seeksIdleStep() || step >= longestStep || min(p.steps.quickest(recentReadings), p.stalls.perToken()) > overshoot*goal {
 		return 0, 1
 	}
 	return (longestStep - step) / goal, max(p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
 }
 
-// inPrefill returns the part of the streams' time that prompts should have taken of late, by the times of first tokens.
-func (p *Pacer) inPrefill() float64 {
-	return ratio(p.stalls.prefill, p.stalls.seconds) / p.engine.rateByAnswers
+// step returns the seconds of a step without prompts. The times of first tokens tell how long the prompts should have taken.
+func (p *Pacer) step() float64 {
+	return p.steps.current(p.stalls.perToken(), ratio(p.stalls.prefill, p.stalls.seconds)/p.engine.rateByAnswers)
 }
 
 // seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
@@ -227,8 +229,8 @@ func (p *Pacer) readTokens(now, before *moment) {
 		return
 	}
 	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
-	p.steps.add(step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}, isAlone)
-	p.stalls.addTokens(tokens, seconds, p.steps.current(p.inPrefill()), p.engine.prefillRate)
+	p.steps.add(step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}, isAlone, p.step())
+	p.stalls.addTokens(tokens, seconds, p.step(), p.engine.prefillRate)
 }
 
 // readDrain takes the sequences of lower priorities, and whether they had hardly any prefill. It reports whether the streams count as alone.
@@ -255,8 +257,7 @@ func (p *Pacer) readLoads(now, before *moment) {
 	for _, work := range now.ByPriority {
 		contexts += float64(work.Contexts)
 	}
-	// Where every event spans a prompt, the measured step has stalls, and only the engine's speed tells how much.
-	growth := max(ratio(min(p.steps.current(p.inPrefill()), p.stalls.perToken()*(1-p.inPrefill())), p.steps.idle.seconds)-1, 0)
+	growth := max(ratio(p.step(), p.steps.idle.seconds)-1, 0)
 	for level, work := range now.ByPriority {
 		prefill := (now.prefillSince(before, level) - now.prefillSince(before, level+1)) / seconds
 		ofSequences := ratio(float64(work.Sequences), sequences)

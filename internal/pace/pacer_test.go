@@ -387,10 +387,26 @@ func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
 func TestStepRisesAtOnceOnlyWherePromptsCannotExplainIt(t *testing.T) {
 	var s steps
 	for _, seconds := range []float64{0.01, 0.03, 0.03, 0.03, 0.03} {
-		s.add(step{seconds: seconds}, false)
+		s.add(step{seconds: seconds}, false, 0)
 	}
-	if few, many := s.current(0.01), s.current(0.3); few < 0.028 || many != 0.01 {
+	if few, many := s.current(0.03, 0.01), s.current(0.03, 0.3); few < 0.028 || many != 0.01 {
 		t.Errorf("the step is %v s beside few prompts and %v s beside many, want about 0.03 and 0.01", few, many)
+	}
+}
+
+func TestBatchGetsAllOfAStatedGoalIfEveryEventSpansAPrompt(t *testing.T) {
+	r := newRig(80 * time.Millisecond)
+	r.engine.PrefillRate = trueSpeed
+	r.shown = everyTwenty
+	r.prompt = 0
+	r.answer = 0
+	r.run(10 * time.Second)
+	r.prompt = 10_000
+	r.run(time.Minute)
+	for range 12 {
+		if ms, _ := r.run(10 * time.Second); math.Abs(ms/80-1) > 0.1 {
+			t.Errorf("a token takes %.0f ms at %v, want about 80", ms, r.now)
+		}
 	}
 }
 

@@ -32,8 +32,8 @@ type steps struct {
 	isIdleKnown bool
 }
 
-// add takes the step of a reading. isAlone says that lower priorities have not slowed it.
-func (s *steps) add(next step, isAlone bool) {
+// add takes the step of a reading. isAlone says that lower priorities have not slowed it. current is the step so far, without prompts.
+func (s *steps) add(next step, isAlone bool, current float64) {
 	s.kept = append(s.last(keptReadings-1), next)
 	hasUsualStreams := next.own <= s.idle.own+fewSequences
 	switch {
@@ -41,7 +41,7 @@ func (s *steps) add(next step, isAlone bool) {
 		s.idle.own = next.own
 		s.idle.seconds = min(cmp.Or(s.idle.seconds, next.seconds), next.seconds)
 		s.isIdleKnown = isAlone
-	case hasUsualStreams && next.lower <= fewSequences && s.quickest(keptReadings) > outdatedFactor*s.idle.seconds:
+	case hasUsualStreams && next.lower <= fewSequences && min(s.quickest(keptReadings), current) > outdatedFactor*s.idle.seconds:
 		s.idle = next
 		s.isIdleKnown = false
 	case next.seconds < s.idle.seconds, isAlone && hasUsualStreams:
@@ -64,9 +64,11 @@ func (s *steps) quickest(readings int) float64 {
 }
 
 // current returns the seconds of a step without prompts, and errs low. It follows a rise at once only where prompts, which seem to take
-// that part of the time, can't be the cause.
-func (s *steps) current(inPrefill float64) float64 {
-	return max(s.quickest(keptReadings), s.quickest(recentReadings)*(1-prefillDoubt*inPrefill))
+// that part of the time, can't be the cause. Every event may span a prompt, so the result is at most what prompts leave of a token's time.
+func (s *steps) current(perToken, inPrefill float64) float64 {
+	recent := s.quickest(recentReadings)
+	measured := max(s.quickest(keptReadings), recent*(1-prefillDoubt*inPrefill))
+	return min(measured, max(s.idle.seconds, max(recent, perToken)*(1-inPrefill)))
 }
 
 // sequencesWithin returns how many sequences of lower priorities may run until the next reading, if a step may take so many seconds.

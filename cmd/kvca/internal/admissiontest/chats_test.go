@@ -29,6 +29,7 @@ type chats struct {
 	limited bool // by max_tokens
 	users   int  // with names
 	silence silence
+	goal    time.Duration // their time_per_token, or 0
 }
 
 // drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on

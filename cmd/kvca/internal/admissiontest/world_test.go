@@ -180,6 +180,8 @@ func (w *world) writeKeys() (path string) {
 			tenant["weight"] = w.batches[i].weight
 		} else if w.mode == withGenerousGoal || w.isLight() {
 			tenant["time_per_token"] = "10s"
+		} else if w.chats.goal > 0 {
+			tenant["time_per_token"] = w.chats.goal.String()
 		}
 		tenants = append(tenants, tenant)
 	}
