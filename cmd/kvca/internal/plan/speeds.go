@@ -19,6 +19,8 @@ const (
 	minSpread = 1.25
 	// maxDisagreement is the factor by which the halves of a recording may differ in the prefill speed.
 	maxDisagreement = 1.5
+	// noiseChance is about how often noise alone may make the large prefills seem slower than the small ones.
+	noiseChance = 1e-5
 	// leastTime stands in for a time of one token, in seconds, that noise has made 0 or negative.
 	leastTime = 1e-7
 )
@@ -74,9 +76,18 @@ func (all answers) showPrefillSpeed() bool {
 		halves[i%2] = append(halves[i%2], a)
 	}
 	one, other := halves[0].speeds(true).promptToken, halves[1].speeds(true).promptToken
+	return all.largePrefillsExceedNoise() && min(one, other) > leastTime && max(one, other) < maxDisagreement*min(one, other)
+}
+
+// largePrefillsExceedNoise reports whether the prefills that the speed is read from took longer than the small ones. Many need only
+// exceed the median of those. Two may both be late by chance, so they must exceed nearly all.
+func (all answers) largePrefillsExceedNoise() bool {
 	small, large := all.bySize()
-	slowerThanNoise := large[len(large)/2:].quantile(fasterShare, ttft) > small.quantile(0.5, ttft)
-	return slowerThanNoise && min(one, other) > leastTime && max(one, other) < maxDisagreement*min(one, other)
+	large = large[len(large)/2:]
+	took := large.quantile(fasterShare, ttft)
+	isAsLate := func(a sim.Answer) bool { return ttft(a) >= took }
+	ofSmall := float64(len(small.where(isAsLate))) / float64(len(small))
+	return ofSmall <= 0.5 && math.Pow(ofSmall, float64(len(large.where(isAsLate)))) < noiseChance
 }
 
 // largePrefillsQueued reports whether nearly all of the prefills that the speed is read from came in a crowd: other
