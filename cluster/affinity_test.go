@@ -182,7 +182,10 @@ func checkFollowUps(t *testing.T, counts []int, seeds uint64) {
 				slices.Sort(most)
 				middle := len(kept) / 2
 				t.Logf("kept %.3f, max/mean %.2f (medians of %d)", kept[middle], most[middle], seeds)
-				// The bounds are for a median. One seed can miss them by chance.
+				if seeds == 1 && kept[0] < 0.95 {
+					t.Errorf("kept %v, want 0.95 or more", kept)
+				}
+				// These bounds are for a median. One seed can miss them by chance.
 				if seeds > 1 && (kept[middle] < c.kept || most[middle] > c.most) {
 					t.Errorf("kept %v, want %v or more; max/mean %v, want %v at most", kept, c.kept, most, c.most)
 				}

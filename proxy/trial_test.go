@@ -97,6 +97,19 @@ func (d *diagnosed) askAtRandom(seed uint64, answers int) {
 	}
 }
 
+func TestTrialFindsAVersionThatOftenFails(t *testing.T) {
+	longtest.SkipIfShort(t)
+	inDiagnosedFleet(t, "failing", func(d *diagnosed) {
+		d.addVersion("old", "", version{})
+		d.addVersion("new", "next", version{failsEvery: 8})
+		d.askAtRandom(0, 250)
+		s := d.status()
+		if !slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Kind == finding.WorseGroup }) {
+			d.Errorf("findings %+v, and comparison %+v", s.Findings, s.Groups[1].Trial.Comparison)
+		}
+	}, withShare(40))
+}
+
 func TestStudyTrialGivesATrueVerdict(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for name, c := range map[string]struct {

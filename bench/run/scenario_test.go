@@ -89,14 +89,25 @@ func TestStudySimulatorAgreesWithProcesses(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	r := testRig(t)
 	for policy, nodes := range map[string]int{"cost": 3, "round-robin": 1} {
-		c := worldCase{policy: policy, nodes: nodes, speedup: 10, cacheTokens: 6000, workload: trace.TenantOptions{
-			Tenants: 12, SystemTokens: 500, Rate: 4, Duration: 30 * time.Second, Turns: 3, Think: 3 * time.Second, QuestionTokens: 150, AnswerTokens: 20,
-		}}
-		if err := c.compare(t.Context(), r, 0.06); errors.Is(err, errTooSlow) {
-			t.Skipf("the hit rate would measure the machine: %v", err)
-		} else if err != nil {
-			t.Fatal(err)
-		}
+		compareWithProcesses(t, r, worldCase{policy: policy, nodes: nodes}, 30*time.Second, 0.06)
+	}
+}
+
+func TestSimulatorAgreesWithOneProcess(t *testing.T) {
+	longtest.SkipIfShort(t)
+	compareWithProcesses(t, testRig(t), worldCase{policy: "cost", nodes: 1}, 10*time.Second, 0.12)
+}
+
+func compareWithProcesses(t *testing.T, r *rig, c worldCase, arrivals time.Duration, tolerance float64) {
+	c.speedup = 10
+	c.cacheTokens = 6000
+	c.workload = trace.TenantOptions{
+		Tenants: 12, SystemTokens: 500, Rate: 4, Duration: arrivals, Turns: 3, Think: 3 * time.Second, QuestionTokens: 150, AnswerTokens: 20,
+	}
+	if err := c.compare(t.Context(), r, tolerance); errors.Is(err, errTooSlow) {
+		t.Skipf("the hit rate would measure the machine: %v", err)
+	} else if err != nil {
+		t.Fatal(err)
 	}
 }
 

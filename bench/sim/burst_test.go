@@ -86,7 +86,7 @@ func (b batch) checkAgainstOneNode(t *testing.T, sizes []int, delays []time.Dura
 			tokens, p99 := (1-many.HitRate)/(1-one.HitRate), many.TTFT.P99/one.TTFT.P99
 			report := t.Logf
 			mostTokens := limit
-			if cfg.Nodes >= 16 {
+			if cfg.Nodes >= 16 && cfg.Delay >= time.Millisecond {
 				mostTokens += b.knownExcess
 			}
 			if tokens > mostTokens || p99 > limit || many.Degraded > 0 {

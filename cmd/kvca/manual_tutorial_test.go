@@ -59,7 +59,7 @@ func runScript(t *testing.T, script string) string {
 	if err := shell.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if err := shell.Wait(); err != nil {
+	if err := shell.Wait(); err != nil || strings.Contains(errs.String(), "DATA RACE") {
 		syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // the nodes that the script has left
 		t.Fatalf("%v:\n%s%s", err, &out, &errs)
 	}

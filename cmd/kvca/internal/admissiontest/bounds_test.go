@@ -20,7 +20,9 @@ const (
 	leastPacedDense   = 0.80
 	leastPacedExperts = 0.70
 	// Among as few draws as fixedSeeds, each of those means is of about two, and may be lower by fewDrawsAllowance.
+	// The common mean of fixedSeeds must reach leastPacedOfFew.
 	fewDrawsAllowance = 0.04
+	leastPacedOfFew   = 0.78
 	// The chats' median token may take mostSlowdown times as long as alone, or quickSeconds. It may take longer in one of
 	// drawsPerCrawl draws that have tokens.
 	mostSlowdown  = 2.5
@@ -83,11 +85,14 @@ func (rs results) brokenBounds() (broken []string) {
 			broken = append(broken, fmt.Sprintf("the mean throughput of %s is %.3f, want at least %g", whose, mean, least))
 		}
 	}
+	chats := rs.of(withChats)
 	allowance := 0.0
 	if len(rs) <= len(fixedSeeds) {
 		allowance = fewDrawsAllowance
 	}
-	chats := rs.of(withChats)
+	if len(rs) == len(fixedSeeds) {
+		checkMean("all paced batches", chats.onSeveralEngines(), result.pacedThroughput, leastPacedOfFew)
+	}
 	checkMean("the batches", chats, result.throughput, leastBatchMean)
 	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense-allowance)
 	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts-allowance)

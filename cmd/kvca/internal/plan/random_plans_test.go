@@ -12,7 +12,7 @@ import (
 // Rules and constants are tuned on seeds below 1,000 only.
 var (
 	firstDraw   = flag.Uint64("first-draw", 1001, "the first seed of TestStudyPlansOfRandomDraws")
-	drawCount   = flag.Uint64("draws", 0, "how many draws it plans; what it promises of half of the plans needs 40")
+	drawCount   = flag.Uint64("draws", 2, "how many draws it plans; what it promises of half of the plans needs 40")
 	loggedBy    = flag.String("logged-by", "", "record behind this policy, and leave its name out of the file")
 	givenSpeeds = flag.Bool("given-speeds", false, "give its plans the decode speeds that kvca bench would measure")
 )
@@ -46,9 +46,6 @@ func (d *draw) measuredSpeeds() Engines {
 
 func TestStudyPlansOfRandomDraws(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	if *drawCount == 0 {
-		t.Skip("takes five minutes: run it with -draws 40")
-	}
 	var plans, good, near, tooSmall int
 	for seed := *firstDraw; seed < *firstDraw+*drawCount; seed++ {
 		d := newDraw(t, seed)
