@@ -68,14 +68,18 @@ studies: ## [daily] Run the tests that judge many seeds or long simulations.
 .PHONY: check
 check: format vet staticcheck lint deploy-check sdk-check race ## [daily] Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
 
-# Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
+# Simulations and readers of recordings run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
-UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest)
+UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest|recording)
 # These long tests of other packages have a single goroutine too. make test runs them.
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 UNRACED_TESTS := $(UNRACED_TESTS)|ScreenFitsEveryTerminal|ASurveysMemory|SimulatedQueueTakesNodes|ManualLinksResolve
 UNRACED_TESTS := $(UNRACED_TESTS)|AlertsFireOnWhatTheyAreFor|OldRequestsGetASmallShare
 UNRACED_TESTS := $(UNRACED_TESTS)|HostileBodiesCostNoMore|ScratchBytesCovers|OlderProcessorsDecodeAlike
+UNRACED_TESTS := $(UNRACED_TESTS)|LocationTakesAtMost|FloodOf(DistinctPrompts|MergedRuns)|VoidsBeyondTheIncarnations
+UNRACED_TESTS := $(UNRACED_TESTS)|DenseEscapesAreJudged|TableGivesMemoryBack|PlacesAreBounded
+# These judge what a browser shows of fake nodes.
+UNRACED_TESTS := $(UNRACED_TESTS)|DiscoverySourcesAreShownWith|GroupsAreShownSideBySide|PageNamesNodesThatItsChartsLack
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
 .PHONY: race
