@@ -15,8 +15,7 @@ const (
 	gatheredGoal = 0.9
 	gatheredDuty = 0.5
 	gatheredFill = 0.6
-	// keepingPart is the part of the engines for Split.Keeping. On eight engines a third one cost the batch 7 points, and gained as
-	// many of the hits.
+	// keepingPart is the part of the engines for Split.Keeping. On eight engines, a third one trades 7 % of the batch for as many hits.
 	keepingPart = 0.25
 	// From leastSlack on, the streams cost lower priorities so little that gathering would only delay first tokens.
 	leastSlack = 0.25

@@ -394,6 +394,15 @@ func TestStepRisesAtOnceOnlyWherePromptsCannotExplainIt(t *testing.T) {
 	}
 }
 
+func TestLongStepIsPutDownToPromptsOnlyBesideFewSequences(t *testing.T) {
+	for lower, want := range map[float64]float64{1: 0.04, 50: 0.08} {
+		s := steps{kept: []step{{seconds: 0.08, own: 5, lower: lower}}}
+		if got := s.current(0.08, 0.5); got != want {
+			t.Errorf("beside %v sequences the step is %v s, want %v", lower, got, want)
+		}
+	}
+}
+
 func TestBatchGetsAllOfAStatedGoalIfEveryEventSpansAPrompt(t *testing.T) {
 	r := newRig(80 * time.Millisecond)
 	r.engine.PrefillRate = trueSpeed

@@ -55,8 +55,7 @@ func (s *steps) add(next step, isAlone bool, current float64) {
 func (s *steps) last(readings int) []step { return s.kept[max(len(s.kept)-readings, 0):] }
 
 // quickest returns the seconds of the quickest step in the last readings, or 0. Prompts can only make a step longer.
-func (s *steps) quickest(readings int) float64 {
-	least := 0.0
+func (s *steps) quickest(readings int) (least float64) {
 	for _, r := range s.last(readings) {
 		least = min(cmp.Or(least, r.seconds), r.seconds)
 	}
@@ -64,10 +63,13 @@ func (s *steps) quickest(readings int) float64 {
 }
 
 // current returns the seconds of a step without prompts, and errs low. It follows a rise at once only where prompts, which seem to take
-// that part of the time, can't be the cause. Every event may span a prompt, so the result is at most what prompts leave of a token's time.
+// that part of the time, can't be the cause. Every event may span a prompt, so beside few sequences a step is at most what prompts leave of a token's time.
 func (s *steps) current(perToken, inPrefill float64) float64 {
 	recent := s.quickest(recentReadings)
 	measured := max(s.quickest(keptReadings), recent*(1-prefillDoubt*inPrefill))
+	if r := s.last(1); len(r) > 0 && r[0].lower > r[0].own+fewSequences { // these explain a long step, and inPrefill errs high
+		return measured
+	}
 	return min(measured, max(s.idle.seconds, max(recent, perToken)*(1-inPrefill)))
 }
 
