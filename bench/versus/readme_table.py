@@ -1,4 +1,4 @@
-"""The rows of the first table in docs/figures.md, the routers that compete for each cell, and the report of their runs."""
+"""The tables of tuned routers in README and docs/figures.md, the routers that compete for each cell, and the report of their runs."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -106,6 +106,30 @@ ROWS = {
         LONG, title=f"{LONG.title}, which vLLM computes in chunks", chunks=True
     ),
 }
+# README's rows have KVCA, nginx, and the best other router of that row in ROWS. README.md beside this file has their tuning.
+LEADS = {
+    "unnamed": replace(ROWS["unnamed"], routers=("kvca", "nginx", SMG_MESH)),
+    "overload": replace(
+        ROWS["overload"], routers=(KVCA_AGENTS, "nginx-hash", "llm-d-thunder-3s-100")
+    ),
+    "long": replace(LONG, routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3")),
+}
+
+
+@dataclass(frozen=True)
+class Table:
+    """Rows whose engines have the same timing."""
+
+    target: str  # of make
+    model: str
+    profile: str  # as timing_named takes it
+    rows: dict[str, Row]
+
+
+TABLES = {
+    "full": Table("versus-readme", "Llama 2 70B on four H100 in 2023", "", ROWS),
+    "leads": Table("versus-leads", "DeepSeek V3 on eight H200", "deepseek-v3", LEADS),
+}
 
 
 def average(runs: list[Run], name: str = "answer_seconds") -> float:
@@ -148,12 +172,14 @@ def verdict(ours: list[Run], rivals: list[list[Run]]) -> str:
 
 
 class ReadmeResults:
-    """The latest run of each workload, router and seed in a file of JSON lines."""
+    """The latest run of each workload, router and seed in a file of JSON lines, with one table's timing."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, table: Table) -> None:
+        self.layout = table
         self.runs = {
             (r["workload"], r["chunks"], r["router"], r["seed"]): r
             for r in read_runs(path)
+            if r.get("profile", "") == table.profile
         }
 
     def cell(self, row: Row, column: str) -> list[Run]:
@@ -172,10 +198,12 @@ class ReadmeResults:
     def table(self) -> Iterator[str]:
         """Yield the table, the settings of its cells, and all runs, in Markdown."""
         rows = {
-            row.title: [self.cell(row, c) for c in COLUMNS] for row in ROWS.values()
+            row.title: [self.cell(row, c) for c in COLUMNS]
+            for row in self.layout.rows.values()
         }
         rows = {title: cells for title, cells in rows.items() if any(cells)}
-        yield "`make versus-readme`: the mean seconds of a whole answer, as the range of the seeds. A batch's tokens a second are in brackets."
+        yield f"`make {self.layout.target}`, with the timing of {self.layout.model}."
+        yield "Cells have the mean seconds of a whole answer, as the range of the seeds. A batch's tokens a second are in brackets."
         yield f'"Over" means that some chats had not ended with the run. {NOT_RUN}\n'
         yield table_head(["traffic", *COLUMNS, "against the quickest, KVCA"])
         for title, cells in rows.items():
@@ -207,7 +235,7 @@ class ReadmeResults:
                     False,
                     f"{name}: clients or engines lacked CPU: repeat it on an idler machine",
                 )
-        for row in ROWS.values():
+        for row in self.layout.rows.values():
             cells = filter(None, (self.cell(row, column) for column in COLUMNS))
             if len({frozenset(run["seed"] for run in runs) for runs in cells}) > 1:
                 yield (

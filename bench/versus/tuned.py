@@ -2,13 +2,13 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from llm_d import session_affinity, start_llm_d, thunder_agent
 from processes import HOST, PORTS, Testbed
 from routers import start_balancer, start_rival
-from timed_workloads import CACHE_TOKENS
+from timed_workloads import CACHE_TOKENS, SMG_MESH
 
 # Starts a router before the engines' ports, with a replica on each of the other ports. Raises RuntimeError.
 Starter = Callable[[Testbed, list[int], list[int]], None]
@@ -103,8 +103,10 @@ def program_context(session: str, last: bool) -> dict[str, object]:
     return {"vllm_xargs": {"agentic_context": json.dumps(context)}}
 
 
-def smg_priorities(bed: Testbed, engines: list[int], ports: list[int]) -> None:
-    """Start smg's priority scheduler, in which chats reserve all slots but the batch's."""
+def smg_priorities(
+    batch_slots: int, bed: Testbed, engines: list[int], ports: list[int]
+) -> None:
+    """Start smg's priority scheduler, in which chats reserve all of each engine's slots but the batch's."""
     patient = {
         "queue_size": 1024,
         "queue_timeout_secs": 600,
@@ -112,7 +114,7 @@ def smg_priorities(bed: Testbed, engines: list[int], ports: list[int]) -> None:
         "can_preempt": False,
     }
     reserves = dict.fromkeys(("system", "default", "bulk"), 0)
-    reserves["interactive"] = (SMG_SLOTS - SMG_BATCH_SLOTS) * len(engines)
+    reserves["interactive"] = (SMG_SLOTS - batch_slots) * len(engines)
     classes = {name: patient | {"reserved_floor": n} for name, n in reserves.items()}
     config = bed.scratch / "classes.yaml"
     config.write_text(json.dumps({"classes": classes}))
@@ -131,9 +133,15 @@ def llm_d_sessions(bed: Testbed, engines: list[int], ports: list[int]) -> None:
         )
 
 
-def llm_d_thunder(bed: Testbed, engines: list[int], ports: list[int]) -> None:
-    """Start llm-d's admission of sessions. The replicas divide the caches."""
-    tune = partial(thunder_agent, LONGEST_PAUSE_SECONDS, 1 / len(ports))
+def llm_d_thunder(
+    bed: Testbed,
+    engines: list[int],
+    ports: list[int],
+    lease_seconds: int = LONGEST_PAUSE_SECONDS,
+    cache_percent: int = 100,
+) -> None:
+    """Start llm-d's admission of sessions. The replicas divide that part of the caches."""
+    tune = partial(thunder_agent, lease_seconds, cache_percent / 100 / len(ports))
     for port in ports:
         start_llm_d(bed, "llm-d-affinity", engines, CACHE_TOKENS, port, tune)
 
@@ -160,7 +168,7 @@ TUNED = {
     ),
     "smg-priority": TunedRouter(
         "its priority scheduler, with slots and a prompt length that fit the long prompts",
-        smg_priorities,
+        partial(smg_priorities, SMG_BATCH_SLOTS),
         chat_headers={"X-SMG-Priority": "interactive"},
         batch_headers={"X-SMG-Priority": "bulk"},
     ),
@@ -188,4 +196,30 @@ TUNED = {
         partial(behind_hash, llm_d_thunder),
         names_sessions=True,
     ),
+}
+# Further settings, among which another timing has its best. --routers of versus_readme.py tries them.
+TUNED |= {
+    f"smg-priority-{slots}": replace(
+        TUNED["smg-priority"],
+        tuning=f"its priority scheduler, with {slots} slots of each engine for the batch, and told the prompts' length",
+        start=partial(smg_priorities, slots),
+    )
+    for slots in (2, 3, 4)
+}
+TUNED |= {
+    f"llm-d-thunder-{lease}s-{percent}": replace(
+        TUNED["llm-d-thunder"],
+        tuning=f"ThunderAgent, told the sessions' names; it fills {percent} % of the caches, and keeps an idle session for {lease} s",
+        start=partial(llm_d_thunder, lease_seconds=lease, cache_percent=percent),
+    )
+    for lease, percent in ((1, 100), (3, 100), (5, 100), (2, 90))
+}
+TUNED |= {
+    f"{SMG_MESH}-{name}": TunedRouter(
+        f"its mesh, and `{flag}`", with_flags(SMG_MESH, flag)
+    )
+    for name, flag in (
+        ("match", "--cache-threshold=0.6"),
+        ("balance", "--balance-abs-threshold=4"),
+    )
 }

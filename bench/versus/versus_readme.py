@@ -1,10 +1,11 @@
-"""Measures the first table of docs/figures.md: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
+"""Measures a table of readme_table.py: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
 
-`make versus-readme` runs it in a network namespace. Each run has a new router and empty caches. The
+`make versus-readme` and `make versus-leads` run it in a network namespace. Each run has a new router and empty caches. The
 exit code is 1 if a request failed, or if the machine was too busy for a run.
 """
 
 import argparse
+import json
 import sys
 from dataclasses import asdict, dataclass
 from itertools import product
@@ -12,7 +13,7 @@ from itertools import product
 import versus_tenants
 import versus_vllm
 from processes import Testbed, testbed
-from readme_table import COLUMNS, ROWS, ReadmeResults, Run
+from readme_table import COLUMNS, ROWS, TABLES, TUNING, ReadmeResults, Run
 from report import append_run, begin_runs, new_parser, write_report
 from tenant_clients import BATCHES
 from tenant_results import Setup
@@ -36,10 +37,11 @@ class Job:
 
 def list_jobs(args: argparse.Namespace) -> list[Job]:
     """Return each job once. Odd seeds reverse the routers, so that a drift of the machine favours none."""
+    rows = TABLES[args.table].rows
     jobs = [
         Job(row.workload_of(router), row.chunks, router, seed)
-        for seed, row in product(args.seeds, (ROWS[name] for name in args.rows))
-        for router in row.routers[:: -1 if seed % 2 else 1]
+        for seed, row in product(args.seeds, (rows[name] for name in args.rows or rows))
+        for router in (args.routers or row.routers)[:: -1 if seed % 2 else 1]
         if router.startswith(tuple(args.columns))
     ]
     return list(dict.fromkeys(jobs))
@@ -71,11 +73,16 @@ def parse_arguments() -> argparse.Namespace:
     parser = new_parser(__doc__, "readme-table")
     parser.set_defaults(recordings=None)
     add = parser.add_argument
-    add("--rows", nargs="+", choices=ROWS, default=list(ROWS))
+    add("--table", choices=TABLES, default="full")
+    add("--rows", nargs="+", choices=ROWS, default=[], help="default: the table's")
+    add("--routers", nargs="+", choices=TUNING, help="to try in place of each row's")
     add("--columns", nargs="+", choices=COLUMNS, default=COLUMNS)
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
     args = parser.parse_args()
-    require_own_network(parser, "versus-readme")
+    table = TABLES[args.table]
+    if not set(args.rows) <= set(table.rows):
+        parser.error(f"--rows is {args.rows}: want some of {list(table.rows)}")
+    require_own_network(parser, table.target)
     return args
 
 
@@ -84,18 +91,22 @@ def main() -> int:
     args = parse_arguments()
     begin_runs(args)
     jobs = list_jobs(args)
+    table = TABLES[args.table]
+    timing = {"profile": table.profile}
+    timing_flag = f"--additional-config={json.dumps(timing)}"
     for batch, chunks in dict.fromkeys(job.engines for job in jobs):
         with testbed(args.tools, args.kvca) as bed:
             if batch:
                 fleet = versus_tenants.start_engines(
-                    bed, chunks, "--scheduling-policy=priority"
+                    bed, chunks, "--scheduling-policy=priority", timing_flag
                 )
             else:
-                fleet = start_timed_fleet(bed)
+                fleet = start_timed_fleet(bed, flags=[timing_flag])
             for job in jobs:
                 if job.engines == (batch, chunks):
-                    append_run(args, asdict(job) | measure(args, bed, fleet, job))
-    results = ReadmeResults(args.out)
+                    figures = measure(args, bed, fleet, job)
+                    append_run(args, asdict(job) | timing | figures)
+    results = ReadmeResults(args.out, table)
     return write_report(args.out, results.table(), results.promises())
 
 
