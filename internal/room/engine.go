@@ -186,6 +186,13 @@ func (e *Engine) WantsSplit(n Need) bool {
 	return n.Rank.LeavesHeadroom() && 2*n.Prefill >= n.Prompt && e.fitsPrefill(n, n.Rank.limits()) <= 0
 }
 
+// SplitSavesMemory reports whether a request takes the last of this engine's memory, and leaves more to those behind it if it is split.
+// Its prompt would stall all sequences here. A split makes only this one wait, for as long as a prefill of delay bytes takes.
+// The highest of several priorities waits for no other.
+func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
+	return n.Rank != First && e.Memory > 0 && e.fitsMemory(n, n.Rank.limits()) <= 1 && delay < float64(e.Sequences*n.Prefill)
+}
+
 // rateFor returns the speed for requests with those limits. PrefillRate is tested only by the requests that it holds back. For the
 // others it may be far too high, and the cost of routing reads their timers too.
 func (e *Engine) rateFor(l *limits) float64 {

@@ -70,6 +70,10 @@ const handoverFactor = 5
 // At 0 first tokens can come later than with idle prefill engines; at 2 answers end a tenth later.
 const sharedQueueFactor = 0.5
 
+// shortLegQueue is the work below which a prefill engine counts as free, in multiples of the request's prompt and including it.
+// A longer queue would only hold the decode engines' memory.
+const shortLegQueue = 3
+
 // prefillLeg is the plan among the prefill engines of one Transfer.
 type prefillLeg struct {
 	transfer  fleet.Transfer
@@ -161,9 +165,14 @@ func (p *pairs) closeLegs() {
 // handoverCost is the price of a second request, of transferring the cache of so many bytes of CBR, and of
 // lengthening the group's queue.
 func (p *pairs) handoverCost(g *prefillLeg, bytes int64) float64 {
+	return handoverFactor*p.handoverSeconds(bytes)*p.plan.Offer.Input.Model.PrefillRate + sharedQueueFactor*g.bytes
+}
+
+// handoverSeconds is the time of that request and that transfer.
+func (p *pairs) handoverSeconds(bytes int64) float64 {
 	c, m := p.cfg, &p.plan.Offer.Input.Model
 	transferSeconds := float64(bytes) / m.BytesPerToken * c.TokenBytes / c.TransferRate
-	return handoverFactor*(c.Overhead.Seconds()+transferSeconds)*m.PrefillRate + sharedQueueFactor*g.bytes
+	return c.Overhead.Seconds() + transferSeconds
 }
 
 // splitFor returns the plan for b, on which computing the novel bytes of CBR costs alone.
@@ -181,7 +190,7 @@ func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 		s.maxScore = math.Inf(1)
 	case c.Mode == SplitNever || g.lacksRoom || g.bytes > c.MaxPrefill.Seconds()*p.plan.Offer.Input.Model.PrefillRate:
 		return pair{}
-	case p.wantsSplit(b, novel):
+	case p.wantsSplit(b, g, novel):
 		s.maxScore = math.Inf(1)
 	case g.best.Score >= s.maxScore:
 		return pair{}
@@ -189,14 +198,18 @@ func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 	return s
 }
 
-// wantsSplit is room.Engine.WantsSplit for the novel bytes of CBR on b.
-func (p *pairs) wantsSplit(b *fleet.Backend, novel int64) bool {
+// wantsSplit reports whether b lacks the time or the memory for the novel bytes of CBR. Under auto its queue is in the gateway,
+// where the cost does not see it.
+func (p *pairs) wantsSplit(b *fleet.Backend, g *prefillLeg, novel int64) bool {
 	q := p.plan.Query
-	if !q.Rank.LeavesHeadroom() { // which spares other requests the account's lock
+	isLegFree := p.plan.Fleet.IsAuto() && g.bytes < shortLegQueue*float64(novel)
+	if !q.Rank.LeavesHeadroom() && !isLegFree { // which spares other requests the account's lock
 		return false
 	}
 	e := p.plan.Fleet.ReadRoom(b)
-	return e.WantsSplit(room.Need{Prompt: q.Bytes, Prefill: novel, Rank: q.Rank})
+	need := room.Need{Prompt: q.Bytes, Prefill: novel, Rank: q.Rank}
+	delay := g.bytes + p.handoverSeconds(novel)*p.plan.Offer.Input.Model.PrefillRate
+	return e.WantsSplit(need) || isLegFree && e.SplitSavesMemory(need, delay)
 }
 
 // pair is the plan to have a candidate's prompt computed elsewhere.

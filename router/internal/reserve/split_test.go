@@ -98,6 +98,34 @@ func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
 	}
 }
 
+func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
+	for name, c := range map[string]struct {
+		rank         room.Priority
+		memory       int
+		transferRate float64
+		want         bool
+	}{
+		"the last of the memory": {room.Alone, 28_000, 2e9, true},
+		"memory to spare":        {room.Alone, 100_000, 2e9, false},
+		"slow network":           {room.Alone, 28_000, 1e8, false},
+		"a chat":                 {room.First, 28_000, 2e9, false},
+	} {
+		g := newPair(t, router.Transfer{Group: "nixl"}, func(cfg *router.Config) { cfg.Split.TransferRate = c.transferRate })
+		g.SetMaxActive(router.AutoMaxActive)
+		g.DescribeAll(router.Capacity{GPUTokens: c.memory})
+		for i := range 5 {
+			g.Decoding(routertest.OfRank(c.rank, routertest.Text(i+1, 20_000)))
+		}
+		req := routertest.OfRank(c.rank, routertest.Text(9, 20_000))
+		req.MaySplit = true
+		ticket := g.MustRoute(req)
+		if got := ticket.Prefill != nil; got != c.want {
+			t.Errorf("%s: split is %v", name, got)
+		}
+		ticket.Close()
+	}
+}
+
 // All decode engines share the prefill engine's queue, so it costs more than its own length. By its length alone,
 // the prompt would be split from 14 answers on.
 func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
