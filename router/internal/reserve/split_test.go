@@ -103,18 +103,25 @@ func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 		rank         room.Priority
 		memory       int
 		transferRate float64
+		atPrefill    int // bytes
 		want         bool
 	}{
-		"the last of the memory": {room.Alone, 28_000, 2e9, true},
-		"memory to spare":        {room.Alone, 100_000, 2e9, false},
-		"slow network":           {room.Alone, 28_000, 1e8, false},
-		"a chat":                 {room.First, 28_000, 2e9, false},
+		"the last of the memory": {room.Alone, 28_000, 2e9, 0, true},
+		"busy prefill engine":    {room.Alone, 28_000, 2e9, 42_000, false},
+		"memory to spare":        {room.Alone, 100_000, 2e9, 0, false},
+		"slow network":           {room.Alone, 28_000, 1e8, 0, false},
+		"a chat":                 {room.First, 28_000, 2e9, 0, false},
 	} {
 		g := newPair(t, router.Transfer{Group: "nixl"}, func(cfg *router.Config) { cfg.Split.TransferRate = c.transferRate })
 		g.SetMaxActive(router.AutoMaxActive)
 		g.DescribeAll(router.Capacity{GPUTokens: c.memory})
 		for i := range 5 {
 			g.Decoding(routertest.OfRank(c.rank, routertest.Text(i+1, 20_000)))
+		}
+		if c.atPrefill > 0 {
+			pending := routertest.OfRank(c.rank, routertest.Text(8, c.atPrefill))
+			pending.Pin = g.Members[0]
+			t.Cleanup(g.MustRoute(pending).Close)
 		}
 		req := routertest.OfRank(c.rank, routertest.Text(9, 20_000))
 		req.MaySplit = true
