@@ -13,6 +13,9 @@ from typing import Any, Self
 
 from checks import Admin, fetch, until, want
 
+# The ports that this process has handed out. One may still be unbound, and so seem free.
+given_ports: set[int] = set()
+
 
 def ports(n: int) -> list[int]:
     """Free ports below those that the kernel gives to outgoing connections, since some are bound minutes later."""
@@ -22,8 +25,12 @@ def ports(n: int) -> list[int]:
     while len(held) < n:
         tries += 1
         want(tries < 1000, "no free ports below", top)
+        port = random.randrange(10000, top)
+        if port in given_ports:
+            continue
+        given_ports.add(port)
         try:
-            held.append(socket.create_server(("127.0.0.1", random.randrange(10000, top))))
+            held.append(socket.create_server(("127.0.0.1", port)))
         except OSError:
             continue
     numbers = [s.getsockname()[1] for s in held]
