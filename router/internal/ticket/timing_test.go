@@ -209,6 +209,26 @@ func TestHiddenTokensTeachNoStepTime(t *testing.T) {
 	}
 }
 
+func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing.T) {
+	for _, c := range []struct {
+		tokens   int64
+		perToken time.Duration
+		want     bool
+	}{{30, 10 * time.Millisecond, true}, {90, 10 * time.Millisecond, false}, {30, 0, false}} {
+		g := routertest.New(t, 1, nil)
+		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)))
+		g.Clock += time.Second
+		ticket.Begin()
+		g.Clock += 100 * time.Millisecond
+		ticket.ObserveOutput(c.tokens)
+		router.ObserveTimePerToken(ticket, c.perToken)
+		ticket.Close()
+		if slices.Contains(taught(g), "prefill") != c.want {
+			t.Errorf("%d tokens at %v taught %v", c.tokens, c.perToken, taught(g))
+		}
+	}
+}
+
 func TestSlowStartTeachesNoStepTime(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.Members[0].SetSpeed(0.1)
