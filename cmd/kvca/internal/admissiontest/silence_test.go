@@ -3,6 +3,7 @@ package admissiontest
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 
 	"kvca/bench/engine"
@@ -49,6 +50,11 @@ func (w *draw) dropSilences() {
 	}
 	w.chats.users = 0
 	w.chats.silence = silence{}
+}
+
+// holdsRoles reports whether any tenant's streams begin without a role.
+func (w *draw) holdsRoles() bool {
+	return w.chats.silence.holdsRole || slices.ContainsFunc(w.batches, func(b batch) bool { return b.silence.holdsRole })
 }
 
 // newSilence drops a reason that the fleet can't have.

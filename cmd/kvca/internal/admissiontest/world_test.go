@@ -101,6 +101,9 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 	case noMetrics:
 		mux.HandleFunc("/metrics", http.NotFound)
 		mux.HandleFunc("/load", http.NotFound)
+		if w.holdsRoles() {
+			mux.Handle("/v1/models", withOtherFrontend(server))
+		}
 		entry["slots"] = cfg.Profile.MaxSeqs
 		entry["cache_tokens"] = cfg.Profile.KVTokens
 	}
@@ -117,6 +120,16 @@ func withoutCounters(metrics http.Handler) http.HandlerFunc {
 				io.WriteString(w, line)
 			}
 		}
+	}
+}
+
+// withOtherFrontend lists the models as a frontend does whose role says nothing of the prefill. vLLM's usual one sends the role with the
+// first token, even a hidden one. Without metrics the gateway has only that sign, so an engine that holds its role must not claim that name.
+func withOtherFrontend(models http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		list := httptest.NewRecorder()
+		models.ServeHTTP(list, r)
+		io.WriteString(w, strings.ReplaceAll(list.Body.String(), `"owned_by":"vllm"`, `"owned_by":"vllm-frontend-rs"`))
 	}
 }
 
