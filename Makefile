@@ -50,7 +50,7 @@ TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
 test studies race sdk-check deploy-check combinations: export GOGC ?= 400
 
 # The compiler needs half the time with these flags. They are for code that runs little or never.
-UNOPTIMIZED := -N -l -dwarf=false
+UNOPTIMIZED := -N -l -dwarf=false -c=1
 # Only the checks import these modules.
 LARGE_MODULES := github.com/anthropics github.com/openai helm.sh k8s.io sigs.k8s.io
 vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
@@ -78,6 +78,8 @@ UNRACED_TESTS := $(UNRACED_TESTS)|AlertsFireOnWhatTheyAreFor|OldRequestsGetASmal
 UNRACED_TESTS := $(UNRACED_TESTS)|HostileBodiesCostNoMore|ScratchBytesCovers|OlderProcessorsDecodeAlike
 UNRACED_TESTS := $(UNRACED_TESTS)|LocationTakesAtMost|FloodOf(DistinctPrompts|MergedRuns)|VoidsBeyondTheIncarnations
 UNRACED_TESTS := $(UNRACED_TESTS)|DenseEscapesAreJudged|TableGivesMemoryBack|PlacesAreBounded
+UNRACED_TESTS := $(UNRACED_TESTS)|ConversationsStayAndSpread|ALearnedMirrorSurvives|TheMirrorLearnsTheSize|TableKeepsOrderWhile
+UNRACED_TESTS := $(UNRACED_TESTS)|LongChainIsTold|BurstBeyondTheBound|EveryNodeKnowsWhatThePublisher
 # These judge what a browser shows of fake nodes.
 UNRACED_TESTS := $(UNRACED_TESTS)|DiscoverySourcesAreShownWith|GroupsAreShownSideBySide|PageNamesNodesThatItsChartsLack
 

@@ -91,7 +91,7 @@ func converse(g *routertest.Rig, conversations, atOnce, shared, turn int) (kept,
 // shared system prompt or not, for turns shorter and longer than a block. At
 // light load a shared prefix is copied late, since the one backend that has it
 // can take it all; that is the rule's choice, and its bound is stated here too.
-func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
+func TestConversationsStayAndSpreadAtAnyTurnSize(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		atOnce, shared, turn int

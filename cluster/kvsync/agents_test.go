@@ -204,7 +204,8 @@ func TestCopyThatIsCutBeginsAnew(t *testing.T) {
 		for _, s := range a.runs {
 			a.sink.Store(s)
 		}
-		w.Eventually("full copy", 20*time.Second, y.known(&a.fakeEngine, true))
+		time.Sleep(20 * time.Second) // to poll would compare 40,000 blocks each time
+		w.Eventually("full copy", 0, y.known(&a.fakeEngine, true))
 	})
 }
 
