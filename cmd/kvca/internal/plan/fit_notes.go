@@ -28,8 +28,8 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		"--decode-speed is too low: the recorded engines wrote at least %.0f tokens a second for one request", 1/f.least.outputToken)
 	f.note(f.Sources.Prefill == assumed && p.PerPromptToken < f.start.PerPromptToken,
 		"the engines computed at least %.0f prompt tokens a second, more than profile %s, and may be faster still", 1/p.PerPromptToken.Seconds(), p.Name)
-	f.note(f.Sources.Prefill == unknown, "the file does not show the prefill speed, as when all long prompts wait for their turn: the engines computed at least "+
-		"%.0f prompt tokens a second; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
+	f.note(f.Sources.Prefill == unknown, "the file does not show the prefill speed, as when all long prompts wait for their turn or are not streamed: "+
+		"the engines computed at least %.0f prompt tokens a second, and the plan's guess may be too fast; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
 	f.note(f.Sources.Decode == unknown, "the file does not show how fast a lone request is: the faster answers had %.0f tokens a second, and an idle "+
 		"engine's speed is a guess; set --decode-speed", 1/f.recorded.fasterStep())
 	f.noteMissedBatchSpeeds()
