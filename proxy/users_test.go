@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
+	"kvca/router"
 )
 
 // chatWith is a chat with further members, each of which ends with a comma.
@@ -68,6 +70,29 @@ func TestOrderOfUsersAndServiceTiers(t *testing.T) {
 				f.Errorf("the requests had the turns %v, want %v", turns, c.turns)
 			}
 		}, withQueue(1), tenants)
+	}
+}
+
+// The engine holds 100 kB, and two prompts of 60 kB wait. Only a lone user may leave the second one in the engine's own queue.
+func TestSecondUserHoldsBackRequestsThatWaitAlready(t *testing.T) {
+	for user, want := range map[string]int{"script": 4, "ann": 3} {
+		inVirtualFleet(t, user, func(f *virtualFleet) {
+			e := f.start("a", delayed(5*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
+			f.register(backend.Config{ID: "a", CacheTokens: 25_000})
+			var pending []<-chan reply
+			for i, bytes := range []int{110_000, 60_000, 60_000} {
+				pending = append(pending, f.begin(chatPath, chat(long(i, bytes)), "X-OpenWebUI-User-Id", "script"))
+			}
+			time.Sleep(4 * time.Second)
+			pending = append(pending, f.begin(chatPath, chat("hi"), "X-OpenWebUI-User-Id", user))
+			time.Sleep(5 * time.Second)
+			if sent := int(e.served.Load()); sent != want {
+				f.Errorf("the engine has got %d requests, want %d", sent, want)
+			}
+			for _, done := range pending {
+				f.want(<-done, 200)
+			}
+		}, withQueue(router.AutoMaxActive))
 	}
 }
 

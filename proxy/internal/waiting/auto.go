@@ -28,12 +28,19 @@ func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
 	if !s.isAuto() {
 		return
 	}
+	s.Priorities.note(described, q.Model)
 	q.Rank = s.Priorities.priorityOf(described, q.Model)
 	q.Tenant = described.Tenant
 	q.TimePerToken = s.settings.Load().TimePerToken
 	if t := s.cfg.Roster().Named(described.Tenant); t != nil && t.TimePerToken > 0 {
 		q.TimePerToken = t.TimePerToken
 	}
+}
+
+// hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. A backlog that
+// kept the priority of a lone user would fill the engines' own queues ahead of the newcomer.
+func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
+	return w.isAuto() && w.Priorities.priorityOf(described, w.routing.Model) != w.priority
 }
 
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.

@@ -23,8 +23,8 @@
 // # What wakes whom
 //
 //   - The end of a request wakes the scheduler of its group, which admits the next waiter that has room.
-//   - A change of the fleet or the settings, or an abort, calls Service.Wake. Each waiter then finds its pool anew, and moves
-//     if that is another.
+//   - A change of the fleet or the settings, or an abort, calls Service.Wake. Each waiter then finds its pool and its priority
+//     anew, and moves if either has changed. It also does so when it is admitted.
 //   - A waiter's own timer reviews its demand (demand_watch.go). Another moves it behind its tenant's others when its client
 //     is about to leave (overdue.go), by the timeout that the client has named or that others have shown (timeouts.go).
 //   - A session that enters a cache wakes the held turns whose prompt it brings.

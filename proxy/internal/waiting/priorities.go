@@ -89,19 +89,28 @@ func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.Sha
 	return table
 }
 
-// priorityOf returns the priority of a request, and notes its kind. A retry goes first, but leaves the headroom of its class. Only
+// note counts a request as a rival of the others on its model's engines.
+func (p *Priorities) note(described *queue.Waiter, model string) {
+	table, group := p.classTableFor(model)
+	switch {
+	case described.IsFlex:
+		table.flex.note(group)
+	case table.priorityOfTenant(described, group) == room.Alone:
+		p.users.Add(group, described.User)
+	}
+}
+
+// priorityOf returns the priority of a request at this moment. A retry goes first, but leaves the headroom of its class. Only
 // a lone tenant rises beside flex requests: one of several could send them to gain on the others.
 func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Priority {
 	table, group := p.classTableFor(model)
 	if described.IsFlex {
-		table.flex.note(group)
 		return room.Last
 	}
 	priority := table.priorityOfTenant(described, group)
 	if priority != room.Alone {
 		return priority
 	}
-	p.users.Add(group, described.User)
 	switch {
 	case p.users.HasSeveral(group): // users compete as tenants do, and take no turns in an engine's own queue
 		return room.Equal

@@ -10,6 +10,11 @@ import (
 	"kvca/router"
 )
 
+func arrive(s *Service, described *queue.Waiter) room.Priority {
+	s.Priorities.note(described, "m")
+	return s.Priorities.priorityOf(described, "m")
+}
+
 func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 	s := newService(t, 1)
 	for name, c := range map[string]struct {
@@ -22,7 +27,7 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 	} {
 		s.cfg.Roster = func() *tenant.Roster { return c.roster }
 		priority := func(isFlex bool) room.Priority {
-			return s.Priorities.priorityOf(&queue.Waiter{Tenant: "a", IsFlex: isFlex}, "m")
+			return arrive(s, &queue.Waiter{Tenant: "a", IsFlex: isFlex})
 		}
 		if got, want := [...]room.Priority{priority(false), priority(true), priority(false)}, [...]room.Priority{c.before, room.Last, c.after}; got != want {
 			t.Errorf("%s: the ranks before, of and after a flex request are %v, want %v", name, got, want)
@@ -45,7 +50,7 @@ func TestUsersOfALoneTenantAreEqualOnlyBesideARival(t *testing.T) {
 		s.cfg.Roster = func() *tenant.Roster { return nil }
 		var got room.Priority
 		for _, user := range c.users {
-			got = s.Priorities.priorityOf(&queue.Waiter{User: user}, "m")
+			got = arrive(s, &queue.Waiter{User: user})
 		}
 		if shown := s.Priorities.Last("m"); got != c.want || shown != c.want {
 			t.Errorf("%s: the last request has priority %d, and status judges by %d, want %d", name, got, shown, c.want)
@@ -57,7 +62,7 @@ func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
 	before := s.Priorities.Last("m")
-	s.Priorities.priorityOf(&queue.Waiter{IsFlex: true}, "m")
+	arrive(s, &queue.Waiter{IsFlex: true})
 	if after := s.Priorities.Last("m"); before != room.Alone || after != room.Last {
 		t.Errorf("the last priority is %d, and then %d", before, after)
 	}

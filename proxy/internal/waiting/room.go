@@ -81,6 +81,7 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	pool, waits := w.findPool()
 	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
 	w.SetPriority(w.routing, &described)
+	w.priority = w.routing.Rank
 	if w.deadline.IsZero() {
 		w.limit = w.maxWait(&described, w.routing.Model)
 		w.deadline = time.Now().Add(w.limit)
@@ -123,7 +124,7 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 		return RoomUse{}, err
 	}
 	losesHome := described.Demand.IsWorthReview() && w.estimate().Demand.LosesHome(described.Demand, admitted.Grant())
-	if losesHome || w.mustMove(pool) || w.isAuto() != use.isSized {
+	if losesHome || w.mustMove(pool, &described) || w.isAuto() != use.isSized {
 		use.lease.Release()
 		return RoomUse{}, queue.ErrRequeue
 	}
@@ -134,10 +135,10 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	return w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
 }
 
-// mustMove reports whether the request waits in the wrong pool, or in vain.
-func (w *waiter) mustMove(from Pool) bool {
+// mustMove reports whether the request waits in the wrong pool, with the wrong priority, or in vain.
+func (w *waiter) mustMove(from Pool, described *queue.Waiter) bool {
 	pool, waits := w.findPool()
-	return pool != from || !waits || w.request.MustLeave()
+	return pool != from || !waits || w.hasNewPriority(described) || w.request.MustLeave()
 }
 
 // wait returns once the queue has admitted the request. Its errors are those of queue.Queue.Wait.
@@ -156,7 +157,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	defer w.demand.stop()
 	fingerprint := w.fingerprint(pool)
 	described.Requeue = func() bool {
-		return w.mustMove(pool) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint || w.demand.isOutdated(w.estimate)
+		return w.mustMove(pool, &described) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint || w.demand.isOutdated(w.estimate)
 	}
 	described.Backends = fingerprint
 	if w.lacksEngines(pool) {

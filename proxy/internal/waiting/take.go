@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/internal/admission"
+	"kvca/internal/room"
 	"kvca/proxy/internal/queue"
 	"kvca/router"
 )
@@ -123,8 +124,9 @@ func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 type waiter struct {
 	*Service
 	*Wait
-	request Request
-	routing *router.Request // of the last findPool
-	overdue overdueWatch
-	demand  demandWatch
+	request  Request
+	routing  *router.Request // of the last findPool
+	priority room.Priority   // of the last try
+	overdue  overdueWatch
+	demand   demandWatch
 }
