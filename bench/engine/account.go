@@ -52,6 +52,7 @@ func (e *Engine) heldBlocks(s *seq) (blocks float64) {
 
 func (e *Engine) countFirstToken(s *seq) {
 	e.stats.Started.add(s)
+	e.stats.FirstTokens++
 	s.account.Prompts++
 	s.account.PromptTokens += s.PromptTokens
 }

@@ -39,6 +39,7 @@ type Stats struct {
 	PrefillTokens uint64        // prompt tokens computed, those of preempted requests again
 	Started       Totals        // of the requests that have a first token, without their output
 	Ended         Totals        // of the finished requests
+	FirstTokens   uint64        // the part of OutputTokens that began an answer
 }
 
 // Totals adds up the tokens of some requests. Cached is a part of Prompt.

@@ -95,6 +95,7 @@ func (s *Server) families(r *rank) []family {
 	}
 	if s.cfg.NoKVCache {
 		st.KVUsage = 0
+		st.OutputTokens = 0 // vLLM counts none for an embedding
 	}
 	stats, shown := r.exported()
 	deferred := float64(r.deferred.Load())
@@ -112,6 +113,7 @@ func (s *Server) families(r *rank) []family {
 		one("vllm:prefix_cache_hits_total", "counter", "Prefix cache hits, in tokens.", float64(st.CachedTokens)),
 		one("vllm:prompt_tokens_total", "counter", "Number of prefill tokens processed.", float64(stats.Started.Prompt)),
 		one("vllm:generation_tokens_total", "counter", "Number of generation tokens processed.", float64(st.OutputTokens)),
+		one("vllm:time_to_first_token_seconds_count", "untyped", "Sequences with a first output. vLLM has a whole histogram.", float64(stats.FirstTokens)),
 		one("vllm:num_preemptions_total", "counter", "Cumulative number of preemptions.", float64(st.Preemptions)),
 		{"vllm:request_success_total", "counter", "Count of successfully processed requests.", []sample{
 			{`,finished_reason="stop"`, float64(ends.stop.Load())},

@@ -48,7 +48,7 @@ func sglangFamilies(e *Engine) []family {
 		{"sglang:realtime_tokens_total", "counter", "Tokens processed.", []sample{
 			{`,mode="prefill_compute"`, float64(e.stats.PrefillTokens)},
 			{`,mode="prefill_cache"`, float64(e.stats.CachedTokens)},
-			{`,mode="decode"`, float64(e.stats.OutputTokens)},
+			{`,mode="decode"`, float64(e.stats.OutputTokens - e.stats.FirstTokens)}, // a first token comes of a prefill step
 		}},
 	}
 }

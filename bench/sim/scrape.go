@@ -45,6 +45,7 @@ func (n *node) readMetrics(v *server) router.Scrape {
 	progress := room.Progress{
 		Prefill:     float64(now.Started.Prompt-now.Started.Cached) - float64(was.Started.Prompt-was.Started.Cached),
 		Generated:   float64(now.OutputTokens - was.OutputTokens),
+		FirstTokens: float64(now.FirstTokens) - float64(was.FirstTokens),
 		CacheGrowth: (now.kvUsage - was.kvUsage) * float64(n.cfg.capacity.GPUTokens),
 	}
 	s.CountsPrefill = now.Started.Prompt > 0

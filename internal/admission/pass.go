@@ -90,7 +90,8 @@ func (p *pass) findNext() (*Waiter, options) {
 	return p.findLeavingHome()
 }
 
-// hasAnyRoom is false if no waiter of w's pool can go.
+// hasAnyRoom is false if no engine of w's pool has room for the first class. A lone tenant then waits too, although it may exceed
+// the learned slots of one engine while another has room.
 func (p *pass) hasAnyRoom(w *Waiter) bool {
 	if w.Demand == nil {
 		return true

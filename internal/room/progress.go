@@ -8,15 +8,16 @@ const BusyStepTokens = 1024
 type Progress struct {
 	// Prefill counts the uncached tokens of the prompts that were completed.
 	Prefill float64
-	// Generated counts the tokens of answers.
-	Generated float64
+	// Generated counts the tokens of answers, and FirstTokens the answers that have begun. An embedding counts only in FirstTokens.
+	Generated, FirstTokens float64
 	// CacheGrowth is by how much the cache in use has grown. An unfinished prompt shows only here.
 	CacheGrowth float64
 }
 
 // PromptsFillSteps reports whether the steps had more than BusyStepTokens of prefill each. A step generates about one token
-// for each running sequence: 20 tokens for 4 sequences are 5 steps, which 10,000 tokens of prefill fill.
+// for each running sequence: 20 tokens for 4 sequences are 5 steps, which 10,000 tokens of prefill fill. First tokens count no steps,
+// since any number of prompts may end in one step without ever showing as running.
 func (p Progress) PromptsFillSteps(running float64) bool {
 	prefill := max(p.Prefill, p.CacheGrowth-p.Generated)
-	return prefill*running > BusyStepTokens*p.Generated
+	return prefill*running > BusyStepTokens*max(p.Generated-p.FirstTokens, 0)
 }

@@ -11,6 +11,8 @@ type Scheduler struct {
 	Deferred float64
 	// GeneratedTokens is the part of Load.Work that is no prompt.
 	GeneratedTokens float64
+	// FirstTokens counts the sequences whose prefill has ended.
+	FirstTokens float64
 	// HitTokens is the part of Load.Work that came from the prefix cache.
 	HitTokens float64
 	// StepPrefill and StepDecode are the tokens that the steps have computed. Only SGLang tells them.
@@ -45,6 +47,7 @@ func (l *Load) progressSince(previous *Load) room.Progress {
 	return room.Progress{
 		Prefill:     l.Work - previous.Work - (l.Scheduler.HitTokens - previous.Scheduler.HitTokens) - generated,
 		Generated:   generated,
+		FirstTokens: l.Scheduler.FirstTokens - previous.Scheduler.FirstTokens,
 		CacheGrowth: (l.KVUsage - previous.KVUsage) * float64(l.CacheTokens),
 	}
 }

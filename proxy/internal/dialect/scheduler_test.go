@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyWaitsForASlotCount(t *testing.T) {
-	type reading struct{ deferred, prompt, hits, generated, usage float64 }
+	type reading struct{ deferred, prompt, hits, generated, first, usage float64 }
 	parse := func(r reading) Load {
 		return ParseMetrics(fmt.Appendf(nil, `vllm:num_requests_running 4
 vllm:num_requests_waiting 5
@@ -17,9 +17,10 @@ vllm:num_requests_waiting_by_reason{engine="0",reason="deferred"} %v
 vllm:prompt_tokens_total %v
 vllm:prefix_cache_hits_total %v
 vllm:generation_tokens_total %v
+vllm:time_to_first_token_seconds_count %v
 vllm:kv_cache_usage_perc %v
 vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
-`, 5-r.deferred, r.deferred, r.prompt, r.hits, r.generated, r.usage))
+`, 5-r.deferred, r.deferred, r.prompt, r.hits, r.generated, r.first, r.usage))
 	}
 	for name, c := range map[string]struct {
 		reading
@@ -31,6 +32,8 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 		"long prompts":         {reading{generated: 20, prompt: 10000}, 0},
 		"long cached prompts":  {reading{generated: 20, prompt: 10000, hits: 9900}, 5},
 		"an unfinished prompt": {reading{generated: 20, usage: 0.1}, 0},
+		"answers of one token": {reading{generated: 60, first: 60, prompt: 10000}, 0},
+		"cached embeddings":    {reading{first: 60, prompt: 10000, hits: 10000}, 5},
 	} {
 		previous, load := parse(reading{}), parse(c.reading)
 		m := load.RoomSince(&previous)

@@ -33,6 +33,7 @@ var vllm = &Dialect{
 		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage, // up to 0.11, beside the new name from 0.9.2
 		"vllm:prompt_tokens_total":                  (*scraper).addWork,
 		"vllm:generation_tokens_total":              readVLLMGenerated,
+		"vllm:time_to_first_token_seconds_count":    func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.FirstTokens, rest) },
 		"vllm:cache_config_info":                    readVLLMCacheConfig,
 		"vllm:lora_requests_info":                   readVLLMAdapters,
 		"vllm:engine_sleep_state":                   readVLLMSleepState,

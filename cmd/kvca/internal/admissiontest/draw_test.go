@@ -44,6 +44,8 @@ type draw struct {
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
 	switch {
+	case seed >= firstOneToken:
+		return oneTokenAnswers(seed)
 	case seed >= firstStatedGoal:
 		return statedGoal(seed)
 	case seed >= firstNamedModel:
