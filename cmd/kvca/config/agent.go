@@ -14,7 +14,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cluster/agent"
-	"kvca/proxy/document"
 )
 
 // Agent holds the settings of `kvca agent`.
@@ -62,7 +61,7 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	}
 	note("max-bytes", store(&s.MaxBytes, sizeBetween(1<<20, 1<<40))(c.String("max-bytes")))
 	note("ranks", store(&s.ranks, between(readCount, 1, 1024))(c.String("ranks")))
-	note("grace", store(&s.Grace, between(document.Duration, 0, day))(c.String("grace")))
+	note("grace", store(&s.Grace, durationBetween(0, day))(c.String("grace")))
 	for _, key := range []string{"log_level", "log_format"} { // as a node reads them
 		o := optionOf(settings.options(), key)
 		note(o.Name, o.set(c.String(o.Name)))

@@ -131,5 +131,5 @@ func (o *Option) size(to *int64, least, most int64) *Option {
 }
 
 func (o *Option) duration(to *time.Duration, least, most time.Duration) *Option {
-	return formatted(o, to).value("DURATION", store(to, between(document.Duration, least, most)))
+	return formatted(o, to).value("DURATION", store(to, durationBetween(least, most)))
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/proxy/document"
 	"kvca/proxy/tenant"
 )
 
@@ -17,7 +16,7 @@ const (
 
 // queueWait reads one wait for all requests, or "auto" for waits that go by priority.
 func (o *Option) queueWait(to *tenant.QueueConfig) *Option {
-	setWait := store(&to.MaxWait, between(document.Duration, time.Millisecond, tenant.MaxQueueWait))
+	setWait := store(&to.MaxWait, durationBetween(time.Millisecond, tenant.MaxQueueWait))
 	return formatted(o, &to.MaxWait).value("DURATION", func(text string) error {
 		if text == "auto" {
 			to.MaxWait = autoQueueWait

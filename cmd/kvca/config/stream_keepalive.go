@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"kvca/proxy"
-	"kvca/proxy/document"
 )
 
 // streamKeepalive reads a fixed interval, or "auto" for the default interval that waits for the queue.
@@ -15,7 +14,7 @@ func (o *Option) streamKeepalive(to *proxy.Config) *Option {
 		}
 		return to.StreamKeepalive.String()
 	}
-	setInterval := store(&to.StreamKeepalive, between(document.Duration, 0, day))
+	setInterval := store(&to.StreamKeepalive, durationBetween(0, day))
 	return o.value("DURATION", func(text string) error {
 		to.KeepaliveWaitsForQueue = text == "auto"
 		if to.KeepaliveWaitsForQueue {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"kvca/proxy/document"
 )
@@ -54,6 +55,17 @@ func between[T cmp.Ordered](parse parser[T], least, most T) parser[T] {
 			err = fmt.Errorf("%q is out of range: want %v to %v", text, least, most)
 		}
 		return n, err
+	}
+}
+
+// durationBetween is like between for a duration. A number without a unit may be meant as milliseconds, so its error says how it was read.
+func durationBetween(least, most time.Duration) parser[time.Duration] {
+	return func(text string) (time.Duration, error) {
+		d, err := between(document.Duration, least, most)(text)
+		if err != nil && d > most && document.IsBareNumber(text) {
+			err = fmt.Errorf("%w; a number without a unit counts seconds", err)
+		}
+		return d, err
 	}
 }
 

@@ -3,9 +3,19 @@ package config
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"kvca/proxy/document"
 )
+
+func TestTooLongDurationSaysHowABareNumberIsRead(t *testing.T) {
+	for text, want := range map[string]bool{"80": true, "80s": false} {
+		_, err := durationBetween(0, time.Minute)(text)
+		if err == nil || strings.Contains(err.Error(), "counts seconds") != want {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
 
 func TestShownSizesReadBack(t *testing.T) {
 	for _, n := range []int64{0, 1, 1023, 1024, 1536, 96 << 20, 3 << 30} {
