@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	allLoads   = flag.Bool("all-loads", false, "play all workloads of admission on three seeds; -v prints their figures")
+	allLoads   = flag.Bool("all-loads", false, "play all workloads of admission; -v prints their figures")
 	largeFleet = flag.Bool("large-fleet", false, "compare sixteen nodes on 256 engines with one node")
 )
 
@@ -49,9 +49,10 @@ func TestThreeNodesCountEachAdmissionAndWaitOnce(t *testing.T) {
 
 func TestStudyThreeNodesAdmitABacklogAsOneDoes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	workloads, seeds := usualWorkloads, uint64(1)
+	const seeds uint64 = 3 // Go's scheduler moves the ratio of a single one by up to 4 %
+	workloads := usualWorkloads
 	if *allLoads {
-		workloads, seeds = append(workloads, furtherWorkloads...), 3
+		workloads = append(workloads, furtherWorkloads...)
 	}
 	for _, w := range workloads {
 		t.Run(w.name, func(t *testing.T) {
