@@ -64,11 +64,11 @@ func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
 func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	// No engine has the speed from which the fit starts. Prefills that are short against a step hardly stall the
-	// answers beside them.
+	// answers beside them. Around 0.1, small changes of the traffic decide whether the stalls show.
 	for _, c := range []struct {
 		prefill       float64
 		source, match string
-	}{{0.4, fitted, "good"}, {3, fitted, "good"}, {0.1, unknown, "unknown"}} {
+	}{{0.4, fitted, "good"}, {3, fitted, "good"}, {0.08, unknown, "unknown"}} {
 		truth := engine.Profile70B
 		truth.KVTokens = 60_000
 		scalePrefill(&truth, c.prefill)
