@@ -26,14 +26,19 @@ type listedPeople struct {
 
 func (p listedPeople) Roster() *tenant.Roster { return p.roster }
 
-// withRoster gives each tenant its name as its key.
 func withRoster(tenants ...tenant.Tenant) rigOption {
+	listed := listPeople(tenants...)
+	return with(func(c *rigConfig) { c.Tenants = listed })
+}
+
+// listPeople gives each tenant its name as its key.
+func listPeople(tenants ...tenant.Tenant) listedPeople {
 	all := make(people)
 	for _, t := range tenants {
 		t.Weight = max(t.Weight, 1)
 		all[t.Name] = &t
 	}
-	return with(func(c *rigConfig) { c.Tenants = listedPeople{all, tenant.NewRoster(slices.Collect(maps.Values(all)))} })
+	return listedPeople{all, tenant.NewRoster(slices.Collect(maps.Values(all)))}
 }
 
 // beginAs sends n requests of a tenant for a model, and returns the function that waits for their answers.

@@ -74,25 +74,35 @@ func TestOrderOfUsersAndServiceTiers(t *testing.T) {
 }
 
 // The engine holds 100 kB, and two prompts of 60 kB wait. Only a lone user may leave the second one in the engine's own queue.
-func TestSecondUserHoldsBackRequestsThatWaitAlready(t *testing.T) {
-	for user, want := range map[string]int{"script": 4, "ann": 3} {
-		inVirtualFleet(t, user, func(f *virtualFleet) {
+func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
+	team := tenant.Tenant{Name: "team"}
+	for name, c := range map[string]struct {
+		user     string
+		reloaded []tenant.Tenant
+		want     int
+	}{
+		"the same user":   {"script", []tenant.Tenant{team}, 4},
+		"a second user":   {"ann", []tenant.Tenant{team}, 3},
+		"a second tenant": {"script", []tenant.Tenant{team, {Name: "other"}}, 3},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
 			e := f.start("a", delayed(5*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
 			f.register(backend.Config{ID: "a", CacheTokens: 25_000})
 			var pending []<-chan reply
 			for i, bytes := range []int{110_000, 60_000, 60_000} {
-				pending = append(pending, f.begin(chatPath, chat(long(i, bytes)), "X-OpenWebUI-User-Id", "script"))
+				pending = append(pending, f.begin(chatPath, chat(long(i, bytes)), "Authorization", "Bearer team", "X-OpenWebUI-User-Id", "script"))
 			}
 			time.Sleep(4 * time.Second)
-			pending = append(pending, f.begin(chatPath, chat("hi"), "X-OpenWebUI-User-Id", user))
+			f.proxy.RequireKeys(listPeople(c.reloaded...))
+			pending = append(pending, f.begin(chatPath, chat("hi"), "Authorization", "Bearer team", "X-OpenWebUI-User-Id", c.user))
 			time.Sleep(5 * time.Second)
-			if sent := int(e.served.Load()); sent != want {
-				f.Errorf("the engine has got %d requests, want %d", sent, want)
+			if sent := int(e.served.Load()); sent != c.want {
+				f.Errorf("the engine has got %d requests, want %d", sent, c.want)
 			}
 			for _, done := range pending {
 				f.want(<-done, 200)
 			}
-		}, withQueue(router.AutoMaxActive))
+		}, withQueue(router.AutoMaxActive), withRoster(team))
 	}
 }
 
