@@ -142,6 +142,46 @@ func TestStudyTrialGivesATrueVerdict(t *testing.T) {
 	}
 }
 
+// One client has answers of one token, and each of its turns has another hash. All others have answers of 20 tokens.
+func TestOneLongConversationDoesNotDecideATrial(t *testing.T) {
+	var answered atomic.Int64
+	answer := func(w http.ResponseWriter, r *http.Request) {
+		tokens := 1
+		if r.URL.Path == chatPath {
+			tokens = 20
+		}
+		const form = `{"id":"resp_%d","choices":[{"text":"a","finish_reason":"stop"}],"usage":{"prompt_tokens":9,"completion_tokens":%d}}`
+		answers(200, "application/json", fmt.Sprintf(form, answered.Add(1), tokens))(w, r)
+	}
+	const turns, turnBytes = 150, 300
+	text := long(1, turns*turnBytes)
+	for name, turn := range map[string]func(i int) (path, body string){
+		"stored responses": func(i int) (string, string) {
+			if i == 0 {
+				return "/v1/responses", `{"model":"m","input":"hi"}`
+			}
+			return "/v1/responses", fmt.Sprintf(`{"model":"m","input":"step %d","previous_response_id":"resp_%d"}`, i, answered.Load())
+		},
+		"completions that grow": func(i int) (string, string) {
+			return "/v1/completions", fmt.Sprintf(`{"model":"m","prompt":%q}`, text[:turnBytes*(i+1)])
+		},
+	} {
+		inDiagnosedFleet(t, name, func(d *diagnosed) {
+			d.addTrial(answer)
+			for i := range turns {
+				d.want(d.ask(turn(i)), 200)
+			}
+			for i := range 500 {
+				d.want(d.ask(chatPath, chat(fmt.Sprint(i))), 200)
+			}
+			c := d.status().Groups[1].Trial.Comparison
+			if !slices.ContainsFunc(c.Measures, func(m trial.Measure) bool { return m.Name == trial.MeasureLength && m.Verdict == trial.Alike }) {
+				d.Errorf("got %+v, want lengths that are alike", c)
+			}
+		}, withShare(50))
+	}
+}
+
 func TestComparisonCoversTheTimeSinceTheShareWasSet(t *testing.T) {
 	inDiagnosedFleet(t, "a new share", func(d *diagnosed) {
 		d.addTrial(chatAnswer)

@@ -46,7 +46,7 @@ func (s *Service) countForTrial(r *intake.Record) {
 	if r.End != observe.EndWhole || b == nil {
 		return
 	}
-	a := trial.Answer{Conversation: r.Conversation, OutputTokens: -1, Streamed: r.Streamed}
+	a := trial.Answer{Conversation: r.Conversation, InheritsSide: r.InheritsSide, OutputTokens: -1, Streamed: r.Streamed}
 	a.Writing, a.Load = end.Since(r.WritingSince)
 	if r.Work == router.WorkAnswer && !r.Background {
 		a.OutputTokens = r.OutputTokens

@@ -21,6 +21,8 @@ type Record struct {
 	NamedTimeout time.Duration
 	// Conversation is the hash by which trials tell conversations apart.
 	Conversation uint64
+	// InheritsSide says that an earlier turn has decided the request's side in a trial, and not that hash.
+	InheritsSide bool
 	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
 	LostTokens int64
 

@@ -65,7 +65,10 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 	c.excludeAvoided()
 	c.keepAtRefuser()
 	c.excludeRefusing()
-	c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
+	inheritsSide := c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
+	if inheritsSide { // a later call can't tell, once the block map has the whole prompt
+		c.prompt.Call.Record.InheritsSide = true
+	}
 }
 
 func (c *Candidates) exclude(backends []*router.Backend, why router.Exclusion) {

@@ -104,3 +104,13 @@ func TestAnswersWithoutTextAreJudgedByTheirErrors(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestTurnThatInheritsItsSideIsTimedOnlyAsAStream(t *testing.T) {
+	var sums Sums
+	for _, streamed := range []bool{false, true} {
+		sums.AddAnswer(&Answer{InheritsSide: true, Streamed: streamed, OutputTokens: 10, Writing: time.Second, Load: 1})
+	}
+	if streamed, unstreamed := sums.Streamed.total().Count, sums.Unstreamed.total().Count; sums.Answers() != 2 || streamed != 1 || unstreamed != 0 {
+		t.Errorf("%d answers, with %v streamed and %v unstreamed times, want 2, 1 and 0", sums.Answers(), streamed, unstreamed)
+	}
+}

@@ -33,6 +33,9 @@ const (
 type Answer struct {
 	// Conversation is the same for all turns of one conversation, and evenly spread.
 	Conversation uint64
+	// InheritsSide marks a later turn that may have a Conversation of its own, as after a stored response. Many such turns
+	// would pass for a large sample, so neither their length counts, nor the unstreamed time that depends on it.
+	InheritsSide bool
 	// OutputTokens is -1 if the length is unknown, or no text was asked for.
 	OutputTokens int64
 	// PromptTokens is 0 unless the engine reports what was cached.
@@ -109,7 +112,7 @@ func (t *timesByLoad) addTime(perToken, load float64) {
 func (s *Sums) AddAnswer(a *Answer) {
 	b := &s.Batches[a.Conversation%batches]
 	b.Errors.Count++
-	if a.OutputTokens >= 0 {
+	if a.OutputTokens >= 0 && !a.InheritsSide {
 		b.Length.add(mean{float64(a.OutputTokens), 1})
 	}
 	s.Cached.add(mean{float64(a.CachedTokens), float64(a.PromptTokens)})
@@ -123,7 +126,7 @@ func (s *Sums) AddAnswer(a *Answer) {
 	case a.Load <= 0 || a.Writing <= 0 || a.OutputTokens < minTimedTokens:
 	case a.Streamed:
 		s.Streamed.addTime(a.Writing.Seconds()/float64(a.OutputTokens-1), a.Load)
-	default:
+	case !a.InheritsSide:
 		s.Unstreamed.addTime(a.Writing.Seconds()/float64(a.OutputTokens), a.Load)
 	}
 }

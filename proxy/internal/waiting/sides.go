@@ -53,15 +53,18 @@ func (s *Service) ExcludeWithoutShare(q *router.Request, backends []*router.Back
 }
 
 // KeepOnSide keeps the request on the first of its sides that has a backend of the best eligibility. A side
-// without prefill or decode engines of its own uses those of the next.
-func (s *Service) KeepOnSide(q *router.Request, backends []*router.Backend, key SideKey) {
+// without prefill or decode engines of its own uses those of the next. It reports whether the request inherits the side of
+// an earlier turn whatever its key: it continues a stored response, or extends a prompt.
+func (s *Service) KeepOnSide(q *router.Request, backends []*router.Backend, key SideKey) (inheritsSide bool) {
 	sides := s.sidesOf(q, backends)
 	if len(sides) < 2 {
-		return
+		return q.Pin != nil
 	}
 	group.Order(sides, key.Hash)
 	if key.OfOneTurn && len(q.Chain) > 0 {
-		sides = homeFirst(sides, s.cfg.Router.Continues(q, backends))
+		home := s.cfg.Router.Continues(q, backends)
+		sides = homeFirst(sides, home)
+		inheritsSide = home != nil
 	}
 	var takers takers
 	best := q.BestEligibility(backends)
@@ -73,6 +76,7 @@ func (s *Service) KeepOnSide(q *router.Request, backends []*router.Backend, key 
 		}
 		takers.add(q, side.Backends, best)
 	}
+	return inheritsSide
 }
 
 // homeFirst puts the side of home first. home has the prompt that a request extends, and may be nil.
