@@ -149,6 +149,7 @@ func (c *Cluster) hello() link.Hello {
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
 		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.Places | link.PartialFleets |
 			link.RecentRepairs,
+		Extensions: c.services.extensions(),
 	}
 }
 

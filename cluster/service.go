@@ -21,6 +21,8 @@ type Service interface {
 
 // Hooks are the events that a service follows. Any of them may be nil. None may wait for I/O.
 type Hooks struct {
+	// Extensions are announced to each peer, which learns from them that it may send this service's frames.
+	Extensions link.Extensions
 	// Kinds are the kinds of frames that go to Handle. Handle runs on the link's reader, in
 	// order, and must not keep body.
 	Kinds  []byte
@@ -62,6 +64,14 @@ func (s services) handle(p *Peer, kind byte, body []byte) bool {
 		}
 	}
 	return false
+}
+
+// extensions returns what all services announce.
+func (s services) extensions() (all link.Extensions) {
+	for i := range s {
+		all |= s[i].Extensions
+	}
+	return all
 }
 
 func (s services) expire(p *Peer) {
@@ -137,6 +147,12 @@ func (h *Host) Generation(slot state.Slot) uint64 { return h.c.cfg.Map.Generatio
 
 // Supports reports whether a peer is linked and knows an addition to the protocol.
 func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
+
+// HasExtension reports whether a peer is linked and has announced an extension. See Hooks.Extensions.
+func (h *Host) HasExtension(p *Peer, extension link.Extensions) bool {
+	l := p.connected()
+	return l != nil && l.Hello().Extensions&extension != 0
+}
 
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }

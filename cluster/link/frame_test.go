@@ -105,12 +105,17 @@ func FuzzHello(f *testing.F) {
 	h := hello("node", 77)
 	f.Add(h.append(nil))
 	f.Add(append(h.append(nil), "what later versions add"...))
+	f.Add(append(h.append(nil), 1, 0xff, 0x81, 0x00))
 	f.Add([]byte("kvca"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := decodeHello(data)
 		if err != nil {
 			return
 		}
+		if same, err := decodeHello(h.append(nil)); err != nil || same.Extensions != h.Extensions {
+			t.Fatalf("the extensions of %+v come back as %+v, %v", h, same, err)
+		}
+		h.Extensions = 0 // a uvarint has several spellings
 		again := h.append(nil)
 		if !bytes.HasPrefix(data, again) {
 			t.Fatalf("%q decodes to %+v, which is %q", data, h, again)

@@ -22,15 +22,17 @@ type Hello struct {
 	// CBR is the version of the canonical bytes that block hashes are computed from. The first
 	// released nodes send none, which reads as 0.
 	CBR uint8
-	// Features are the additions to the protocol that the sender knows.
-	Features Features
+	// Features and Extensions are the additions to the protocol that the sender knows.
+	Features   Features
+	Extensions Extensions
 	// Role is what the sender is.
 	Role Role
 	// nonce is set in the handshake of an agent, for the proofs.
 	nonce nonce
 }
 
-// Features is a set of additions to protocol 1. Releases up to 0.2.0 have none.
+// Features is a set of additions to protocol 1. Releases up to 0.2.0 have none. All its bits are taken: a further
+// addition goes into Extensions.
 type Features uint8
 
 const (
@@ -53,6 +55,16 @@ const (
 	Places
 )
 
+// Extensions is a set of up to 64 further additions to protocol 1. Releases up to 0.9.0 have none, and skip the set.
+//
+// A node counts a frame of an unknown kind as an error, so send a new kind only to peers that have its extension.
+type Extensions uint64
+
+const (
+	// Observations means that the node takes what its peers have read from engines.
+	Observations Extensions = 1 << iota
+)
+
 // Role is what a side of a link is.
 type Role uint8
 
@@ -65,11 +77,12 @@ const (
 
 // A hello is, after its kind: "kvca", lowest and highest protocol (u8 each),
 // boot (u64), key check (u64), block size (u32), cluster and node (u8 length and
-// bytes each). Integers are little endian. The fields below are for later versions and
-// is skipped, so this layout never changes, whatever the protocol's version. An
-// agent's hello, and the answer to it, have a role (u8) and a nonce there; a node's has
-// the version of its CBR and its features (u8 each), and may have more, of at most 32 bytes in all:
-// the first released nodes take longer ones for a role and a nonce.
+// bytes each). Integers are little endian. This layout never changes, whatever the protocol's version.
+//
+// A tail follows. In an agent's hello, and in the answer to it, that is a role (u8) and a nonce. In a node's it is
+// the version of its CBR, its features (u8 each) and its extensions (uvarint), without the zeros at the end. A node
+// skips what follows the fields that it knows. Its tail must stay within 32 bytes: all releases take a longer one
+// for a role and a nonce.
 const (
 	helloMagic = "kvca"
 	helloFixed = len(helloMagic) + 2 + 8 + 8 + 4
@@ -106,17 +119,17 @@ func (h *Hello) append(b []byte) []byte {
 	b = append(b, h.Cluster...)
 	b = append(b, uint8(len(h.Node)))
 	b = append(b, h.Node...)
-	if h.nonce == (nonce{}) {
-		if h.Features != 0 {
-			return append(b, h.CBR, byte(h.Features))
-		}
-		if h.CBR != 0 {
-			b = append(b, h.CBR)
-		}
-		return b
+	switch {
+	case h.nonce != nonce{}:
+		return append(append(b, uint8(h.Role)), h.nonce[:]...)
+	case h.Extensions != 0:
+		return binary.AppendUvarint(append(b, h.CBR, byte(h.Features)), uint64(h.Extensions))
+	case h.Features != 0:
+		return append(b, h.CBR, byte(h.Features))
+	case h.CBR != 0:
+		return append(b, h.CBR)
 	}
-	b = append(b, uint8(h.Role))
-	return append(b, h.nonce[:]...)
+	return b
 }
 
 func decodeHello(b []byte) (*Hello, error) {
@@ -143,6 +156,8 @@ func decodeHello(b []byte) (*Hello, error) {
 	case len(b) > 1:
 		h.CBR = b[0]
 		h.Features = Features(b[1])
+		extensions, _ := binary.Uvarint(b[2:]) // 0 if there is none
+		h.Extensions = Extensions(extensions)
 	case len(b) > 0:
 		h.CBR = b[0]
 	}
