@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -20,6 +19,7 @@ import (
 	"kvca/bench/load"
 	"kvca/bench/simtest"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 var chatTimePerToken = flag.String("time-per-token", "10s", "the chats' time_per_token, or empty for none; 10s judges admission alone")
@@ -44,8 +44,6 @@ type team struct {
 }
 
 var chatTeam = team{name: "chat", class: 1, clients: 4, prompt: tokenRange{100, 300}, pause: 2 * time.Second}
-
-func (m team) apiKey() string { return fmt.Sprintf("%s-%040d", m.name, 0) }
 
 func (m team) drawSession(dice *rand.Rand) (s load.Session) {
 	text := func(seed uint64, tokens int) []load.Piece { return []load.Piece{{Seed: seed, Bytes: 4 * tokens}} }
@@ -141,7 +139,7 @@ func (c *loadedCluster) settingsWith(maxActive string) string {
 func (w workload) writeKeys(t *testing.T) (path string) {
 	text := "tenants:\n"
 	for _, m := range w.teams {
-		text += fmt.Sprintf("- name: %s\n  class: %d\n  keys: ['sha256:%x']\n", m.name, m.class, sha256.Sum256([]byte(m.apiKey())))
+		text += fmt.Sprintf("- name: %s\n  class: %d\n  keys: [%q]\n", m.name, m.class, nodetest.KeyHash(m.name))
 		if m.name == chatTeam.name && *chatTimePerToken != "" {
 			text += "  time_per_token: " + *chatTimePerToken + "\n"
 		}
@@ -158,26 +156,23 @@ func (c *loadedCluster) startEngine(t *testing.T, index int) (backend string) {
 		cfg.Models = []string{"adapter"}
 	}
 	host := c.network.Host(fmt.Sprint("e", index))
-	port, err := host.Listen(80)
+	e, err := nodetest.StartEngine(host, nodetest.EngineConfig{ServerConfig: cfg, Wrap: c.noteDelays})
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := engine.NewServer(cfg)
-	e.Start(t.Context())
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	t.Cleanup(e.Close)
+	return host.Name() + "=" + e.URL
+}
+
+func (c *loadedCluster) noteDelays(e *engine.Server) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if sent, err := time.Parse(time.RFC3339Nano, r.Header.Get(sentHeader)); err == nil {
 			c.mu.Lock()
 			c.delays = append(c.delays, time.Since(sent))
 			c.mu.Unlock()
 		}
 		e.ServeHTTP(w, r)
-	})}
-	go server.Serve(port)
-	t.Cleanup(func() {
-		server.Close()
-		e.Close()
 	})
-	return fmt.Sprintf("%s=http://%s", host.Name(), host.IP())
 }
 
 // teamTransport adds a team's key and the sentHeader.
@@ -189,7 +184,7 @@ type teamTransport struct {
 func (tt teamTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set(sentHeader, time.Now().Format(time.RFC3339Nano))
-	r.Header.Set("Authorization", "Bearer "+tt.team.apiKey())
+	r.Header.Set("Authorization", "Bearer "+nodetest.Key(tt.team.name))
 	return tt.Transport.RoundTrip(r)
 }
 

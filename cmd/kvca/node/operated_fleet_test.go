@@ -17,6 +17,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/proxy"
 	"kvca/proxy/tenant"
 )
@@ -68,13 +69,11 @@ func (f *operatedFleet) newEngine(c engine.ServerConfig) http.Handler {
 }
 
 func (f *operatedFleet) serve(name string, h http.Handler) {
-	host := f.cluster.network.Host(name)
-	port, err := host.Listen(80)
-	f.must(err)
 	server := &http.Server{Handler: h}
-	go server.Serve(port)
+	url, err := nodetest.Serve(f.cluster.network.Host(name), 0, server)
+	f.must(err)
 	f.Cleanup(func() { server.Close() })
-	f.variables[name] = fmt.Sprint("http://", host.IP())
+	f.variables[name] = url
 }
 
 func (f *operatedFleet) addEngines(profile engine.Profile, names ...string) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"fmt"
 	"log/slog"
 	"net/http"
 	"testing"
@@ -10,6 +9,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // virtualCluster runs nodes in virtual time. All join the node "a".
@@ -30,8 +30,7 @@ func inVirtualCluster(t *testing.T, test func(*testing.T, virtualCluster)) {
 
 // file returns a node's configuration with further settings.
 func (v virtualCluster) file(name, settings string) string {
-	const own = "listen: %[1]s:8080\nadmin: %[1]s:8081\ngossip: %[1]s:7946\nlink: %[1]s:7947\nnode_name: %s\njoin: ['%s:7946']\n"
-	return fmt.Sprintf(own, v.network.Host(name).IP(), name, v.network.Host("a").IP()) + settings
+	return nodetest.NewConfig(v.network.Host(name), v.network.Host("a")).YAML() + settings
 }
 
 func (v virtualCluster) run(t *testing.T, name, settings string) *configured {

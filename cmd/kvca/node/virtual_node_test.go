@@ -1,14 +1,13 @@
 package node
 
 import (
-	"context"
 	"log/slog"
-	"net"
 	"net/http"
 	"testing"
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // virtualNode is a node in front of one simulated engine, on an in-memory network.
@@ -38,24 +37,11 @@ func inVirtualTime(t *testing.T, flags map[string][]string, test func(*testing.T
 
 // startVirtualEngine serves the model sim at the host's port 80 until the test ends.
 func startVirtualEngine(t *testing.T, host *simtest.Host) *engine.Server {
-	e := engine.NewServer(engine.ServerConfig{
-		Model: "sim", Events: engine.Events{Endpoint: "tcp://*:5557", Replay: "tcp://*:5657"},
-		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {
-			return simtest.NodeNetwork{Host: host}.Listen(address)
-		},
-	})
-	if err := e.OpenEvents(); err != nil {
-		t.Fatal(err)
-	}
-	e.Start(t.Context())
-	t.Cleanup(e.Close)
-
-	port, err := host.Listen(80)
+	events := engine.Events{Endpoint: "tcp://*:5557", Replay: "tcp://*:5657"}
+	e, err := nodetest.StartEngine(host, nodetest.EngineConfig{ServerConfig: engine.ServerConfig{Model: "sim", Events: events}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{Handler: e}
-	go server.Serve(port)
-	t.Cleanup(func() { server.Close() })
-	return e
+	t.Cleanup(e.Close)
+	return e.Server
 }

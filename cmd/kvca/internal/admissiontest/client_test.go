@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // tokensPerWrite is how many tokens the later events of a batch's stream have. Those of a chat have one, since the gateway times them.
@@ -109,7 +110,7 @@ func (w *world) post(d dice, r request, header http.Header) (*http.Response, err
 		req.Header.Set("X-OpenWebUI-User-Id", fmt.Sprint("user-", d.IntN(r.users)))
 	}
 	req.Header.Set("Content-Type", "application/json")
-	req.Header.Set("Authorization", "Bearer "+keyOf(r.tenant))
+	req.Header.Set("Authorization", "Bearer "+nodetest.Key(r.tenant))
 	req.Header.Set(engine.OwnerHeader, r.tenant)
 	req.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(r.answerTokens))
 	req.Header.Set(engine.PictureTokensHeader, strconv.Itoa(r.pictureTokens))

@@ -2,25 +2,20 @@ package admissiontest
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
-	"net"
+	"maps"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/cmd/kvca/node"
-	"kvca/internal/memfiles"
 )
 
 const (
@@ -49,9 +44,7 @@ type world struct {
 func newWorld(d draw, mode string) *world {
 	w := &world{draw: d, mode: mode, network: simtest.NewNetwork(d.seed)}
 	w.network.SetStreams(250*time.Microsecond, 60*time.Microsecond)
-	host := w.network.Host("client")
-	dial := func(ctx context.Context, _, to string) (net.Conn, error) { return host.Dial(ctx, to) }
-	w.client = &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4096, DisableCompression: true}}
+	w.client = &http.Client{Transport: nodetest.NewTransport(w.network.Host("client"))}
 	if d.fleet.inLockstep {
 		w.fleet.Lockstep = &engine.Lockstep{Shared: 0.72} // as engine.ProfileDeepSeekV3Rank asks
 	}
@@ -82,17 +75,24 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 		cfg.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RoleDecode}
 	}
 	cfg.Owners = w.tenants()
-	server := engine.NewServer(cfg)
-	server.Start(context.Background())
-	w.servers = append(w.servers, server)
-	host := w.network.Host(id)
-	entry := object{"id": id, "url": fmt.Sprintf("http://%s:8000", host.IP())}
+	e := must(nodetest.StartEngine(w.network.Host(id), nodetest.EngineConfig{ServerConfig: cfg, Port: 8000, Wrap: w.asKindOfFleet}))
+	w.servers = append(w.servers, e.Server)
+	entry := object{"id": id, "url": e.URL}
 	if cfg.Transfer.Fabric != nil {
 		entry["role"] = cfg.Transfer.Role
 	}
 	if w.fleet.inLockstep {
 		entry["lockstep"] = "ranks"
 	}
+	if w.fleet.kind == noMetrics {
+		entry["slots"] = cfg.Profile.MaxSeqs
+		entry["cache_tokens"] = cfg.Profile.KVTokens
+	}
+	return entry
+}
+
+// asKindOfFleet hides what the fleet's kind of engine does not tell.
+func (w *world) asKindOfFleet(server *engine.Server) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", server)
 	switch w.fleet.kind {
@@ -104,11 +104,8 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 		if w.holdsRoles() {
 			mux.Handle("/v1/models", withOtherFrontend(server))
 		}
-		entry["slots"] = cfg.Profile.MaxSeqs
-		entry["cache_tokens"] = cfg.Profile.KVTokens
 	}
-	go http.Serve(must(host.Listen(8000)), mux)
-	return entry
+	return mux
 }
 
 func withoutCounters(metrics http.Handler) http.HandlerFunc {
@@ -134,12 +131,15 @@ func withOtherFrontend(models http.Handler) http.HandlerFunc {
 }
 
 func (w *world) startNodes(backends []object) {
-	var peers []string
+	var hosts, peers []*simtest.Host
 	for i := range w.nodes {
-		peers = append(peers, w.network.Host(fmt.Sprint("gw-", i)).IP().String()+":7946")
+		hosts = append(hosts, w.network.Host(fmt.Sprint("gw-", i)))
 	}
-	settings := object{"backend": backends, "keys_file": w.writeKeys(), "gossip": "off", "max_index_bytes": "32MiB"}
-	settings["admin_token_file"] = writeFile("admin.token", keyOf("admin"))
+	if w.nodes > 1 {
+		peers = hosts
+	}
+	settings := object{"backend": backends, "keys_file": w.writeKeys(), "max_index_bytes": "32MiB"}
+	settings["admin_token_file"] = nodetest.WriteFile("admin.token", nodetest.Key("admin"))
 	if w.fleet.split != "" {
 		settings["split"] = w.fleet.split
 	}
@@ -150,27 +150,14 @@ func (w *world) startNodes(backends []object) {
 		settings["queue_wait"] = "10m"
 		settings["queue_size"] = 8192
 	}
-	for i := range w.nodes {
-		w.startNode(fmt.Sprint("gw-", i), settings, peers)
+	for _, host := range hosts {
+		file := nodetest.NewConfig(host, peers...)
+		maps.Copy(file, settings)
+		n := must(nodetest.Open(node.NewOn, host, nodetest.WriteFile(host.Name()+".yaml", file), nil, nil))
+		go func() { panic(fmt.Sprint(host.Name(), " has ended: ", n.Run(context.Background()))) }()
+		w.addresses = append(w.addresses, host.IP().String()+nodetest.ClientPort)
 		time.Sleep(123456789 * time.Nanosecond) // so that the nodes' timers differ
 	}
-}
-
-func (w *world) startNode(name string, settings object, peers []string) {
-	host := w.network.Host(name)
-	ip := host.IP().String()
-	settings["node_name"] = name
-	settings["listen"] = ip + ":8080"
-	settings["admin"] = ip + ":8081"
-	if len(peers) > 1 {
-		settings["gossip"] = ip + ":7946"
-		settings["link"] = ip + ":7947"
-		settings["join"] = peers
-	}
-	cfg := must(config.Load(config.Sources{File: writeFile(name+".yaml", asJSON(settings))}))
-	n := must(node.NewOn(simtest.NodeNetwork{Host: host}, cfg, slog.New(slog.DiscardHandler)))
-	go func() { panic(fmt.Sprint(name, " has ended: ", n.Run(context.Background()))) }()
-	w.addresses = append(w.addresses, ip+":8080")
 }
 
 // tenants returns their names, those of the batches first.
@@ -187,7 +174,7 @@ func (w *world) tenants() (names []string) {
 func (w *world) writeKeys() (path string) {
 	var tenants []object
 	for i, name := range w.tenants() {
-		tenant := object{"name": name, "class": 1, "keys": []string{fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(keyOf(name))))}}
+		tenant := object{"name": name, "class": 1, "keys": []string{nodetest.KeyHash(name)}}
 		if name != chatTenant {
 			tenant["class"] = 9
 			tenant["weight"] = w.batches[i].weight
@@ -198,16 +185,7 @@ func (w *world) writeKeys() (path string) {
 		}
 		tenants = append(tenants, tenant)
 	}
-	return writeFile("keys.yaml", asJSON(object{"tenants": tenants}))
-}
-
-func keyOf(tenant string) string { return tenant + "-0123456789abcdef0123456789abcdef" }
-
-// writeFile keeps the file in this process's memory.
-func writeFile(name, text string) (path string) {
-	path = filepath.Join(os.TempDir(), "kvca-in-memory", name)
-	memfiles.Write(path, text)
-	return path
+	return nodetest.WriteFile("keys.yaml", object{"tenants": tenants})
 }
 
 func asJSON(v any) string { return string(must(json.Marshal(v))) }

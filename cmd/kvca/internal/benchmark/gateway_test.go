@@ -5,18 +5,17 @@
 package benchmark
 
 import (
-	"context"
 	"flag"
 	"fmt"
-	"log/slog"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/cmd/kvca/node"
 )
 
@@ -30,32 +29,23 @@ type site struct {
 }
 
 func (s *site) startEngine(profile engine.Profile) {
-	e := engine.NewServer(engine.ServerConfig{Model: "m", Profile: profile})
-	e.Start(context.Background())
 	host := s.network.Host(fmt.Sprint("gpu-", len(s.backends)))
-	listener, err := host.Listen(8000)
+	e, err := nodetest.StartEngine(host, nodetest.EngineConfig{ServerConfig: engine.ServerConfig{Model: "m", Profile: profile}})
 	must(s.t, err)
-	server := &http.Server{Handler: e}
-	go server.Serve(listener)
-	s.t.Cleanup(func() {
-		server.Close()
-		e.Close()
-	})
-	s.backends = append(s.backends, fmt.Sprintf("http://%s:8000", host.IP()))
+	s.t.Cleanup(e.Close)
+	s.backends = append(s.backends, e.URL)
 }
 
 func (s *site) startNode(name string, settings []Setting) (*node.Node, Endpoint) {
-	host := simtest.NodeNetwork{Host: s.network.Host(name)}
-	ip := host.Host.IP().String()
-	flags := map[string][]string{"listen": {ip + ":8080"}, "admin": {ip + ":8081"}, "gossip": {config.Off}, "backend": s.backends}
+	host := s.network.Host(name)
+	file := nodetest.NewConfig(host)
+	file["backend"] = s.backends
 	for _, setting := range settings {
-		flags[setting.Name] = []string{setting.Value}
+		file[strings.ReplaceAll(setting.Name, "-", "_")] = setting.Value
 	}
-	loaded, err := config.Load(config.Sources{Flags: flags})
+	n, err := nodetest.Open(node.NewOn, host, nodetest.WriteFile(s.t.Name()+name+".yaml", file), nil, nil)
 	must(s.t, err)
-	n, err := node.NewOn(host, loaded, slog.New(slog.DiscardHandler))
-	must(s.t, err)
-	client := &http.Client{Transport: &http.Transport{DialContext: host.Dial, MaxIdleConnsPerHost: MaxSessions}}
+	client := &http.Client{Transport: nodetest.NewTransport(host)}
 	simtest.StartGateway(s.t, n, client)
 	must(s.t, n.WaitReady(s.t.Context(), 1))
 	return n, Endpoint{Name: name, URLs: []string{n.ClientURL()}, HTTP: client}

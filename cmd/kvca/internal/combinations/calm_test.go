@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // workload is the traffic of a calm seed, in which no engine fails and no client passes a limit.
@@ -132,7 +133,7 @@ func (s *scenario) setShare(percent int) {
 }
 
 func (s *scenario) addTenant(name string) *tenantSpec {
-	t := &tenantSpec{Name: name, Keys: []string{hashOfKey(name)}, Class: 5}
+	t := &tenantSpec{Name: name, Keys: []string{nodetest.KeyHash(name)}, Class: 5}
 	s.tenants = append(s.tenants, t)
 	return t
 }

@@ -2,10 +2,8 @@ package combinations
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -16,6 +14,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 const (
@@ -67,10 +66,6 @@ func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
 		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks, MarkEnds: true,
 		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
-
-		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {
-			return simtest.NodeNetwork{Host: e.host}.Listen(address)
-		},
 	}
 	if e.sglang {
 		cfg.SGLang = new(engine.SGLang)
@@ -81,20 +76,11 @@ func (e *engineHost) start() {
 	if e.role != "" {
 		cfg.Transfer = engine.Transfer{Fabric: e.w.fabric, Role: e.role}
 	}
-	e.host.Restart()
-	server := engine.NewServer(cfg)
-	e.w.must(server.OpenEvents())
-	server.Start(context.Background())
-	port, err := e.host.Listen(enginePort)
+	started, err := nodetest.StartEngine(e.host, nodetest.EngineConfig{ServerConfig: cfg, Port: enginePort, Wrap: e.observe, IdleTimeout: 5 * time.Second})
 	e.w.must(err)
-	door := &http.Server{Handler: e.observe(server), IdleTimeout: 5 * time.Second}
-	e.w.servers.Go(func() { door.Serve(port) })
 	e.w.locked(func() {
-		e.server, e.door = server, door
-		e.stop = func() {
-			server.Close()
-			door.Close()
-		}
+		e.server, e.door = started.Server, started.HTTP
+		e.stop = started.Close
 	})
 }
 
@@ -122,8 +108,8 @@ func (e *engineHost) order(method, path, body string) []byte {
 // requestMark is the number that a client writes at the end of its prompt.
 var requestMark = regexp.MustCompile(`^#(\d+)#`)
 
-func (e *engineHost) observe(server http.Handler) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
+func (e *engineHost) observe(server *engine.Server) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
 			return
@@ -140,7 +126,7 @@ func (e *engineHost) observe(server http.Handler) http.HandlerFunc {
 		defer e.w.locked(func() { v.to = e.w.now() })
 		server.ServeHTTP(&visitWriter{w, e.w, v}, r)
 		e.w.locked(func() { v.whole = r.Context().Err() == nil && e.server == server })
-	}
+	})
 }
 
 // noteArrival returns nil for a request that is the gateway's own.

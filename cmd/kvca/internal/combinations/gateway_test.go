@@ -2,7 +2,6 @@ package combinations
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -13,12 +12,13 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/simenvoy"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/cmd/kvca/node"
 )
 
 const (
-	clientPort  = ":8080"
-	adminPort   = ":8081"
+	clientPort  = nodetest.ClientPort
+	adminPort   = nodetest.AdminPort
 	trustedPort = ":8082"
 	pickerPort  = ":9002"
 
@@ -45,12 +45,6 @@ type gateway struct {
 
 func nodeName(index int) string { return fmt.Sprint("gw-", index) }
 
-func keyOf(tenant string) string { return "key-of-" + tenant + "-0123456789abcdef0123456789abcdef" }
-
-func hashOfKey(tenant string) string {
-	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(keyOf(tenant))))
-}
-
 // nodeSettings adds a node's own settings to those that were drawn.
 func (s *scenario) nodeSettings(index int, address func(host string) string) map[string]any {
 	host := address(nodeName(index))
@@ -62,9 +56,9 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 	if s.nodes > 1 {
 		var peers []string
 		for i := range s.nodes {
-			peers = append(peers, address(nodeName(i))+":7946")
+			peers = append(peers, address(nodeName(i))+nodetest.GossipPort)
 		}
-		settings["gossip"], settings["link"], settings["join"] = host+":7946", host+":7947", peers
+		settings["gossip"], settings["link"], settings["join"] = host+nodetest.GossipPort, host+nodetest.LinkPort, peers
 	}
 	if s.has("picker") {
 		settings["picker"] = host + pickerPort
@@ -93,7 +87,7 @@ func (w *world) writeFiles() {
 			backends = append(backends, e.entry())
 		}
 	}
-	w.write(backendsFile, backends)
+	nodetest.WriteFile(backendsFile, backends)
 	for i := range w.nodes {
 		file := map[string]any{}
 		for option, value := range w.nodeSettings(i, w.address) {
@@ -102,14 +96,14 @@ func (w *world) writeFiles() {
 			}
 			file[strings.ReplaceAll(option, "-", "_")] = value
 		}
-		w.write(nodeName(i)+".yaml", file)
+		nodetest.WriteFile(nodeName(i)+".yaml", file)
 	}
 }
 
 func (w *world) writeFixedFiles() {
-	w.write("admin.token", adminToken)
+	nodetest.WriteFile("admin.token", adminToken)
 	for name, content := range w.files {
-		w.write(name, content)
+		nodetest.WriteFile(name, content)
 	}
 	keys := map[string]any{}
 	var named []*tenantSpec
@@ -121,8 +115,8 @@ func (w *world) writeFixedFiles() {
 		}
 	}
 	keys["tenants"] = named
-	w.write(keysFile, keys)
-	w.write(copiedKeysFile, keys)
+	nodetest.WriteFile(keysFile, keys)
+	nodetest.WriteFile(copiedKeysFile, keys)
 }
 
 // entry is the engine's part of the settings.
@@ -138,18 +132,15 @@ func (e *engineHost) entry() map[string]any {
 // startGateway starts a node as kvca serve does.
 func (w *world) startGateway(index int) *gateway {
 	g := &gateway{index: index, name: nodeName(index), done: make(chan struct{})}
-	host := w.network.Host(g.name)
-	host.Restart()
-	sources := config.Sources{File: folder + g.name + ".yaml"}
-	settings, err := config.Load(sources)
+	file, level := nodetest.Path(g.name+".yaml"), new(slog.LevelVar)
+	log := slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level}))
+	n, err := nodetest.Open(node.NewOn, w.network.Host(g.name), file, log, func(settings *config.Settings) {
+		settings.Telemetry.AccessLog.Output = &g.accessLog
+		settings.Router.Rand = simtest.NewSource(newDice(w.seed, g.name).Uint64()).Uint64
+		level.Set(settings.LogLevel)
+	})
 	w.must(err)
-	settings.Telemetry.AccessLog.Output = &g.accessLog
-	settings.Router.Rand = simtest.NewSource(newDice(w.seed, g.name).Uint64()).Uint64
-	level := new(slog.LevelVar)
-	level.Set(settings.LogLevel)
-	n, err := node.NewOn(simtest.NodeNetwork{Host: host}, settings, slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level})))
-	w.must(err)
-	n.EnableReload(sources, level)
+	n.EnableReload(config.Sources{File: file}, level)
 	closeEnvoy := w.startEnvoy(g)
 	ctx, stop := context.WithCancel(context.Background())
 	g.stop = stop

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 type door string
@@ -181,7 +182,7 @@ func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 	out.Header.Set("X-Request-Id", fmt.Sprint("request-", r.number))
 	out.Header.Set(numberHeader, strconv.Itoa(r.number))
 	if r.tenantName() != "" {
-		out.Header.Set("Authorization", "Bearer "+keyOf(r.tenant.Name))
+		out.Header.Set("Authorization", "Bearer "+nodetest.Key(r.tenant.Name))
 	}
 	maps.Copy(out.Header, r.header)
 	w.locked(func() { r.from = w.now() })

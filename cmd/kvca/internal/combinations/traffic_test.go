@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // repeat starts a client after each pause until the busy time is over, and waits for them all.
@@ -84,7 +86,7 @@ func (w *world) keyFor(t *tenantSpec) string {
 	if t == nil || t.Name == "" {
 		return ""
 	}
-	return keyOf(t.Name)
+	return nodetest.Key(t.Name)
 }
 
 // sendBursts sends copies of a prompt at the same moment.
@@ -153,7 +155,7 @@ var mistakes = []func(w *world, r *request){
 	},
 	func(w *world, r *request) {
 		if len(w.tenants) > 0 {
-			r.header.Set("Authorization", "Bearer "+keyOf("nobody"))
+			r.header.Set("Authorization", "Bearer "+nodetest.Key("nobody"))
 			r.refusals = []int{http.StatusUnauthorized}
 		}
 	},

@@ -2,18 +2,16 @@ package combinations
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"sync"
 	"testing"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
-	"kvca/internal/memfiles"
+	"kvca/cmd/kvca/internal/nodetest"
 )
 
 // world plays a scenario, and keeps its history.
@@ -144,19 +142,7 @@ func (w *world) locked(f func()) {
 	f()
 }
 
-// folder has the nodes' files, which are in memory. A node takes the path of a key for the key itself unless its first
-// directory exists on disk.
-var folder = os.TempDir() + "/kvca-in-memory/"
-
-// write replaces a file. A value other than a string is written as JSON, which is YAML too.
-func (w *world) write(name string, content any) {
-	text, isText := content.(string)
-	if !isText {
-		encoded, err := json.Marshal(content)
-		w.must(err)
-		text = string(encoded)
-	}
-	memfiles.Write(folder+name, text)
-}
+// folder has the nodes' files, which are in memory.
+var folder = nodetest.Path("") + "/"
 
 func (w *world) address(host string) string { return w.network.Host(host).IP().String() }
