@@ -31,6 +31,9 @@
 //     rounds also exchange state with a live member, because gossip alone misses about one node in
 //     a hundred.
 //
+// Any node may answer at a join address. At a member's address only that member may: each exchange
+// begins with a check of its name, and a lost member gets no gossip until it is heard (identity.go).
+//
 // A crashed node's name may move to another address 5 s after its death is known; a
 // node that left may return anywhere at once.
 //

@@ -38,7 +38,7 @@ func (m *Members) open(at addresses) error {
 	}
 	m.self = net.JoinHostPort(ip.String(), strconv.Itoa(port))
 	g := newLabelTransport(inner, m.config.Cluster, m.keys != nil, m)
-	settings.Transport = g
+	settings.Transport = identityTransport{g, m}
 	if m.list, err = memberlist.Create(settings); err != nil {
 		return errors.Join(fmt.Errorf("start gossip: %w", err), g.Shutdown())
 	}
@@ -52,6 +52,9 @@ const (
 	retransmitMult     = 4
 	retransmitFactMult = 10
 )
+
+// streamTimeout bounds each step of an exchange of member lists.
+const streamTimeout = 2 * time.Second
 
 // settings are memberlist's: a crash is known in two to four seconds, and a name can
 // move to another address five seconds after that.
@@ -68,7 +71,7 @@ func (m *Members) settings() *memberlist.Config {
 	s.RetransmitMult = retransmitMult
 	s.DeadNodeReclaimTime = 5 * time.Second
 	s.PushPullInterval = 15 * time.Second
-	s.TCPTimeout = 2 * time.Second
+	s.TCPTimeout = streamTimeout
 	s.Delegate, s.Events, s.Alive, s.Merge, s.Conflict, s.Ping = h, h, h, h, h, h
 	if m.keys != nil {
 		s.Keyring = m.keys.ring

@@ -81,6 +81,7 @@ func (h hooks) NotifyMerge(peers []*memberlist.Node) error {
 			return r
 		}
 	}
+	h.m.noteLosses(peers)
 	return nil
 }
 

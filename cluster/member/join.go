@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"kvca/internal/random"
 )
 
@@ -73,7 +75,7 @@ func jitter(d time.Duration) time.Duration {
 // firstRound calls a few addresses, and then all others that have not turned out to be members. Nodes
 // that start together could otherwise meet only each other, and take themselves for the whole cluster.
 func (j *joiner) firstRound(ctx context.Context) {
-	wanted, _ := j.missingAddresses(ctx)
+	wanted := j.missingAddresses(ctx)
 	few := min(len(wanted), perRound)
 	called := make(chan struct{})
 	go func() {
@@ -84,8 +86,8 @@ func (j *joiner) firstRound(ctx context.Context) {
 	case <-called:
 	case <-time.After(firstWait):
 	}
-	live, _ := j.m.memberAddresses()
-	others := slices.DeleteFunc(wanted[few:], func(a string) bool { return slices.Contains(live, a) })
+	live := j.m.liveAddresses()
+	others := slices.DeleteFunc(wanted[few:], func(a memberlist.Address) bool { return slices.Contains(live, a.Addr) })
 	j.joinAll(ctx, others[:min(len(others), firstRoundCalls-few)])
 	<-called
 	j.countRound()
@@ -93,25 +95,32 @@ func (j *joiner) firstRound(ctx context.Context) {
 
 // round calls up to perRound addresses that should be members and are not.
 func (j *joiner) round(ctx context.Context) {
-	wanted, live := j.missingAddresses(ctx)
-	wanted = append(j.syncTargets(live), wanted...)
+	wanted := j.missingAddresses(ctx)
+	wanted = append(j.syncTargets(), wanted...)
 	j.joinAll(ctx, wanted[:min(len(wanted), perRound)])
 	j.countRound()
 }
 
-// missingAddresses returns the addresses that should be members and are not, in random order, and
-// those of the live members.
-func (j *joiner) missingAddresses(ctx context.Context) (wanted, live []string) {
-	live, lost := j.m.memberAddresses()
-	wanted, complete := j.resolve(ctx)
-	wanted = append(wanted, lost...)
-	wanted = slices.DeleteFunc(wanted, func(a string) bool { return slices.Contains(live, a) })
-	slices.Sort(wanted)
-	wanted = slices.Compact(wanted)
+// missingAddresses returns the addresses that should be members and are not, in random order. Any node may answer at a join
+// address. Any other is a lost member's, and has that member's name.
+func (j *joiner) missingAddresses(ctx context.Context) (wanted []memberlist.Address) {
+	joins, complete := j.resolve(ctx)
+	slices.Sort(joins)
+	joins = slices.Compact(joins)
+	for _, address := range joins {
+		wanted = append(wanted, memberlist.Address{Addr: address})
+	}
+	for _, lost := range j.m.callees(missing) {
+		if !slices.Contains(joins, lost.Addr) {
+			wanted = append(wanted, lost)
+		}
+	}
+	live := j.m.liveAddresses()
+	wanted = slices.DeleteFunc(wanted, func(a memberlist.Address) bool { return slices.Contains(live, a.Addr) })
 	j.m.forgetJoins(wanted)
 	j.missing = len(wanted) > 0 || !complete
-	shuffle(wanted)
-	return wanted, live
+	random.Shuffle(wanted)
+	return wanted
 }
 
 // countRound records whether a round has left this node alone.
@@ -125,7 +134,7 @@ func (j *joiner) countRound() {
 
 // syncTargets picks live members to exchange state with: one after a change, to cover what gossip
 // missed, and two while peers list this node at another address.
-func (j *joiner) syncTargets(live []string) []string {
+func (j *joiner) syncTargets() []memberlist.Address {
 	n := 0
 	if j.unsettled > 0 {
 		j.unsettled--
@@ -134,13 +143,9 @@ func (j *joiner) syncTargets(live []string) []string {
 	if j.m.displaced() {
 		n = perRound - 1
 	}
-	others := slices.DeleteFunc(live, func(a string) bool { return a == j.m.self })
-	shuffle(others)
+	others := j.m.callees(alive)
+	random.Shuffle(others)
 	return others[:min(len(others), n)]
-}
-
-func shuffle(s []string) {
-	random.Shuffle(s)
 }
 
 // resolve returns the current join addresses, and whether every name resolved.
@@ -235,23 +240,24 @@ func (j *joiner) warnLoopback(t target, ips []netip.Addr) {
 }
 
 // joinAll exchanges state with all addresses in parallel, so their timeouts overlap.
-func (j *joiner) joinAll(ctx context.Context, addrs []string) {
+func (j *joiner) joinAll(ctx context.Context, addrs []memberlist.Address) {
 	if ctx.Err() != nil {
 		return
 	}
 	var wait sync.WaitGroup
 	for _, a := range addrs {
 		wait.Go(func() {
-			_, err := j.m.list.Join([]string{a})
+			_, err := j.m.list.Join([]string{joinText(a)})
 			j.recordJoin(ctx, a, err)
 		})
 	}
 	wait.Wait()
 }
 
-func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
+func (j *joiner) recordJoin(ctx context.Context, a memberlist.Address, err error) {
+	addr := a.Addr
 	refused := joinRefusal(err)
-	j.m.noteJoin(addr, refused)
+	j.m.noteJoin(a, refused)
 	if err == nil {
 		j.m.metrics.joins.WithLabelValues("ok").Inc()
 		j.m.logLimit.Forget(addr)

@@ -2,7 +2,11 @@ package member
 
 import (
 	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/hashicorp/memberlist"
@@ -104,4 +108,25 @@ func keysToPromote(ring, want [][]byte) [][]byte {
 		rest = slices.DeleteFunc(rest, func(k []byte) bool { return bytes.Equal(k, key) })
 	}
 	return want
+}
+
+// sealStream encrypts a stream's message as memberlist does. Without keys it returns the message.
+//
+//	u8 encryptMsg | u32 length of the rest, big-endian | u8 version | nonce | AES-GCM of the message
+func (k *keys) sealStream(message []byte, label string) ([]byte, error) {
+	const version = 1
+	if k == nil {
+		return message, nil
+	}
+	block, err := aes.NewCipher(k.ring.GetPrimaryKey())
+	if err != nil {
+		return nil, fmt.Errorf("encrypt gossip: %w", err)
+	}
+	gcm, err := cipher.NewGCMWithRandomNonce(block)
+	if err != nil {
+		return nil, fmt.Errorf("encrypt gossip: %w", err)
+	}
+	head := binary.BigEndian.AppendUint32([]byte{encryptMsg}, uint32(1+gcm.Overhead()+len(message)))
+	authenticated := slices.Concat(head, []byte(label))
+	return gcm.Seal(append(head, version), nil, message, authenticated), nil
 }

@@ -31,8 +31,9 @@ type labelTransport struct {
 	dialled map[net.Conn]struct{}
 }
 
-// transportEvents receives what the transport rejects.
+// transportEvents receives what the transport accepts and rejects.
 type transportEvents interface {
+	onPacket(from string)               // a packet of this cluster
 	onOtherCluster(label, from string)  // a packet or stream of another cluster
 	onMalformed(transport string)       // a missing label or an oversized message
 	onRefusedBy(address, answer string) // a dialled node refused us
@@ -69,6 +70,7 @@ func (g *labelTransport) forwardPackets() {
 			if !g.labelMatches(p) {
 				continue
 			}
+			g.events.onPacket(p.From.String())
 			select {
 			case g.packets <- p:
 			case <-g.done:

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -38,14 +39,33 @@ type Member struct {
 const (
 	maxKnown  = 256              // bounds the live members, and the list
 	retention = 10 * time.Minute // how long a dead or departed member stays listed
+	// silenceMemory is longer than memberlist gossips to a dead member.
+	silenceMemory = time.Minute
 )
 
 // memberList holds all known members. It has no clock and no lock.
 type memberList struct {
-	members   map[string]*Member
+	members map[string]*Member
+	// silent has the members that are gone, by their address, until something comes from there.
+	silent    map[string]silence
 	live      int
 	maxActive int  // for live members
 	changed   bool // since the last OnChange
+}
+
+type silence struct {
+	name  string
+	since time.Time
+}
+
+// markSilent records that a member is gone from an address. Beyond maxKnown addresses it does nothing.
+func (r *memberList) markSilent(name, address string, now time.Time) {
+	if r.silent == nil {
+		r.silent = map[string]silence{}
+	}
+	if len(r.silent) < maxKnown {
+		r.silent[address] = silence{name, now}
+	}
 }
 
 // hasRoomFor reports whether name may become live.
@@ -66,6 +86,7 @@ func (r *memberList) markAlive(m Member, now time.Time) {
 	if r.members == nil {
 		r.members = map[string]*Member{}
 	}
+	delete(r.silent, m.Address)
 	r.members[m.Name] = &m
 	r.changed = true
 	r.trim()
@@ -80,6 +101,7 @@ func (r *memberList) markGone(name string, s State, now time.Time) {
 	if m.State.Live() {
 		r.live--
 		m.Since = now
+		r.markSilent(name, m.Address, now)
 		r.changed = true
 	}
 	m.State = s
@@ -128,6 +150,7 @@ func (r *memberList) expire(now time.Time) {
 			delete(r.members, name)
 		}
 	}
+	maps.DeleteFunc(r.silent, func(_ string, s silence) bool { return now.Sub(s.since) > silenceMemory })
 }
 
 // list returns the members for which keep is true, by name.

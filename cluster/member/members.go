@@ -218,18 +218,25 @@ func (m *Members) count(s State) int {
 	return m.known.count(s)
 }
 
-// memberAddresses returns the addresses of live members, including this node, and of dead ones.
-func (m *Members) memberAddresses() (live, lost []string) {
+// liveAddresses returns the addresses of live members, including this node.
+func (m *Members) liveAddresses() []string {
+	live := []string{m.self}
+	for _, c := range m.callees(alive) {
+		live = append(live, c.Addr)
+	}
+	return live
+}
+
+// callees returns the other members for which keep is true.
+func (m *Members) callees(keep func(*Member) bool) (list []memberlist.Address) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	live = append(live, m.self)
-	for _, o := range m.known.list(alive) {
-		live = append(live, o.Address)
+	for _, o := range m.known.list(keep) {
+		if o.Address != m.self {
+			list = append(list, memberlist.Address{Addr: o.Address, Name: o.Name})
+		}
 	}
-	for _, o := range m.known.list(missing) {
-		lost = append(lost, o.Address)
-	}
-	return live, lost
+	return list
 }
 
 // displaced reports whether others hold this node's name for another address.

@@ -14,10 +14,12 @@ import (
 
 // memberlist's message types.
 const (
+	pingMsg     = 0
 	pushPullMsg = 6
 	compoundMsg = 7
 	userMsg     = 8
 	compressMsg = 9
+	encryptMsg  = 10
 	hasCrcMsg   = 12
 	errMsg      = 13 // carries an error's text
 )

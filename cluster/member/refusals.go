@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"kvca/state"
 )
 
@@ -24,6 +26,10 @@ var remedies = map[reason]string{
 	clusterFull:    "run fewer nodes",
 	sameName:       "give each node its own --node-name, and restart it",
 }
+
+// strangerRemedy is for a node that is not in --join and may be of another cluster. With the same name and secret, the two
+// clusters could become one. If that node has this one in its --join, its own status has the remedy.
+const strangerRemedy = "run kvca status there"
 
 // sameName is the reason for two live nodes with one name. They have a metric of their own.
 const sameName reason = "node_name"
@@ -57,21 +63,28 @@ func joinRefusal(err error) reason {
 	return ""
 }
 
-// noteJoin takes the joinRefusal of a call.
-func (m *Members) noteJoin(address string, why reason) {
+// isForeign reports whether a node that is refused for this reason may be of another cluster.
+func isForeign(why reason) bool {
+	return why == otherCluster || why == otherGossipKey || why == badMeta
+}
+
+// noteJoin takes the joinRefusal of a call. A foreign node at a member's address is not wanted.
+func (m *Members) noteJoin(a memberlist.Address, why reason) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.refusals.joins, address)
-	if why != "" {
-		m.refusals.joins[address] = why
+	delete(m.refusals.joins, a.Addr)
+	if why != "" && (a.Name == "" || !isForeign(why)) {
+		m.refusals.joins[a.Addr] = why
 	}
 }
 
 // forgetJoins keeps only the refusals of the addresses that are still wanted.
-func (m *Members) forgetJoins(wanted []string) {
+func (m *Members) forgetJoins(wanted []memberlist.Address) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	maps.DeleteFunc(m.refusals.joins, func(address string, _ reason) bool { return !slices.Contains(wanted, address) })
+	maps.DeleteFunc(m.refusals.joins, func(address string, _ reason) bool {
+		return !slices.ContainsFunc(wanted, func(a memberlist.Address) bool { return a.Addr == address })
+	})
 }
 
 func (m *Members) noteRefusal(address string, why reason) {
@@ -82,7 +95,7 @@ func (m *Members) noteRefusal(address string, why reason) {
 
 // Refusals returns the nodes with which this one can't form a cluster at present, by reason and address.
 func (m *Members) Refusals() (list []state.RefusedNode) {
-	live, _ := m.memberAddresses()
+	live := m.liveAddresses()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	callers := maps.Clone(m.refusals.latest)
@@ -91,12 +104,13 @@ func (m *Members) Refusals() (list []state.RefusedNode) {
 		list = append(list, state.RefusedNode{Address: address, Reason: why, Remedy: remedies[why], Relation: state.RelationWanted})
 	}
 	for why, call := range callers {
-		relation := state.RelationCaller
-		if why == otherCluster || why == otherGossipKey || why == badMeta {
-			relation = state.RelationStranger
+		refused := state.RefusedNode{Address: call.address, Reason: why, Remedy: remedies[why], Relation: state.RelationCaller}
+		if isForeign(why) {
+			refused.Remedy = strangerRemedy
+			refused.Relation = state.RelationStranger
 		}
 		if time.Since(call.at) < refusalMemory {
-			list = append(list, state.RefusedNode{Address: call.address, Reason: why, Remedy: remedies[why], Relation: relation})
+			list = append(list, refused)
 		}
 	}
 	slices.SortFunc(list, func(a, b state.RefusedNode) int {
