@@ -93,7 +93,7 @@ func newCluster(cfg Config) *Cluster {
 	}
 	c.fleet = &fleetSync{
 		shared: s, facts: c.facts, readiness: c.readiness,
-		refusedBackends: make(map[string]string), configuredOn: make(map[string]map[string]bool),
+		refused: make(map[string]Backend), configuredOn: make(map[string]map[string]bool),
 	}
 	c.live.Store(new([]member.Member))
 	c.owners.rebuildView()

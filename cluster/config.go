@@ -174,6 +174,9 @@ type Backend struct {
 	Lockstep    string   `json:"lockstep,omitempty"`
 	Group       string   `json:"group,omitempty"`
 	BackendRole
+	// ServerName and InsecureSkipVerify say how the engine's certificate is checked. Releases up to 0.9.0 ignore them.
+	ServerName         string `json:"server_name,omitempty"`
+	InsecureSkipVerify bool   `json:"insecure_skip_verify,omitempty"`
 	// Events is the address of the engine's KV cache events. It is set only for backends added
 	// through the admin API.
 	Events string `json:"events,omitempty"`

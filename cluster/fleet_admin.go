@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"slices"
 
 	"kvca/cluster/member"
 )
@@ -96,8 +95,14 @@ func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 // missed a removal in between.
 func backendDiffers(b *Backend, text string) bool {
 	var added Backend
-	return json.Unmarshal([]byte(text), &added) == nil && (added.URL != b.URL || added.Weight != b.Weight || added.Zone != b.Zone || added.Group != b.Group ||
-		added.Lockstep != b.Lockstep || added.CacheTokens != b.CacheTokens || added.Slots != b.Slots || added.BackendRole != b.BackendRole || !slices.Equal(added.Models, b.Models))
+	if json.Unmarshal([]byte(text), &added) != nil {
+		return false
+	}
+	added.Events = b.Events // Fleet.Backends leaves them out
+	// The admin API has no TLS settings, so a node's file may add them.
+	added.ServerName = b.ServerName
+	added.InsecureSkipVerify = b.InsecureSkipVerify
+	return !sameSettings(added, *b)
 }
 
 func (fs *fleetSync) applyRemoval(b Backend) {

@@ -11,6 +11,7 @@ import (
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
 	"kvca/state"
+	"kvca/state/ring"
 )
 
 // The minimum interval between two lists of backends is rosterEvery plus rosterEach for each
@@ -53,18 +54,19 @@ type fleetSync struct {
 	sources   localSources
 
 	// The fields below belong to syncLoop.
-	roster          []Backend // the local backends, as last sent
-	rosterReady     bool
-	rosterSyncing   bool
-	rosterSources   []state.SourceSummary
-	rosterSettings  map[string]string
-	rosterMore      map[string]string
-	roleWaits       RoleWaits         // as last passed to the fleet
-	probed          map[string]string // the peers' health reports that were acted on
-	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
-	commands        map[string]string // the peers' Backend.Command as last passed on, by id
-	refusedBackends map[string]string // URLs that could not be added, by id
-	drains          map[string]bool   // as last passed to the fleet, by id
+	roster         []Backend // the local backends, as last sent
+	rosterReady    bool
+	rosterSyncing  bool
+	rosterSources  []state.SourceSummary
+	rosterSettings map[string]string
+	rosterMore     map[string]string
+	roleWaits      RoleWaits               // as last passed to the fleet
+	probed         map[string]string       // the peers' health reports that were acted on
+	disputes       map[dispute]bool        // those that were acted on; bounded by the peers' rosters
+	commands       map[string]string       // the peers' Backend.Command as last passed on, by id
+	refused        map[string]Backend      // the peers' backends that could not be added, by id
+	followed       map[string]Backend      // the changes of learned backends in the last pass, by id
+	drains         map[string]appliedDrain // as last passed to the fleet, by id
 	// configuredOn lists the backends configured on each peer, including departed peers.
 	configuredOn map[string]map[string]bool
 }
@@ -75,7 +77,7 @@ func (c *Cluster) FleetChanged() { state.Wake(c.fleetChanged) }
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
 // goroutine that changes the fleet.
 func (fs *fleetSync) syncLoop(ctx context.Context) {
-	fs.drains = make(map[string]bool)
+	fs.drains = make(map[string]appliedDrain)
 	changes := make(map[string]member.Fact)
 	for {
 		select {
@@ -133,13 +135,6 @@ func (fs *fleetSync) sendRoster() {
 	}
 }
 
-func sameBackend(a, b Backend) bool {
-	models := slices.Equal(a.Models, b.Models)
-	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots &&
-		a.Zone == b.Zone && a.Group == b.Group && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
-		a.Source == b.Source && a.Instance == b.Instance && a.Command == b.Command && a.Lockstep == b.Lockstep
-}
-
 // handleRoster collects a part of a peer's list, skipping invalid backends.
 func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	var f rosterFrame
@@ -170,10 +165,16 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	}
 }
 
+// appliedDrain is a drain or its end. A backend that has replaced another, as for a new URL, must be drained again.
+type appliedDrain struct {
+	on      bool
+	backend *backendState
+}
+
 // applyDrains drains the backends that an operator has drained, and the learned ones that all their sources drain. It
 // applies each change once. Repeating this node's own is harmless. given is that of readRosters.
 func (fs *fleetSync) applyDrains(given map[string]Backend) {
-	ordered, drains := fs.facts.drains(), make(map[string]bool)
+	ordered, drains := fs.facts.drains(), make(map[string]appliedDrain)
 	for _, b := range fs.cfg.Fleet.Backends() {
 		order, hasOrder := ordered[b.ID]
 		on := order.Value != 0 || b.Learned && given[b.ID].Health == healthDraining
@@ -181,8 +182,8 @@ func (fs *fleetSync) applyDrains(given map[string]Backend) {
 		if !hasOrder && !on && !applied {
 			continue
 		}
-		drains[b.ID] = on
-		if applied && was == on {
+		drains[b.ID] = appliedDrain{on, fs.backends.withKey(ring.Key(b.ID))}
+		if applied && was.on == on && (!on || was == drains[b.ID]) {
 			continue
 		}
 		if err := fs.cfg.Fleet.Drain(b.ID, on); err != nil && fs.routesTo(b.ID) {
@@ -198,13 +199,13 @@ func (fs *fleetSync) routesTo(id string) bool {
 	return slices.ContainsFunc(fs.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
 }
 
-// applyRosters adds, drains and removes learned backends, and probes those whose health a peer reports
-// differently.
+// applyRosters adds, changes, drains and removes learned backends, and probes those whose health a peer
+// reports differently.
 func (fs *fleetSync) applyRosters() {
 	given, health := fs.readRosters()
+	fs.followSettings(given)
 	own := make(map[string]bool)
 	backends := fs.cfg.Fleet.Backends() // the list may have changed since it was sent
-	fs.followGroups(backends, given)
 	fs.followCommands(backends)
 	fs.suspectDisputed(backends)
 	for _, b := range backends {
@@ -221,19 +222,6 @@ func (fs *fleetSync) applyRosters() {
 		fs.learnMissing(given, own)
 	}
 	fs.applyDrains(given)
-}
-
-// learnMissing adds those of the peers' backends that are not among the node's own.
-func (fs *fleetSync) learnMissing(given map[string]Backend, own map[string]bool) {
-	for id, b := range given {
-		if !own[id] && !fs.facts.removed(id) {
-			fs.addLearned(b)
-		}
-	}
-	if len(given) > 0 {
-		fs.readiness.hasBackends.Store(true)
-		state.Wake(fs.readiness.progress)
-	}
 }
 
 // readRosters returns the backends configured on peers, and their health there. One of given is draining only if it is
@@ -280,25 +268,4 @@ func (fs *fleetSync) isConfiguredOnPeer(id string) bool {
 		}
 	}
 	return false
-}
-
-func (fs *fleetSync) addLearned(b Backend) {
-	if fs.refusedBackends[b.ID] == b.URL {
-		return
-	}
-	b.Learned = true
-	if b.Health != healthDraining {
-		b.Health = ""
-	}
-	delete(fs.drains, b.ID) // that was a backend which has been removed
-	if err := fs.cfg.Fleet.Add(b); err != nil {
-		fs.refusedBackends[b.ID] = b.URL
-		fs.cfg.Logger.Warn("cannot add a peer's backend", "backend", b.ID, "url", b.URL, "error", err)
-	}
-}
-
-func (fs *fleetSync) removeLearned(id string) {
-	if err := fs.cfg.Fleet.Remove(id); err != nil {
-		fs.cfg.Logger.Warn("cannot remove a learned backend", "backend", id, "error", err)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -62,6 +63,9 @@ type Config struct {
 	// AdminKey is sent as a bearer token with control requests, for an engine that takes another key for
 	// those. Default: none, they are sent like all others.
 	AdminKey string `json:"-"`
+
+	// APIKeyFile and AdminKeyFile name the files that the keys were read from. They are only shown.
+	APIKeyFile, AdminKeyFile string `json:"-"`
 
 	// CAFile holds the PEM certificates that the engine's certificate is checked
 	// against. Default: the system's. Only with https.
@@ -118,6 +122,29 @@ type Config struct {
 	// Learned says that a peer named the backend, not this node's operator: it
 	// goes when no peer names it any more (Pool.Forget).
 	Learned bool `json:"-"`
+}
+
+// Tunable reports whether Pool.Change can make next of a backend that is as c says.
+func (c Config) Tunable(next Config) bool {
+	next.copyTunable(&c)
+	return reflect.DeepEqual(c, next)
+}
+
+// copyTunable copies the settings that can change while a backend runs. It is the only list of them, and writes no
+// other field: those are read without a lock.
+func (c *Config) copyTunable(from *Config) {
+	c.Weight = from.Weight
+	c.Models = slices.Clone(from.Models)
+	c.CacheTokens = from.CacheTokens
+	c.Slots = from.Slots
+	c.APIKeyFile = from.APIKeyFile
+	c.AdminKeyFile = from.AdminKeyFile
+	c.Zone = from.Zone
+	c.Group = from.Group
+	c.Lockstep = from.Lockstep
+	c.Role = from.Role
+	c.KVTransfer = from.KVTransfer
+	c.BootstrapPort = from.BootstrapPort
 }
 
 const (

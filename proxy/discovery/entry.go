@@ -12,10 +12,7 @@ import (
 )
 
 // entry is a backend being parsed.
-type entry struct {
-	config  backend.Config
-	keyFile string // its API key file, or ""
-}
+type entry struct{ config backend.Config }
 
 // entryField is a key of a backend that is written as a mapping.
 type entryField struct {
@@ -33,9 +30,9 @@ func (e *entry) fields() []entryField {
 		{"models", e.setModels},
 		{"cache_tokens", scalar(&c.CacheTokens, readCacheTokens)},
 		{"slots", scalar(&c.Slots, document.Int)},
-		{"api_key_file", scalar(&c.APIKey, e.readKeyFile)},
+		{"api_key_file", keyFile(&c.APIKey, &c.APIKeyFile)},
 		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
-		{AdminKeyFileKey, scalar(&c.AdminKey, ReadKey)},
+		{AdminKeyFileKey, keyFile(&c.AdminKey, &c.AdminKeyFile)},
 		{"ca_file", scalar(&c.CAFile, asText)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
@@ -122,7 +119,7 @@ func readBackend(v document.Value, keys []string) (backend.Config, string, []Ent
 		}
 		note(lines[key], key, text)
 	}
-	return c, e.keyFile, faults
+	return c, c.APIKeyFile, faults
 }
 
 // splitShort converts [ID=]URL to a mapping. A = after :// belongs to the URL.
@@ -178,10 +175,12 @@ func readCacheTokens(text string) (int, error) {
 	return 0, fmt.Errorf("%.40q is not a whole number: want one such as 400000", text)
 }
 
-// readKeyFile reads the API key from its file. Configurations never hold the key itself.
-func (e *entry) readKeyFile(name string) (string, error) {
-	e.keyFile = name
-	return ReadKey(name)
+// keyFile returns a setter that reads a key from the named file. Configurations never hold the key itself.
+func keyFile(key, file *string) func(document.Value) error {
+	return scalar(key, func(name string) (string, error) {
+		*file = name
+		return ReadKey(name)
+	})
 }
 
 func (e *entry) setModels(v document.Value) error {

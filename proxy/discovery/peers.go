@@ -25,7 +25,7 @@ type Peers interface {
 type PeerSource struct {
 	state.SourceSummary
 	Node string
-	// Backends have only ID, URL, Zone, Group, Lockstep, Role, Instance and Draining.
+	// Backends have no keys and no names of files.
 	Backends []backend.Config
 }
 

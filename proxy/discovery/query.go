@@ -52,16 +52,6 @@ func (q *query) oneOf(key, def string, want ...string) string {
 	return v
 }
 
-// readNumber reads a numeric key.
-func (q *query) readNumber(key string) float64 {
-	text := q.readText(key, "0")
-	v, err := strconv.ParseFloat(text, 64)
-	if err != nil {
-		q.faults = append(q.faults, fmt.Errorf("%s: %q: want a number", key, text))
-	}
-	return v
-}
-
 const (
 	defaultInterval = 10 * time.Second
 	minInterval     = time.Second
@@ -98,27 +88,7 @@ type backendTemplate struct {
 // readTemplate reads the shared backend settings. name is the default TLS server name.
 func (q *query) readTemplate(name string) backendTemplate {
 	s := backendTemplate{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
-	s.config = backend.Config{
-		Weight: q.readNumber("weight"), CAFile: q.readText("ca_file", ""), ServerName: q.readText("server_name", ""),
-		Events: q.readText("events", ""), Zone: q.readText("zone", ""), Group: q.readText("group", ""),
-		Role: q.readText("role", ""), KVTransfer: q.readText("kv_transfer", ""), Lockstep: q.readText("lockstep", ""),
-	}
-	if text := q.readText("bootstrap_port", ""); text != "" {
-		port, err := readPort(text)
-		if err != nil {
-			q.faults = append(q.faults, fmt.Errorf("bootstrap_port: %w", err))
-		}
-		s.config.BootstrapPort = port
-	}
-	slots, err := document.Int(q.readText("slots", "0"))
-	if err != nil {
-		q.faults = append(q.faults, fmt.Errorf("slots: %w", err))
-	}
-	s.config.Slots = slots
-	if models := q.readText("models", ""); models != "" {
-		s.config.Models = strings.Split(models, ",")
-	}
-	s.config.APIKeyHeader = q.readText("api_key_header", "")
+	s.config = q.readSettings()
 	s.config.APIKey = q.readKeyFile("api_key_file")
 	s.config.AdminKey = q.readKeyFile(AdminKeyFileKey)
 	if s.scheme == "https" && s.config.ServerName == "" {
@@ -128,6 +98,31 @@ func (q *query) readTemplate(name string) backendTemplate {
 		q.faults = append(q.faults, err)
 	}
 	return s
+}
+
+// notInQuery are the keys of a listed backend that readSettings skips. A source's backends can't share them, or they
+// have a form of their own in a query.
+var notInQuery = []string{"id", "url", "cache_tokens", "insecure_skip_verify", drainingKey, "models", "api_key_file", AdminKeyFileKey}
+
+// readSettings reads the keys that a listed backend has too, without the files of its keys.
+func (q *query) readSettings() backend.Config {
+	var e entry
+	for _, f := range e.fields() {
+		if slices.Contains(notInQuery, f.key) {
+			continue
+		}
+		text := q.readText(f.key, "")
+		if text == "" {
+			continue
+		}
+		if err := f.set(document.Value{Kind: document.Scalar, Text: text}); err != nil {
+			q.faults = append(q.faults, fmt.Errorf("%s: %w", f.key, err))
+		}
+	}
+	if models := q.readText("models", ""); models != "" {
+		e.config.Models = strings.Split(models, ",")
+	}
+	return e.config
 }
 
 // readKeyFile returns the key in the file that a parameter names, or "" without that parameter.

@@ -3,6 +3,7 @@ package discovery
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -239,7 +240,7 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 		return steps
 	}
 	var steps []step
-	if !sameTuning(o.config, want.config) {
+	if !reflect.DeepEqual(o.config, want.config) {
 		steps = append(steps, as(actionChange))
 	}
 	return append(steps, o.planDrain(want.config.Draining, status, as)...)
@@ -293,12 +294,6 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 	default:
 		b.managed[id].drained = s.action == actionDrain
 	}
-}
-
-// sameTuning compares the settings that can change in place.
-func sameTuning(a, b backend.Config) bool {
-	return a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots && a.Zone == b.Zone && slices.Equal(a.Models, b.Models) &&
-		a.Group == b.Group && a.Lockstep == b.Lockstep && a.Role == b.Role && a.KVTransfer == b.KVTransfer && a.BootstrapPort == b.BootstrapPort
 }
 
 // holderName describes where the ID is already in use.

@@ -63,22 +63,18 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 	list := make([]cluster.Backend, 0, len(all))
 	for _, b := range all {
 		c := b.Config()
-		list = append(list, cluster.Backend{
-			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
-			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
-			Group: c.Group, Lockstep: c.Lockstep, Command: commandNames[b.Effect()],
-		})
+		entry := toPeer(&c)
+		entry.Events = "" // a node that learns the backend gets its KV index from this one
+		entry.Health = b.Health()
+		entry.Command = commandNames[b.Effect()]
+		entry.Instance = c.Instance
+		list = append(list, entry)
 	}
 	return list
 }
 
 // Add adds a backend that a peer reported.
-func (f *poolAdapter) Add(b cluster.Backend) error {
-	return f.pool.Add(backend.Config{
-		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
-		Group: b.Group, Lockstep: b.Lockstep, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort, Draining: b.Health == healthDraining,
-	})
-}
+func (f *poolAdapter) Add(b cluster.Backend) error { return f.pool.Add(fromPeer(&b)) }
 
 // Drop removes a backend that an operator removed at a peer.
 func (f *poolAdapter) Drop(id string) error { return f.pool.Drop(id) }
@@ -130,34 +126,22 @@ func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
 	return backend.ErrUnknown
 }
 
-// FollowGroup applies the group that a peer has for a learned backend.
-func (f *poolAdapter) FollowGroup(id, group string) error {
-	return f.change(id, func(c *backend.Config) { c.Group = group })
-}
-
-// FollowLockstep applies the lockstep that a peer has for a learned backend.
-func (f *poolAdapter) FollowLockstep(id, name string) error {
-	return f.change(id, func(c *backend.Config) { c.Lockstep = name })
-}
-
-func (f *poolAdapter) change(id string, edit func(*backend.Config)) error {
-	b := f.pool.Get(id)
+// FollowSettings applies the settings that a peer has for a learned backend, if they can change in place.
+func (f *poolAdapter) FollowSettings(theirs cluster.Backend) (inPlace bool, err error) {
+	b := f.pool.Get(theirs.ID)
 	if b == nil {
-		return backend.ErrUnknown
+		return false, backend.ErrUnknown
 	}
-	c := b.Config()
-	edit(&c)
-	return f.pool.Change(c)
+	own := b.Config()
+	next := fromPeer(&theirs)
+	next.Draining = own.Draining // drains come by Drain
+	if !own.Tunable(next) {
+		return false, nil
+	}
+	return true, f.pool.Change(next)
 }
 
-var (
-	_ cluster.GroupFollower    = (*poolAdapter)(nil)
-	_ cluster.LockstepFollower = (*poolAdapter)(nil)
-)
+var _ cluster.SettingsFollower = (*poolAdapter)(nil)
 
 // SetRoleWaits suspends the roles that some members don't know.
 func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }
-
-func roleOf(c *backend.Config) cluster.BackendRole {
-	return cluster.BackendRole{Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort}
-}

@@ -189,12 +189,7 @@ func (p *peers) leave() {
 }
 
 // Added tells all nodes to add a backend.
-func (p *peers) Added(c backend.Config) error {
-	return p.Cluster.Added(cluster.Backend{
-		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots, Zone: c.Zone, Group: c.Group, Events: c.Events, BackendRole: roleOf(&c),
-		Lockstep: c.Lockstep,
-	})
-}
+func (p *peers) Added(c backend.Config) error { return p.Cluster.Added(toPeer(&c)) }
 
 // Limits lists the limits that are in use.
 func (p *peers) Limits(most int) []quota.Status { return p.quotas.Status(most) }

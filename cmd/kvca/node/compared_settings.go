@@ -91,11 +91,6 @@ func (n *Node) fleetSettings() map[string]string {
 	}
 }
 
-// digestOfBackends gives backends without a lockstep the digest that releases up to 0.8.0 have for them.
-func digestOfBackends(list []ListedBackend) string {
-	return digestOf(strings.ReplaceAll(fmt.Sprintf("%+v", list), " Lockstep:}", "}"))
-}
-
 func digestOf(value any) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%+v", value))
 	return hex.EncodeToString(sum[:8])

@@ -127,11 +127,3 @@ func TestDigestOfTenantsCoversTheTimePerToken(t *testing.T) {
 		t.Errorf("three goals have the digests %v", digests)
 	}
 }
-
-func TestDigestOfBackendsChangesOnlyWithALockstep(t *testing.T) {
-	released := digestOf("[{ID:a URL: Weight:0 Models:[] CacheTokens:0 Slots:0 Zone: Group: Role:}]")
-	without, with := digestOfBackends([]ListedBackend{{ID: "a"}}), digestOfBackends([]ListedBackend{{ID: "a", Lockstep: "host"}})
-	if without != released || with == released {
-		t.Errorf("got %s without and %s with a lockstep; release 0.8.0 has %s", without, with, released)
-	}
-}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"kvca/cmd/kvca/config"
-	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 )
 
@@ -25,27 +24,6 @@ type InForce struct {
 	Tenants []tenant.Description `json:"tenants,omitempty"`
 	// Refused are the flags whose files have changes that are not in force.
 	Refused []string `json:"refused,omitempty"`
-}
-
-// ListedBackend has the keys of a backend that should be equal on all nodes.
-type ListedBackend struct {
-	ID          string   `json:"id"`
-	URL         string   `json:"url"`
-	Weight      float64  `json:"weight,omitempty"`
-	Models      []string `json:"models,omitempty"`
-	CacheTokens int      `json:"cache_tokens,omitempty"`
-	Slots       int      `json:"slots,omitempty"`
-	Zone        string   `json:"zone,omitempty"`
-	Group       string   `json:"group,omitempty"`
-	Role        string   `json:"role,omitempty"`
-	Lockstep    string   `json:"lockstep,omitempty"`
-}
-
-func listedBackend(c *backend.Config) ListedBackend {
-	return ListedBackend{
-		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Zone: c.Zone, Group: c.Group, Role: c.Role,
-		Lockstep: c.Lockstep,
-	}
 }
 
 // describeBackends sets Backends, Added and Removed.

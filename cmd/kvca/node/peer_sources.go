@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"kvca/proxy"
-	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/state"
 )
@@ -21,9 +20,9 @@ func (p *peers) PeerSources(key uint64) []discovery.PeerSource {
 		source := discovery.PeerSource{SourceSummary: fleet.Sources[i], Node: fleet.Node}
 		for _, b := range fleet.Backends {
 			if b.Source == key {
-				source.Backends = append(source.Backends, backend.Config{
-					ID: b.ID, URL: b.URL, Zone: b.Zone, Group: b.Group, Lockstep: b.Lockstep, Role: b.Role, Instance: b.Instance, Draining: b.Health == healthDraining,
-				})
+				c := fromPeer(&b)
+				c.Instance = b.Instance
+				source.Backends = append(source.Backends, c)
 			}
 		}
 		list = append(list, source)
