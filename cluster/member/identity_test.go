@@ -68,7 +68,9 @@ func TestLostMemberWithoutJoinAddressesIsFoundAgain(t *testing.T) {
 }
 
 func TestSameSecretIsAdvisedOnlyForJoinAddresses(t *testing.T) {
-	advisesSecret := func(n *node) bool { return strings.Contains(fmt.Sprint(n.Refusals()), "--cluster-secret-file") }
+	advisesSecret := func(n *node) bool {
+		return strings.Contains(fmt.Sprint(n.Refusals()), "the same --cluster-secret-file")
+	}
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2, withKey(1))
 		nodes[1].crash()

@@ -27,9 +27,13 @@ var remedies = map[reason]string{
 	sameName:       "give each node its own --node-name, and restart it",
 }
 
-// strangerRemedy is for a node that is not in --join and may be of another cluster. With the same name and secret, the two
-// clusters could become one. If that node has this one in its --join, its own status has the remedy.
-const strangerRemedy = "run kvca status there"
+// strangerRemedies are for a node that is not in --join and may be of another cluster. They don't advise the same name or secret,
+// with which two clusters could become one. If that node has this one in its --join, its own status does.
+var strangerRemedies = map[reason]string{
+	otherCluster:   "check its --cluster-name",
+	otherGossipKey: "check its --cluster-secret-file",
+	badMeta:        remedies[badMeta],
+}
 
 // sameName is the reason for two live nodes with one name. They have a metric of their own.
 const sameName reason = "node_name"
@@ -65,7 +69,7 @@ func joinRefusal(err error) reason {
 
 // isForeign reports whether a node that is refused for this reason may be of another cluster.
 func isForeign(why reason) bool {
-	return why == otherCluster || why == otherGossipKey || why == badMeta
+	return strangerRemedies[why] != ""
 }
 
 // noteJoin takes the joinRefusal of a call. A foreign node at a member's address is not wanted.
@@ -106,7 +110,7 @@ func (m *Members) Refusals() (list []state.RefusedNode) {
 	for why, call := range callers {
 		refused := state.RefusedNode{Address: call.address, Reason: why, Remedy: remedies[why], Relation: state.RelationCaller}
 		if isForeign(why) {
-			refused.Remedy = strangerRemedy
+			refused.Remedy = strangerRemedies[why]
 			refused.Relation = state.RelationStranger
 		}
 		if time.Since(call.at) < refusalMemory {

@@ -19,7 +19,7 @@ func refusalProblems(s *Status) []Problem {
 		case state.RelationCaller:
 			p.add(Warning, "the node at %s is refused (%s): %s", n.Address, n.Reason, n.Remedy)
 		default:
-			p.add(Note, "gossip from %s is refused (%s): if that is one of your nodes, %s", n.Address, n.Reason, n.Remedy)
+			p.add(Note, "gossip from %s is refused (%s): if that node belongs to this cluster, %s", n.Address, n.Reason, n.Remedy)
 		}
 	}
 	return p.list
