@@ -83,4 +83,6 @@ const (
 	SlotUsage
 	// UserSeen carries the queue's message of that name, for the same reason.
 	UserSeen
+	// Observation has what one probe of an engine has found. It goes only to peers with link.Observations.
+	Observation
 )

@@ -94,6 +94,10 @@ type PoolConfig struct {
 	// any goroutine and without a lock held. It must return at once. Default: none.
 	OnChange func()
 
+	// OnObservation gets what this node's probes find, for the peers' Pool.TakeObservation. It is called
+	// from each backend's watcher, and must return at once. Default: none.
+	OnObservation func(id string, body []byte)
+
 	// Logger gets one line per event that an operator would act on. Default: none.
 	Logger *slog.Logger
 
@@ -129,4 +133,9 @@ func (c PoolConfig) withDefaults() PoolConfig {
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
+}
+
+// idleScrapeInterval is the longest time between two scrapes of an engine that has metrics.
+func (c *PoolConfig) idleScrapeInterval() time.Duration {
+	return max(idleScrapeHealth*c.HealthInterval, c.ScrapeInterval)
 }

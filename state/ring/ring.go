@@ -34,12 +34,15 @@ func (r *Ring) Index(key uint64) int { return r.IndexAmong(key, func(int) bool {
 func (r *Ring) IndexAmong(key uint64, eligible func(place int) bool) int {
 	owner, most := -1, uint64(0)
 	for i, hash := range r.hashes {
-		if score := Mix(key ^ hash); (owner < 0 || score > most) && eligible(i) {
+		if score := Score(key, hash); (owner < 0 || score > most) && eligible(i) {
 			owner, most = i, score
 		}
 	}
 	return owner
 }
+
+// Score orders the nodes for a key, and the highest is its owner. node is the Key of a node's name.
+func Score(key, node uint64) uint64 { return Mix(key ^ node) }
 
 // Names are the nodes, sorted. The caller must not change them.
 func (r *Ring) Names() []string { return r.names }

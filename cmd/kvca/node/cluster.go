@@ -20,6 +20,7 @@ import (
 	"kvca/cluster/sizesync"
 	"kvca/cluster/trafficquery"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/probesync"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
@@ -37,6 +38,7 @@ type peers struct {
 	quotas              *limits.Quotas
 	queue               *limits.QueueTransport
 	kvsync              *kvsync.Service
+	probes              *probesync.Service
 	traffic, recordings *trafficquery.Service
 	fleet               *poolAdapter
 	link                string // where its links are accepted
@@ -88,6 +90,7 @@ func (n *Node) openPeers() error {
 	s.Router.Ranks = ranks
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
+	p.probes = probesync.New(s.Proxy.Node, func(id string, o backend.PeerObservation) error { return p.fleet.pool.TakeObservation(id, o) })
 	cfg := cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
@@ -97,7 +100,7 @@ func (n *Node) openPeers() error {
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
-		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes},
+		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	}
 	if n.network != nil {
@@ -209,6 +212,9 @@ func (n *Node) openPool() (*backend.Pool, error) {
 		return backend.NewPool(n.settings.Pool, localRegistry{n.router, n.reader})
 	}
 	n.settings.Pool.OnChange = n.peers.FleetChanged
+	if n.settings.Pool.OnObservation == nil {
+		n.settings.Pool.OnObservation = n.peers.probes.Publish
+	}
 	pool, err := backend.NewPool(n.settings.Pool, clusterRegistry{n.router, n.peers.Cluster, n.reader})
 	n.peers.fleet.pool = pool
 	return pool, err

@@ -45,6 +45,11 @@ type stallWatch struct {
 	alive    atomic.Bool // there was a sign of life since the last tick
 	progress progress
 
+	// aliveAtPeer says that a peer has had a sign of life since the last tick.
+	aliveAtPeer atomic.Bool
+	// heardAt and askedAt are those of Client.Contact.
+	heardAt, askedAt atomicTime
+
 	mu       sync.Mutex
 	requests map[*roundTrip]struct{} // bounded by the requests in flight
 	ticking  bool
@@ -58,11 +63,45 @@ type ping struct {
 	done   chan struct{}
 }
 
-// markAlive records a sign of life.
+// markAlive records a sign of life. It runs for each token, so it writes only once a tick, and after a new request.
 func (w *stallWatch) markAlive() {
-	if !w.alive.Load() {
-		w.alive.Store(true)
+	if w.alive.Load() && w.askedAt.isZero() {
+		return
 	}
+	w.alive.Store(true)
+	w.askedAt.clear()
+	w.heardAt.setNow()
+}
+
+// MarkAliveAtPeer says that the backend has answered a peer's health check, which saves a ping. Call it only while it passes this
+// node's checks too.
+func (c *Client) MarkAliveAtPeer() { c.stalls.aliveAtPeer.Store(true) }
+
+// Contact returns a time at which the backend has sent something, which is within a second of the latest while it has requests.
+// askedAt is when the first request was sent that no sign of life has followed. Each is zero if there is none.
+func (c *Client) Contact() (heardAt, askedAt time.Time) {
+	return c.stalls.heardAt.load(), c.stalls.askedAt.load()
+}
+
+// atomicTime is a time that is stored without an allocation.
+type atomicTime struct {
+	sinceEpoch atomic.Int64 // 0 stands for the zero time
+}
+
+// epoch keeps the monotonic clock in an atomicTime.
+var epoch = time.Now()
+
+func (t *atomicTime) setNow() { t.sinceEpoch.Store(int64(time.Since(epoch))) }
+
+func (t *atomicTime) clear() { t.sinceEpoch.Store(0) }
+
+func (t *atomicTime) isZero() bool { return t.sinceEpoch.Load() == 0 }
+
+func (t *atomicTime) load() time.Time {
+	if since := t.sinceEpoch.Load(); since != 0 {
+		return epoch.Add(time.Duration(since))
+	}
+	return time.Time{}
 }
 
 func (w *stallWatch) interval() time.Duration {
@@ -80,6 +119,9 @@ func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.requests[e] = struct{}{}
+	if w.askedAt.isZero() {
+		w.askedAt.setNow()
+	}
 	if !w.ticking {
 		w.ticking = true
 		time.AfterFunc(w.interval(), w.tick)
@@ -117,7 +159,8 @@ func (w *stallWatch) tick() {
 	time.AfterFunc(step, w.tick)
 	wasLost := w.silence >= config.LostAfter
 	w.silence += step
-	if w.alive.Swap(false) {
+	aliveAtPeer := w.aliveAtPeer.Swap(false)
+	if w.alive.Swap(false) || aliveAtPeer {
 		w.silence = 0
 	}
 	lost := w.silence >= config.LostAfter

@@ -1,0 +1,380 @@
+package backend
+
+// This file lets one node of a cluster probe an engine for all. The package comment has the rules.
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"math/bits"
+	"net/http"
+	"slices"
+	"time"
+
+	"kvca/proxy/backend/internal/health"
+	"kvca/proxy/backend/internal/observation"
+	"kvca/proxy/internal/dialect"
+	"kvca/state/ring"
+)
+
+const (
+	// maxObservations bounds those that wait for a busy watcher. Further ones are dropped, which costs a probe at most.
+	maxObservations = 8
+	// takeoverStep is how late an observation may be before the next node probes.
+	takeoverStep = 200 * time.Millisecond
+	// pathCheckers is how many nodes' worth of health checks an engine gets at most from nodes that only test their own path.
+	// With 64 nodes each of them does that every fourth HealthInterval.
+	pathCheckers = 16
+	// silenceCheckers is the same for checks that silent requests cause. Unstreamed answers are silent to their end.
+	silenceCheckers = 24
+)
+
+// PeerObservation is what a peer's PoolConfig.OnObservation has got.
+type PeerObservation struct {
+	Body []byte
+	// Place is this node's turn if the sender falls silent, counted from 1.
+	Place int
+	// Nodes is the sender and all its receivers.
+	Nodes int
+}
+
+// received is a peer's observation on its way to the watcher.
+type received struct {
+	observation.Observation
+	place, nodes int
+	at           time.Time
+}
+
+// TakeObservation hands a peer's probe of a backend to its watcher. It does not wait, and keeps nothing of the body. It fails only
+// for a malformed body, and ignores one of an unknown backend, another URL or another release.
+func (p *Pool) TakeObservation(id string, from PeerObservation) error {
+	o, err := observation.Read(from.Body)
+	if errors.Is(err, observation.ErrOtherRelease) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("take an observation of backend %s: %w", id, err)
+	}
+	if b := p.Get(id); b != nil && o.Address == b.addressHash() {
+		select {
+		case b.observations <- &received{Observation: o, place: from.Place, nodes: from.Nodes, at: time.Now()}:
+		default:
+		}
+	}
+	return nil
+}
+
+func (b *Backend) addressHash() uint64 { return ring.Key(b.base.String()) }
+
+// sharedProbes is a watcher's part in the probes of the cluster.
+type sharedProbes struct {
+	turns [observation.Kinds]probeTurn
+	// nodes share the health checks.
+	nodes int
+	// pathSpread is a random number from 0 to 1 that keeps the nodes' own checks out of step.
+	pathSpread float64
+	// silenceCheckedAt is when a silent request last caused a health check.
+	silenceCheckedAt time.Time
+	// agreedHealth is the healthDigest that a peer has confirmed last.
+	agreedHealth uint64
+	// modelsDigest stands for this node's last reading of the models. It is 0 if that has failed or is in doubt.
+	modelsDigest uint64
+	// doubtedStart is the start of an engine process that only a peer has seen, and doubtedAt is when it first told so.
+	doubtedStart float64
+	doubtedAt    time.Time
+}
+
+// probeTurn says which node does the next probe of one kind. Both times are exact, and are not rounded to the pool's beat.
+type probeTurn struct {
+	// promised is when this node has told its peers that it will probe.
+	promised time.Time
+	// coveredUntil is when this node steps in, unless a peer reports again.
+	coveredUntil time.Time
+}
+
+// isCovered reports whether a peer does this kind of probe for this node.
+func (w *watcher) isCovered(kind observation.Kind) bool {
+	return time.Now().Before(w.shared.turns[kind].coveredUntil)
+}
+
+// untilNextTurn returns the time until a promise is due or a cover ends.
+func (w *watcher) untilNextTurn() time.Duration {
+	wait := time.Duration(math.MaxInt64)
+	for _, turn := range w.shared.turns {
+		for _, at := range [...]time.Time{turn.promised, turn.coveredUntil} {
+			if until := time.Until(at); until > 0 {
+				wait = min(wait, until)
+			}
+		}
+	}
+	return wait
+}
+
+// share tells the peers of a probe that began at a time, and of when the next is due. A node that is covered tells nothing.
+func (w *watcher) share(o *observation.Observation, began, due time.Time) {
+	publish := w.pool.config.OnObservation
+	if publish == nil || w.isCovered(o.Kind) {
+		return
+	}
+	o.Address = w.addressHash()
+	o.Took = time.Since(began)
+	o.Next = max(w.onBeat(due), 0)
+	body := o.Append(nil)
+	if _, err := observation.Read(body); err != nil {
+		return // the engine's figures are out of bounds, so each node reads them itself
+	}
+	w.shared.turns[o.Kind].promised = time.Now().Add(o.Next)
+	publish(w.config.ID, body)
+}
+
+// cover leaves the next probe to a peer, and returns when this node steps in. interval is the longest that this node would accept
+// between two probes.
+//
+// The next node steps in first, so that one node replaces a lost one. Scrapes are costly, so the next two nodes follow a step later,
+// then four, and so on. The other probes are cheap, and a hang must be found at once, so all further nodes take the second step.
+func (w *watcher) cover(r *received, interval time.Duration) time.Time {
+	steps := min(r.place, 2)
+	if r.Kind == observation.Metrics {
+		steps = bits.Len(uint(r.place))
+	}
+	longest := interval + interval/10 + idleBeat // with the sender's jitter and beat
+	wait := min(r.Next, longest) + min(r.Took, w.pool.config.HealthTimeout) + time.Duration(steps)*takeoverStep
+	w.shared.turns[r.Kind].coveredUntil = r.at.Add(wait)
+	return r.at.Add(wait)
+}
+
+// takeWaitingObservations takes those that have come while the watcher was busy.
+func (w *watcher) takeWaitingObservations(ctx context.Context) {
+	for range len(w.observations) {
+		w.takeObservation(ctx, <-w.observations)
+	}
+}
+
+// takeObservation uses a peer's probe in place of this node's next one, if it agrees with what this node has seen. Otherwise this
+// node's probe stays due.
+func (w *watcher) takeObservation(ctx context.Context, r *received) {
+	switch r.Kind {
+	case observation.Health:
+		w.takeHealth(r)
+	case observation.Metrics:
+		w.takeScrape(ctx, r)
+	case observation.Models:
+		w.takeModels(r)
+	}
+}
+
+// The digests of health checks. They are part of the peer protocol.
+const (
+	healthUnsettled uint64 = iota // each node checks for itself
+	healthUp
+	healthPaused
+	healthAsleep
+	healthLoading
+)
+
+// healthDigest returns what the engine itself has answered, once this node has drawn its conclusion. A failure may lie in one node's
+// path, so it is no news for the others.
+func (w *watcher) healthDigest() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isUp, result := w.cond.IsUp(), w.cond.LatestProbe()
+	switch {
+	case isUp && result == health.ProbeOK && w.cond.Pause.Doubted:
+		return healthUnsettled
+	case isUp && result == health.ProbeOK && w.cond.Pause.Paused:
+		return healthPaused
+	case isUp && result == health.ProbeOK:
+		return healthUp
+	case !isUp && result == health.ProbeAsleep:
+		return healthAsleep
+	case !isUp && result == health.ProbeLoading:
+		return healthLoading
+	}
+	return healthUnsettled
+}
+
+// beginHealthCheck reports whether the check only tests this node's path.
+func (w *watcher) beginHealthCheck() (onlyPath bool) {
+	onlyPath = w.reliesOnPeerHealth()
+	w.healthAsked = false
+	w.probedAt = time.Now()
+	w.shared.pathSpread = spread()
+	if _, askedAt := w.client.Contact(); !askedAt.IsZero() && time.Since(askedAt) >= w.pool.config.HealthInterval {
+		w.shared.silenceCheckedAt = w.probedAt
+	}
+	return onlyPath
+}
+
+// shareHealth follows each of this node's health checks.
+func (w *watcher) shareHealth() {
+	if digest := w.healthDigest(); digest != healthUnsettled {
+		w.share(&observation.Observation{Kind: observation.Health, Digest: digest}, w.probedAt, w.nextHealth)
+	}
+}
+
+func (w *watcher) takeHealth(r *received) {
+	if r.Digest == healthUnsettled || r.Digest != w.healthDigest() {
+		return
+	}
+	w.cover(r, w.healthInterval())
+	w.shared.agreedHealth = r.Digest
+	w.shared.nodes = r.nodes
+	w.servedSinceProbe.Store(false) // an earlier answer excuses no later timeout
+	w.client.MarkAliveAtPeer()
+	w.resumeTransfers()
+}
+
+// reliesOnPeerHealth reports whether a peer checks the engine's health, and this node has no cause for a check of its own.
+func (w *watcher) reliesOnPeerHealth() bool {
+	return w.isCovered(observation.Health) && !w.healthAsked && !w.degraded.Load() && w.healthDigest() == w.shared.agreedHealth
+}
+
+// dueHealth returns the time of the next health check. While a peer checks the engine, this node only tests its own path. Any answer
+// does that too. So it checks when a request has had no sign of life for a HealthInterval, or when the engine has long been silent.
+func (w *watcher) dueHealth() time.Time {
+	if !w.reliesOnPeerHealth() {
+		return w.nextHealth
+	}
+	usual := w.pool.config.HealthInterval
+	heardAt, askedAt := w.client.Contact()
+	intervals := max(float64(w.shared.nodes)/pathCheckers*(0.75+w.shared.pathSpread/2), 0.9)
+	pathDue := latest(heardAt, w.probedAt).Add(time.Duration(intervals * float64(usual)))
+	due := earliest(pathDue, w.shared.turns[observation.Health].coveredUntil)
+	if !askedAt.IsZero() {
+		allowed := w.shared.silenceCheckedAt.Add(usual * time.Duration(w.shared.nodes) / silenceCheckers)
+		due = earliest(due, latest(askedAt.Add(usual), allowed))
+	}
+	return latest(due, w.nextHealth)
+}
+
+// shareScrape follows each of this node's scrapes, before that is applied. Each node inspects an engine that starts or returns.
+func (w *watcher) shareScrape(s observation.Scrape, began time.Time) {
+	if !w.isHealthy() {
+		return
+	}
+	s.Booked = max(s.Booked, w.ownSequences())
+	s.Every = w.scrapeEvery
+	w.share(&observation.Observation{Kind: observation.Metrics, Scrape: s}, began, w.nextScrape)
+}
+
+// errPeerScrape stands for the error of a peer's scrape.
+var errPeerScrape = errors.New("a peer got no readable answer")
+
+// takeScrape applies a peer's scrape. A failed one counts only if this node's last has failed in the same way.
+func (w *watcher) takeScrape(ctx context.Context, r *received) {
+	s, usual := &r.Scrape, w.pool.config.ScrapeInterval
+	if !w.isHealthy() || w.suspected.Load() || s.Status != http.StatusOK && s.Status != w.scrapeStatus {
+		return
+	}
+	if s.Status == http.StatusOK && !w.acceptProcess(&s.Load) {
+		w.nextScrape = earliest(w.nextScrape, w.ownScrapeAt.Add(usual))
+		return
+	}
+	slowest := w.pool.config.idleScrapeInterval()
+	if noMetrics(s.Status) {
+		slowest = max(slowest, noMetricsRetry)
+	}
+	w.scrapeEvery = min(max(s.Every, usual), slowest)
+	w.nextScrape = w.cover(r, w.scrapeEvery)
+	if time.Since(w.scrapeEndedAt) < usual/2 || time.Since(r.at) > usual/2 {
+		return // the learners take a step with each reading, and expect a fresh one each interval
+	}
+	var err error
+	if s.Status == 0 {
+		err = errPeerScrape
+	}
+	w.applyScrape(ctx, s, err)
+}
+
+// acceptProcess reports whether a peer's reading continues those that this node has. Only a node's own scrape may show a restart or
+// sleep: a reading that was overtaken on its way has lower counters, and would void the engine's cache on all nodes.
+//
+// An engine may have several API processes. A later start is one of those if this node's own scrape has found no restart since.
+func (w *watcher) acceptProcess(load *dialect.Load) bool {
+	w.mu.Lock()
+	_, hasGrown := load.Counters.Since(w.engine.load.Counters)
+	w.mu.Unlock()
+	shared := &w.shared
+	switch {
+	case load.Asleep:
+		return false
+	case load.Start == w.lastStart:
+		return hasGrown && load.Work >= w.work
+	case math.Abs(load.Start-w.start) > maxWorkerStartGap:
+		return false
+	case load.Start <= w.start+startPrecision:
+		return true
+	case load.Start != shared.doubtedStart:
+		shared.doubtedStart = load.Start
+		shared.doubtedAt = time.Now()
+		return false
+	case w.ownScrapeAt.Before(shared.doubtedAt):
+		return false
+	}
+	w.start = load.Start
+	return true
+}
+
+// shareModels follows each reading of the models that has taken effect.
+func (w *watcher) shareModels() {
+	if w.pool.config.OnObservation == nil {
+		return
+	}
+	w.shared.modelsDigest = w.digestModels()
+	w.share(&observation.Observation{Kind: observation.Models, Digest: w.shared.modelsDigest}, w.modelsAt, w.nextModels)
+}
+
+// digestModels stands for the model list, all that is read with it, and this node's key: another key may see other models, or be
+// refused. It has only 16 bits of the key's hash, so that it can't serve to guess the key.
+func (w *watcher) digestModels() uint64 {
+	w.mu.Lock()
+	e := &w.engine
+	cards, properties := slices.Clone(e.cards), e.properties
+	facts := []any{e.toldRanks, e.bootstrapPort, e.version, e.role.mode, e.role.version, w.maySleep}
+	w.mu.Unlock()
+	for i := range cards {
+		cards[i].Created = 0 // vLLM gives the time of each answer
+	}
+	properties.Loaded.Value = slices.Sorted(slices.Values(properties.Loaded.Value)) // Ollama orders them by their last use
+	key := sha256.Sum256(fmt.Append(nil, w.keyHeader, w.authorization))
+	var text bytes.Buffer
+	if err := json.NewEncoder(&text).Encode([]any{cards, properties, facts, key[:2]}); err != nil {
+		return 0
+	}
+	sum := sha256.Sum256(text.Bytes())
+	return binary.LittleEndian.Uint64(sum[:])
+}
+
+// takeModels renews this node's list if a peer has read the same. Peers send no list: each node reads one that has changed.
+func (w *watcher) takeModels(r *received) {
+	if r.Digest == 0 || r.Digest != w.shared.modelsDigest || !w.isHealthy() {
+		return
+	}
+	w.nextModels = w.cover(r, modelsInterval)
+	askedAt := r.at.Add(-r.Took - leastModelsGap) // at the earliest, since the link takes time too
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.engine.cards) > 0 {
+		w.listedAt = latest(w.listedAt, askedAt)
+		w.engine.history.listedAt = w.listedAt
+	}
+}
+
+func earliest(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func latest(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

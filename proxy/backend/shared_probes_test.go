@@ -1,0 +1,560 @@
+package backend
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/proxy/backend/internal/observation"
+	"kvca/proxy/internal/dialect"
+	"kvca/router"
+)
+
+// probedEngine is a busy vLLM, unless a test gives it other pages. It counts what it is asked.
+type probedEngine struct {
+	mu       sync.Mutex
+	pages    map[string]func() (status int, body string) // by path; the status 0 never answers
+	key      string                                      // that /v1/models wants
+	hits     map[string]int
+	began    time.Time
+	running  int
+	adapters []string
+	further  string // lines of its metrics
+}
+
+func newProbedEngine() *probedEngine {
+	e := &probedEngine{hits: map[string]int{}, began: time.Now(), running: 3}
+	e.pages = map[string]func() (int, string){"/health": page(200, ""), "/metrics": e.metrics, "/v1/models": e.models, "/v1/chat/completions": page(200, "{}")}
+	return e
+}
+
+func page(status int, body string) func() (int, string) {
+	return func() (int, string) { return status, body }
+}
+
+func (e *probedEngine) metrics() (int, string) {
+	tokens := time.Since(e.began).Milliseconds()
+	return 200, fmt.Sprintf("vllm:num_requests_running{engine=\"0\"} %d\nvllm:generation_tokens_total %d\n%s", e.running, tokens, e.further)
+}
+
+func (e *probedEngine) models() (int, string) {
+	cards := fmt.Sprintf(`{"id":"m","owned_by":"vllm","created":%d}`, time.Now().Unix())
+	for _, name := range e.adapters {
+		cards += fmt.Sprintf(`,{"id":%q,"owned_by":"vllm","parent":"m"}`, name)
+	}
+	return 200, `{"data":[` + cards + `]}`
+}
+
+func (e *probedEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	e.mu.Lock()
+	e.hits[r.URL.Path]++
+	status, body := http.StatusNotFound, ""
+	if page := e.pages[r.URL.Path]; page != nil {
+		status, body = page()
+	}
+	if r.URL.Path == "/v1/models" && e.key != "" && r.Header.Get("Authorization") != "Bearer "+e.key {
+		status = http.StatusUnauthorized
+	}
+	e.mu.Unlock()
+	_, _ = io.Copy(io.Discard, r.Body)
+	if status == 0 {
+		<-r.Context().Done()
+		return
+	}
+	time.Sleep(5 * time.Millisecond)
+	w.WriteHeader(status)
+	_, _ = io.WriteString(w, body)
+}
+
+func (e *probedEngine) set(change func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	change()
+}
+
+// rates lets 40 s pass, and returns the requests a second by path. The path "" has their sum.
+func (e *probedEngine) rates() map[string]float64 {
+	const seconds = 40
+	e.set(func() { clear(e.hits) })
+	time.Sleep(seconds * time.Second)
+	rates := map[string]float64{}
+	e.set(func() {
+		for path, n := range e.hits {
+			rates[path] = float64(n) / seconds
+			rates[""] += rates[path]
+		}
+	})
+	return rates
+}
+
+// probingNode is a pool with the one backend "e".
+type probingNode struct {
+	*Backend
+	slots *fakeSlots
+	// frozen keeps its observations from the peers. cutOff makes its path lose all requests.
+	frozen, cutOff atomic.Bool
+}
+
+func (n *probingNode) load() dialect.Load {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.engine.load
+}
+
+// probingCluster has its nodes in the backend's order.
+type probingCluster struct {
+	t      *testing.T
+	engine *probedEngine
+	nodes  []*probingNode
+}
+
+// inProbingCluster runs a test in virtual time, once the nodes have settled. configure may be nil.
+func inProbingCluster(t *testing.T, size int, configure func(e *probedEngine, node int, c *Config), test func(c *probingCluster)) {
+	simtest.Test(t, func(t *testing.T) {
+		c := &probingCluster{t: t, engine: newProbedEngine()}
+		defer time.Sleep(time.Second) // for answers under way
+		network := newNetwork()
+		var pools []*Pool
+		for i := range size {
+			n := &probingNode{slots: newFakeSlots()}
+			c.nodes = append(c.nodes, n)
+			server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if !n.cutOff.Load() {
+					c.engine.ServeHTTP(w, r)
+					return
+				}
+				_, _ = io.Copy(io.Discard, r.Body)
+				<-r.Context().Done()
+			})}
+			defer server.Close()
+			path := fmt.Sprint("path-", i)
+			go server.Serve(network.listen(path))
+			pool, _ := NewPool(PoolConfig{
+				Dial: func(ctx context.Context, _, _ string) (net.Conn, error) { return network.dial(ctx, "", path) },
+				OnObservation: func(id string, body []byte) {
+					for place, peer := range pools[i+1:] {
+						if n.frozen.Load() {
+							return
+						}
+						if err := peer.TakeObservation(id, PeerObservation{Body: body, Place: place + 1, Nodes: size - i}); err != nil {
+							t.Error(err)
+						}
+					}
+				},
+			}, n.slots) // fails only with a Registerer
+			defer pool.Close()
+			pools = append(pools, pool)
+			time.Sleep(7 * time.Millisecond) // each has its own beat
+		}
+		for i, pool := range pools {
+			config := Config{ID: "e", URL: "http://e:80"}
+			if configure != nil {
+				c.engine.set(func() { configure(c.engine, i, &config) })
+			}
+			if err := pool.Add(config); err != nil {
+				t.Fatal(err)
+			}
+			c.nodes[i].Backend = pool.Get("e")
+		}
+		time.Sleep(15 * time.Second)
+		test(c)
+	})
+}
+
+// await fails unless something becomes true of all these nodes within a time.
+func (c *probingCluster) await(what string, limit time.Duration, nodes []*probingNode, holds func(*probingNode) bool) {
+	c.t.Helper()
+	deadline := time.Now().Add(limit)
+	for i, n := range nodes {
+		for !holds(n) {
+			if time.Now().After(deadline) {
+				c.t.Fatalf("%s: not at node %d of %d within %v", what, i, len(nodes), limit)
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+}
+
+// wantRates fails if the engine is asked more often than so many times a second. The path "" stands for all.
+func (c *probingCluster) wantRates(most map[string]float64) {
+	c.t.Helper()
+	rates := c.engine.rates()
+	c.t.Logf("%d nodes, a second: %v", len(c.nodes), rates)
+	for path, limit := range most {
+		if rates[path] > limit {
+			c.t.Errorf("%q is asked %.2f times a second, want at most %v", path, rates[path], limit)
+		}
+	}
+}
+
+// wantGauge changes a gauge, and fails unless all nodes have it within a time.
+func (c *probingCluster) wantGauge(limit time.Duration) {
+	c.t.Helper()
+	c.engine.set(func() { c.engine.running++ })
+	c.await("a new gauge", limit, c.nodes, func(n *probingNode) bool { return int(n.load().Running) == c.engine.running })
+}
+
+func (c *probingCluster) wantVoids(want int) {
+	c.t.Helper()
+	for i, n := range c.nodes {
+		if got := n.slots.voided("e"); got != want {
+			c.t.Fatalf("node %d has voided the cache %d times, want %d", i, got, want)
+		}
+	}
+}
+
+func isInService(n *probingNode) bool { return n.facts.Standing() == router.Available }
+
+func isOutOfService(n *probingNode) bool { return n.facts.Standing() == router.Unhealthy }
+
+func TestProbesHardlyGrowWithTheNodes(t *testing.T) {
+	for _, size := range []int{1, 16, 64} {
+		inProbingCluster(t, size, nil, func(c *probingCluster) {
+			c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.25, "": 11})
+			c.wantGauge(1300 * time.Millisecond)
+			c.wantVoids(0)
+		})
+	}
+}
+
+func TestUnstreamedRequestsAddFewProbes(t *testing.T) {
+	for _, gap := range []time.Duration{3 * time.Second, 10 * time.Second, time.Minute} {
+		inProbingCluster(t, 64, nil, func(c *probingCluster) {
+			c.engine.set(func() { c.engine.pages["/v1/chat/completions"] = page(0, "") })
+			ctx, cancel := context.WithCancel(c.t.Context())
+			var clients sync.WaitGroup
+			for _, n := range c.nodes {
+				clients.Go(func() {
+					for ctx.Err() == nil {
+						clients.Go(func() { _, _ = post(ctx, n.Backend) })
+						select {
+						case <-ctx.Done():
+						case <-time.After(gap):
+						}
+					}
+				})
+			}
+			time.Sleep(5 * time.Second)
+			rates := c.engine.rates()
+			c.t.Logf("a request each %v at each node, a second: %v", gap, rates)
+			if probes := rates[""] - rates["/v1/chat/completions"]; probes > 15 {
+				c.t.Errorf("%.1f probes a second, want at most 15", probes)
+			}
+			cancel()
+			clients.Wait()
+		})
+	}
+}
+
+func TestAnswersStandInForANodesOwnHealthChecks(t *testing.T) {
+	inProbingCluster(t, 8, nil, func(c *probingCluster) {
+		var clients sync.WaitGroup
+		for _, n := range c.nodes {
+			clients.Go(func() {
+				for range 40 {
+					_, _ = post(c.t.Context(), n.Backend)
+					time.Sleep(time.Second)
+				}
+			})
+		}
+		c.wantRates(map[string]float64{"/health": 0.6})
+		clients.Wait()
+	})
+}
+
+func TestOneNodeReplacesAScraperThatIsLost(t *testing.T) {
+	for name, lose := range map[string]func(*probingNode){
+		"frozen":  func(n *probingNode) { n.frozen.Store(true); n.cutOff.Store(true) },
+		"cut off": func(n *probingNode) { n.cutOff.Store(true) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inProbingCluster(t, 16, nil, func(c *probingCluster) {
+				lose(c.nodes[0])
+				c.nodes = c.nodes[1:]
+				c.engine.set(func() { clear(c.engine.hits) })
+				c.wantGauge(1500 * time.Millisecond)
+				c.engine.set(func() {
+					if n := c.engine.hits["/metrics"]; n != 1 {
+						c.t.Errorf("%d nodes have stepped in, want 1", n)
+					}
+				})
+				c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.25})
+				c.await("health", 0, c.nodes, isInService)
+			})
+		})
+	}
+}
+
+func TestNodeFindsThatItAloneCannotReachAnEngine(t *testing.T) {
+	const twoChecks = 4700 * time.Millisecond // that time out
+	for name, test := range map[string]struct {
+		size     int
+		asks     bool
+		firstDue time.Duration
+	}{
+		"as one node would":          {8, false, 2300 * time.Millisecond},
+		"with a request among 64":    {64, true, 2300 * time.Millisecond},
+		"later without any among 64": {64, false, 10100 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inProbingCluster(t, test.size, nil, func(c *probingCluster) {
+				reaching, lone := c.nodes[:test.size/2], c.nodes[test.size/2:]
+				ctx, cancel := context.WithCancel(c.t.Context())
+				var clients sync.WaitGroup
+				for _, n := range lone {
+					n.cutOff.Store(true)
+					if test.asks {
+						clients.Go(func() { _, _ = post(ctx, n.Backend) })
+					}
+				}
+				defer clients.Wait()
+				defer cancel()
+				c.await("the outage", test.firstDue+twoChecks, lone, isOutOfService)
+				c.await("health", 0, reaching, isInService)
+				lone[0].cutOff.Store(false)
+				c.await("the return", 5*time.Second, lone[:1], isInService)
+			})
+		})
+	}
+}
+
+func TestAllOf64NodesFindAFailedEngineAsSoonAsOne(t *testing.T) {
+	for _, test := range []struct {
+		status int
+		limit  time.Duration
+	}{{503, 5 * time.Second}, {0, 7300 * time.Millisecond}} {
+		inProbingCluster(t, 64, nil, func(c *probingCluster) {
+			c.engine.set(func() { c.engine.pages["/health"] = page(test.status, "") })
+			c.await("the outage", test.limit, c.nodes, isOutOfService)
+		})
+	}
+}
+
+func TestEngineThatSleepsOrLoadsIsProbedByOneNode(t *testing.T) {
+	for name, change := range map[string]func(e *probedEngine){
+		"asleep":  func(e *probedEngine) { e.further = "vllm:engine_sleep_state{sleep_state=\"awake\"} 0\n" },
+		"loading": func(e *probedEngine) { e.pages["/health"] = page(503, "") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inProbingCluster(t, 32, nil, func(c *probingCluster) {
+				c.engine.set(func() { change(c.engine) })
+				c.await("the outage", map[string]time.Duration{"asleep": 1300 * time.Millisecond, "loading": 5 * time.Second}[name], c.nodes, isOutOfService)
+				time.Sleep(3 * time.Second)
+				c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 1.1, "": 12})
+				c.await("the outage", 0, c.nodes, isOutOfService)
+				c.engine.set(func() {
+					c.engine.further = ""
+					c.engine.pages["/health"] = page(200, "")
+				})
+				c.await("the return", 3*time.Second, c.nodes, isInService)
+			})
+		})
+	}
+}
+
+func TestMetricsThatFailAreReadByOneNode(t *testing.T) {
+	for _, status := range []int{500, 404, 0} {
+		inProbingCluster(t, 16, nil, func(c *probingCluster) {
+			for _, n := range c.nodes {
+				n.slots.setActive("e", 1)
+			}
+			c.engine.set(func() { c.engine.pages["/metrics"] = page(status, "") })
+			c.await("no gauges", 15*time.Second, c.nodes, func(n *probingNode) bool { return !n.load().Known })
+			c.wantRates(map[string]float64{"/metrics": 1.1})
+			c.await("health", 0, c.nodes, isInService)
+			c.engine.set(func() { c.engine.pages["/metrics"] = c.engine.metrics })
+			c.wantGauge(3500 * time.Millisecond)
+		})
+	}
+}
+
+func TestIdleEngineIsReadSoonWhenItHasWorkAgain(t *testing.T) {
+	inProbingCluster(t, 16, func(e *probedEngine, _ int, _ *Config) { e.running = 0 }, func(c *probingCluster) {
+		time.Sleep(20 * time.Second)
+		c.wantRates(map[string]float64{"/metrics": 0.1})
+		c.engine.set(func() { clear(c.engine.hits) })
+		for _, n := range c.nodes {
+			n.slots.setActive("e", 1)
+		}
+		c.wantGauge(2800 * time.Millisecond)
+		c.engine.set(func() {
+			if n := c.engine.hits["/metrics"]; n != 1 {
+				c.t.Errorf("%d scrapes, want 1", n)
+			}
+		})
+	})
+}
+
+func TestAllNodesFindARestartByTheirOwnScrape(t *testing.T) {
+	for _, tellsStart := range []bool{false, true} {
+		start := func(e *probedEngine) {
+			e.began = time.Now()
+			if tellsStart {
+				e.further = fmt.Sprintf("process_start_time_seconds %d\n", e.began.Unix())
+			}
+		}
+		inProbingCluster(t, 16, func(e *probedEngine, _ int, _ *Config) { start(e) }, func(c *probingCluster) {
+			c.engine.set(func() { start(c.engine) })
+			c.await("the restart", 1300*time.Millisecond, c.nodes, func(n *probingNode) bool { return n.slots.voided("e") > 0 })
+			c.wantRates(map[string]float64{"/metrics": 1.1})
+			c.wantVoids(1)
+		})
+	}
+}
+
+// tell hands a node a reading each second, as from a peer.
+func (n *probingNode) tell(times int, s observation.Scrape) {
+	o := observation.Observation{Kind: observation.Metrics, Address: n.addressHash(), Next: time.Second, Scrape: s}
+	for range times {
+		_ = n.pool.TakeObservation("e", PeerObservation{Body: o.Append(nil), Place: 1, Nodes: 2})
+		time.Sleep(time.Second)
+	}
+}
+
+func TestPeersReadingShowsNoRestartSleepOrFailure(t *testing.T) {
+	for name, s := range map[string]observation.Scrape{
+		"overtaken":  {Status: 200, Load: dialect.Load{Known: true, Work: 1}},
+		"asleep":     {Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: Counters{Generated: 1e9}, Asleep: true}},
+		"failed":     {Status: 500},
+		"no metrics": {Status: 404},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inProbingCluster(t, 1, nil, func(c *probingCluster) {
+				n := c.nodes[0]
+				n.tell(10, s)
+				c.wantVoids(0)
+				if !isInService(n) || n.load().Running != 3 || n.count.probeFailures.Load()+n.count.scrapeFailures.Load() > 0 {
+					c.t.Errorf("the node is %v with the load %+v, or has counted a failure", n.facts.Standing(), n.load())
+				}
+			})
+		})
+	}
+}
+
+func TestPeerThatReachesAnotherAPIProcessShowsNoRestart(t *testing.T) {
+	inProbingCluster(t, 1, func(e *probedEngine, _ int, _ *Config) { e.further = "process_start_time_seconds 1000\n" }, func(c *probingCluster) {
+		c.nodes[0].tell(5, observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Running: 8, Start: 1002}})
+		c.wantVoids(0)
+		if got := c.nodes[0].load().Running; got != 8 {
+			c.t.Errorf("%v requests run, want the peer's 8", got)
+		}
+	})
+}
+
+func TestBypassCountsTheSendersBookingsAndReadingsKeepTheirDistance(t *testing.T) {
+	inProbingCluster(t, 1, func(e *probedEngine, _ int, _ *Config) { e.began = time.Now().Add(time.Hour) }, func(c *probingCluster) {
+		n := c.nodes[0]
+		s := observation.Scrape{Status: 200, Booked: 6, Load: dialect.Load{Known: true, Running: 8}}
+		n.tell(3, s)
+		if got := n.facts.Bypass(); got != 2 {
+			c.t.Errorf("a bypass of %d, want 2", got)
+		}
+		for _, running := range []float64{9, 10} {
+			s.Load.Running = running
+			go n.tell(1, s)
+			time.Sleep(100 * time.Millisecond)
+		}
+		if got := n.load().Running; got != 9 {
+			c.t.Errorf("%v requests run, want the 9 of the first reading", got)
+		}
+		time.Sleep(time.Second)
+	})
+}
+
+func TestRanksAndAdaptersReachAllNodes(t *testing.T) {
+	inProbingCluster(t, 16, nil, func(c *probingCluster) {
+		c.engine.set(func() {
+			c.engine.adapters = []string{"sql"}
+			c.engine.further = "vllm:num_requests_running{engine=\"1\"} 5\n" + `vllm:lora_requests_info{max_lora="2",running_lora_adapters="sql"} 1` + "\n"
+		})
+		c.await("ranks and adapters in use", 1300*time.Millisecond, c.nodes, func(n *probingNode) bool {
+			return n.facts.Ranks() == 2 && slices.Equal(n.load().LoRA, []string{"sql"})
+		})
+		c.await("the adapter", 5*time.Second, c.nodes, func(n *probingNode) bool { return slices.Contains(n.modelNames(), "sql") })
+		time.Sleep(10 * time.Second)
+		c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.25})
+		c.await("a recent list", 0, c.nodes, func(n *probingNode) bool { return time.Since(n.Inventory().ListedAt) < 7*time.Second })
+		c.engine.set(func() { c.engine.adapters = nil })
+		c.await("the unload", 6100*time.Millisecond, c.nodes, func(n *probingNode) bool { return len(n.Inventory().Unloaded) == 1 })
+	})
+}
+
+func TestOllamasLoadedModelsReachAllNodes(t *testing.T) {
+	loaded := []string{`{"name":"a:latest"}`}
+	ollama := func(e *probedEngine, _ int, _ *Config) {
+		e.pages = map[string]func() (int, string){
+			"/v1/models": page(200, `{"data":[{"id":"a:latest","owned_by":"library"},{"id":"b:latest","owned_by":"library"}]}`),
+			"/api/ps": func() (int, string) {
+				slices.Reverse(loaded)
+				return 200, `{"models":[` + strings.Join(loaded, ",") + `]}`
+			},
+		}
+	}
+	inProbingCluster(t, 16, ollama, func(c *probingCluster) {
+		c.engine.set(func() { loaded = append(loaded, `{"name":"b:latest"}`) })
+		c.await("the second model", 6600*time.Millisecond, c.nodes, func(n *probingNode) bool {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			return len(n.engine.properties.Loaded.Value) == 2
+		})
+		c.wantRates(map[string]float64{"/api/ps": 0.25, "/metrics": 0.1})
+	})
+}
+
+func TestClusterLetsLlamaCppSleep(t *testing.T) {
+	llama := func(e *probedEngine, _ int, _ *Config) {
+		e.pages["/v1/models"] = page(200, `{"data":[{"id":"m","owned_by":"llamacpp"}]}`)
+		e.pages["/props"] = page(200, `{"total_slots":2,"is_sleeping":false}`)
+		e.pages["/metrics"] = page(200, "llamacpp:requests_processing 0\n")
+	}
+	inProbingCluster(t, 16, llama, func(c *probingCluster) {
+		c.wantRates(map[string]float64{"/props": 0.25, "/metrics": 0})
+	})
+}
+
+func TestEachURLOfABackendHasItsOwnScraper(t *testing.T) {
+	twoURLs := func(_ *probedEngine, node int, c *Config) { c.URL = fmt.Sprintf("http://e%d:80", node%2) }
+	inProbingCluster(t, 8, twoURLs, func(c *probingCluster) {
+		if rate := c.engine.rates()["/metrics"]; rate < 1.7 || rate > 2.2 {
+			c.t.Errorf("%.2f scrapes a second, want 2", rate)
+		}
+	})
+}
+
+func TestNodeFindsThatOnlyItsKeyIsRefused(t *testing.T) {
+	keys := func(_ *probedEngine, node int, c *Config) { c.APIKey = []string{"new", "old"}[node/48] }
+	inProbingCluster(t, 64, keys, func(c *probingCluster) {
+		reason := func(n *probingNode) string {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			return n.cond.Reason()
+		}
+		c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.5})
+		c.engine.set(func() { c.engine.key = "new" })
+		c.await("the refusal", 6100*time.Millisecond, c.nodes[48:], func(n *probingNode) bool { return reason(n) == "key_refused" })
+		c.await("no refusal", 0, c.nodes[:48], func(n *probingNode) bool { return reason(n) == "" })
+	})
+}
+
+func TestHintsMakeANodeProbeForItself(t *testing.T) {
+	inProbingCluster(t, 64, nil, func(c *probingCluster) {
+		c.nodes[0].cutOff.Store(true) // the peers' covers outlast this test
+		c.engine.set(func() { clear(c.engine.hits) })
+		n := c.nodes[63]
+		n.pool.Suspect("e")
+		n.ReportMissingModel("m")
+		c.engine.set(func() { c.engine.running = 9 })
+		c.await("its own scrape and list", 250*time.Millisecond, c.nodes[63:], func(n *probingNode) bool {
+			return n.load().Running == 9 && len(n.modelNames()) == 1
+		})
+	})
+}
