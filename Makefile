@@ -325,6 +325,11 @@ versus-ollama: build ## [versus] Real Ollama with two loaded models answers for 
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" ollama model
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-probes
+versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes six minutes.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/probe_cost.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 .PHONY: versus-pace
 versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 35 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm

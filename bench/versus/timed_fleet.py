@@ -122,6 +122,7 @@ def start_timed_fleet(
     default_flags: bool = False,
     count: int = ENGINES,
     flags: Sequence[str] = (),
+    whole_metrics: bool = False,
 ) -> TimedFleet:
     """Start the engines. Raise RuntimeError if one fails."""
     engines = [TimedEngine(default_flags=default_flags) for _ in range(count)]
@@ -133,6 +134,7 @@ def start_timed_fleet(
         PYTHONPYCACHEPREFIX=str(bed.tools / "vllm/bytecode"),
         RAYON_NUM_THREADS="1",
         SCRIPTED_FLAGS=str(bed.scratch),
+        TIMED_WHOLE_METRICS="1" if whole_metrics else "",
         VLLM_CACHE_ROOT=str(bed.tools / "vllm/cache"),
         VLLM_USE_FASTOKENS="1",
     )

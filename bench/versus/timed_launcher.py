@@ -1,7 +1,8 @@
 """timed_launcher.py ARGUMENTS... runs a real vLLM for each JSON list of arguments.
 
 Run it with vLLM's Python. The engines are forks, so that vLLM is imported once, and they stay in
-the launcher's process group. The launcher fails as soon as one of them ends.
+the launcher's process group. The launcher fails as soon as one of them ends. With the variable
+TIMED_WHOLE_METRICS, their metrics are as long as a real vLLM's.
 """
 
 import copy
@@ -65,7 +66,8 @@ def main() -> None:
     fork_engine_cores()
     schedule_ahead()
     detokenize_only_prompt_ends()
-    shorten_metrics()
+    if not os.environ.get("TIMED_WHOLE_METRICS"):
+        shorten_metrics()
     for arguments in sys.argv[1:]:
         if os.fork() == 0:
             sys.argv[1:] = json.loads(arguments)
