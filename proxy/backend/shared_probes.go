@@ -80,10 +80,10 @@ type sharedProbes struct {
 	pathSpread float64
 	// silenceCheckedAt is when a silent request last caused a health check.
 	silenceCheckedAt time.Time
-	// agreedHealth is the healthDigest that a peer has confirmed last.
-	agreedHealth uint64
 	// modelsDigest stands for this node's last reading of the models. It is 0 if that has failed or is in doubt.
 	modelsDigest uint64
+	// modelsSettings is the watcher's listSettings at that reading.
+	modelsSettings string
 	// doubtedStart is the start of an engine process that only a peer has seen, and doubtedAt is when it first told so.
 	doubtedStart float64
 	doubtedAt    time.Time
@@ -222,7 +222,6 @@ func (w *watcher) takeHealth(r *received) {
 		return
 	}
 	w.cover(r, w.healthInterval())
-	w.shared.agreedHealth = r.Digest
 	w.shared.nodes = r.nodes
 	w.servedSinceProbe.Store(false) // an earlier answer excuses no later timeout
 	w.client.MarkAliveAtPeer()
@@ -231,7 +230,7 @@ func (w *watcher) takeHealth(r *received) {
 
 // reliesOnPeerHealth reports whether a peer checks the engine's health, and this node has no cause for a check of its own.
 func (w *watcher) reliesOnPeerHealth() bool {
-	return w.isCovered(observation.Health) && !w.healthAsked && !w.degraded.Load() && w.healthDigest() == w.shared.agreedHealth
+	return w.isCovered(observation.Health) && !w.healthAsked && !w.degraded.Load()
 }
 
 // dueHealth returns the time of the next health check. While a peer checks the engine, this node only tests its own path. Any answer
@@ -320,6 +319,16 @@ func (w *watcher) acceptProcess(load *dialect.Load) bool {
 	return true
 }
 
+// beginModelReading forgets the last one, which no peer can confirm any more.
+func (w *watcher) beginModelReading() {
+	w.modelsAt = time.Now()
+	w.shared.modelsDigest = 0
+	w.shared.modelsSettings = w.listSettings()
+}
+
+// listSettings stands for the settings that decide what this node reads with the model list, and what it makes of that.
+func (w *watcher) listSettings() string { return fmt.Sprint(w.Config().Models, w.pool.MayHaveRoles()) }
+
 // shareModels follows each reading of the models that has taken effect.
 func (w *watcher) shareModels() {
 	if w.pool.config.OnObservation == nil {
@@ -352,7 +361,7 @@ func (w *watcher) digestModels() uint64 {
 
 // takeModels renews this node's list if a peer has read the same. Peers send no list: each node reads one that has changed.
 func (w *watcher) takeModels(r *received) {
-	if r.Digest == 0 || r.Digest != w.shared.modelsDigest || !w.isHealthy() {
+	if r.Digest == 0 || r.Digest != w.shared.modelsDigest || w.listSettings() != w.shared.modelsSettings || !w.isHealthy() {
 		return
 	}
 	w.nextModels = w.cover(r, modelsInterval)

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/proxy/backend/internal/observation"
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
 	"kvca/router"
 )
 
@@ -246,8 +248,8 @@ func TestUnstreamedRequestsAddFewProbes(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			rates := c.engine.rates()
 			c.t.Logf("a request each %v at each node, a second: %v", gap, rates)
-			if probes := rates[""] - rates["/v1/chat/completions"]; probes > 15 {
-				c.t.Errorf("%.1f probes a second, want at most 15", probes)
+			if probes := rates[""] - rates["/v1/chat/completions"]; probes > 15 || rates["/v1/models"] > 0.25 {
+				c.t.Errorf("%.1f probes a second, want at most 15, and no pings among them", probes)
 			}
 			cancel()
 			clients.Wait()
@@ -333,6 +335,10 @@ func TestAllOf64NodesFindAFailedEngineAsSoonAsOne(t *testing.T) {
 		limit  time.Duration
 	}{{503, 5 * time.Second}, {0, 7300 * time.Millisecond}} {
 		inProbingCluster(t, 64, nil, func(c *probingCluster) {
+			for _, n := range c.nodes {
+				n.ReportBegin() // excuses no check after the next
+			}
+			time.Sleep(2500 * time.Millisecond)
 			c.engine.set(func() { c.engine.pages["/health"] = page(test.status, "") })
 			c.await("the outage", test.limit, c.nodes, isOutOfService)
 		})
@@ -499,14 +505,21 @@ func TestOllamasLoadedModelsReachAllNodes(t *testing.T) {
 			},
 		}
 	}
-	inProbingCluster(t, 16, ollama, func(c *probingCluster) {
-		c.engine.set(func() { loaded = append(loaded, `{"name":"b:latest"}`) })
-		c.await("the second model", 6600*time.Millisecond, c.nodes, func(n *probingNode) bool {
+	hasLoaded := func(names int) func(*probingNode) bool {
+		return func(n *probingNode) bool {
 			n.mu.Lock()
 			defer n.mu.Unlock()
-			return len(n.engine.properties.Loaded.Value) == 2
-		})
+			return len(n.engine.properties.Loaded.Value) == names
+		}
+	}
+	inProbingCluster(t, 16, ollama, func(c *probingCluster) {
+		c.engine.set(func() { loaded = append(loaded, `{"name":"b:latest"}`) })
+		c.await("the second model", 6600*time.Millisecond, c.nodes, hasLoaded(2))
 		c.wantRates(map[string]float64{"/api/ps": 0.25, "/metrics": 0.1})
+		if err := c.nodes[15].pool.Change(Config{ID: "e", URL: "http://e:80", Models: []string{"a"}}); err != nil {
+			c.t.Fatal(err)
+		}
+		c.await("a name that one node has been given", 6600*time.Millisecond, c.nodes[15:], hasLoaded(3))
 	})
 }
 
@@ -545,16 +558,83 @@ func TestNodeFindsThatOnlyItsKeyIsRefused(t *testing.T) {
 	})
 }
 
-func TestHintsMakeANodeProbeForItself(t *testing.T) {
-	inProbingCluster(t, 64, nil, func(c *probingCluster) {
-		c.nodes[0].cutOff.Store(true) // the peers' covers outlast this test
+func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
+	inProbingCluster(t, 1, nil, func(c *probingCluster) {
+		n := c.nodes[0]
+		ahead := observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: Counters{Generated: 1e9}}}
+		n.suspected.Store(true) // Suspect, before its wake has reached the watcher
 		c.engine.set(func() { clear(c.engine.hits) })
-		n := c.nodes[63]
-		n.pool.Suspect("e")
-		n.ReportMissingModel("m")
-		c.engine.set(func() { c.engine.running = 9 })
-		c.await("its own scrape and list", 250*time.Millisecond, c.nodes[63:], func(n *probingNode) bool {
-			return n.load().Running == 9 && len(n.modelNames()) == 1
+		for range 4 {
+			go n.tell(1, ahead)
+			time.Sleep(350 * time.Millisecond)
+		}
+		c.engine.set(func() {
+			if c.engine.hits["/metrics"] == 0 {
+				c.t.Error("a peer's reading has replaced the node's own")
+			}
 		})
+	})
+	inProbingCluster(t, 16, nil, func(c *probingCluster) {
+		n := c.nodes[15]
+		for range 12 {
+			n.ReportMissingModel("m")
+			c.await("its own list", 1200*time.Millisecond, c.nodes[15:], func(n *probingNode) bool { return len(n.modelNames()) == 1 })
+		}
+	})
+}
+
+func TestAllNodesFindTheEndOfAPause(t *testing.T) {
+	inProbingCluster(t, 64, nil, func(c *probingCluster) {
+		c.engine.set(func() { c.engine.pages["/is_paused"] = page(200, `{"is_paused":true}`) })
+		for _, n := range c.nodes {
+			n.SuspectPause()
+		}
+		c.await("the pause", time.Second, c.nodes, isOutOfService)
+		time.Sleep(10 * time.Second)
+		c.engine.set(func() { c.engine.pages["/is_paused"] = page(200, `{"is_paused":false}`) })
+		c.await("its end", 3*time.Second, c.nodes, isInService)
+	})
+}
+
+func TestPeersGoodChecksDoNotOutweighANodesOwnDoubts(t *testing.T) {
+	for name, doubt := range map[string]func(*probingNode){
+		"a hint":           func(n *probingNode) { n.pool.Probe("e") },
+		"a failed request": func(n *probingNode) { n.Report(BadStatus, 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inProbingCluster(t, 64, nil, func(c *probingCluster) {
+				for _, n := range c.nodes[32:] {
+					n.cutOff.Store(true)
+					doubt(n)
+				}
+				c.await("the outage", 7*time.Second, c.nodes[32:], isOutOfService)
+			})
+		})
+	}
+}
+
+func TestPeersGoodChecksKeepNoRequestWaitingOnALostPath(t *testing.T) {
+	inProbingCluster(t, 2, nil, func(c *probingCluster) {
+		n := c.nodes[1]
+		n.cutOff.Store(true)
+		ctx, cancel := context.WithTimeout(c.t.Context(), 50*time.Second)
+		defer cancel()
+		if _, err := post(ctx, n.Backend); !errors.Is(err, upstream.ErrLost) {
+			c.t.Errorf("got %v, want %v", err, upstream.ErrLost)
+		}
+	})
+}
+
+func TestHungSchedulerIsJudgedWithEachOfAPeersReadings(t *testing.T) {
+	inProbingCluster(t, 64, nil, func(c *probingCluster) {
+		c.engine.set(func() {
+			c.engine.pages["/metrics"] = page(c.engine.metrics())
+			c.engine.pages["/v1/completions"] = page(0, "")
+		})
+		time.Sleep(2 * time.Second)
+		for _, n := range c.nodes {
+			n.pool.Suspect("e")
+		}
+		c.await("the hang", 6500*time.Millisecond, c.nodes, isOutOfService)
 	})
 }
