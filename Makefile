@@ -326,7 +326,7 @@ versus-ollama: build ## [versus] Real Ollama with two loaded models answers for 
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-probes
-versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes six minutes.
+versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes five minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/probe_cost.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
