@@ -48,7 +48,7 @@ func mixed(f *flag.FlagSet) scenario {
 	}
 }
 
-// checkVersions plays conversations at both versions and at each alone.
+// checkVersions plays conversations at both versions and at each alone. No node may get a frame that it can't read.
 func (r *rig) checkVersions(ctx context.Context, earlier, current []*testbed.Node) error {
 	status, err := current[0].Status(ctx)
 	if err != nil {
@@ -76,6 +76,11 @@ func (r *rig) checkVersions(ctx context.Context, earlier, current []*testbed.Nod
 		}
 		r.Check(right, "requests at %s: none failed, %.3f of follow-ups stayed, other nodes learned %d locations", round.name, kept, after-before)
 	}
+	malformed, err := testbed.SumMetric(ctx, r.nodes, "kvca_cluster_malformed_total")
+	if err != nil {
+		return err
+	}
+	r.Check(malformed == 0, "the nodes counted %.0f malformed or unknown frames", malformed)
 	return nil
 }
 
