@@ -59,6 +59,9 @@ type Conn struct {
 }
 
 func newConn(transport net.Conn, l *Listener) *Conn {
+	if proxied, ok := transport.(*trustedConn); ok {
+		proxied.idle = l.IdleTimeout()
+	}
 	c := &Conn{listener: l, transport: transport, Conn: &firstByteConn{Conn: socket.Wrap(transport), idle: l.IdleTimeout()}}
 	if l.cfg.TLS != nil {
 		c.secure = tls.Server(c.Conn, l.cfg.TLS)

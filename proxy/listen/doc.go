@@ -28,7 +28,7 @@
 //
 // # Bounds
 //
-// A file may have 1 MiB. A PROXY header has to be complete within 5 s and takes at
+// A file may have 1 MiB. A PROXY header has to be complete within 5 s of its first byte, and takes at
 // most 64 KiB, which its own length field bounds; a connection whose peer is not
 // trusted holds 12 bytes until it is known to have none. Beyond MaxConnections, Accept
 // closes the longest idle connection for a new one; while none is idle it holds the new

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -16,8 +15,8 @@ import (
 	"kvca/state/ratelog"
 )
 
-// proxyHeaderTimeout is the deadline for a PROXY header. A connection that is silent for this long has
-// none.
+// proxyHeaderTimeout is the deadline for a PROXY header, from its first byte on. Some balancers, such as AWS's, send
+// the header only with the client's first bytes, so until then the connection is idle like any other.
 const proxyHeaderTimeout = 5 * time.Second
 
 // ProxyProtocol wraps l to read client addresses from PROXY headers, version 1 or 2. The header is
@@ -53,7 +52,7 @@ func (l *proxyListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	if l.trusts(c.RemoteAddr()) {
-		return &trustedConn{Conn: c, listener: l}, nil
+		return &trustedConn{Conn: c, listener: l, idle: IdleTimeout}, nil
 	}
 	return &untrustedConn{Conn: c, listener: l}, nil
 }
@@ -78,6 +77,7 @@ func (l *proxyListener) warnRefused(peer net.Addr, err error) {
 type trustedConn struct {
 	net.Conn
 	listener *proxyListener
+	idle     time.Duration // the limit for the first byte
 	once     sync.Once
 	client   net.Addr // nil where the header names none
 	rest     []byte   // read with the header and not yet given to Read
@@ -86,16 +86,22 @@ type trustedConn struct {
 
 func (c *trustedConn) header() error {
 	c.once.Do(func() {
-		c.Conn.SetReadDeadline(time.Now().Add(proxyHeaderTimeout)) // what fails here fails the read
+		c.Conn.SetReadDeadline(time.Now().Add(c.idle)) // what fails here fails the read
+		start := make([]byte, 256)
+		n, err := c.Conn.Read(start)
+		if n == 0 && err != nil { // a TCP health check, or a connection that was never used
+			c.err = io.EOF
+			c.Conn.Close()
+			return
+		}
+		c.Conn.SetReadDeadline(time.Now().Add(proxyHeaderTimeout))
 		var h proxyHeader
-		if h, c.rest, c.err = readProxyHeader(c.Conn); c.err == nil && h.size == 0 && c.listener.required {
+		if h, c.rest, c.err = readProxyHeader(c.Conn, start[:n]); c.err == nil && h.size == 0 && c.listener.required {
 			c.err = errNoHeader
 		}
 		if c.err != nil {
 			c.Conn.Close()
-			if c.err != errNoHeader || len(c.rest) > 0 { // TCP health checks send nothing
-				c.listener.warnRefused(c.Conn.RemoteAddr(), c.err)
-			}
+			c.listener.warnRefused(c.Conn.RemoteAddr(), c.err)
 			return
 		}
 		if h.client.IsValid() {
@@ -106,9 +112,8 @@ func (c *trustedConn) header() error {
 	return c.err
 }
 
-// readProxyHeader returns what was read beyond the header as well.
-func readProxyHeader(r io.Reader) (proxyHeader, []byte, error) {
-	b := make([]byte, 0, 256)
+// readProxyHeader reads the rest of a header that begins with b. It returns what was read beyond the header as well.
+func readProxyHeader(r io.Reader, b []byte) (proxyHeader, []byte, error) {
 	for {
 		h, err := parseProxyHeader(b)
 		if !errors.Is(err, errIncomplete) {
@@ -117,11 +122,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, []byte, error) {
 		b = slices.Grow(b, 1) // the header's own length bounds it
 		n, err := r.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
-		switch {
-		case err == nil || n > 0:
-		case len(b) == 0 && (err == io.EOF || errors.Is(err, os.ErrDeadlineExceeded)):
-			return proxyHeader{}, nil, nil // a TCP health check, or a connection opened ahead of need
-		default:
+		if err != nil && n == 0 {
 			return proxyHeader{}, nil, fmt.Errorf("read PROXY header after %d bytes: %w", len(b), err)
 		}
 	}

@@ -197,20 +197,32 @@ func TestATrustedPeersFaultyHeaderEndsTheConnection(t *testing.T) {
 	}
 }
 
-// Connections are opened ahead of need, by clients in a trusted network too.
-func TestATrustedPeerThatWaitsHasNoHeader(t *testing.T) {
+// Connections are opened ahead of need, and AWS's balancer sends its header only with the client's first bytes.
+func TestATrustedPeerMayBeSilentBeforeItsHeader(t *testing.T) {
+	for header, want := range map[string]string{"": "10.", "PROXY TCP4 192.0.2.7 10.0.0.1 4711 443\r\n": "192.0.2.7:4711"} {
+		simtest.Test(t, func(t *testing.T) {
+			client, server, _ := meet(t, "10.0.0.0/8")
+			go func() {
+				time.Sleep(time.Minute)
+				io.WriteString(client, header+"GET")
+			}()
+			if got := server.RemoteAddr().String(); !strings.HasPrefix(got, want) {
+				t.Errorf("client %s, want %s", got, want)
+			}
+			if text, err := readN(server, 3); text != "GET" {
+				t.Errorf("%q, %v", text, err)
+			}
+		})
+	}
+}
+
+func TestASilentTrustedPeerIsClosedLikeAnIdleOne(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		client, server, _ := meet(t, "10.0.0.0/8")
+		client, server, log := meet(t, "10.0.0.0/8")
 		began := time.Now()
-		if got := server.RemoteAddr().String(); got != client.LocalAddr().String() || time.Since(began) != proxyHeaderTimeout {
-			t.Errorf("client %s after %v", got, time.Since(began))
-		}
-		go func() {
-			time.Sleep(time.Minute)
-			io.WriteString(client, "GET")
-		}()
-		if text, err := readN(server, 3); text != "GET" {
-			t.Errorf("%q, %v", text, err)
+		newConn(server, &Listener{cfg: Config{IdleTimeout: 30 * time.Second}}).RemoteAddr()
+		if _, err := client.Read(make([]byte, 1)); err == nil || time.Since(began) != 30*time.Second || lines(log, "WARN") != 0 {
+			t.Errorf("got %v after %v, and the log %s", err, time.Since(began), log)
 		}
 	})
 }
@@ -264,7 +276,7 @@ func TestRequiredHeaderIsAskedOfTrustedPeersOnly(t *testing.T) {
 			l := RequireProxyProtocol(n, prefixes(c.trusted), slog.New(slog.NewTextHandler(log, nil)))
 			defer trickle(n.dial(t), c.sent, 100)()
 			text, err := readN(accept(t, l), 3)
-			if closed := errors.Is(err, errNoHeader); closed != (c.read == "") || !closed && text != c.read || lines(log, "WARN") != c.warnings {
+			if closed := errors.Is(err, errNoHeader) || c.sent == "" && err == io.EOF; closed != (c.read == "") || !closed && text != c.read || lines(log, "WARN") != c.warnings {
 				t.Errorf("%+v: read %q, %v; log %s", c, text, err, log)
 			}
 		})
