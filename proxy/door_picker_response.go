@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"slices"
+	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
@@ -23,6 +24,7 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 		wait = limited
 	}
 	var served string
+	sentAt := time.Now()
 	if o.Response, served, o.Err = d.plane.AwaitResponse(wait); o.Err == nil {
 		if served != "" && served != b.PlainAddress() {
 			b.ReportSkipped(t.Call.Client.CredentialScope())
@@ -32,6 +34,9 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 		watch.SetBody(o.Response, d.plane.ResponseBody(watch.Context()))
 	}
 	o.Classify(b)
+	if !d.moved { // else the data plane has spent some of the time elsewhere
+		o.Took = time.Since(sentAt)
+	}
 	d.noteResponse(t)
 }
 

@@ -15,7 +15,8 @@
 //   - Its queue is full: 429, or a 503 that says so. The request moves on. After three in a row such
 //     requests avoid the backend for 0.5 s. If all are full, the client gets the engine's refusal.
 //   - It says that it is paused. The request moves on, and the backend is asked whether it is.
-//   - Another 502, 503 or 504. The request moves on, and the breaker counts it.
+//   - Another 502, 503 or 504. The request moves on, and the breaker counts it. One that comes late may be a proxy's
+//     word for lost work (late_errors.go). The request then moves on only once, as after a 500.
 //   - 500. The request moves on only once, and only to an eligible backend of its model. The breaker counts it. One
 //     whose text names a client's mistake counts as a 4xx. A 500 or 503 that SGLang reports as 400 gets its true status.
 //   - The prompt is too long. It moves on to a backend that lists a longer context. Prompts that clearly

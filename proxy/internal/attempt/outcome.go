@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"regexp"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
@@ -33,6 +34,8 @@ type Outcome struct {
 	Unfit     bool          // the engine lacks the model or the path, or refuses the gateway's key
 	DecodeLeg bool          // it belongs to a split request
 	Spent     bool          // an engine may have used the client's own transfer parameters
+	// Took is for how long the backend had the request before its error status, or its error event before any output.
+	Took time.Duration
 	// AbortAsked says that the client or a command has ended the attempt, unless it is whole.
 	AbortAsked bool
 	// Stopping says that the engine has aborted the answer because it is shutting down.
@@ -52,6 +55,9 @@ func (o *Outcome) Classify(b *backend.Backend) {
 	}
 	o.RawBody = o.Response.Body
 	o.Cause = b.ReadError(o.Response)
+	if o.Response.StatusCode >= http.StatusBadRequest {
+		o.Took = upstream.TimeAtBackend(o.RawBody)
+	}
 	if o.Cause == backend.UnknownCause { // an engine that is full, or finds fault with the request, is well
 		o.Failure = backend.Classify(nil, o.Response.StatusCode)
 	}
@@ -117,7 +123,7 @@ func (o *Outcome) EngineLost() bool {
 
 // BrokeUnderRequest reports whether the request may have killed the engine.
 func (o *Outcome) BrokeUnderRequest() bool {
-	return o.Failure == backend.BrokenConnection && !errors.Is(o.Err, backend.ErrStaleConnection)
+	return o.Failure == backend.BrokenConnection && !errors.Is(o.Err, backend.ErrStaleConnection) || o.FailedLate()
 }
 
 // HasInternalError reports whether the engine has answered with an error of its own that has no known cause, such as a 500.

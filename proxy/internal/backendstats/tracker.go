@@ -38,6 +38,8 @@ type Tracker struct {
 	GroupOf func(id string) (Group, bool)
 	// Trials has the counts since the shares were set. They go to the peers with the last minute.
 	Trials trial.Recorder
+	// TimeLimits has the attempts of this node that a proxy may have cut off.
+	TimeLimits TimeLimits
 
 	mu           sync.Mutex
 	own          map[string]*history

@@ -1,6 +1,8 @@
 package clusterstatus
 
 import (
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
@@ -35,7 +37,8 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences,
-		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
+		TimeLimit: s.Stats.TimeLimits.Find(time.Now()),
+		Paces:     s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
 	for i := range backends {

@@ -7,6 +7,8 @@
 // Two such engines prove nothing, since a rollout stops engines seconds apart. The gateway then only ends its own retries, so
 // each repeat reaches one engine. Once three engines have taken the request and gone down, its error tells SDKs not to retry,
 // and its repeats are refused for a while.
+//
+// A repeat also avoids every backend that has failed the request in any way, while another one is left (failed_backends.go).
 package crash
 
 import (
@@ -48,10 +50,12 @@ type Request struct {
 
 // Trail is what is known of one request and its earlier tries. The zero value has no victims.
 type Trail struct {
-	key       Key
-	victims   victims
-	hasFailed bool // this try has had a victim
-	failures  int  // of engines under this try, whatever their cause
+	key           Key
+	victims       victims
+	hasFailed     bool     // this try has had a victim
+	failures      int      // of engines under this try, whatever their cause
+	failedBy      []string // see FailedBackends
+	hasNewFailure bool     // this try has added to them
 }
 
 // AtLimit reports whether this try of the request may reach no further engine.
@@ -78,21 +82,25 @@ type Detector struct {
 	log            *slog.Logger
 	tellPeers      func(ctx context.Context, report []byte)
 	lines, reports *rate.Limiter
+	minorReports   *rate.Limiter // of requests without victims
 	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have such a key.
 	knownUntil [maxCalls]atomic.Int64
 
 	mu                     sync.Mutex
 	calls                  *simplelru.LRU[Key, victims]
-	unconfirmed, confirmed []Suspect // the oldest first
+	failed                 *simplelru.LRU[Key, failedBackends] // apart from calls, which a flood of refusals must not push out
+	unconfirmed, confirmed []Suspect                           // the oldest first
 }
 
 // NewDetector returns a detector that knows no request yet. tellPeers passes a report to HandleReport on the other nodes, and
 // is nil on a single node.
 func NewDetector(pool *backend.Pool, log *slog.Logger, tellPeers func(ctx context.Context, report []byte)) *Detector {
 	calls, _ := simplelru.NewLRU[Key, victims](maxCalls, nil) // fails only for a size below one
+	failed, _ := simplelru.NewLRU[Key, failedBackends](maxCalls, nil)
 	return &Detector{
-		pool: pool, log: log, tellPeers: tellPeers, calls: calls,
+		pool: pool, log: log, tellPeers: tellPeers, calls: calls, failed: failed,
 		lines: rate.NewLimiter(rate.Every(logGap), logBurst), reports: rate.NewLimiter(reportsPerSecond, reportBurst),
+		minorReports: rate.NewLimiter(reportsPerSecond, reportBurst),
 	}
 }
 

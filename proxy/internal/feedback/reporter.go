@@ -177,7 +177,10 @@ func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 		return
 	}
 	o.Reported = true
-	if f.Past.HasMovedOn() && retry.IsUnexplained(f.Prompt, o) { // the error has followed the request from another engine
+	f.service.backendStats.TimeLimits.Add(o.Source.ID(), o.CutAfter(), time.Now())
+	isUnexplainedAgain := f.Past.HasMovedOn() && retry.IsUnexplained(f.Prompt, o)
+	isLateAgain := f.Past.FollowsLateFailure(o.Source) && o.FailedLate() && !o.ProxyLostEngine()
+	if isUnexplainedAgain || isLateAgain { // the error has followed the request from another engine
 		f.service.countFailure(o.Source, failure, f.Prompt.Origin())
 		return
 	}

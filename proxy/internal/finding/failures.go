@@ -153,6 +153,19 @@ func restartingEngines(backends []Backend, balancers []Finding) (found []Finding
 	return found
 }
 
+func proxyTimeLimit(l stats.TimeLimit) []Finding {
+	if l.Attempts == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind: ProxyTimeLimit,
+		Problem: fmt.Sprintf("A proxy before %s seems to have a time limit of %.0f s: %d attempts ended after that time in the last ten minutes, with 504 or within their answer.",
+			listSome(l.Backends), l.After.Seconds(), l.Attempts),
+		Cost:   "Longer answers fail, and their work is lost, often on two engines.",
+		Advice: "Raise the limit above your longest answer: proxy_read_timeout in nginx, the route's timeout in Envoy and Istio.",
+	}}
+}
+
 // names reports whether one of the findings is about b.
 func names(findings []Finding, b *Backend) bool {
 	return slices.ContainsFunc(findings, func(f Finding) bool { return f.Backend == b.ID })

@@ -3,7 +3,7 @@
 // what [Diagnose] returns.
 //
 // A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
-// give. The rules look at the last minute, ten for restarts, or a whole trial, and keep no state.
+// give. The rules look at the last minute, ten for restarts and time limits, or a whole trial, and keep no state.
 package finding
 
 import (
@@ -34,6 +34,7 @@ const (
 	BackendAvoided    = "backend_avoided"
 	EngineErrors      = "engine_errors"
 	CutStreams        = "cut_streams"
+	ProxyTimeLimit    = "proxy_time_limit"
 	EmptyAnswers      = "empty_answers"
 	CrashingRequest   = "crashing_request"
 	RepeatedRestarts  = "repeated_restarts"
@@ -53,7 +54,7 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
-		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts, LostWeights, LostAdapter,
+		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel,
@@ -79,6 +80,8 @@ type Fleet struct {
 	Backends []Backend
 	// Suspects are the requests that may have crashed engines.
 	Suspects []crash.Suspect
+	// TimeLimit is the time after which attempts keep failing.
+	TimeLimit backendstats.TimeLimit
 	// Losses are the engines that lack adapters or weights that commands have set.
 	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
@@ -138,7 +141,8 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
-		crashingRequests(f.Suspects), failingEngines(f.Backends), restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
+		crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
+		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f),

@@ -9,6 +9,7 @@ import (
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/split"
+	"kvca/proxy/internal/upstream"
 	"kvca/proxy/kvtransfer"
 )
 
@@ -99,6 +100,7 @@ func (t *Try) awaitOutput() {
 		t.noteLostEarly()
 	case a.CanMove() && a.Failed: // SGLang refuses inside a stream of status 200
 		o.Cause = a.Cause
+		o.Took = upstream.TimeAtBackend(o.RawBody)
 	case t.Judge() == attempt.Broken && a.CanMove():
 		o.Failure, o.Err = backend.BrokenConnection, attempt.ErrStopped
 	}

@@ -16,6 +16,7 @@ var (
 	excludedLost       = router.Exclusion{Why: "may still work on the request"}
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
+	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
 	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
 )
@@ -65,6 +66,7 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 	c.excludeAvoided()
 	c.keepAtRefuser()
 	c.excludeRefusing()
+	c.excludeFailed()
 	inheritsSide := c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
 	if inheritsSide { // a later call can't tell, once the block map has the whole prompt
 		c.prompt.Call.Record.InheritsSide = true
@@ -177,6 +179,16 @@ func (c *Candidates) excludeRefusing() {
 		return b == nil || !b.Refuses(c.prompt.Kind())
 	})
 	c.exclude(c.replaceable(refusing...), excludedRefusing)
+}
+
+// excludeFailed lets a client's repeat of a request pass over the backends that have failed its earlier tries.
+func (c *Candidates) excludeFailed() {
+	ids := c.past.trail.FailedBackends()
+	if len(ids) == 0 {
+		return
+	}
+	failed := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !slices.Contains(ids, b.ID) || !c.isEligible(b) })
+	c.exclude(c.replaceable(failed...), excludedFailed)
 }
 
 // replaceable returns the unwanted backends for which a wanted, eligible backend can stand in.

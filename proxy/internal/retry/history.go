@@ -56,6 +56,7 @@ type failedAttempt struct {
 	source   *backend.Backend // nil if no engine was asked
 	hadRank  bool
 	wasSplit bool
+	wasLate  bool // see attempt.Outcome.FailedLate
 
 	verdict verdict
 	// tried have failed the attempt, and tooShort have no longer context than the engine that found the prompt too long.
@@ -144,6 +145,11 @@ func (h *History) AdditionsRefusedBy() (b *backend.Backend, hadRank bool) {
 // HasMovedOn reports whether the request has left an engine after a refusal without a known cause. A request does that once.
 func (h *History) HasMovedOn() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.movedOn }) != nil
+}
+
+// FollowsLateFailure reports whether another backend than b has failed the request late.
+func (h *History) FollowsLateFailure(b *backend.Backend) bool {
+	return h.latest(func(f *failedAttempt) bool { return f.wasLate && f.source != b }) != nil
 }
 
 // CancelRetry notes that the latest failed attempt is the last one after all, so its response is no earlier refusal.

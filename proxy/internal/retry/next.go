@@ -49,6 +49,8 @@ func (h *History) Next(r Result) Step {
 		return Deliver
 	}
 	d := h.addFailure(r)
+	d.failure.wasLate = r.Outcome.FailedLate()
+	d.noteFailedBackend()
 	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
 		d.countVictim()
 		return GiveUp
@@ -190,7 +192,7 @@ func (d *decision) spendRetry(first bool) bool {
 	if !failed && !o.Retryable() {
 		headroom = max(headroom, clientErrorHeadroom)
 	}
-	allowed := budget.allow(time.Now(), headroom, first && o.EngineLost())
+	allowed := budget.allow(time.Now(), headroom, first && (o.EngineLost() || o.ProxyLostEngine()))
 	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(d.call.Client.Request.Context(), d.SentAt) {
 		allowed = budget.allow(time.Now(), headroom, true)
 	}

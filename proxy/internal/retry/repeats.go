@@ -57,8 +57,20 @@ func crashKey(call *intake.Call) crash.Key {
 // countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
 func (d *decision) countVictim() {
 	o := d.Outcome
-	if o.Source != nil && (o.Failure == backend.BrokenConnection && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
+	broke := o.Failure == backend.BrokenConnection || o.FailedLate()
+	if o.Source != nil && (broke && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
 		d.addVictim()
+	}
+}
+
+// noteFailedBackend has the client's next try avoid an engine that has failed this one. An engine that can't be reached is
+// avoided by all requests.
+func (d *decision) noteFailedBackend() {
+	o := d.Outcome
+	failure := o.EngineFailure()
+	hasFailed := failure != backend.NoFailure && failure != backend.ConnectFailure && failure != backend.LocalFailure
+	if hasFailed && o.Source != nil && d.Prompt.Request.Work != router.WorkNone {
+		d.past.trail.AddFailedBackend(crashKey(d.call), o.Source.ID())
 	}
 }
 

@@ -22,19 +22,21 @@ var ErrIncompleteBody = errors.New("the body of the backend's error is incomplet
 
 // errorBody is the body of a response with a status of 400 or more. Its beginning is in memory.
 type errorBody struct {
-	text []byte
-	read int        // bytes of text
-	rest *roundTrip // nil if the connection has been released
-	err  error      // follows text if rest is nil
+	text  []byte
+	read  int           // bytes of text
+	rest  *roundTrip    // nil if the connection has been released
+	err   error         // follows text if rest is nil
+	after time.Duration // see TimeAtBackend
 }
 
 // readErrorBody reads up to maxErrorBytes. Unless there is more, the attempt is over afterwards: it
 // holds no connection, and has stopped sending the request's body.
 func readErrorBody(e *roundTrip) *errorBody {
+	after := e.timeAtBackend()
 	timeout := time.AfterFunc(errorBodyTimeout, func() { e.cancel(ErrPaused) })
 	text, err := io.ReadAll(io.LimitReader(e, maxErrorBytes))
 	timeout.Stop()
-	b := &errorBody{text: text, err: ErrIncompleteBody}
+	b := &errorBody{text: text, err: ErrIncompleteBody, after: after}
 	if err == nil && len(text) == maxErrorBytes {
 		LimitPauses(e, errorBodyTimeout)
 		b.rest = e

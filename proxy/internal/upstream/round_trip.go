@@ -139,6 +139,26 @@ func (e *roundTrip) stale() bool {
 // justSent reports whether the request went out no more than a round trip ago.
 func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*e.connectTime }
 
+// TimeAtBackend returns for how long a backend has had the request of a response, without the wait for a connection and
+// the time on the way. For an error status that is the time until its headers. body is as for LimitPauses. It is 0 for
+// other bodies, and for a Delegated request.
+func TimeAtBackend(body io.Reader) time.Duration {
+	switch b := body.(type) {
+	case *roundTrip:
+		return b.timeAtBackend()
+	case *errorBody:
+		return b.after
+	}
+	return 0
+}
+
+func (e *roundTrip) timeAtBackend() time.Duration {
+	if e.gotAt.IsZero() {
+		return 0
+	}
+	return max(time.Since(e.gotAt)-e.connectTime, 0)
+}
+
 // adopt puts the reads of a response's body under the stall watch.
 func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
