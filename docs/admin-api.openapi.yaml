@@ -465,7 +465,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, unfair_queue, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file or nodes_differ." }
+              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, unfair_queue, connection_limit, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file or nodes_differ." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -756,6 +756,7 @@ components:
         engine_version: { type: string }
         bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
         transfers_paused: { type: boolean }
+        waiting_for_connection: { type: integer, description: "Requests of this node beyond --max-connections." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         load_unknown: { type: boolean, description: The engine does not report running and waiting. }

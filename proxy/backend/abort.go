@@ -13,3 +13,6 @@ func (b *Backend) CountRunning(match func(*AbortTarget) bool) int {
 
 // Abort closes the connections of those requests, at which the engine stops working on them.
 func (b *Backend) Abort(match func(*AbortTarget) bool) { b.client.Abort(match) }
+
+// AbortWaiting ends those of the requests that still wait for a connection, so that the engine never gets them.
+func (b *Backend) AbortWaiting(match func(*AbortTarget) bool) { b.client.AbortWaiting(match) }

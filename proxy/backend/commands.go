@@ -51,7 +51,7 @@ func (b *Backend) AwaitFirstCheck(ctx context.Context) {
 // GetJSON decodes the engine's answer to a GET, of 4 MiB at most. It fails unless the status is 200.
 // status is 0 if none came.
 func (b *Backend) GetJSON(ctx context.Context, path string, into any) (status int, err error) {
-	resp, err := b.Do(ctx, http.MethodGet, path, b.probeHeader, nil)
+	resp, err := b.DoCommand(ctx, http.MethodGet, path, b.probeHeader, nil)
 	if err != nil {
 		return 0, err
 	}

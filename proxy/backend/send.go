@@ -50,10 +50,15 @@ func (b *Backend) Do(ctx context.Context, method, target string, header http.Hea
 	return b.client.Do(ctx, method, target, b.outgoingHeader(header), body)
 }
 
-// DoAsAdmin is Do for a control request: it carries Config.AdminKey, if there is one.
+// DoCommand is Do for a control request. It has connections of its own, so it never waits for the requests that it would end.
+func (b *Backend) DoCommand(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
+	return b.client.DoCommand(ctx, method, target, b.outgoingHeader(header), body)
+}
+
+// DoAsAdmin is DoCommand with Config.AdminKey, if there is one.
 func (b *Backend) DoAsAdmin(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	if b.config.AdminKey == "" {
-		return b.Do(ctx, method, target, header, body)
+		return b.DoCommand(ctx, method, target, header, body)
 	}
 	admin := make(http.Header, len(header))
 	maps.Copy(admin, header)
@@ -62,7 +67,7 @@ func (b *Backend) DoAsAdmin(ctx context.Context, method, target string, header h
 	}
 	admin = b.outgoingHeader(admin)
 	admin["Authorization"] = []string{"Bearer " + b.config.AdminKey}
-	return b.client.Do(ctx, method, target, admin, body)
+	return b.client.DoCommand(ctx, method, target, admin, body)
 }
 
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error

@@ -91,7 +91,7 @@ func (s *Settings) backendOptions() []*Option {
 			mappings("[ID=]URL", s.addBackend).reloadable(),
 		newOption("group-share", "percentage of each model's conversations for the backends of a group; the others get the rest; the same on all nodes").
 			pairs("GROUP", "PERCENT", false, s.addGroupShare).reloadable(),
-		newOption("max-connections", "limit on connections to one backend").
+		newOption("max-connections", "limit on connections to one backend; control requests have their own").
 			count(&s.Pool.MaxConns, 1, 1<<20).withDefault("1024"),
 		newOption("health-interval", "time between two health checks of a backend").
 			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),

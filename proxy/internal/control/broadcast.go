@@ -103,7 +103,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
 	end := b.BeginCommand(r.Effect)
 	defer func() { end(result.Success) }()
-	send := b.Do
+	send := b.DoCommand
 	if r.AsAdmin {
 		send = b.DoAsAdmin
 	}

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
@@ -30,6 +31,7 @@ const (
 	ChangingPrompt    = "changing_prompt"
 	Thrashing         = "thrashing"
 	UnfairQueue       = "unfair_queue"
+	ConnectionLimit   = "connection_limit"
 	BlockMapFull      = "block_map_full"
 	BackendAvoided    = "backend_avoided"
 	EngineErrors      = "engine_errors"
@@ -55,7 +57,7 @@ const (
 func Kinds() []string {
 	return []string{
 		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
-		Thrashing, UnfairQueue, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
+		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel,
 	}
@@ -143,7 +145,8 @@ func Diagnose(f *Fleet) []Finding {
 	found := mergeAlike(slices.Concat(
 		crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
-		thrashing(f, missing), unfairQueues(f), missing, slow, changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
+		thrashing(f, missing), unfairQueues(f), connectionLimits(f.Backends), missing, slow,
+		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f),
 	))
@@ -185,6 +188,24 @@ func unfairQueues(f *Fleet) []Finding {
 		Cost:    "Important requests wait behind all others, and the tenant with the longest prompts gets most of the fleet.",
 		Advice:  strings.Join(advice, " "),
 	}}
+}
+
+// minConnectionWaits is for how long requests must have waited for connections. A burst may reach the limit for a moment.
+const minConnectionWaits = 5 * time.Second
+
+func connectionLimits(backends []Backend) (found []Finding) {
+	for _, b := range backends {
+		if b.WaitingForConnection == 0 || b.ConnectionWaitsLasted < minConnectionWaits {
+			continue
+		}
+		found = append(found, Finding{
+			Kind: ConnectionLimit, Backend: b.ID,
+			Problem: fmt.Sprintf("This node uses all the connections that it may open to %s, and %d requests wait for one.", b.ID, b.WaitingForConnection),
+			Cost:    "They wait in no order of priority, although the engine may have room for them.",
+			Advice:  "Raise --max-connections. If the engine is full, set --max-active auto instead.",
+		})
+	}
+	return found
 }
 
 func emptyGroups(f *Fleet) []Finding {

@@ -86,4 +86,7 @@ func (s *Service) addAbort(abort control.Abort) {
 	s.env.Enforcer.Begin()
 	s.env.Aborts.Add(abort)
 	s.env.Waiting.Wake()
+	for _, b := range s.env.Pool.Backends() {
+		b.AbortWaiting(s.env.HasAborted)
+	}
 }

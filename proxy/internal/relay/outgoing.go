@@ -111,7 +111,7 @@ func (t *Try) WithWork(ctx context.Context) context.Context {
 	if p.Request.Work == router.WorkNone {
 		return ctx
 	}
-	t.work = backend.Work{Target: t.Prompt.AbortTarget()}
+	t.work = backend.Work{Target: t.Prompt.AbortTarget(), Waiter: &t.Call.Account}
 	if p.Request.Pin == nil && len(t.past.Barred().Backends) == 0 {
 		t.work.Model = p.Request.Model
 		t.work.Fallbacks = p.UsableFallbacks()

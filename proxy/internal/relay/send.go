@@ -70,6 +70,8 @@ func (t *Try) sendWhole(ctx context.Context) {
 	switch {
 	case t.Call.Client.Endpoint.Socket:
 		o.Response, o.Err = b.Upgrade(ctx, t.Prompt.Target(), out.Header)
+	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
+		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body)
 	case t.Call.Caller.Trusted && b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && kvtransfer.HasFields(out.Body):
 		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body)
 		o.Spent = backend.Classify(o.Err, 0) != backend.ConnectFailure

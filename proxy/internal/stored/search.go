@@ -126,7 +126,7 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 	if s := b.Facts().Standing(); s == router.Unhealthy || s == router.Starting {
 		return searchFailed
 	}
-	resp, err := b.Do(ctx, http.MethodGet, path, header, nil)
+	resp, err := b.DoCommand(ctx, http.MethodGet, path, header, nil)
 	if err != nil {
 		return searchFailed
 	}

@@ -1,8 +1,8 @@
 // Package upstream is the HTTP client of one backend: its connections, the round trip of a request, the
 // watch on requests that stall, and the bodies of errors. It knows neither engines nor the pool.
 //
-// A Client owns two transports: one for requests, bounded by Config.MaxConns, and one of a single
-// connection for probes, so that a probe never queues behind requests.
+// A Client owns three transports: one for requests, bounded by Config.MaxConns, one for commands, and one of a
+// single connection for probes. So neither a command nor a probe queues behind requests.
 //
 // Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a copy. Only
 // a slow upload has a goroutine. TLS, HTTP/2 and WebSockets go through http.Transport. A request that meets
@@ -35,6 +35,7 @@ type Client struct {
 	config       Config
 	base         *url.URL // with the scheme that is spoken
 	data         transport
+	commands     transport
 	probes       transport
 	stalls       stallWatch
 	address      atomic.Pointer[string] // see PlainAddress
@@ -48,6 +49,8 @@ func New(config Config) *Client {
 		base.Scheme = "http"
 	}
 	c := &Client{config: config, base: &base, data: newTransport(config)}
+	config.MaxConns = maxCommandConns
+	c.commands = newTransport(config)
 	c.probes = c.newProbeTransport()
 	c.stalls = stallWatch{client: c, requests: make(map[*roundTrip]struct{})}
 	if literal, err := netip.ParseAddrPort(base.Host); err == nil {
@@ -59,6 +62,7 @@ func New(config Config) *Client {
 // CloseIdleConnections also closes those that become idle before the next request.
 func (c *Client) CloseIdleConnections() {
 	c.data.CloseIdleConnections()
+	c.commands.CloseIdleConnections()
 	c.probes.CloseIdleConnections()
 }
 
@@ -70,11 +74,20 @@ func (c *Client) CloseIdleConnections() {
 // A request that meets a connection which the backend has just closed is sent once more, on another one.
 // Every other failure is returned as an *Error, except for the context's own.
 func (c *Client) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	resp, again, err := c.attempt(ctx, method, target, header, body)
+	return c.send(ctx, &c.data, method, target, header, body)
+}
+
+// DoCommand is Do for a request that must not wait behind others, since it may be what ends them.
+func (c *Client) DoCommand(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
+	return c.send(ctx, &c.commands, method, target, header, body)
+}
+
+func (c *Client) send(ctx context.Context, t *transport, method, target string, header http.Header, body []byte) (*http.Response, error) {
+	resp, again, err := c.attempt(ctx, t, method, target, header, body)
 	if again {
 		c.staleRetries.Add(1)
-		c.data.CloseIdleConnections() // the others are as old
-		resp, _, err = c.attempt(ctx, method, target, header, body)
+		t.CloseIdleConnections() // the others are as old
+		resp, _, err = c.attempt(ctx, t, method, target, header, body)
 	}
 	return resp, err
 }
@@ -89,7 +102,7 @@ var ErrStaleConnection = errors.New("the backend closed an idle connection")
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
 // wraps ErrStaleConnection.
 func (c *Client) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {
-	resp, stale, err := c.attempt(ctx, http.MethodPost, target, header, body)
+	resp, stale, err := c.attempt(ctx, &c.data, http.MethodPost, target, header, body)
 	if stale {
 		c.data.CloseIdleConnections()
 		err = fmt.Errorf("%w: %w", ErrStaleConnection, err)
@@ -98,10 +111,14 @@ func (c *Client) PostOnce(ctx context.Context, target string, header http.Header
 }
 
 // attempt sends the request once, and reports whether it is worth another try on a fresh connection.
-func (c *Client) attempt(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
+func (c *Client) attempt(ctx context.Context, t *transport, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
 	e := &roundTrip{method: method, header: header, data: body}
 	c.joinURL(&e.url, target)
-	resp, err := c.data.roundTrip(c.stalls.add(ctx, e), e)
+	watched := c.stalls.add(ctx, e)
+	if t == &c.data {
+		c.stalls.connections.begin(e, c.config.MaxConns)
+	}
+	resp, err := t.roundTrip(watched, e)
 	if err == nil && resp.StatusCode == http.StatusSwitchingProtocols && e.isUpgrade() {
 		c.stalls.remove(e) // a WebSocket has an idle limit of its own
 		return resp, false, nil
@@ -121,7 +138,7 @@ func (c *Client) attempt(ctx context.Context, method, target string, header http
 	}
 	failure := e.failure(err)
 	if failure == ConnectFailure && IsRefused(err) {
-		c.data.CloseIdleConnections()
+		t.CloseIdleConnections()
 		c.config.OnRefused(err)
 	}
 	again := failure == BrokenConnection && e.stale() && !isStreamReset(err)

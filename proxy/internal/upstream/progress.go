@@ -18,6 +18,8 @@ type Work struct {
 	Fallbacks []string
 	// Target is for Client.Abort.
 	Target AbortTarget
+	// Waiter may be nil. It is called on the goroutine of Do.
+	Waiter Waiter
 }
 
 type workKey struct{}

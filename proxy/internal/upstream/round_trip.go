@@ -27,21 +27,23 @@ type roundTrip struct {
 	answered    atomic.Bool // the first byte of a response has arrived
 
 	// For the stall watch; probes have none.
-	watch     *stallWatch
-	ctx       context.Context
-	cancel    context.CancelCauseFunc
-	waited    atomic.Int64 // silence and the current read's wait, or notWaiting
-	maxPause  atomic.Int64 // nanoseconds, 0 for no limit
-	computes  bool         // see Work
-	work      Work
-	succeeded bool        // its status is 2xx
-	hasLength atomic.Bool // its response has told its length, so the engine is done with it
-	hasOutput atomic.Bool // see MarkOutput
-	hasError  atomic.Bool // see MarkError
-	whole     atomic.Bool // its response has been read to the end
-	comments  commentFilter
-	silence   int64 // nanoseconds that reads have waited since the last data
-	ticks     int   // that it has waited; guarded by stallWatch.mu
+	watch              *stallWatch
+	ctx                context.Context
+	cancel             context.CancelCauseFunc
+	waited             atomic.Int64 // silence and the current read's wait, or notWaiting
+	maxPause           atomic.Int64 // nanoseconds, 0 for no limit
+	computes           bool         // see Work
+	work               Work
+	succeeded          bool        // its status is 2xx
+	hasLength          atomic.Bool // its response has told its length, so the engine is done with it
+	hasOutput          atomic.Bool // see MarkOutput
+	hasError           atomic.Bool // see MarkError
+	whole              atomic.Bool // its response has been read to the end
+	limited            atomic.Bool // connectionWaits counts it
+	waitsForConnection atomic.Bool
+	comments           commentFilter
+	silence            int64 // nanoseconds that reads have waited since the last data
+	ticks              int   // that it has waited; guarded by stallWatch.mu
 
 	mu      sync.Mutex
 	conn    net.Conn // nil until it has one
@@ -50,6 +52,9 @@ type roundTrip struct {
 
 func (e *roundTrip) setConnection(c timedConn, reused bool) {
 	e.gotAt, e.reused, e.connectTime = time.Now(), reused, c.connectTime
+	if e.waitsForConnection.Load() {
+		e.watch.connections.endWait(e)
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.conn = c.Conn

@@ -41,9 +41,10 @@ const (
 // It ticks only while there are requests, and also after the backend has left the pool. It counts
 // ticks, not time, so that a pause of the gateway's own process is not held against engines.
 type stallWatch struct {
-	client   *Client
-	alive    atomic.Bool // there was a sign of life since the last tick
-	progress progress
+	client      *Client
+	alive       atomic.Bool // there was a sign of life since the last tick
+	progress    progress
+	connections connectionWaits
 
 	// aliveAtPeer says that a peer has had a sign of life since the last tick.
 	aliveAtPeer atomic.Bool
@@ -131,6 +132,7 @@ func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 
 // remove stops watching a request. A second call does no harm.
 func (w *stallWatch) remove(e *roundTrip) {
+	w.connections.end(e)
 	var unneeded *ping
 	w.mu.Lock()
 	if _, watched := w.requests[e]; watched {
@@ -150,12 +152,13 @@ func (w *stallWatch) remove(e *roundTrip) {
 func (w *stallWatch) tick() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	step := w.interval()
+	w.connections.tick(step)
 	if len(w.requests) == 0 {
 		w.ticking = false
 		return
 	}
 	config := &w.client.config
-	step := w.interval()
 	time.AfterFunc(step, w.tick)
 	wasLost := w.silence >= config.LostAfter
 	w.silence += step
