@@ -1,8 +1,14 @@
 package proxy
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"kvca/bench/simtest/longtest"
 )
@@ -64,5 +70,35 @@ func TestAgentsWithoutHeadersEachGetAnEngine(t *testing.T) {
 		if n := e.served.Load(); n != 2 {
 			t.Errorf("%s served %d requests, want the two of one agent", e.id, n)
 		}
+	}
+}
+
+func TestNamedSessionStaysOnItsEngineAtAnOpenedPath(t *testing.T) {
+	const path, episodes = "/trainer/generate", 16
+	for name, format := range map[string]string{"with a model": `{"model":"m","ids":[%s1]}`, "without": `{"ids":[%s1]}`, "no JSON": "%s"} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			for _, id := range []string{"a", "b", "c", "d"} {
+				f.add(id, chatAnswer).route(path, delayed(time.Second, answersJSON(`"`+id+`"`)))
+			}
+			var homes sync.Map
+			var all sync.WaitGroup
+			for n := range episodes {
+				all.Go(func() {
+					home := ""
+					for turn := range 6 {
+						time.Sleep(time.Duration((7*n+3*turn)%10) * 70 * time.Millisecond)
+						body := fmt.Sprintf(format, strings.Repeat("12345,", 2000+300*turn))
+						r := f.request(http.MethodPost, "http://gateway"+path, body, "X-Session-Id", fmt.Sprint(n), "Content-Type", "text/plain")
+						home = cmp.Or(home, r.text)
+						f.want(r, 200, home)
+					}
+					homes.Store(home, true)
+				})
+			}
+			all.Wait()
+			if used := len(maps.Collect(homes.Range)); used != 4 {
+				f.Errorf("%d of 4 engines were used", used)
+			}
+		}, with(func(c *rigConfig) { c.Paths = []string{path} }))
 	}
 }

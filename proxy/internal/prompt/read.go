@@ -93,6 +93,7 @@ func (r *reader) identify() error {
 	if err := r.pinStoredResponse(); err != nil {
 		return err
 	}
+	r.identifyOpaqueSession()
 	r.identifySide()
 	r.fingerprint = r.hashPrompt()
 	return nil

@@ -50,10 +50,22 @@ func (r *reader) identifyConversation() {
 	r.Request.Session = r.identifySession(scope)
 }
 
+// identifyOpaqueSession keeps a named session together at a path that the operator has opened. Nothing is known of its bodies, so each
+// request is taken to continue the one before.
+func (r *reader) identifyOpaqueSession() {
+	q := &r.Request
+	if !r.client.Endpoint.Custom || q.Work == router.WorkNone || r.sessionName() == "" {
+		return
+	}
+	q.Session = r.identifyNamedSession(sessionScope(r.client.Config.Key, r.models.caller.Name(), r.Parsed.Model), r.sessionName())
+	q.Session.Opaque = true
+	q.Phase = cbr.FollowUp
+}
+
 // identifySession finds the session by the name that the client gives it. A long conversation
 // without a name is known by its beginning.
 func (r *reader) identifySession(scope keyHasher) router.Session {
-	header, outline, q := r.client.Request.Header, &r.parser.outline, &r.Request
+	outline, q := &r.parser.outline, &r.Request
 	name := r.sessionName()
 	if name == "" {
 		opening := len(outline.Opening)
@@ -63,6 +75,11 @@ func (r *reader) identifySession(scope keyHasher) router.Session {
 		key := router.UnnamedSessionKey(q.Conversation, q.Chain, opening, r.blockSize)
 		return router.Session{Key: key, Agent: key != 0 && outline.HasTools}
 	}
+	return r.identifyNamedSession(scope, name)
+}
+
+func (r *reader) identifyNamedSession(scope keyHasher, name string) router.Session {
+	header := r.client.Request.Header
 	named := scope.with([]byte(name))
 	s := router.Session{Key: named.key(), Agent: true}
 	if subagent := headers.First(header, subagentHeader); subagent != "" {

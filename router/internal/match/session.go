@@ -50,7 +50,7 @@ func (m *Match) findSession() {
 	// cache is an estimate.
 	m.Session.PastTTL = m.Session.Idle >= m.tables.Locations.TTL()
 	evicted := m.Held[i] < min(last.Bytes, m.req.Bytes)/2 && fleet.HasTiers(m.set.Backends[i]) && fleet.LearnsSize(m.set.Backends[i])
-	expired := (m.Session.PastTTL || evicted) && !m.Indexed(i)
+	expired := (m.Session.PastTTL || evicted || m.req.Session.Opaque) && !m.Indexed(i)
 	if bytes := min(last.Bytes, m.req.Bytes); expired && m.req.Phase == cbr.FollowUp && bytes > m.Longest {
 		m.Session.Expired = bytes
 	}

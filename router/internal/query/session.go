@@ -11,6 +11,8 @@ type Session struct {
 	// Agent says that more turns are expected: the client named the session or offers
 	// tools. Other conversations count as sessions from their second turn on.
 	Agent bool
+	// Opaque says that the prompt can't be read, so that only the session's last turn tells where it is cached.
+	Opaque bool
 }
 
 // ofPrefillLeg returns the session as prefill engines have it. They keep its prompt too, so it lives on one of them
