@@ -159,6 +159,14 @@ func (m *productCluster) back(backend int) {
 	})
 }
 
+func (m *productCluster) flushed(backend int) {
+	m.onAll(func(l *clusterNode) {
+		if b := l.node.members[backend]; b != nil {
+			l.step.Restarted(b.Slot)
+		}
+	})
+}
+
 func (m *productCluster) removed(backend int) {
 	m.onAll(func(l *clusterNode) { l.node.remove(backend) })
 }

@@ -187,11 +187,11 @@ func (c Config) Validate() error {
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
-	hasFaults := slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend })
+	hasFaults := slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind.isFault() })
 	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && !hasFaults,
-		"max active: %d: want 0, or auto or more with a policy of the product, in a run whose only disturbances add backends", c.MaxActive)
+		"max active: %d: want 0, or auto or more with a policy of the product, in a run whose only disturbances add or flush backends", c.MaxActive)
 	want(c.SessionWait == 0 || c.SessionWait > 0 && !hasFaults,
-		"session wait: %v: want 0s, or more in a run whose only disturbances add backends", c.SessionWait)
+		"session wait: %v: want 0s, or more in a run whose only disturbances add or flush backends", c.SessionWait)
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)
 	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q can't split requests: want one of KVCA's own, such as cost", c.Policy)
 	want(c.PrefillEngines <= 0 || len(c.Disturb) == 0, "prefill engines: %d: want 0 in a run that adds backends or has faults", c.PrefillEngines)

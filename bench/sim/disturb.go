@@ -43,19 +43,28 @@ const (
 	KillNode
 	// StartNode: a killed one is back, and knows nothing.
 	StartNode
+	// FlushDirectly: a backend's cache is emptied, and no gateway is told. Its requests go on.
+	FlushDirectly
+	// FlushThroughGateway: the same by a control request, so KVCA's nodes know of it.
+	FlushThroughGateway
 )
 
-var kindNames = [...]string{"", "restart backend", "remove backend", "add backend", "kill node", "start node"}
+var kindNames = [...]string{"", "restart backend", "remove backend", "add backend", "kill node", "start node", "flush directly", "flush through the gateway"}
 
 // String is the kind's name in messages.
 func (k Kind) String() string {
-	if k < RestartBackend || k > StartNode {
+	if k < RestartBackend || k > FlushThroughGateway {
 		return fmt.Sprintf("kind %d", int(k))
 	}
 	return kindNames[k]
 }
 
 func (k Kind) ofNode() bool { return k == KillNode || k == StartNode }
+
+// isFault reports whether it breaks or strands requests.
+func (k Kind) isFault() bool {
+	return k != AddBackend && k != FlushDirectly && k != FlushThroughGateway
+}
 
 // latest bounds when something happens, and how long it lasts.
 const latest = 10_000 * time.Hour
@@ -66,7 +75,7 @@ func (d *Disturbance) check(nodes, backends int) error {
 		most = nodes
 	}
 	switch {
-	case d.Kind < RestartBackend || d.Kind > StartNode:
+	case d.Kind < RestartBackend || d.Kind > FlushThroughGateway:
 		return fmt.Errorf("%v: want one of the kinds", d.Kind)
 	case d.Target < 0 || d.Target >= most:
 		return fmt.Errorf("%v %d: want 0 to %d", d.Kind, d.Target, most-1)
@@ -104,6 +113,21 @@ func (s *simulation) happen(d Disturbance) {
 		s.kill(d.Target)
 	case StartNode:
 		s.start(d.Target)
+	case FlushDirectly, FlushThroughGateway:
+		s.flush(d.Target, d.Kind == FlushThroughGateway)
+	}
+}
+
+// flushFollower is a gateway that forgets what a backend has cached when it passes on a flush.
+type flushFollower interface{ flushed(backend int) }
+
+func (s *simulation) flush(backend int, isKnown bool) {
+	v := s.engines.servers[backend]
+	v.advance()
+	v.Clear()
+	v.arm()
+	if gate, ok := s.gate.(flushFollower); ok && isKnown {
+		gate.flushed(backend)
 	}
 }
 

@@ -73,6 +73,8 @@ func (p *product) back(backend int) {
 	p.node.slowStart(&p.sim.loop, backend)
 }
 
+func (p *product) flushed(backend int) { p.node.void(backend) }
+
 func (p *product) removed(backend int) { p.node.remove(backend) }
 
 // added can't fail: there is a slot, since there was one before.

@@ -1,6 +1,9 @@
 package session
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // The share of a cache that residents may take. It starts at the whole cache, so that nothing is held
 // before a session has lost its prompt, and grows only while sessions wait.
@@ -140,22 +143,13 @@ func (m *modelPlaces) learnPause(last *placeEntry, at time.Duration) {
 // room is how much the pause after a turn counts: the bytes of CBR that no other resident shares.
 func (p *Place) room() float64 { return float64(max(p.Bytes, 1)) }
 
-// learn takes what the step from one record of a place to a later one shows. A pause counts only once it has ended
-// or outlasted its place. So the first pauses of a batch do not look endless, and a session that its client
-// finishes in time costs nothing.
-func (m *modelPlaces) learn(last *placeEntry, next *Place) {
-	if next.Turn > last.Turn {
-		m.learnPause(last, next.At)
+// learnShare takes the evidence of a turn that has ended. misses are those that count: see FlushFilter.Add.
+func (m *modelPlaces) learnShare(e Evidence, misses int) {
+	m.share *= math.Pow(1-missStep, float64(misses))
+	if e == Hit && m.waiters.Sessions > 0 {
+		m.share *= 1 + hitStep
 	}
-	if next.Stage != Paused {
-		return
-	}
-	switch {
-	case next.Evidence == Miss:
-		m.share = max(m.share*(1-missStep), minShare)
-	case next.Evidence == Hit && m.waiters.Sessions > 0:
-		m.share = min(m.share*(1+hitStep), maxShare)
-	}
+	m.share = min(max(m.share, minShare), maxShare)
 }
 
 // ModelState is what is known of the sessions of one model, over all nodes.

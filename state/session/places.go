@@ -49,6 +49,7 @@ type placeEntry struct {
 	Place
 	node    string // that recorded it; empty for this one
 	element *list.Element
+	lookup  Lookup // of its latest turn
 	// counted says that the sums of its backend and its model include it.
 	counted     bool
 	expiryIndex int // while it is counted and paused
@@ -59,6 +60,7 @@ type cachePlaces struct {
 	residents []*placeEntry
 	prompts   promptUnion
 	running   promptUnion // the part of prompts with a turn under way
+	flushes   FlushFilter
 }
 
 // count adds a resident to the sums, or with the sign -1 takes it away.
@@ -100,7 +102,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 	case p.isBefore(&e.Place), p.Model != e.Model, p.Conversation != e.Conversation:
 		return
 	case e.isBefore(&p):
-		t.models[p.Model].learn(e, &p)
+		t.learn(e, &p)
 	}
 	if e.Stage == Running && e.Turn == p.Turn && e.Cache == p.Cache {
 		p.Generation = e.Generation // a peer's records have the generation at their arrival
@@ -112,6 +114,24 @@ func (t *Places) RecordFrom(node string, p Place) {
 	t.index(e)
 	t.count(e)
 	t.order.MoveToFront(e.element)
+}
+
+// learn takes what the step from one record of a place to a later one shows. A pause counts only once it has ended
+// or outlasted its place. So the first pauses of a batch do not look endless, and a session that its client
+// finishes in time costs nothing.
+func (t *Places) learn(last *placeEntry, next *Place) {
+	m := t.models[next.Model]
+	if next.Turn > last.Turn {
+		m.learnPause(last, next.At)
+		last.lookup = Lookup{PreviousBegan: last.lookup.Began, PreviousEnded: last.At, Began: next.At}
+	}
+	if next.Stage == Running {
+		last.lookup.Began = next.At
+	}
+	if next.Stage == Paused && next.Evidence != NoEvidence {
+		last.lookup.Missed = next.Evidence == Miss
+		m.learnShare(next.Evidence, t.placesOf(next.Cache).flushes.Add(last.lookup))
+	}
 }
 
 // insert adds an entry for p that is not counted yet.
@@ -126,7 +146,7 @@ func (t *Places) insert(p *Place) *placeEntry {
 	if len(t.byID) == MaxPlaces {
 		t.remove(t.order.Back().Value.(*placeEntry), p.At)
 	}
-	e := &placeEntry{Place: *p}
+	e := &placeEntry{Place: *p, lookup: Lookup{Began: p.At}}
 	e.element = t.order.PushFront(e)
 	t.byID[p.ID] = e
 	if t.models[p.Model] == nil {

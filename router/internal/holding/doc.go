@@ -9,7 +9,7 @@
 // A cache holds the prompts of its residents: turns that run, single questions among them, and sessions that
 // have paused and keep their place. A prefix that residents share counts once. A newcomer needs room for the
 // rest of its prompt, and must leave some for the residents' growth. Their share of a cache falls when they miss
-// it, and rises while they hit it and others wait.
+// it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
 //
 // Under --max-active auto, the queue's account says how much memory all running requests use, and paused sessions come on
 // top. What has no place takes questionShare of the residents' share at most. Nothing holds such requests, so a batch of them
