@@ -205,6 +205,9 @@ func (r *request) hasEnginesFailure() bool {
 	if r.door == pickerDoor && bytes.HasPrefix(r.answer, []byte("upstream connect error")) {
 		return true
 	}
+	if r.hasProxysError() {
+		return true
+	}
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
 		var refusal struct {
 			Error           struct{ Message string }

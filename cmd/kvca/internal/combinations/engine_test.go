@@ -35,6 +35,8 @@ type engineHost struct {
 	*engineSpec
 	w    *world
 	host *simtest.Host
+	// front is its proxy, or nil.
+	front *http.Server
 	// busy keeps a second fault away.
 	busy atomic.Bool
 

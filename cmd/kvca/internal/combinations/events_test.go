@@ -217,6 +217,15 @@ func (w *world) flushCaches(d dice) {
 	})
 }
 
+// flushDirectly empties the caches as a trainer does that talks to the engines itself.
+func (w *world) flushDirectly(d dice) {
+	w.repeat(d, 5*time.Second, func(dice) {
+		for _, e := range w.fleet {
+			e.order(http.MethodPost, "/sim/clear", "")
+		}
+	})
+}
+
 // reloadedAlias exists only after a reload.
 const reloadedAlias = "reloaded"
 

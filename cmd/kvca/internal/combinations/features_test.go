@@ -296,4 +296,7 @@ var eventFeatures = []feature{
 		s.start(d, (*world).restartNode)
 	}},
 	{"node-dies", 1, starts((*world).killNode)},
+	// A new feature goes last, so that each seed keeps the features that it has.
+	{"direct-flush", 1, starts((*world).flushDirectly)},
+	{"proxies", 1.5, drawProxies},
 }

@@ -121,7 +121,7 @@ func (w *world) writeFixedFiles() {
 
 // entry is the engine's part of the settings.
 func (e *engineHost) entry() map[string]any {
-	entry := map[string]any{"id": e.id, "url": fmt.Sprintf("http://%s:%d", e.host.IP(), enginePort)}
+	entry := map[string]any{"id": e.id, "url": fmt.Sprintf("http://%s:%d", e.frontHost().IP(), enginePort)}
 	if e.role != "" {
 		entry["role"] = string(e.role)
 	}

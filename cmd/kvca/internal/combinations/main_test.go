@@ -20,6 +20,7 @@ var (
 	seedCount = flag.Int("seeds", 0, "run so many seeds, whatever -time says")
 	firstSeed = flag.Uint64("seed", 1, "the first seed; 0 for a random one")
 	only      = flag.String("features", "", "run -seed once with these features, in this process, and print its history")
+	forced    = flag.String("with", "", "add these features to each seed; the seeds are doubled, so that all are rough")
 	workers   = flag.Int("workers", 1, "how many seeds run at a time")
 	twice     = flag.Bool("twice", false, "run each seed twice, and count those with the same statuses and engines")
 	keepGoing = flag.Bool("keep-going", false, "go on after a failure, and don't reduce its features")
@@ -87,7 +88,12 @@ func (s *search) nextSeed() (seed uint64, ok bool) {
 
 func (s *search) work() {
 	for seed, ok := s.nextSeed(); ok; seed, ok = s.nextSeed() {
-		first := runChild(seed, drawFeatures(seed))
+		names := drawFeatures(seed)
+		if *forced != "" {
+			seed *= 2
+			names = withFeatures(drawFeatures(seed), strings.Split(*forced, ","))
+		}
+		first := runChild(seed, names)
 		s.count(first)
 		if *twice {
 			s.compare(first, runChild(seed, first.features))
@@ -142,9 +148,14 @@ func (s *search) report() {
 	if *twice {
 		s.t.Logf("%d of %d seeds gave the same statuses and engines twice. These did not: %v", s.runs-len(s.differing), s.runs, s.differing)
 	}
-	if idle := s.tally.idleChecks(); len(idle) > 0 && s.runs >= runsForAllChecks {
+	if idle := s.tally.idleChecks(); len(idle) > 0 && s.runs >= runsForAllChecks && *forced == "" {
 		s.t.Errorf("in %d runs these checks have judged nothing: %q", s.runs, idle)
 	}
+}
+
+func withFeatures(names, more []string) []string {
+	names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(more, name) })
+	return append(names, more...)
 }
 
 func featureList(names []string) string {

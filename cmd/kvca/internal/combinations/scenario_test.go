@@ -69,7 +69,8 @@ type engineSpec struct {
 	lacks          string // a path
 	keys           map[string]any
 	profile        engine.Profile
-	addedLater     bool // to the nodes' settings
+	proxy          *proxyKind // nil for none
+	addedLater     bool       // to the nodes' settings
 }
 
 // tenantSpec is an entry of the keys file.

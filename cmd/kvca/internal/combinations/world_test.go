@@ -83,6 +83,7 @@ func (w *world) play() {
 	for _, spec := range w.engines {
 		e := &engineHost{engineSpec: spec, w: w, host: w.network.Host(spec.id), removed: spec.addedLater}
 		e.start()
+		e.startProxy()
 		w.fleet = append(w.fleet, e)
 	}
 	w.writeFiles()
@@ -114,6 +115,7 @@ func (w *world) close() {
 	w.stopGateways()
 	for _, e := range w.fleet {
 		e.kill()
+		e.stopProxy()
 	}
 	w.network.Close()
 	w.servers.Wait()
