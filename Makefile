@@ -232,11 +232,14 @@ mixed: build $(TOOLS)/apidiff ## [long] Compare flags, routes, metrics and Go na
 	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
 
 .PHONY: surroundings
-surroundings: build ## [long] Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.
+surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing name servers, and with proxies before engines; takes 20 minutes, needs root.
 	$(GO) build -o bin/bench ./bench/run
 	python3 bench/surroundings/check.py balancers
 	python3 bench/surroundings/check.py restarts 180
 	python3 bench/surroundings/check.py names
+	python3 bench/surroundings/check.py nginx
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" envoy
+	ENVOY="$(VERSUS_TOOLS)/envoy/bin/envoy" python3 bench/surroundings/check.py envoy
 
 .PHONY: kube
 kube: build ## [long] The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.

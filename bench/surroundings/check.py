@@ -4,8 +4,9 @@
     check.py balancers [SECONDS]   HAProxy and nginx, configured as docs/load-balancers.md says: no node is taken out, but the one that drains
     check.py restarts [SECONDS]    nginx, configured as that page says: the nodes are restarted in turn for SECONDS, and no request fails
     check.py names [SECONDS]       backends, peers and sources by name: name servers are silent, then they fail, SECONDS each
+    check.py nginx | envoy         that proxy before each engine: a rolling restart, requests that are too long, and one that crashes engines
 
-Needs root, bin/kvca, bin/bench, iproute2, and for balancers haproxy and nginx. The exit status is 1 where something is not as promised.
+Needs root, bin/kvca, bin/bench, iproute2, haproxy, nginx, and Envoy as $ENVOY. The exit status is 1 where something is not as promised.
 """
 
 import json
@@ -16,18 +17,22 @@ import sys
 import tempfile
 import time
 
+import proxied_engines
 from hosts import FAKE, KVCA, Processes, Traffic, ask, run_inside, status, until, whole
 from nameserver import NameServer
 
 NODES = (1, 2, 3)
-RESOLV = {"balancers": "", "restarts": "", "names": "nameserver 10.0.0.52\nnameserver 10.0.0.53\nsearch cluster.example\n"}
+RESOLV = {"balancers": "", "restarts": "", "nginx": "", "envoy": "", "names": "nameserver 10.0.0.52\nnameserver 10.0.0.53\nsearch cluster.example\n"}
 
 
 def main(part, seconds):
     with tempfile.TemporaryDirectory(prefix="kvca-surroundings-") as folder, Processes(folder) as p:
         with open(folder + "/cluster.secret", "w", opener=lambda path, flags: os.open(path, flags, 0o600)) as f:
             f.write("a secret of these nodes, as long as one must be\n")
-        faults = {"balancers": balancers, "restarts": restarts, "names": names}[part](p, seconds)
+        if part in proxied_engines.LIMITS:
+            faults = behind_proxy(p, part)
+        else:
+            faults = {"balancers": balancers, "restarts": restarts, "names": names}[part](p, seconds)
         for fault in faults:
             print("BROKEN:", fault)
         if faults:
@@ -126,6 +131,13 @@ def balancers(p, seconds):
     return faults
 
 
+def behind_proxy(p, proxy):
+    backends = proxied_engines.start(p, proxy)
+    for n in NODES:
+        start_node(p, n, ["10.0.0.1:7946"], *backends)
+    return proxied_engines.check(p, proxy, NODES)
+
+
 def names(p, seconds):
     hosts = {f"gpu-{n}.kvca.test": [f"10.0.0.{10 + n}"] for n in (1, 2, 3, 4)}
     hosts |= {"pool.kvca.test": ["10.0.0.12", "10.0.0.13"], "gw.kvca.test": [f"10.0.0.{n}" for n in NODES]}
@@ -167,5 +179,5 @@ if __name__ == "__main__":
         sys.exit(main(sys.argv[1], int(sys.argv[2])))
     if len(sys.argv) < 2 or sys.argv[1] not in RESOLV:
         sys.exit(__doc__)
-    part, seconds = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else {"balancers": "300", "restarts": "180", "names": "120"}[sys.argv[1]]
+    part, seconds = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else {"balancers": "300", "restarts": "180", "names": "120"}.get(sys.argv[1], "0")
     sys.exit(run_inside(part, [sys.executable, __file__, part, seconds, "inside"], RESOLV[part]))
