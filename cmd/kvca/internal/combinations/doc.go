@@ -17,6 +17,7 @@
 //
 //	make combinations TIME=30m
 //	go test ./cmd/kvca/internal/combinations -run Combinations -seed 7 -features queue,fallback -v
+//	make combinations ARGS='-seeds 100 -with proxies,direct-flush'
 //
 // The simulated engine has no WebSockets, audio or Ollama API, so the test sees only how such requests are refused.
 //
