@@ -11,7 +11,8 @@
 //     batch may start 20 kB a second (stalls.go).
 //
 // Whatever the step does not explain counts as a stall, so a step that is measured too short still meets the goal. Where the goal
-// rests on the time alone, lower priorities leave the engine once, so that this time can be measured.
+// rests on the time alone, lower priorities leave the engine once, so that this time can be measured. Their prompts stop
+// with the first stream, and start again at the speed that the engine has proven.
 //
 // An engine with one stream loses as much throughput as an engine with many, so streams gather on few engines (gather.go). Each node
 // has a Pacer for each engine (lockstep.go). All read the sums of ledger.Work, so they come to the same results.

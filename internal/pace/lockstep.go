@@ -33,6 +33,10 @@ type engine struct {
 	memory, used, written, unwritten float64
 	// prefillRate is as in room.Engine, and errs high. rateByAnswers follows from first tokens, and errs low.
 	prefillRate, rateByAnswers float64
+	// provenRate is room.Engine.ProvenRate.
+	provenRate float64
+	// pending is the prefill that it has yet to compute, in bytes.
+	pending float64
 }
 
 func engineOf(e *room.Engine) engine {
@@ -40,7 +44,7 @@ func engineOf(e *room.Engine) engine {
 	return engine{
 		ranks: float64(max(e.Replicas, 1)), slots: float64(e.KnownSlots()),
 		memory: e.MemoryOrUsual(), used: e.UsedMemory() * e.MemoryOrUsual(), written: written, unwritten: max(float64(e.Answers)-written, 0),
-		prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(),
+		prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(), provenRate: e.ProvenRate(), pending: float64(e.Prefill),
 	}
 }
 
@@ -53,6 +57,8 @@ func (e *engine) add(other *engine) {
 	e.unwritten += other.unwritten
 	e.prefillRate += other.prefillRate
 	e.rateByAnswers += other.rateByAnswers
+	e.provenRate += other.provenRate
+	e.pending += other.pending
 }
 
 func (l *Lockstep) indexOf(key uint64) int {

@@ -16,12 +16,12 @@ const (
 	leastGoal = 0.025
 	// leastSlowdown replaces a stated goal that is lower, so that no goal starves lower priorities.
 	leastSlowdown = 1.15
-	// overshoot is the factor by which both the last tokens and their mean must miss the goal for lower priorities to stop.
-	overshoot = 1.1
 	// leastDuty is the part of the time that lower priorities get for their prefill in any case.
 	leastDuty = 0.03
 	// farBelow is the factor by which a stated goal must exceed the measured time to need no pacing.
 	farBelow = 3
+	// untimedToken stands for that time until it is measured, in seconds. It is a step that is full of prompts.
+	untimedToken = 0.3
 	// drainedPart of the lower priorities' sequences may still run when the idle step is measured, since the last answers take long.
 	drainedPart = 1.0 / 32
 	// maxDrainReadings ends that wait after about two minutes.
@@ -38,6 +38,8 @@ const (
 	timedMemory = time.Hour
 	// MaxSilence is longer than a prefill and the first sample behind it.
 	MaxSilence = 4 * time.Second
+	// maxFirstSample is for how long streams may hold back prompts on an engine that has no timed token yet.
+	maxFirstSample = 2 * MaxSilence
 )
 
 // Level returns the index of a priority in ledger.Work.ByPriority.
@@ -78,6 +80,11 @@ type drain struct {
 	alone    int     // readings in which they have not slowed the streams
 }
 
+// isOver reports whether tokens with a step of so many seconds count as written alone. A reading stands for a second.
+func (d *drain) isOver(step float64) bool {
+	return float64(d.alone) >= max(aloneReadings, aloneSteps*step) || d.readings >= maxDrainReadings
+}
+
 // moment is an engine's work at one time.
 type moment struct {
 	ledger.Work
@@ -98,10 +105,18 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.isHeld, p.hadRoom = false, false
 	p.rate = 0
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
-	if len(p.steps.kept) == 0 || now-p.beatAt > timedMemory || now-p.beatAt > linger && !limitsPrefill || p.isFarBelowGoal() {
+	isTimed := len(p.steps.kept) > 0 && now-p.beatAt <= timedMemory
+	duty, sequences := 0.0, math.Inf(1)
+	switch {
+	case p.isFarBelowGoal():
+		return room.Pacing{}
+	case isTimed && (limitsPrefill || now-p.beatAt <= linger):
+		duty, sequences = p.allowance()
+	case p.awaitsFirstSample():
+		p.stalls.speed = cmp.Or(p.stalls.speed, p.engine.provenRate)
+	default:
 		return room.Pacing{}
 	}
-	duty, sequences := p.allowance()
 	p.isHeld = duty <= leastDuty
 	if p.keepsCache(now) {
 		duty = min(duty, (1/p.streams.Pause.Seconds()-p.loads[p.level].Turnover)*p.engine.memory/p.stalls.speed)
@@ -115,22 +130,39 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	return limit
 }
 
+// awaitsFirstSample reports whether streams have just begun beside busy lower priorities. Between a batch's prompts they would get a
+// token or two a second, so their first sample would come late, and show stalls for steps.
+func (p *Pacer) awaitsFirstSample() bool {
+	lowerDuty := 0.0
+	for _, l := range p.loads[p.level+1:] {
+		lowerDuty += l.Duty
+	}
+	return p.last.ByPriority[p.level].Streams > 0 && p.stalls.unread < maxFirstSample.Seconds() && lowerDuty >= leastLowerLoad
+}
+
 // allowance returns the part of the time that the goal leaves for the prompts of lower priorities, and their most sequences.
+// Both shrink by as much as the most recent tokens miss the goal, since the speed of prefill takes many seconds to follow.
 func (p *Pacer) allowance() (duty, sequences float64) {
-	goal, unwritten := p.goal(), p.engine.unwritten/p.engine.memory
-	longestStep := goal*(1-p.loads[p.level].Duty) - answerMargin*unwritten*p.steps.idle.seconds
-	step := p.step()
+	goal, step := p.goal(), p.step()
+	longestStep := goal*(1-p.loads[p.level].Duty) - p.answersMargin()
+	part := min(goal/p.stalls.recent.perToken(), 1)
 	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
 		step = p.steps.idle.seconds
-	} else if p.seeksIdleStep() || step >= longestStep || min(p.steps.quickest(recentReadings), p.stalls.perToken()) > overshoot*goal {
+		part = 1
+	} else if p.seeksIdleStep() || step >= longestStep {
 		return 0, 1
 	}
-	return (longestStep - step) / goal, max(p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
+	return part * (longestStep - step) / goal, max(part*p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
+}
+
+// answersMargin returns the seconds of a step that are kept free for the growth of the running answers.
+func (p *Pacer) answersMargin() float64 {
+	return answerMargin * p.engine.unwritten / p.engine.memory * p.steps.idle.seconds
 }
 
 // step returns the seconds of a step without prompts. The times of first tokens tell how long the prompts should have taken.
 func (p *Pacer) step() float64 {
-	return p.steps.current(p.stalls.perToken(), ratio(p.stalls.prefill, p.stalls.seconds)/p.engine.rateByAnswers)
+	return p.steps.current(p.stalls.perToken(), p.stalls.prefillRate()/p.engine.rateByAnswers)
 }
 
 // seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
@@ -156,15 +188,14 @@ func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
 }
 
 // advance counts the time since the last call. A debt stands still between two streams, or each short stream would meet a long prompt.
+// The prompts that are still pending when streams begin are a debt too, or the engine would never catch up with them.
 func (p *Pacer) advance(now moment) {
 	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
 	if hadStreams || p.keepsCache(now.at) {
-		p.settleDebt(now.prefillSince(&p.last, p.level+1), seconds)
+		p.settleDebt(p.chargedPrefill(&now, seconds), seconds)
 	}
 	if hadStreams {
-		p.stalls.prefill += now.prefillSince(&p.last, 0)
-		p.stalls.seconds += seconds
-		p.stalls.unread += seconds
+		p.stalls.addPrefill(now.prefillSince(&p.last, 0), seconds, float64(p.last.ByPriority[p.level].Streams))
 	}
 	if now.Events != p.last.Events && now.at-p.beatAt >= beatTime {
 		p.beats++
@@ -177,12 +208,24 @@ func (p *Pacer) advance(now moment) {
 	for level, work := range now.ByPriority {
 		if work.Streams > 0 && (level <= p.level || p.streams.Streams == 0 || now.at-p.streamedAt > linger) {
 			p.level, p.streams, p.streamedAt = level, work, now.at
-			return
+			break
 		}
+	}
+	if !hadStreams && now.ByPriority[p.level].Streams > 0 {
+		p.debt = max(p.debt, p.engine.pending)
 	}
 }
 
-// settleDebt counts the prefill that lower priorities have booked in so many seconds.
+// chargedPrefill returns what lower priorities pay for in the seconds since the last call: their own prompts, and those of the
+// streams' priority beyond the mean that the rate allows for. It may be negative. The least duty is theirs in any case.
+func (p *Pacer) chargedPrefill(now *moment, seconds float64) float64 {
+	if p.isHeld {
+		return now.prefillSince(&p.last, p.level+1)
+	}
+	return now.prefillSince(&p.last, p.level) - p.loads[p.level].Turnover*p.engine.memory*seconds
+}
+
+// settleDebt counts the prefill that was charged in so many seconds.
 func (p *Pacer) settleDebt(prefill, seconds float64) {
 	debt := p.debt + prefill - p.rate*seconds
 	p.debt = min(max(debt, -p.rate*burstSeconds), p.rate*maxDebtSeconds)
@@ -194,7 +237,7 @@ func (p *Pacer) settleDebt(prefill, seconds float64) {
 
 // isFarBelowGoal reports whether all streams have stated a goal that needs no care.
 func (p *Pacer) isFarBelowGoal() bool {
-	return p.streams.Unstated == 0 && farBelow*p.stalls.perToken() < p.streams.Goal.Seconds()
+	return p.streams.Unstated == 0 && farBelow*cmp.Or(p.stalls.perToken(), untimedToken) < p.streams.Goal.Seconds()
 }
 
 // goal returns the seconds that a token may take. Without lower priorities the streams would have all engines.
@@ -224,18 +267,29 @@ func (p *Pacer) read() {
 func (p *Pacer) readTokens(now, before *moment) {
 	tokens, seconds := float64(now.Events-before.Events), float64(now.Micros-before.Micros)/1e6
 	lower := float64(min(SequencesBelow(&now.Work, p.level), SequencesBelow(&before.Work, p.level)))
-	isAlone := p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
+	p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
 	if tokens <= 0 || seconds <= 0 {
 		return
 	}
 	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
-	p.steps.add(step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}, isAlone, p.step())
-	p.stalls.addTokens(tokens, seconds, p.step(), p.engine.prefillRate)
+	next := step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}
+	p.steps.add(next, p.drain.isOver(next.seconds), p.step())
+	p.stalls.addTokens(tokens, seconds, p.step())
+	p.stalls.learnSpeed(p.engine.prefillRate, p.leastSpeed(), p.isHeld)
 }
 
-// readDrain takes the sequences of lower priorities, and whether they had hardly any prefill. It reports whether the streams count as alone.
+// leastSpeed returns the speed of prefill that the engine has proven, or 0 if the stalls exceed what the goal leaves them. Steps vary,
+// and beside few prompts that alone looks like a very low speed.
+func (p *Pacer) leastSpeed() float64 {
+	if p.stalls.lasting.inSteps() < (p.step()+p.answersMargin())/p.goal() {
+		return 0
+	}
+	return p.engine.provenRate
+}
+
+// readDrain takes the sequences of lower priorities, and whether they had hardly any prefill.
 // Readings without tokens count too, or rare streams would keep an engine empty for long.
-func (p *Pacer) readDrain(lower float64, isQuiet bool) (isAlone bool) {
+func (p *Pacer) readDrain(lower float64, isQuiet bool) {
 	d := &p.drain
 	if p.isHeld && p.seeksIdleStep() {
 		d.from = max(d.from, lower)
@@ -248,7 +302,6 @@ func (p *Pacer) readDrain(lower float64, isQuiet bool) (isAlone bool) {
 	} else if d.readings == 0 { // during the search, quiet readings add up
 		d.alone = 0
 	}
-	return d.alone >= aloneReadings || d.readings >= maxDrainReadings
 }
 
 // readLoads gives each priority its share of the step's growth. That is its share of the sequences or of the contexts, whichever is less.

@@ -15,6 +15,8 @@ const (
 	maxRise = 4
 	// aloneReadings is how many readings without lower priorities show the idle step. The first ones may still have their prompts.
 	aloneReadings = 3
+	// aloneSteps is how many steps that time must have too. A sample is up to three events old, and an event may have 20 tokens.
+	aloneSteps = 60
 	// idleWeight is how far one reading moves a known idle step.
 	idleWeight = 0.2
 	// outdatedFactor is how many idle steps a nearly empty engine must take for the idle step to be measured again.

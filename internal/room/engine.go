@@ -205,6 +205,11 @@ func (e *Engine) rateFor(l *limits) float64 {
 // RateByAnswers is PrefillRate as the first tokens of the model's answers have shown it.
 func (e *Engine) RateByAnswers() float64 { return cmp.Or(e.modelRate, e.PrefillRate) }
 
+// ProvenRate is PrefillRate without the lead that its search has over the booked prefill. It errs low.
+func (e *Engine) ProvenRate() float64 {
+	return min(max(e.throughput, e.PrefillRate/maxLead), e.PrefillRate)
+}
+
 // PrefillTime returns how long the engine takes for a prompt of that priority with so much prefill, behind so much in all. The result is an
 // hour at most.
 func (e *Engine) PrefillTime(r Priority, own, all int64) time.Duration {

@@ -92,3 +92,12 @@ func TestOnlyRequestsThatTheSpeedHoldsBackAreTimedByIt(t *testing.T) {
 		t.Errorf("a batch's prompt takes %v, and a lone tenant's %v", batch, lone)
 	}
 }
+
+func TestProvenRateLeavesOutTheLeadOfTheSearch(t *testing.T) {
+	for throughput, want := range map[float64]float64{0: 400, 700: 700, 2000: 1000} {
+		e := Engine{PrefillRate: 1000, throughput: throughput}
+		if got := e.ProvenRate(); got != want {
+			t.Errorf("at a throughput of %v it is %v, want %v", throughput, got, want)
+		}
+	}
+}
