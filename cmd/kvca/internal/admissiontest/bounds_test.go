@@ -28,6 +28,8 @@ const (
 	mostSlowdown  = 2.5
 	quickSeconds  = 0.032
 	drawsPerCrawl = 20
+	// That bound holds for each slice of a visit too, except in one of drawsPerOvershoot draws.
+	drawsPerOvershoot = 20
 	// The p90 of the chats' first token may exceed theirs alone by mostDelaySeconds, and by more in one of drawsPerLate draws.
 	mostDelaySeconds = 2
 	drawsPerLate     = 20
@@ -97,6 +99,7 @@ func (rs results) brokenBounds() (broken []string) {
 	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense-allowance)
 	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts-allowance)
 	check("the chats crawl", chats.where(result.crawls), len(chats.withTokens())/drawsPerCrawl)
+	check("the pacer overshoots", rs.where(result.overshoots), len(rs.where(result.isVisit))/drawsPerOvershoot)
 	check("the batch is slow", chats.where(result.isSlow), 0)
 	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)
 	check("the shares miss the weights", rs.where(result.isUnfair), len(rs.of(twoTeams))/drawsPerUnfair)
@@ -117,7 +120,7 @@ func (rs results) seeds() string {
 
 func (rs results) printTable() {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nENGINE\tPACED MEAN/WORST\tCRAWLING CHATS\tGENEROUS MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED\tLIGHT MEAN/WORST\tLIGHT WAITS")
+	fmt.Fprintln(table, "\nENGINE\tPACED MEAN/WORST\tCRAWLING CHATS\tGENEROUS MEAN/WORST\tLATE CHATS\tUNFAIR SHARES\tTEAMS MEAN/WORST\tLONE MEAN/WORST\tOVERFILLED\tLIGHT MEAN/WORST\tLIGHT WAITS\tVISITS MEAN/WORST\tOVERSHOOTS")
 	for _, kind := range engineKinds {
 		if some := rs.where(func(r result) bool { return r.fleet.kind == kind }); len(some) > 0 {
 			fmt.Fprintln(table, kind+"\t"+some.row())
@@ -133,11 +136,13 @@ func (rs results) row() string {
 	chats := rs.of(withChats)
 	teams := rs.of(twoTeams)
 	light := rs.where(result.isLight)
+	visits := rs.where(result.isVisit)
 	return strings.Join([]string{
 		chats.onSeveralEngines().throughputCell(result.pacedThroughput), chats.withTokens().countCell(result.crawls),
 		chats.throughputCell(result.throughput), chats.countCell(result.isLate), teams.countCell(result.isUnfair), teams.throughputCell(result.throughput),
 		rs.of(lone).throughputCell(result.throughput), rs.countCell(result.isOverfilled),
 		light.throughputCell(result.answerSpeed), light.countCell(result.waitsNeedlessly),
+		visits.throughputCell(result.visitThroughput), visits.countCell(result.overshoots),
 	}, "\t")
 }
 

@@ -22,6 +22,8 @@ type chats struct {
 	rate           float64 // turns a second
 	from           float64 // seconds from the batch's start
 	model          string
+	// Unless returnAt is 0, they go after visitSeconds, and return at that second.
+	returnAt float64
 	// From jumpAt on, unless that is 0, the rate is jumpFactor times as high.
 	jumpAt float64
 	// pause is the least time between an answer and its follow-up, in seconds.
@@ -53,7 +55,9 @@ func drawChats(d dice, f fleet) chats {
 
 func (c chats) String() string {
 	start := "early"
-	if c.from > 0 {
+	if c.returnAt > 0 {
+		start = fmt.Sprintf("come=%gs return=%gs", c.from, c.returnAt)
+	} else if c.from > 0 {
 		start = "silent"
 	}
 	if c.model == adapter {
@@ -80,6 +84,9 @@ func (w *world) runChats() {
 			rate *= jumpFactor
 		}
 		time.Sleep(seconds(d.ExpFloat64() / rate))
+		if w.now() > w.chats.from+visitSeconds && w.isVisit() {
+			w.sleepUntil(w.chats.returnAt)
+		}
 	}
 }
 

@@ -65,6 +65,9 @@ type exchange struct {
 	failure           error
 }
 
+// secondsPerToken needs two tokens.
+func (x *exchange) secondsPerToken() float64 { return (x.last - x.first) / float64(x.tokens-1) }
+
 // runBatch starts a batch's clients. After a failure a client pauses for a second.
 func (w *world) runBatch(d dice, b batch) {
 	for range b.clients {

@@ -44,6 +44,8 @@ type draw struct {
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
 	switch {
+	case seed >= firstVisit:
+		return visitDraw(seed)
 	case seed >= firstOneToken:
 		return oneTokenAnswers(seed)
 	case seed >= firstStatedGoal:
@@ -141,8 +143,10 @@ func (w draw) hasOneScarceResource() bool {
 	return a.scarce == b.scarce && min(a.margin, b.margin) >= 1.3
 }
 
-// saturates reports whether the draw has that scenario, and fills its fleet.
-func (w draw) saturates(scenario string) bool { return w.scenario == scenario && !w.isLight() }
+// saturates reports whether the draw has that scenario, and fills its fleet. Visits are judged apart.
+func (w draw) saturates(scenario string) bool {
+	return w.scenario == scenario && !w.isLight() && !w.isVisit()
+}
 
 // scarce is what the first batch runs out of.
 func (w draw) scarce() resource { return estimateFull(w.fleet, w.batches[0].shape).scarce }
@@ -160,6 +164,8 @@ func (w draw) String() string {
 	load := "saturated"
 	if w.isLight() {
 		load = "light"
+	} else if w.isVisit() {
+		load = "visit"
 	}
 	text := fmt.Sprintf("%s %s nodes=%d %v scarce=%v window=%g-%gs", load, w.scenario, w.nodes, w.fleet, w.scarce(), w.warm, w.end)
 	for _, b := range w.batches {

@@ -16,7 +16,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first of -seeds; 0 for a random one")
-	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row, each saturated and light; 0 for one example")
+	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row, each saturated, light and with visits; 0 for one example")
 	seedList  = flag.String("draws", "", "play these seeds, separated by commas, whatever -seeds says")
 	match     = flag.String("match", "", "keep the draws whose description has all these words, separated by commas; a/b is either word")
 	plain     = flag.Bool("plain", false, "play the draws without their silences and named users")
@@ -93,6 +93,9 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 		first := cmp.Or(*firstSeed, rand.Uint64N(1e8))
 		for i := range *seedCount {
 			seeds = append(seeds, first+i, firstLight+first+i)
+			if hasVisit(first + i) {
+				seeds = append(seeds, firstVisit+first+i)
+			}
 		}
 	default:
 		return []uint64{exampleSeed}

@@ -28,6 +28,8 @@ type figures struct {
 	// The rest is of these, and times are in seconds.
 	Chats, CachedTokens                    int
 	FirstMedian, FirstP90, SecondsPerToken float64
+	// Slices has SecondsPerToken for each judged slice of a draw with visits, or 0 for one without chats.
+	Slices []float64
 	// MeanAnswer is the mean seconds of the window's Answers, from the request to the last token. Only light draws have them.
 	Answers    int
 	MeanAnswer float64
@@ -123,13 +125,16 @@ func (w *world) measureChats(f *figures) {
 		}
 		f.CachedTokens += x.cached
 		if x.tokens > 1 {
-			paces = append(paces, (x.last-x.first)/float64(x.tokens-1))
+			paces = append(paces, x.secondsPerToken())
 		}
 	}
 	f.Chats = len(firsts)
 	f.FirstMedian = quantile(firsts, 0.5)
 	f.FirstP90 = quantile(firsts, 0.9)
 	f.SecondsPerToken = quantile(paces, 0.5)
+	if w.isVisit() {
+		w.measureSlices(f)
+	}
 }
 
 func (w *world) countFailures(f *figures) {

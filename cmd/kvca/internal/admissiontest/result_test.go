@@ -20,8 +20,10 @@ type result struct {
 // playDraw plays withAuto in any case, and chats also withGenerousGoal if that is among the modes.
 func playDraw(ctx context.Context, d draw, kept baselines, modes ...string) (r result, err error) {
 	r.draw = d
-	r.noQueue, err = kept.get(ctx, d, noQueue)
-	if err == nil && d.saturates(withChats) {
+	if !d.isVisit() {
+		r.noQueue, err = kept.get(ctx, d, noQueue)
+	}
+	if err == nil && (d.saturates(withChats) || d.isVisit()) {
 		r.alone, err = kept.get(ctx, d, chatsAlone)
 	}
 	if err == nil {
@@ -61,8 +63,11 @@ func (r result) isLate() bool {
 	return r.saturates(withChats) && max(r.auto.FirstP90, r.generous.FirstP90) > r.alone.FirstP90+mostDelaySeconds
 }
 
+// tokenBound is the most seconds that the chats' median token may take.
+func (r result) tokenBound() float64 { return max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds) }
+
 func (r result) crawls() bool {
-	return r.saturates(withChats) && r.auto.SecondsPerToken > max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds)
+	return r.saturates(withChats) && r.auto.SecondsPerToken > r.tokenBound()
 }
 
 func (r result) isUnfair() bool {
@@ -83,7 +88,7 @@ func (r result) verdict() string {
 	var words []string
 	for word, missed := range map[string]bool{
 		"SLOW": r.isSlow(), "CRAWLS": r.crawls(), "LATE": r.isLate(), "UNFAIR": r.isUnfair(), "OVERFILLED": r.isOverfilled(),
-		"WAITS": r.waitsNeedlessly(), "REFUSES": r.refuses(),
+		"WAITS": r.waitsNeedlessly(), "REFUSES": r.refuses(), "OVERSHOOTS": r.overshoots(),
 	} {
 		if missed {
 			words = append(words, word)
@@ -97,6 +102,9 @@ func (r result) String() string {
 	a := r.auto
 	if r.isLight() {
 		return fmt.Sprintf("%4d %-9s %s cpu=%.1fs | %v", r.seed, r.verdict(), r.describeLight(), a.cpu.Seconds(), r.draw)
+	}
+	if r.isVisit() {
+		return fmt.Sprintf("%4d %-9s %s cpu=%.1fs | %v", r.seed, r.verdict(), r.describeVisit(), a.cpu.Seconds(), r.draw)
 	}
 	text := fmt.Sprintf("%4d %-9s throughput=%.2f (%.2f/%.2f)", r.seed, r.verdict(), r.pacedThroughput(), a.Work, r.noQueue.Work)
 	switch r.scenario {
