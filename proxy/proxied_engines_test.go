@@ -187,3 +187,17 @@ func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 		})
 	}
 }
+
+func TestHungSchedulerIsFoundBehindAProxyWithATimeLimit(t *testing.T) {
+	inVirtualFleet(t, "15 s", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asVLLM)
+		s.stopped.Store(true)
+		s.answer(staysSilent)
+		s.route("/v1/completions", delayed(15*time.Second, status(504)))
+		done := f.begin(chatPath, chat("hi"))
+		f.add("b", chatAnswer)
+		if r := <-done; r.status != 200 || r.took > time.Minute {
+			f.Error(r)
+		}
+	})
+}

@@ -166,3 +166,38 @@ func (c *lru) touch(prompt []uint64) (hits int) {
 	}
 	return hits
 }
+
+func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
+	const learned, rounds = 10_000_000, 6
+	for name, c := range map[string]struct {
+		misses  func(round int) bool
+		isSmall bool
+	}{
+		"one flush": {func(round int) bool { return round == 4 }, false},
+		"thrashing": {func(round int) bool { return round >= 3 }, true},
+	} {
+		g := routertest.New(t, 1, nil)
+		g.SetLearnedCache(g.Members[0].Slot, learned)
+		var chats []*routertest.Chat
+		for user := range 30 {
+			chats = append(chats, routertest.NewChat(user, routertest.Text(user, 20_000)))
+		}
+		lastTokens := make([]int64, len(chats))
+		recomputed := 0.0
+		for round := range rounds {
+			for i, chat := range chats {
+				req := chat.Next()
+				if c.misses(round) {
+					lastTokens[i] = 0
+				}
+				g.Answer(req, lastTokens[i])
+				lastTokens[i] = req.Bytes / 4
+				recomputed = max(recomputed, g.Fleet.Model("m").Overload(1, g.Clock).Recomputed)
+			}
+		}
+		size := fleet.CacheTokens(g.Members[0]).Value
+		if size < learned*9/10 != c.isSmall || recomputed > 0.1 != c.isSmall {
+			t.Errorf("%s: the cache is taken to hold %d tokens, and %.2f of the prompts to be computed again", name, size, recomputed)
+		}
+	}
+}
