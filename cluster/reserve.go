@@ -365,6 +365,16 @@ func (l *Loads) Occupancy(s state.Slot) ledger.Occupancy { return l.cfg.Ledger.O
 // OnDrop is ledger.Ledger.OnDrop.
 func (l *Loads) OnDrop(dropped func(s state.Slot, requests int64)) { l.cfg.Ledger.OnDrop(dropped) }
 
+// AppendChanged is as in ledger.Ledger.
+func (l *Loads) AppendChanged(to []state.BackendNumber, since uint64) (changed []state.BackendNumber, next uint64, isComplete bool) {
+	return l.cfg.Ledger.AppendChanged(to, since)
+}
+
+// Shortlist is as in ledger.Ledger.
+func (l *Loads) Shortlist(o *ledger.Order, n, begin int, dst []int32) []int32 {
+	return l.cfg.Ledger.Shortlist(o, n, begin, dst)
+}
+
 // BackendLoads appends the whole cluster's load on each slot to dst, as known here.
 func (l *Loads) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
 	return l.cfg.Ledger.BackendLoads(dst, slots)

@@ -125,6 +125,7 @@ func (l *Ledger) addBatch(t *holder, s state.Slot, d Batch) {
 	if d == (Batch{}) {
 		return
 	}
+	l.changeLog.add(s)
 	t.batches = grown(t.batches, s)
 	t.batches[s] = t.batches[s].plus(d)
 	l.batches[s].Batch = l.batches[s].plus(d)

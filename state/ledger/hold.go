@@ -89,6 +89,7 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	t.booked[s].add(d)
 	if h == Self {
 		l.views[s].add(d)
+		l.changeLog.add(s)
 		l.batches[s].totals.Novel += max(d.Novel, 0)
 		l.markChanged(s)
 		return

@@ -34,17 +34,18 @@ func (c *Counters) granted(h Holder) {
 // Ledger is the load of every backend and the reservations it consists of. Its
 // methods may be called from any goroutine.
 type Ledger struct {
-	mu       sync.Mutex
-	views    []Load     // by slot: all that choosing reads
-	rows     []row      // by slot: what a view is made of
-	batches  []batchRow // by slot
-	holders  [MaxHolders]*holder
-	forPeers int          // live holds of all peers
-	changed  []state.Slot // where Self's subtotal may have changed since Changes
-	noted    []state.Slot // where a note may be live
-	released releasedIDs
-	counters Counters
-	onDrop   func(s state.Slot, requests int64) // nil for none
+	mu        sync.Mutex
+	views     []Load     // by slot: all that choosing reads
+	rows      []row      // by slot: what a view is made of
+	batches   []batchRow // by slot
+	holders   [MaxHolders]*holder
+	forPeers  int          // live holds of all peers
+	changed   []state.Slot // where Self's subtotal may have changed since Changes
+	noted     []state.Slot // where a note may be live
+	changeLog changeLog
+	released  releasedIDs
+	counters  Counters
+	onDrop    func(s state.Slot, requests int64) // nil for none
 }
 
 // New returns an empty ledger, in which this node owns every backend.

@@ -103,6 +103,7 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	}
 	t.memory = grown(t.memory, s)
 	t.memory[s] = m
+	l.changeLog.add(s)
 	sum := &l.row(s).memory
 	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers

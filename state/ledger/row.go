@@ -77,4 +77,5 @@ func (l *Ledger) row(s state.Slot) *row {
 // updateView renews the view of slot s, which has a row. It follows every change.
 func (l *Ledger) updateView(s state.Slot) {
 	l.views[s] = at(l.holders[Self].booked, s).plus(l.rows[s].others())
+	l.changeLog.add(s)
 }
