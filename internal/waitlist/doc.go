@@ -18,6 +18,7 @@
 //   - A tenant's end users take turns, one request each in a round (users.go).
 //   - Within a round, and among a user's requests, old ones go first. Apart from that they go by arrival, less
 //     their HeadStart. Those that are Overdue go after all others of their tenant.
+//   - A waiter that the caller has parked goes after the rest of its class, or not at all. See Parking.
 //   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused
 //     reserves are added up, and then rounded up. A tenant below its reserve may take any free slot, so it
 //     gets the next ones if others have overrun the reserve.

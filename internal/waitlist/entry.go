@@ -42,13 +42,27 @@ type Entry struct {
 	// Owner is the caller's.
 	Owner any
 
-	seq  uint64 // in the order of arrival
-	old  bool
-	flow *flow // where it waits, nil once it doesn't
-	lane *lane // its user's part of flow
+	seq     uint64 // in the order of arrival
+	old     bool
+	parking Parking
+	flow    *flow // where it waits, nil once it doesn't
+	lane    *lane // its user's part of flow
 	// index is its position in each heap.
 	index struct{ turn, eviction, arrival, deadline, walk int }
 }
+
+// Parking keeps a waiter that wants one particular engine out of the way of a Walk, which would else pass it again and again.
+// A parked waiter keeps its age, and its tenant counts as waiting.
+type Parking uint8
+
+// The kinds of parking.
+const (
+	NotParked Parking = iota
+	// SoftParked waiters come after all of their class that are not parked, whatever their tenants.
+	SoftParked
+	// HardParked waiters are left out.
+	HardParked
+)
 
 // Waits reports whether the entry is in a List.
 func (e *Entry) Waits() bool { return e.flow != nil }
@@ -67,9 +81,18 @@ func (e *Entry) IsUrgent() bool {
 	return e.flow.kind&belowReserve != 0 || e.old && (holdsNothing || hasFlexTurn)
 }
 
+// reorder moves e to its place after a change of what goesBefore reads.
+func (e *Entry) reorder() {
+	e.lane.waiters.fix(e)
+	e.flow.lanes.fix(e.lane)
+	e.flow.refile()
+}
+
 // goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {
 	switch round, otherRound := e.lane.user.round, other.lane.user.round; {
+	case e.parking != other.parking:
+		return e.parking < other.parking
 	case e.Overdue != other.Overdue:
 		return other.Overdue
 	case round != otherRound:

@@ -8,7 +8,10 @@ type flowKind int
 const (
 	hasOld       flowKind = 1 << iota // its first waiter is old
 	belowReserve                      // its tenant holds less than one of the pool's reserves
-	flowKinds                         // the number of such sets
+	softParked                        // its first waiter is SoftParked
+	hardParked                        // all its waiters are HardParked
+	// flowKinds is the number of such sets. None has both kinds of parking.
+	flowKinds = hardParked + softParked
 )
 
 // flow is the waiters of one tenant in one class of a pool.
@@ -58,7 +61,7 @@ func (f *flow) remove(e *Entry) {
 
 // refile moves f to its place in its line, after its account or its first waiter has changed.
 func (f *flow) refile() {
-	var kind flowKind
+	kind := flowKind(f.first().parking) * softParked
 	if f.first().old {
 		kind |= hasOld
 	}
@@ -82,9 +85,9 @@ type line struct {
 	lastTurn uint64 // the group's count of turns at the last admission
 }
 
-// next returns the first waiter of the first flow that has the properties of kind, and that no bar stops. It returns nil
-// if there is none.
-func (l *line) next(kind flowKind, bar reserveBar, at moment) *Entry {
+// next returns the first waiter of the first flow that has the properties of kind and none of without, and that no bar stops.
+// It returns nil if there is none.
+func (l *line) next(kind, without flowKind, bar reserveBar, at moment) *Entry {
 	if l.flows == 0 {
 		return nil
 	}
@@ -93,7 +96,7 @@ func (l *line) next(kind flowKind, bar reserveBar, at moment) *Entry {
 	}
 	var best *flow
 	for k := range flowKinds {
-		if k&kind == kind {
+		if k&(kind|without) == kind {
 			l.settleFirst(k, at)
 			best = firstAllowed(l.byKind[k], 0, bar, best)
 		}

@@ -149,9 +149,15 @@ func (l *List) promote(now time.Time) {
 		e := l.young[0]
 		l.young.remove(e)
 		e.old = true
-		e.lane.waiters.fix(e)
-		e.flow.lanes.fix(e.lane)
-		e.flow.refile()
+		e.reorder()
+	}
+}
+
+// Park changes the parking of an entry that waits.
+func (*List) Park(e *Entry, p Parking) {
+	if e.parking != p {
+		e.parking = p
+		e.reorder()
 	}
 }
 

@@ -71,7 +71,7 @@ func (p *pool) remove(e *Entry) {
 // next returns the pool's next waiter by class and share, whatever the reserves.
 func (p *pool) next(at moment) *Entry {
 	for c := range p.class {
-		if e := p.class[c].next(0, reserveBar{}, at); e != nil {
+		if e := p.class[c].next(0, 0, reserveBar{}, at); e != nil {
 			return e
 		}
 	}

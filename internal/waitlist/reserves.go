@@ -20,7 +20,7 @@ type Reserves struct {
 	// Nested says that these slots are only some of those that the pool can take, such as an adapter's. They stop no
 	// request by themselves. What they keep free comes on top of the pool's other Reserves.
 	Nested bool
-	// Engines has the keys of the engines with these Nested slots, for the scheduler.
+	// Engines has the sorted keys of the engines with these Nested slots, for the scheduler.
 	Engines []uint64
 	// Pinned says that the pool has only slots of these Nested ones, so they do stop its requests.
 	Pinned bool

@@ -57,7 +57,7 @@ func (p *pool) appendRoots(roots []candidate, at moment) []candidate {
 		if l.flows == 0 {
 			continue
 		}
-		for kind := range flowKinds {
+		for kind := range hardParked {
 			l.settleFirst(kind, at)
 			if len(l.byKind[kind]) > 0 && (len(p.bar.tight) == 0 || kind&belowReserve != 0) {
 				roots = append(roots, candidate{Entry: l.byKind[kind][0].first()})
@@ -66,7 +66,7 @@ func (p *pool) appendRoots(roots []candidate, at moment) []candidate {
 		if !p.owesOldTurn(c) {
 			continue
 		}
-		if e := l.next(hasOld, p.bar, at); e != nil {
+		if e := l.next(hasOld, hardParked, p.bar, at); e != nil {
 			roots = append(roots, candidate{Entry: e, isOldTurn: true})
 		}
 	}
@@ -117,7 +117,7 @@ func (w *Walk) addChildren() {
 	f := e.flow
 	if e.Entry == f.first() {
 		for _, child := range f.line.byKind[f.kind].children(f.index) {
-			w.frontier.push(candidate{Entry: child.first()})
+			w.add(child.first())
 		}
 	}
 	if !e.leavesReserves() {
@@ -125,11 +125,17 @@ func (w *Walk) addChildren() {
 	}
 	if e.index.turn == 0 {
 		for _, child := range f.lanes.children(e.lane.index) {
-			w.frontier.push(candidate{Entry: child.waiters[0]})
+			w.add(child.waiters[0])
 		}
 	}
 	for _, child := range e.lane.waiters.children(e.index.turn) {
-		w.frontier.push(candidate{Entry: child})
+		w.add(child)
+	}
+}
+
+func (w *Walk) add(e *Entry) {
+	if e.parking != HardParked {
+		w.frontier.push(candidate{Entry: e})
 	}
 }
 
@@ -156,7 +162,7 @@ func (inOrder) before(a, b candidate) bool {
 	case a.isOldTurn && first.class.lastTurn != second.class.lastTurn:
 		return first.class.lastTurn < second.class.lastTurn
 	case first != second:
-		return cmp.Or(cmp.Compare(a.Class, b.Class), first.compare(second)) < 0
+		return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.parking, b.parking), first.compare(second)) < 0
 	}
 	return a.goesBefore(b.Entry)
 }

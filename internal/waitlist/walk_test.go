@@ -18,10 +18,11 @@ func TestWalkYieldsEveryWaiterInOrder(t *testing.T) {
 			e := drawWaiter(t, now)
 			l.Add(e, now)
 			waiting = append(waiting, e)
+			l.Park(rapid.SampledFrom(waiting).Draw(t, "parked"), Parking(rapid.IntRange(0, int(HardParked)).Draw(t, "parking")))
 			got := walkAll(l, now)
 			slices.SortFunc(waiting, compareWaiters)
-			if !slices.Equal(got, waiting) {
-				t.Fatalf("the walk has %v, want %v", got, waiting)
+			if want := slices.DeleteFunc(slices.Clone(waiting), func(e *Entry) bool { return e.parking == HardParked }); !slices.Equal(got, want) {
+				t.Fatalf("the walk has %v, want %v", got, want)
 			}
 			if rapid.IntRange(0, 2).Draw(t, "admits") == 2 {
 				i := rapid.IntRange(0, len(waiting)-1).Draw(t, "admitted")
@@ -56,11 +57,11 @@ func walkAll(l *List, now time.Time) (all []*Entry) {
 	return all
 }
 
-// compareWaiters orders by class, then by the tenant's account, and then within the tenant.
+// compareWaiters orders by class, by parking, by the tenant's account, and then within the tenant.
 func compareWaiters(a, b *Entry) int {
 	withinTenant := 1
 	if a.goesBefore(b) {
 		withinTenant = -1
 	}
-	return cmp.Or(cmp.Compare(a.Class, b.Class), a.flow.account.compare(b.flow.account), withinTenant)
+	return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.parking, b.parking), a.flow.account.compare(b.flow.account), withinTenant)
 }
