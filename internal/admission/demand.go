@@ -22,7 +22,8 @@ type (
 type Demand struct {
 	// Need is that on an engine which is no home and runs none of the prefixes.
 	Need room.Need
-	// Homes has queuemsg.MaxHomes at most, the best first. Prefixes has queuemsg.MaxPrefixes at most, the longest first.
+	// Homes has queuemsg.MaxHomes at most, the best first. In a large pool the last ones may save nothing, and only be
+	// routing's favorites. Prefixes has queuemsg.MaxPrefixes at most, the longest first.
 	Homes    []Home
 	Prefixes []Prefix
 	// MaySplit says that a prefill engine could compute its prompt.
@@ -36,7 +37,7 @@ func (d *Demand) NeedOn(e *Engine) room.Need {
 		n.Prefill = d.Homes[i].Prefill
 	}
 	for _, p := range d.Prefixes {
-		if e.Prefixes != nil && e.Prefixes.Runs(p.Hash) {
+		if e.runs(p.Hash) {
 			n.Prompt = max(n.Prompt-p.Bytes, 0)
 			n.Prefill = min(n.Prefill, n.Prompt)
 			break
@@ -72,6 +73,10 @@ func (d *Demand) urgent() *Demand {
 	next.Need = d.Need.Urgent()
 	return &next
 }
+
+// ShortQueue is the number of a node's waiters of one class from which a further one names no favorite engines among its Homes. It would
+// wait for so long that routing has others by then.
+const ShortQueue = 32
 
 // FirstReview is after how long a wait a demand is estimated again. Each further review comes after twice the time, so long queues
 // cost little.

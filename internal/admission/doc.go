@@ -14,6 +14,15 @@
 //
 // While no request waits, a node asks no scheduler. It gives an arrival the grant of GrantAlone, by the same rules.
 //
+// # Large pools
+//
+// A pool of up to MaxSmallPool engines is read anew for each call of Schedule, and each waiter looks at all of them. In a larger one, the
+// work follows the requests and not the engines:
+//
+//   - Readings are kept, and renewed as loads change (readings.go).
+//   - A waiter looks at its homes, and at a few engines with most room (pool.go). Its grant names only those.
+//   - A waiter whose home is full is parked there, so that later passes need not visit it (parking.go).
+//
 // # Limits in a grant
 //
 // Two requests with the choice of several engines could both take the last room of one. So could two that different nodes have

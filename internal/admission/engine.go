@@ -1,6 +1,11 @@
 package admission
 
-import "kvca/internal/room"
+import (
+	"time"
+
+	"kvca/internal/room"
+	"kvca/state/queuemsg"
+)
 
 // Role is an engine's part in a request that may be split.
 type Role uint8
@@ -19,7 +24,7 @@ type RunningPrefixes interface {
 	Runs(hash uint64) bool
 }
 
-// Engine is one reading of an engine. A decision changes it, so it serves only one.
+// Engine is one reading of an engine. Decisions change it, so it serves only one Scheduler or one call of GrantAlone.
 type Engine struct {
 	room.Engine
 	// Key is ring.Key of the backend's ID.
@@ -45,14 +50,55 @@ type Engine struct {
 	likely []room.Need
 	// isTaken says that it fails when full, and has a pending grant. Its owner counts requests, whatever their size.
 	isTaken bool
-	// blockedFor is the highest priority that has to keep off it, or 0 for none. See rivalOf.
-	blockedFor room.Priority
+	notes
+}
+
+// notes are what a Scheduler keeps of an engine from one reading to the next.
+type notes struct {
+	// block is set only during a pass.
+	block block
+	// parked are the waiters that wait for just this engine, in the order of their parking.
+	parked []*Waiter
+	// asked has the latest answers of Prefixes since the last reading.
+	asked []askedPrefix
+	// readIn is the number of the call of Schedule that has last read it, at readAt.
+	readIn uint64
+	readAt time.Time
+	// lacksClaims says that the pending grants have yet to be added to the reading.
+	lacksClaims bool
+	// needsReview says that it is in readings.toReview.
+	needsReview bool
 }
 
 // slotsID is the same for the readings whose requests compete for slots.
 type slotsID struct{ key, model uint64 }
 
 func (e *Engine) slotsID() slotsID { return slotsID{e.Key, e.Model} }
+
+// askedPrefix is an answer of RunningPrefixes.
+type askedPrefix struct {
+	hash uint64
+	runs bool
+}
+
+// runs reports whether one of e's requests begins with a prefix. Each pass asks that for the same first waiters, and it takes two locks,
+// so a Scheduler's engine keeps the answers.
+func (e *Engine) runs(hash uint64) bool {
+	const maxAsked = 2 * maxMisses * queuemsg.MaxPrefixes
+	if e.Prefixes == nil {
+		return false
+	}
+	for _, asked := range e.asked {
+		if asked.hash == hash {
+			return asked.runs
+		}
+	}
+	runs := e.Prefixes.Runs(hash)
+	if e.readIn != 0 {
+		e.asked = append(e.asked[:len(e.asked)%maxAsked], askedPrefix{hash, runs})
+	}
+	return runs
+}
 
 // notQueued is the saving of a request that must not wait inside the engine.
 const notQueued = -1
@@ -97,13 +143,14 @@ func (e *Engine) isOpen(p room.Priority) bool {
 // rivalOf makes one priority of all that leave no headroom.
 func rivalOf(p room.Priority) room.Priority { return max(p, room.First) }
 
-func (e *Engine) isBlockedFor(p room.Priority) bool {
-	return e.blockedFor != 0 && rivalOf(p) >= e.blockedFor
-}
+// block is the highest priority that has to keep off some engines, or 0 for none. See rivalOf.
+type block room.Priority
 
-func (e *Engine) block(p room.Priority) {
-	if !e.isBlockedFor(p) {
-		e.blockedFor = rivalOf(p)
+func (b block) stops(p room.Priority) bool { return b != 0 && rivalOf(p) >= room.Priority(b) }
+
+func (b *block) raise(p room.Priority) {
+	if !b.stops(p) {
+		*b = block(rivalOf(p))
 	}
 }
 
@@ -124,26 +171,4 @@ func (e *Engine) addClaim(c claim) {
 	e.Add(c.need)
 	e.Requests++
 	e.isTaken = e.FailsWhenFull
-}
-
-// lendSlots chooses the one engine on which a request with several sequences may take slots of the headroom. Such requests leave a
-// remainder on each engine, which would else idle up to half of the slots. All nodes choose alike.
-func lendSlots(engines []*Engine, n room.Need) {
-	var all int64
-	var borrower *Engine
-	for _, e := range engines {
-		e.BorrowsSlots = false
-		if n.Sequences <= 1 || !n.Rank.LeavesHeadroom() || e.Role == Prefill {
-			continue
-		}
-		state := e.with(n, e.likely)
-		spare, couldBorrow := state.SpareSlots(n)
-		all += spare
-		if couldBorrow && (borrower == nil || e.Key < borrower.Key) {
-			borrower = e
-		}
-	}
-	if borrower != nil && all >= n.Sequences {
-		borrower.BorrowsSlots = true
-	}
 }

@@ -19,6 +19,12 @@ func (g Grant) Find(key uint64) (limit int, isGranted bool) {
 	return g[i].Limit, true
 }
 
+// Has reports whether the grant has the engine with that key.
+func (g Grant) Has(key uint64) bool {
+	_, isGranted := g.Find(key)
+	return isGranted
+}
+
 // GrantAlone returns the grant of a request while no other one waits, or nil if no engine has room. awaited is a full home that should
 // have room within waitFactor times what it saves against the granted engines, or nil.
 func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *Home) {
@@ -38,48 +44,59 @@ func CountRoom(n room.Need, engines []Engine) (requests int) {
 	return requests
 }
 
-// pool is the engines that some requests may use.
-type pool struct {
-	engines []*Engine
-	byKey   map[uint64]*Engine // nil until find needs it
-	// reserved are the keys of those whose free room is kept for tenants that can use no others.
-	reserved []uint64
-	// isUnlimited says that there is nothing to wait for.
-	isUnlimited bool
-}
-
-func poolOf(engines []Engine) *pool {
-	p := &pool{engines: make([]*Engine, len(engines))}
-	for i := range engines {
-		p.engines[i] = &engines[i]
-	}
-	return p
-}
-
-// find returns the engine with that key, or nil.
-func (p *pool) find(key uint64) *Engine {
-	if p.byKey == nil {
-		p.byKey = make(map[uint64]*Engine, len(p.engines))
-		for _, e := range p.engines {
-			p.byKey[e.Key] = e
-		}
-	}
-	return p.byKey[key]
-}
-
 // request is a demand before the engines of its pool.
 type request struct {
 	*Demand
 	pool *pool
+	// class is that of its waiter.
+	class int
 	// isUrgent lets it use blocked engines.
 	isUrgent bool
 	// hasRivals says that other requests wait.
 	hasRivals bool
+	// blockedPools are the large pools that its pass has blocked as a whole.
+	blockedPools []*pool
 }
 
 func (r *request) mayUse(e *Engine) bool {
-	isBlocked := !r.isUrgent && e.isBlockedFor(r.Need.Rank)
-	return !isBlocked && (r.MaySplit || e.Role != Prefill) && !slices.Contains(r.pool.reserved, e.Key)
+	return (r.isUrgent || r.isNextOn(e)) && (r.MaySplit || e.Role != Prefill) && !r.pool.isReserved(e)
+}
+
+// isNextOn reports whether no other waiter comes first on e.
+func (r *request) isNextOn(e *Engine) bool {
+	return !r.isBlockedOn(e) && !isBehind(e.parked, r.class, r.Need.Rank)
+}
+
+// isBlockedOn reports whether a waiter that this pass has met keeps the request off e.
+func (r *request) isBlockedOn(e *Engine) bool {
+	blocks := func(p *pool) bool { return p.block.stops(r.Need.Rank) && p.find(e.Key) == e }
+	return e.block.stops(r.Need.Rank) || slices.ContainsFunc(r.blockedPools, blocks)
+}
+
+// lendSlots chooses the one engine on which a request with several sequences may take slots of the headroom. Such requests leave a
+// remainder on each engine, which would else idle up to half of the slots. All nodes choose alike.
+func (r *request) lendSlots(candidates []*Engine) {
+	var all int64
+	var borrower *Engine
+	for _, e := range candidates {
+		e.BorrowsSlots = false
+		if r.Need.Sequences <= 1 || !r.Need.Rank.LeavesHeadroom() || e.Role == Prefill {
+			continue
+		}
+		state := e.with(r.Need, e.likely)
+		spare, couldBorrow := state.SpareSlots(r.Need)
+		all += spare
+		if couldBorrow && (borrower == nil || e.Key < borrower.Key) {
+			borrower = e
+		}
+	}
+	if borrower == nil {
+		return
+	}
+	if r.pool.isLarge {
+		all = r.pool.spareSlots(r.class, r.Need.Rank)
+	}
+	borrower.BorrowsSlots = all >= r.Need.Sequences
 }
 
 // option is an engine that a request may use.
@@ -107,11 +124,12 @@ func (o *option) countAsSplit() {
 
 type options []option
 
-// listOptions returns the engines that the request may use, full ones too, in the memory of scratch.
+// listOptions returns the candidates that the request may use, full ones too, in the memory of scratch.
 func (r *request) listOptions(scratch options) options {
-	all := slices.Grow(scratch[:0], len(r.pool.engines))
-	lendSlots(r.pool.engines, r.Need)
-	for _, e := range r.pool.engines {
+	candidates := r.candidates()
+	all := slices.Grow(scratch[:0], len(candidates))
+	r.lendSlots(candidates)
+	for _, e := range candidates {
 		if r.mayUse(e) {
 			o := option{Engine: e, need: r.NeedOn(e)}
 			o.count(notQueued)

@@ -32,9 +32,11 @@ func (r *request) awaitedHome(factor float64) (awaited *Engine, saves time.Durat
 
 func (r *request) fitsAtHome(h Home) bool {
 	e := r.pool.find(h.Key)
-	if e == nil || !r.mayUse(e) {
-		return false
-	}
+	return e != nil && r.mayUse(e) && r.hasRoomAtHome(e)
+}
+
+// hasRoomAtHome reports whether the request fits on e, whatever other waiters want of that.
+func (r *request) hasRoomAtHome(e *Engine) bool {
 	n, saved := r.NeedOn(e), int64(notQueued)
 	if r.mayQueue(n) {
 		saved = max(r.Need.Prefill-n.Prefill, 0)
@@ -44,23 +46,25 @@ func (r *request) fitsAtHome(h Home) bool {
 
 // secondsUntilRoom is the expected wait of one more waiter for a full engine.
 func (e *Engine) secondsUntilRoom() float64 {
-	ends := e.HomeWaiters + 1
+	ends := e.HomeWaiters + int64(len(e.parked)) + 1
 	if e.HasSlotsOnly {
 		ends += max(e.Requests+e.Foreign-e.Slots, 0)
 	}
 	return float64(ends) * e.SecondsPerEnd
 }
 
-// mayWaitOn reports whether a waiter has passed up room for less than so long. Half of the time that it had left at first is
-// for a wait for any engine.
+// mayWaitOn reports whether a waiter has passed up room for less than so long.
 func (w *Waiter) mayWaitOn(longest time.Duration, now time.Time) bool {
-	if w.passedUp.IsZero() {
-		return true
-	}
+	return w.passedUp.IsZero() || now.Before(w.endOfWait(longest))
+}
+
+// endOfWait returns when a waiter that has passed up room has done that for so long. Half of the time that it had left at first is
+// for a wait for any engine.
+func (w *Waiter) endOfWait(longest time.Duration) time.Time {
 	if !w.GivesUp.IsZero() {
 		longest = min(longest, w.GivesUp.Sub(w.passedUp)/2)
 	}
-	return now.Sub(w.passedUp) < longest
+	return w.passedUp.Add(longest)
 }
 
 func (w *Waiter) passUp(now time.Time) {

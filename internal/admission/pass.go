@@ -12,7 +12,8 @@ const (
 	// maxMisses is how many waiters of a class and pool may find no room before they block all of its engines. It bounds a
 	// pass to that many looks at each engine.
 	maxMisses = 8
-	// maxHomeWaiters bounds the waiters of a class that let others pass. Further ones take any engine.
+	// maxHomeWaiters bounds the waiters of a class that let others pass without being parked, and those that are parked on one
+	// engine. Further ones take any engine.
 	maxHomeWaiters = 1024
 )
 
@@ -25,7 +26,14 @@ type pass struct {
 
 	reserves    map[string][]waitlist.Reserves // by scope
 	misses      map[classInPool]int
-	homeWaiters []*Waiter // all of one class
+	homeWaiters []*Waiter // all of one class, and none parked
+	// blockedPools are the large pools that it has blocked as a whole, and blockedEngines the engines that it has blocked.
+	blockedPools   []*pool
+	blockedEngines []*Engine
+	// parked are the waiters that it has parked. The List learns of them after the walk.
+	parked []*Waiter
+	// owesWalk says that one of them would take another engine, so their class must be walked again before a later one.
+	owesWalk bool
 	// These are for waiters without a Demand.
 	askedPools    []string
 	firstWithRoom *Waiter
@@ -37,16 +45,48 @@ type classInPool struct {
 }
 
 func newPass(s *Scheduler, group string, now time.Time, isPaused func(pool string) bool) *pass {
-	for _, e := range s.engines {
-		e.blockedFor = 0
-		e.HomeWaiters = 0
-	}
 	p := &pass{Scheduler: s, group: group, now: now}
 	p.walk = s.List.Walk(group, now, p.reservesOf, func(first *waitlist.Entry) bool {
 		return (isPaused == nil || !isPaused(first.Pool)) && p.hasAnyRoom(first.Owner.(*Waiter))
 	})
 	p.walk.OnStopped = p.blockForStopped
 	return p
+}
+
+// end lifts the pass's blocks, and parks its waiters in the List.
+func (p *pass) end() {
+	for _, e := range p.blockedEngines {
+		e.block = 0
+		e.HomeWaiters = 0
+	}
+	for _, pool := range p.blockedPools {
+		pool.block = 0
+	}
+	for _, w := range p.parked {
+		p.List.Park(&w.Entry, w.parkingAt(p.now))
+	}
+}
+
+// block keeps later waiters of that priority or a lower one off e.
+func (p *pass) block(e *Engine, priority room.Priority) {
+	if e.block == 0 {
+		p.blockedEngines = append(p.blockedEngines, e)
+	}
+	e.block.raise(priority)
+}
+
+// blockPool is block for all engines of a pool.
+func (p *pass) blockPool(pool *pool, priority room.Priority) {
+	if !pool.isLarge {
+		for _, e := range pool.engines {
+			p.block(e, priority)
+		}
+		return
+	}
+	if pool.block == 0 {
+		p.blockedPools = append(p.blockedPools, pool)
+	}
+	pool.block.raise(priority)
 }
 
 // blockForStopped blocks an engine for a waiter that its pool's reserves stop. Later waiters of a wider pool would else keep that
@@ -58,36 +98,58 @@ func (p *pass) blockForStopped(stopped *waitlist.Entry) {
 	}
 	r := p.requestOf(w)
 	if e := r.emptiest(false); e != nil {
-		e.block(w.Demand.Need.Rank)
+		p.block(e, w.Demand.Need.Rank)
 	}
 }
 
-// findNext returns the waiter that goes next, and the engines that have room for it. It returns nil if all have to wait on.
+// findNext returns the waiter that goes next, and the engines that have room for it. It returns nil if all have to wait on, or
+// if it sets owesWalk.
 func (p *pass) findNext() (*Waiter, options) {
 	for e := p.walk.Next(); e != nil; e = p.walk.Next() {
 		w := e.Owner.(*Waiter)
-		if len(p.homeWaiters) > 0 && w.Class != p.homeWaiters[0].Class {
+		p.Work.WaitersVisited++
+		if p.owesWalk && w.endsTurnOf(p.parked[len(p.parked)-1]) {
+			return nil, nil
+		}
+		if len(p.homeWaiters) > 0 && w.endsTurnOf(p.homeWaiters[0]) {
 			if w, engines := p.findLeavingHome(); w != nil {
 				return w, engines
 			}
 		}
-		switch {
-		case w.Demand == nil:
-			if w := p.findByCount(w); w != nil {
-				return w, nil
-			}
-		case p.poolNamed(w.Pool).isUnlimited:
-			return w, nil
-		case len(p.homeWaiters) < maxHomeWaiters && p.awaitsHome(w, HomeWaitFactor):
-			p.homeWaiters = append(p.homeWaiters, w)
-		default:
-			if engines := p.roomFor(w); len(engines) > 0 {
-				return w, engines
-			}
-			p.blockEngines(w)
+		if w, engines := p.visit(w); w != nil {
+			return w, engines
 		}
 	}
 	return p.findLeavingHome()
+}
+
+// endsTurnOf reports whether a walk that comes to w has seen all waiters of the other's class that are not parked.
+func (w *Waiter) endsTurnOf(other *Waiter) bool { return w.Class != other.Class || w.isParked() }
+
+// visit returns the waiter that goes now that the walk has come to w, and its engines. It returns nil if the walk goes on.
+func (p *pass) visit(w *Waiter) (*Waiter, options) {
+	if w.Demand == nil {
+		return p.findByCount(w), nil
+	}
+	pool := p.poolNamed(w.Pool)
+	switch {
+	case pool.isUnlimited:
+		return w, nil
+	case pool.block.stops(w.Demand.Need.Rank) && !w.IsUrgent():
+		p.walk.SkipClass()
+		return nil, nil
+	case !w.isParked() && p.letsOthersPass(w):
+		return nil, nil
+	}
+	if engines := p.roomFor(w); len(engines) > 0 {
+		return w, engines
+	}
+	if !w.isParked() {
+		p.blockEngines(w)
+	} else if p.countMiss(w, pool) >= maxMisses {
+		p.walk.SkipClass()
+	}
+	return nil, nil
 }
 
 // hasAnyRoom is false if no engine of w's pool has room for the first class. A lone tenant then waits too, although it may exceed
@@ -97,14 +159,12 @@ func (p *pass) hasAnyRoom(w *Waiter) bool {
 		return true
 	}
 	pool := p.poolNamed(w.Pool)
-	return pool.isUnlimited || slices.ContainsFunc(pool.engines, func(e *Engine) bool { return e.isOpen(room.First) })
+	return pool.isUnlimited || pool.hasAnyRoom()
 }
 
 func (p *pass) requestOf(w *Waiter) request {
-	r := request{Demand: w.Demand, pool: p.poolNamed(w.Pool), isUrgent: w.IsUrgent(), hasRivals: p.List.CountInPool(w.Pool) > 1}
-	if r.isUrgent {
-		r.Demand = r.urgent()
-	}
+	r := p.Scheduler.requestOf(w)
+	r.blockedPools = p.blockedPools
 	return r
 }
 
@@ -125,27 +185,54 @@ func (p *pass) roomFor(w *Waiter) options {
 	return p.options
 }
 
-// awaitsHome reports whether w waits for a full home, for factor times what that saves at most. It then blocks the home.
-func (p *pass) awaitsHome(w *Waiter, factor float64) bool {
+// letsOthersPass reports whether w waits for a full home. It then parks w there, or else blocks the home for this pass.
+func (p *pass) letsOthersPass(w *Waiter) bool {
 	r := p.requestOf(w)
-	home, saves := r.awaitedHome(factor)
-	if home == nil || !w.mayWaitOn(time.Duration(factor*float64(saves)), p.now) {
+	home, saves := p.homeToAwait(w, &r, HomeWaitFactor)
+	switch {
+	case home == nil || len(home.parked) >= maxHomeWaiters:
 		return false
+	case r.pool.isLarge && !p.walk.IsOldTurn() && !r.isBlockedOn(home): // parking would take the home from the waiter that has blocked it
+		p.park(w, home, saves, p.now)
+		p.parked = append(p.parked, w)
+		p.owesWalk = p.owesWalk || w.parkingAt(p.now) == waitlist.SoftParked
+	case len(p.homeWaiters) >= maxHomeWaiters:
+		return false
+	default:
+		p.blockHome(w, home)
+		p.homeWaiters = append(p.homeWaiters, w)
 	}
-	home.HomeWaiters++
-	home.block(w.Demand.Need.Rank)
 	return true
+}
+
+// homeToAwait returns the full home for which w waits, for factor times what that saves at most. It returns nil for none.
+func (p *pass) homeToAwait(w *Waiter, r *request, factor float64) (home *Engine, saves time.Duration) {
+	home, saves = r.awaitedHome(factor)
+	if home == nil || !w.mayWaitOn(time.Duration(factor*float64(saves)), p.now) {
+		return nil, 0
+	}
+	return home, saves
+}
+
+func (p *pass) blockHome(w *Waiter, home *Engine) {
+	home.HomeWaiters++
+	p.block(home, w.Demand.Need.Rank)
 }
 
 // findLeavingHome is for room that no waiter of the class has taken. The room would idle or go to a later class, so a home is
 // only worth as long a wait as it saves.
 func (p *pass) findLeavingHome() (*Waiter, options) {
-	for _, e := range p.engines {
+	for _, e := range p.blockedEngines {
 		e.HomeWaiters = 0
 	}
 	misses := 0
 	for _, w := range p.homeWaiters {
-		waitsOn := p.awaitsHome(w, 1)
+		r := p.requestOf(w)
+		home, _ := p.homeToAwait(w, &r, 1)
+		waitsOn := home != nil
+		if waitsOn {
+			p.blockHome(w, home)
+		}
 		if waitsOn && !w.passedUp.IsZero() {
 			continue
 		}
@@ -168,28 +255,34 @@ func (p *pass) blockEngines(w *Waiter) {
 	r, priority := p.requestOf(w), w.Demand.Need.Rank
 	for _, isPrefill := range [...]bool{false, true} {
 		if e := r.emptiest(isPrefill); e != nil {
-			e.block(priority)
+			p.block(e, priority)
 		}
 	}
+	r.Demand = w.Demand // the next waiter may not be urgent
+	r.isUrgent = false
+	isLeft := func(e *Engine) bool { return r.isNextOn(e) && e.isOpen(priority) }
+	if p.countMiss(w, r.pool) < maxMisses && slices.ContainsFunc(r.candidates(), isLeft) {
+		return
+	}
+	p.blockPool(r.pool, priority)
+	p.walk.SkipClass()
+	p.owesWalk = p.owesWalk && p.parked[len(p.parked)-1].Pool != w.Pool
+}
+
+// countMiss counts a waiter that has found no room, and returns how many of its class and pool have.
+func (p *pass) countMiss(w *Waiter, pool *pool) int {
 	if p.misses == nil {
 		p.misses = make(map[classInPool]int)
 	}
-	at := classInPool{w.Class, r.pool}
+	at := classInPool{w.Class, pool}
 	p.misses[at]++
-	isLeft := func(e *Engine) bool { return !e.isBlockedFor(priority) && e.isOpen(priority) }
-	if p.misses[at] < maxMisses && slices.ContainsFunc(r.pool.engines, isLeft) {
-		return
-	}
-	for _, e := range r.pool.engines {
-		e.block(priority)
-	}
-	p.walk.SkipClass()
+	return p.misses[at]
 }
 
-// emptiest returns the prefill engine or the other engine that would be least full with the request, or nil if it may use none.
+// emptiest returns the prefill engine or the other candidate that would be least full with the request, or nil if it may use none.
 func (r *request) emptiest(isPrefill bool) (best *Engine) {
 	var least int64
-	for _, e := range r.pool.engines {
+	for _, e := range r.candidates() {
 		if (e.Role == Prefill) != isPrefill || !r.mayUse(e) {
 			continue
 		}
@@ -239,21 +332,21 @@ func (p *pass) reservesOf(name string) []waitlist.Reserves {
 		}
 		p.reserves[scope] = all
 	}
-	if pool := p.pools[name]; pool != nil {
-		pool.reserved = p.reservedEngines(pool, all, pending)
+	if pool := p.readings.pools[name]; pool != nil {
+		p.reserveEngines(pool, all, pending)
 	}
 	return all
 }
 
-// reservedEngines returns the engines whose free room is all kept for tenants that can use no others, unless the pool has only those.
-func (p *pass) reservedEngines(pool *pool, all []waitlist.Reserves, pending int) (keys []uint64) {
+// reserveEngines finds the engines whose free room is all kept for tenants that can use no others, unless the pool has only those.
+func (p *pass) reserveEngines(pool *pool, all []waitlist.Reserves, pending int) {
+	pool.reserved = nil
 	for _, r := range all {
 		if kept := p.List.Kept(p.group, r); r.Nested && kept > 0 && r.Free-pending <= kept {
-			keys = append(keys, r.Engines...)
+			pool.reserved = append(pool.reserved, r.Engines)
 		}
 	}
-	if !slices.ContainsFunc(pool.engines, func(e *Engine) bool { return e.Role != Prefill && !slices.Contains(keys, e.Key) }) {
-		return nil
+	if !slices.ContainsFunc(pool.engines, func(e *Engine) bool { return e.Role != Prefill && !pool.isReserved(e) }) {
+		pool.reserved = nil
 	}
-	return keys
 }

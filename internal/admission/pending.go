@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -30,8 +31,12 @@ type pendingGrant struct {
 // Pending has the requests that are admitted, but may not show in any load yet. The zero value has none.
 type Pending struct {
 	grants []pendingGrant // the oldest first
-	// These count the requests that have entered without a wait, by name. They have no entries of 0.
+	// These count the grants, and the requests that have entered without a wait, by name. They have no entries of 0.
 	inPool, inGroup map[string]int
+	// nextExpiry is no later than the first end of a grant, or zero if none has one.
+	nextExpiry time.Time
+	// freed has the keys of the engines on which claims have ended since the last call of Scheduler.Schedule.
+	freed []uint64
 }
 
 // AddEntered changes the number of requests that have entered a pool without a wait and are not booked yet.
@@ -54,16 +59,7 @@ func addCount(counts map[string]int, name string, n int) {
 // Count returns the pending requests of a pool, and those of its group.
 func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int) {
 	p.expire(now)
-	ofPool, ofGroup = p.inPool[pool], p.inGroup[group]
-	for i := range p.grants {
-		if p.grants[i].pool == pool {
-			ofPool++
-		}
-		if p.grants[i].group == group {
-			ofGroup++
-		}
-	}
-	return ofPool, ofGroup
+	return p.inPool[pool], p.inGroup[group]
 }
 
 // Settle ends the grant of a waiter that shows in the load, or never will. Peers up to 0.6.0 give the number 0. That ends their
@@ -71,6 +67,7 @@ func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int)
 func (p *Pending) Settle(pool string, waiter WaiterID) {
 	for i, g := range slices.Backward(p.grants) {
 		if g.waiter == waiter || waiter == (WaiterID{Node: g.waiter.Node}) && g.pool == pool && !g.expires.IsZero() {
+			p.end(&g)
 			p.grants = slices.Delete(p.grants, i, i+1)
 			return
 		}
@@ -81,10 +78,31 @@ func (p *Pending) add(w *Waiter, group string, claims []claim, now time.Time) {
 	g := pendingGrant{waiter: w.ID, pool: w.Pool, group: group, claims: claims}
 	if !w.AlwaysSettles {
 		g.expires = now.Add(GrantTimeout)
+		p.nextExpiry = cmp.Or(p.nextExpiry, g.expires)
 	}
 	p.grants = append(p.grants, g)
+	p.AddEntered(g.pool, g.group, 1)
+}
+
+// end is for a grant that the caller removes.
+func (p *Pending) end(g *pendingGrant) {
+	p.AddEntered(g.pool, g.group, -1)
+	for _, c := range g.claims {
+		p.freed = append(p.freed, c.key)
+	}
 }
 
 func (p *Pending) expire(now time.Time) {
-	p.grants = slices.DeleteFunc(p.grants, func(g pendingGrant) bool { return !g.expires.IsZero() && !now.Before(g.expires) })
+	if p.nextExpiry.IsZero() || now.Before(p.nextExpiry) {
+		return
+	}
+	p.nextExpiry = time.Time{}
+	p.grants = slices.DeleteFunc(p.grants, func(g pendingGrant) bool {
+		if g.expires.IsZero() || now.Before(g.expires) {
+			p.nextExpiry = cmp.Or(p.nextExpiry, g.expires)
+			return false
+		}
+		p.end(&g)
+		return true
+	})
 }

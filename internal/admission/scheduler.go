@@ -17,6 +17,15 @@ type Fleet interface {
 	ReserveScope(pool string) string
 }
 
+// ChangeLog is implemented by a Fleet that knows which engines change. Without it, each call of Schedule reads large pools whole.
+type ChangeLog interface {
+	// AppendChanged appends the keys of the engines whose load has changed since the last call, some perhaps twice. isComplete is false
+	// if it has lost track, or if pools may have other engines.
+	AppendChanged(to []uint64) (keys []uint64, isComplete bool)
+	// ReadEngine returns a reading of a pool's engine, without its Role. ok is false if the engine is gone.
+	ReadEngine(pool string, key uint64) (e Engine, ok bool)
+}
+
 // NoEngines is the Fleet of waiters that have no Demand and no reserves.
 type NoEngines struct{}
 
@@ -53,6 +62,7 @@ type Waiter struct {
 
 	// passedUp is when it first left room to others for the sake of its home.
 	passedUp time.Time
+	parking  parking
 }
 
 // Admission lets a waiter go.
@@ -64,26 +74,33 @@ type Admission struct {
 	UsesHeadroom bool
 }
 
+// Work counts what a Scheduler has done. Divided by the admissions, no count grows with the fleet.
+type Work struct {
+	// EnginesRead counts readings, and WaitersVisited the waiters at which a pass has looked.
+	EnginesRead, WaitersVisited uint64
+}
+
 // Scheduler has the waiters of any number of groups. A group is the pools that have engines in common. It is not safe for
 // concurrent use.
 type Scheduler struct {
 	Fleet Fleet
-	// List has the waiters, without a bound, and what their tenants hold. Add waiters only through the Scheduler.
+	// List has the waiters, without a bound, and what their tenants hold. Add and remove waiters only through the Scheduler.
 	List    *waitlist.List
 	Pending Pending
+	// MaxAdmissions bounds the admissions of one call of Schedule, and so its time. 0 is no bound.
+	MaxAdmissions int
+	// Work is the caller's to read and to reset.
+	Work Work
 
-	// The rest is of one call of Schedule, and is kept for its memory.
-	pools    map[string]*pool
-	engines  map[slotsID]*Engine
-	readings []Engine
-	options  options
+	readings readings
+	options  options // kept for its memory
 }
 
 // NewScheduler returns a scheduler for requests that wait for maxWait at most.
 func NewScheduler(fleet Fleet, maxWait time.Duration) *Scheduler {
-	return &Scheduler{
-		Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), pools: make(map[string]*pool), engines: make(map[slotsID]*Engine),
-	}
+	s := &Scheduler{Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait)}
+	s.readings = newReadings(&s.Pending, &s.Work)
+	return s
 }
 
 // Add lets w wait.
@@ -92,56 +109,59 @@ func (s *Scheduler) Add(w *Waiter, now time.Time) {
 	s.List.Add(&w.Entry, now)
 }
 
+// Drop removes w without charging its tenant. It does nothing if w does not wait.
+func (s *Scheduler) Drop(w *Waiter) {
+	s.List.Drop(&w.Entry)
+	s.leaveHome(w)
+}
+
+// Expire removes and returns the waiters whose deadline has passed.
+func (s *Scheduler) Expire(now time.Time) []*waitlist.Entry {
+	late := s.List.Expire(now)
+	for _, e := range late {
+		s.leaveHome(e.Owner.(*Waiter))
+	}
+	return late
+}
+
 // Schedule removes and returns the waiters of a group that may go, in their order. Each is pending until it is settled. The pools for
-// which isPaused is true are left out; it may be nil.
+// which isPaused is true are left out; it may be nil. If the result has MaxAdmissions, more may be able to go.
 func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool string) bool) (admitted []Admission) {
 	s.Pending.expire(now)
-	for s.List.HasWaiters(group) {
+	s.readings.update(s.Fleet, now, func(pool string) bool { return s.List.CountInPool(pool) > 0 })
+	s.reviewParked(now)
+	for s.List.HasWaiters(group) && (s.MaxAdmissions == 0 || len(admitted) < s.MaxAdmissions) {
 		p := newPass(s, group, now, isPaused)
 		w, room := p.findNext()
-		if w == nil {
+		p.end()
+		if w != nil {
+			admitted = append(admitted, s.admit(w, room, group, now))
+		} else if !p.owesWalk {
 			break
 		}
-		claims := room.claims()
-		admitted = append(admitted, Admission{Waiter: w, Grant: room.grant(claims...), UsesHeadroom: w.IsUrgent()})
-		for _, c := range claims {
-			s.engines[c.slotsID].addClaim(c)
-		}
-		s.Pending.add(w, group, claims, now)
-		s.List.Admit(&w.Entry, now)
 	}
-	clear(s.pools)
-	clear(s.engines)
-	clear(s.readings)
-	s.readings = s.readings[:0]
 	return admitted
 }
 
-// poolNamed reads a pool's engines once in a call of Schedule. Pools share the reading of the slots that they have in common.
-func (s *Scheduler) poolNamed(name string) *pool {
-	if p := s.pools[name]; p != nil {
-		return p
+// admit removes w, and makes its grant pending.
+func (s *Scheduler) admit(w *Waiter, room options, group string, now time.Time) Admission {
+	claims := room.claims()
+	a := Admission{Waiter: w, Grant: room.grant(claims...), UsesHeadroom: w.IsUrgent()}
+	for _, c := range claims {
+		s.readings.addClaim(c)
 	}
-	known := len(s.readings)
-	readings, isLimited := s.Fleet.AppendEngines(s.readings, name)
-	s.readings = readings
-	p := poolOf(readings[known:])
-	p.isUnlimited = !isLimited
-	s.pools[name] = p
-	for i := range s.Pending.grants {
-		for _, c := range s.Pending.grants[i].claims {
-			if e := p.find(c.key); e != nil && e.Model == c.model {
-				e.addClaim(c)
-			}
-		}
+	s.Pending.add(w, group, claims, now)
+	s.List.Admit(&w.Entry, now)
+	s.leaveHome(w)
+	return a
+}
+
+func (s *Scheduler) poolNamed(name string) *pool { return s.readings.pool(s.Fleet, name) }
+
+func (s *Scheduler) requestOf(w *Waiter) request {
+	r := request{Demand: w.Demand, pool: s.poolNamed(w.Pool), class: w.Class, isUrgent: w.IsUrgent(), hasRivals: s.List.CountInPool(w.Pool) > 1}
+	if r.isUrgent {
+		r.Demand = r.urgent()
 	}
-	p.byKey = nil
-	for i, e := range p.engines {
-		if earlier := s.engines[e.slotsID()]; earlier != nil {
-			p.engines[i] = earlier
-		} else {
-			s.engines[e.slotsID()] = e
-		}
-	}
-	return p
+	return r
 }
