@@ -48,7 +48,8 @@ func (s *simulation) afterMessage(j *job, reportsLoad bool, do func()) {
 	}
 }
 
-// queue carries requests to the product's scheduler and back, under Config.MaxActive. It implements admission.Fleet.
+// queue carries requests to the product's scheduler and back, under Config.MaxActive. It implements admission.Fleet and
+// admission.ChangeLog.
 type queue struct {
 	sim       *simulation
 	nodes     productNodes
@@ -56,6 +57,9 @@ type queue struct {
 	reserved  map[string]float64 // percent, by tenant
 	classes   room.Classes
 	isPolling bool
+	// changes are those of the router watched, which a restart of node 0 replaces.
+	changes *router.LoadChanges
+	watched *router.Router
 }
 
 // openQueues gives the product the queues that its settings ask for.
@@ -81,6 +85,19 @@ func (q *queue) AppendEngines(to []admission.Engine, _ string) (engines []admiss
 	n := q.nodes.nodeAt(0)
 	engines = n.router.AppendEngines(to, n.present, nil)
 	return engines, len(engines) > len(to)
+}
+
+func (q *queue) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
+	if r := q.nodes.nodeAt(0).router; r != q.watched {
+		q.watched = r
+		q.changes = r.WatchLoads()
+		return to, false
+	}
+	return q.changes.AppendKeys(to)
+}
+
+func (q *queue) ReadEngine(_ string, key uint64) (admission.Engine, bool) {
+	return q.nodes.nodeAt(0).router.ReadEngine(key, "")
 }
 
 func (q *queue) Reserves(string) []waitlist.Reserves {
@@ -139,6 +156,9 @@ func (q *queue) wait(j *job) {
 	w.Timed = true
 	w.Units = e.Units
 	w.Demand = e.Demand
+	if n, r := q.requestOf(j); len(n.present) > admission.MaxSmallPool && q.scheduler.List.CountInClass(w.Class) < admission.ShortQueue {
+		w.Demand = n.router.WithFavorites(e.Demand, r, n.present)
+	}
 	if maxWait > 0 {
 		w.GivesUp = w.Since.Add(maxWait)
 	}
@@ -158,7 +178,7 @@ func (q *queue) review(w *admission.Waiter, pause time.Duration) {
 		switch {
 		case !w.Waits():
 		case q.estimate(j).Demand.Outdates(w.Demand):
-			q.scheduler.List.Drop(&w.Entry)
+			q.scheduler.Drop(w)
 			q.wait(j)
 		default:
 			q.review(w, 2*pause)

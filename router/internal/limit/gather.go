@@ -21,11 +21,12 @@ type Gathering struct {
 }
 
 // gather denies a granted stream the backends that are left to lower priorities. Those of the node's zone gather by themselves.
-func (l *Limits) gather() {
+// If it could use more than so many engines, it gets a random choice of them.
+func (l *Limits) gather(isGranted bool, most int) {
 	g := &l.Gathering
 	g.Percent = 100
 	g.keeping = nil
-	if l.req.Grant == nil || l.req.Pin != nil || !l.req.IsPaced() || !l.fleet.IsAuto() {
+	if !isGranted || l.req.Pin != nil || !l.req.IsPaced() || !l.fleet.IsAuto() {
 		return
 	}
 	hasOwnZone := slices.ContainsFunc(l.set.Facts, func(f fleet.Facts) bool { return !f.Remote })
@@ -44,7 +45,19 @@ func (l *Limits) gather() {
 	}
 	g.Percent = int64(max(100*split.Needed/len(g.candidates), 1))
 	g.keeping = g.candidates[:split.Keeping]
-	l.denyOthers(m, l.withRoom(split.Overloaded, split.Needed))
+	l.denyOthers(m, l.withRoom(l.draw(g.candidates[split.Overloaded:split.Needed], most)))
+}
+
+// draw returns n of the candidates at even distances from a random one, or all if there are no more.
+func (l *Limits) draw(candidates []pace.Candidate, n int) []pace.Candidate {
+	if len(candidates) <= n {
+		return candidates
+	}
+	drawn, first := make([]pace.Candidate, n), int(l.tables.Rand()%uint64(len(candidates)))
+	for i := range drawn {
+		drawn[i] = candidates[(first+i*len(candidates)/n)%len(candidates)]
+	}
+	return drawn
 }
 
 func engineKey(b *fleet.Backend) uint64 {
@@ -76,10 +89,10 @@ func (g *Gathering) PauseOn(b *fleet.Backend) time.Duration {
 	return 0
 }
 
-// withRoom returns the eligible backends among a range of the candidates on which the request starts at once. If there is none,
+// withRoom returns the eligible backends among some of the candidates on which the request starts at once. If there is none,
 // it returns those of the first candidate that has any, or nothing.
-func (l *Limits) withRoom(from, to int) (chosen []int) {
-	for _, c := range l.Gathering.candidates[from:to] {
+func (l *Limits) withRoom(preferred []pace.Candidate) (chosen []int) {
+	for _, c := range preferred {
 		chosen = l.appendWithRoom(chosen, c)
 	}
 	for _, c := range l.Gathering.candidates {

@@ -5,6 +5,8 @@
 package limit
 
 import (
+	"math"
+
 	"kvca/router/internal/eligible"
 	"kvca/router/internal/fleet"
 	"kvca/router/internal/match"
@@ -45,10 +47,23 @@ func (l *Limits) Read(req *query.Query, set *eligible.Set, held *match.Match) {
 	l.set = set
 	l.match = held
 	l.readLimits()
-	l.gather()
+	l.gather(req.Grant != nil, math.MaxInt)
 	if set.Pinned() >= 0 {
 		l.WithRoom = 0 // no other's counts
 	}
+}
+
+// ReadGathering is Read for a request that has yet to get its grant. It applies only the gathering of streams, and leaves a stream
+// maxGathered engines at most, since each has to be read.
+func (l *Limits) ReadGathering(req *query.Query, set *eligible.Set, held *match.Match) {
+	const maxGathered = 32
+	l.req = req
+	l.set = set
+	l.match = held
+	l.IsLimited = false
+	l.WithRoom = len(set.Facts)
+	l.bounds = append(l.bounds[:0], make([]Bound, len(set.Facts))...)
+	l.gather(true, maxGathered)
 }
 
 // readLimits bounds the backends by the request's grant, or else by the backends' slots.

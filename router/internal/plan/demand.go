@@ -13,7 +13,7 @@ import (
 )
 
 // Demand describes the request for a scheduler, which sees neither its prompt nor the block map. The size is set only under
-// AutoMaxActive. Where the engines' layouts differ, the need is the largest. Call LookUp first, and only Close or ReadEngines afterwards.
+// AutoMaxActive. Where the engines' layouts differ, the need is the largest. Call LookUp first, and only Close, ReadEngines or ReadFavorites afterwards.
 func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size room.Size) {
 	m := p.Query.Estimates
 	d = &admission.Demand{MaySplit: len(p.Eligible.Groups) > 0}

@@ -25,8 +25,15 @@ type Tables struct {
 	Coordinator Coordinator        // the same as Loads, nil without a cluster
 	Batches     Batches            // the same as Loads, or else noBatches
 	Memory      ledger.MemoryBooks // the same as Loads, or nil
+	Search      Search             // the same as Loads, or nil
 
 	lookups sync.Pool
+}
+
+// Search is the methods of ledger.Ledger that find a few backends among many. Without them, a queue reads all of its engines.
+type Search interface {
+	AppendChanged(to []state.BackendNumber, since uint64) (changed []state.BackendNumber, next uint64, isComplete bool)
+	Shortlist(o *ledger.Order, n, begin int, dst []int32) []int32
 }
 
 // lookup is the scratch of Holds.
@@ -40,6 +47,7 @@ func (t *Tables) Connect() {
 	t.Announcer, _ = t.Locations.(Announcer)
 	t.Coordinator, _ = t.Loads.(Coordinator)
 	t.Memory, _ = t.Loads.(ledger.MemoryBooks)
+	t.Search, _ = t.Loads.(Search)
 	t.Batches = batchesOf(t.Loads)
 	t.lookups.New = func() any { return new(lookup) }
 }

@@ -1,0 +1,76 @@
+package router_test
+
+import (
+	"slices"
+	"testing"
+
+	"kvca/internal/admission"
+	"kvca/internal/pace"
+	"kvca/internal/room"
+	"kvca/router"
+	"kvca/router/internal/fleet"
+	"kvca/router/internal/routertest"
+)
+
+func TestSlotCounterFollowsTheLoads(t *testing.T) {
+	for _, most := range []int{2, router.AutoMaxActive} {
+		g := routertest.New(t, 40, nil)
+		g.SetMaxActive(most)
+		g.Members[0].SetStanding(router.Unhealthy)
+		counter := g.NewSlotCounter("m", g.Members[:30], most)
+		var tickets []*router.Ticket
+		for i := range 90 {
+			if i%3 == 2 {
+				tickets[i/3].Close()
+			} else {
+				tickets = append(tickets, g.MustRoute(routertest.NeedingSlot(routertest.Text(i, 8000))))
+			}
+			slots, free := counter.Slots()
+			if wantSlots, wantFree := g.ModelSlots("m", g.Members[:30], most); slots != wantSlots || free != wantFree {
+				t.Fatalf("under %d, step %d: %d of %d are free, want %d of %d", most, i, free, slots, wantFree, wantSlots)
+			}
+		}
+		for _, ticket := range tickets {
+			ticket.Close()
+		}
+	}
+}
+
+func TestFavoritesAreTheEnginesThatRoutingWouldChoose(t *testing.T) {
+	for name, prefer := range map[string]func(b *router.Backend, isFavorite bool){
+		"of its zone": func(b *router.Backend, isFavorite bool) { b.SetRemote(!isFavorite) },
+		"on which streams gather": func(b *router.Backend, isFavorite bool) {
+			var s pace.State
+			if !isFavorite {
+				s.Loads[pace.Level(room.Last)].Duty = 0.9
+			}
+			fleet.AccountOf(b).SetPaceState(s)
+		},
+	} {
+		g, req := routertest.NewAuto(t, 100), routertest.OfRank(room.First, routertest.Text(1, 2000))
+		for i, b := range g.Members {
+			prefer(b, i >= 60)
+		}
+		homes := g.WithFavorites(g.Estimate(req, g.Members).Demand, req, g.Members).Homes
+		isOther := func(h admission.Home) bool { return slices.Index(g.Members, g.Fleet.ByKey(h.Key)) < 60 || h.Saves != 0 }
+		if len(homes) != 8 || slices.ContainsFunc(homes, isOther) {
+			t.Errorf("got the homes %v, want eight engines %s that save nothing", homes, name)
+		}
+		req.MayWait = true
+		if got := g.Decoding(req).Backend; slices.Index(g.Members, got) < 60 {
+			t.Errorf("without a scheduler it runs on %s, want an engine %s", got.ID, name)
+		}
+	}
+}
+
+func TestFollowUpFindsItsHomeInALargeFleetWithoutAScheduler(t *testing.T) {
+	g, chat := routertest.NewAuto(t, 100), routertest.NewChat(1, routertest.Text(1, 40_000))
+	serve := func() string {
+		req := chat.Next()
+		req.NeedsSlot, req.MayWait = true, true
+		return g.Serve(req)
+	}
+	if first, second := serve(), serve(); first != second {
+		t.Errorf("its turns run on %s and %s", first, second)
+	}
+}
