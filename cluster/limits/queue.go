@@ -10,9 +10,9 @@ import (
 	"kvca/state/ring"
 )
 
-// Queue is the node's request queue. Its methods are called from the readers of links.
+// Queue is the node's request queue. Its methods are called from the readers of links, and must not wait.
 type Queue interface {
-	// HandleMessage receives a message from a node.
+	// HandleMessage receives a message from a node, and may keep it.
 	HandleMessage(node string, m *queuemsg.Message)
 	// PeerDown reports that a node's link is down.
 	PeerDown(node string)

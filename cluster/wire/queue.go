@@ -15,6 +15,7 @@ const (
 	userBit
 	demandBit
 	grantBit
+	membersBit
 )
 
 // AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
@@ -24,7 +25,7 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
 	b = appendAmount(appendDuration(b, m.HeadStart), m.Size)
 	b = append(b, flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit)|
-		flag(m.User != 0, userBit)|flag(m.Demand != nil, demandBit)|flag(m.Grant != nil, grantBit))
+		flag(m.User != 0, userBit)|flag(m.Demand != nil, demandBit)|flag(m.Grant != nil, grantBit)|flag(m.Members != 0, membersBit))
 	if m.Need.Units > 0 {
 		b = appendNeed(b, &m.Need)
 	}
@@ -36,6 +37,9 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	}
 	if m.Grant != nil {
 		b = appendGrantedEngines(b, *m.Grant)
+	}
+	if m.Members != 0 {
+		b = appendU64(b, m.Members)
 	}
 	if m.Op == queuemsg.SlotUsage {
 		b = appendUsage(b, m.Usage)
@@ -133,6 +137,9 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		}
 		if flags&grantBit != 0 {
 			m.Grant = new(r.grantedEngines())
+		}
+		if flags&membersBit != 0 {
+			m.Members = r.U64()
 		}
 	}
 	if m.Op == queuemsg.SlotUsage {

@@ -109,6 +109,7 @@ func TestDemandAndGrantAreReadWholeOrNotAtAll(t *testing.T) {
 		without := len(AppendQueueMessage(nil, &want))
 		want.Demand = rapid.Ptr(rapid.Custom(drawDemand), true).Draw(t, "demand")
 		want.Grant = rapid.Ptr(rapid.Custom(drawGrantedEngines), true).Draw(t, "grant")
+		want.Members = rapid.Uint64().Draw(t, "members")
 		whole := AppendQueueMessage(nil, &want)
 		for n := without; n <= len(whole); n++ {
 			r := NewReader(whole[:n])

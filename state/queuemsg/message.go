@@ -64,8 +64,8 @@ type Message struct {
 	ID uint64
 
 	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left
-	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends; a
-	// scheduler that has others declines.
+	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends and their health; a
+	// scheduler that has others declines. QueueNonEmpty has it too, if so many are down for the scheduler that it matters.
 	Tenant       string
 	Class        uint8
 	Weight       float64
@@ -89,6 +89,8 @@ type Message struct {
 	// node has to find room itself. Releases up to 0.7.0 neither send nor read them.
 	Demand *Demand
 	Grant  *[]GrantedEngine
+	// Members, for Wait, is Backends without the health, and takes its place unless it is 0. Releases up to 0.9.0 neither send nor read it.
+	Members uint64
 
 	// Usage is for SlotUsage only.
 	Usage *Usage

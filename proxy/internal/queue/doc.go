@@ -29,16 +29,23 @@
 // After Share, each group has one scheduler in the cluster, which has the waiters
 // of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
 // node. That node schedules the waiter itself if the scheduler is unreachable, declines (for
-// example because it has other backends under the pool's name), or is silent for announceTTL. Two
+// example because it has other backends under the pool's name), is silent for announceTTL, or lacks many engines that this node
+// can use for disagreeFor. The health of engines moves no waiter otherwise. Two
 // nodes may then briefly schedule one pool and admit too many, but no waiter is lost. The scheduler
 // drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
 // within a tick that a pool has waiters; until then their requests can overtake.
 //
-// One mutex guards both lists. It is held for a whole step, with the calls of the Fleet, so no step is
+// # Rounds
+//
+// Arrivals, ends, polls and the peers' messages go into an inbox (rounds.go). A round takes all that is there, and lets the scheduler
+// admit what it can. One round runs at a time, so a busy node handles more events with each. A request that finds no round running
+// runs one itself, and any further ones get a goroutine that ends with the last event. A link's reader never runs one.
+//
+// One mutex guards both lists. It is held for a whole round, with the calls of the Fleet, so no step is
 // repeated. Messages are sent under it to keep their order; sending never blocks.
 //
 // # Bounds
 //
 // Over all pools: MaxWaiting requests (at most 16,384), MaxBytes of bodies, MaxWait each; 65,536 remote waiters; 4,096 contended
-// pools; 65,536 counts of peers' leases. One waiter for each free slot of its pool, and for each reserved slot, comes on top.
+// pools; 65,536 counts of peers' leases; 131,072 messages in the inbox. One waiter for each free slot of its pool, and for each reserved slot, comes on top.
 package queue

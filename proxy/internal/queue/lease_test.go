@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvca/bench/simtest"
@@ -70,6 +71,7 @@ func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 		}
 		want := func(why string, a, b int) {
 			t.Helper()
+			synctest.Wait()
 			q.mu.Lock()
 			defer q.mu.Unlock()
 			if gotA, gotB := q.scheduler.List.Held("p", "a"), q.scheduler.List.Held("p", "b"); gotA != a || gotB != b {

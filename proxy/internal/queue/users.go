@@ -55,6 +55,13 @@ func (r *RecentUsers) share(peers Peers) {
 	r.peers = peers
 }
 
+// sharedPeers returns nil on a single node.
+func (r *RecentUsers) sharedPeers() Peers {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.peers
+}
+
 func (r *RecentUsers) handleUserSeen(m *queuemsg.Message) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

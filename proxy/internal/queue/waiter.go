@@ -35,6 +35,9 @@ type Waiter struct {
 	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
 	// backends under the pool's name declines to schedule the waiter.
 	Backends uint64
+	// Members is a fingerprint that leaves out the backends' health, and takes the place of Backends unless it is 0. It needs a
+	// Fleet with HealthViews.
+	Members uint64
 	// Size is how much room it needs, for the function of ShareSized.
 	Size int64
 	// Demand asks for a grant of the Fleet's engines. Without one, the waiter goes when its Room allows.
@@ -151,7 +154,7 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	m := &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
-		Backends: e.Backends, Size: e.Size, Leased: e.Lease != nil,
+		Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
 		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: uint8(n.Rank)},
 	}
 	if d := e.Demand; d != nil {

@@ -1,6 +1,7 @@
 package waiting
 
 import (
+	"kvca/internal/admission"
 	"kvca/internal/room"
 	"kvca/proxy/internal/queue"
 	"kvca/router"
@@ -13,8 +14,12 @@ func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.req
 
 // addDemand completes a waiter by its demand, and under --max-active auto by its size and its head start.
 func (w *waiter) addDemand(described *queue.Waiter) {
-	e := w.estimate()
+	q, backends := w.request.Candidates()
+	e := w.cfg.Router.Estimate(q, backends)
 	described.Demand = e.Demand
+	if len(backends) > admission.MaxSmallPool && w.cfg.Queue.WaitingInClass(described.Class) < admission.ShortQueue {
+		described.Demand = w.cfg.Router.WithFavorites(e.Demand, q, backends)
+	}
 	described.Units = e.Units
 	described.Need = e.Least
 	if e.Units > 0 {

@@ -18,7 +18,8 @@
 // one node of the cluster schedules (packages kvca/proxy/internal/queue and kvca/internal/admission).
 //
 // The scheduler's grant is binding. The backend's owner still counts the requests in the step that books one, so two schedulers
-// can't overfill its slots. A request that an owner refuses waits again, and keeps its age.
+// can't overfill its slots. A request that an owner refuses waits again, and keeps its age. If it was granted an engine that
+// is down for its node alone, it then waits in a pool without such engines.
 //
 // # What wakes whom
 //

@@ -8,7 +8,6 @@ import (
 	"kvca/internal/room"
 	"kvca/proxy/internal/group"
 	"kvca/router"
-	"kvca/state/ring"
 )
 
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
@@ -86,25 +85,33 @@ func (s *Service) sideOf(model string, choices []*router.Backend) Pool {
 	return p
 }
 
-// poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model.
-func (s *Service) poolOf(model string, choices []*router.Backend) Pool {
+// poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model. The pool leaves out the backends that
+// are down only with avoidsDown, since its name would else change with each engine's health.
+func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown bool) Pool {
 	p := s.sideOf(model, choices)
 	if len(choices) == 0 {
 		return p
 	}
-	if slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
+	v := s.viewOf(p)
+	if v.hasSlotsPerModel && slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
 		p.Model = model
 	}
-	all := s.Backends(p)
+	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, v.backends))
 	switch {
-	case slices.Equal(choices, all) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, all)):
-	case len(choices) == 1:
+	case takesAny && !avoidsDown:
+		return p
+	case !takesAny && len(choices) == 1:
 		p.Only = choices[0].ID
-	default:
-		for _, b := range all {
-			if !slices.Contains(choices, b) {
-				p.except += idSeparator + b.ID
-			}
+		return p
+	}
+	isChoice := make(map[*router.Backend]bool, len(choices))
+	for _, b := range choices {
+		isChoice[b] = true
+	}
+	for _, b := range v.backends {
+		isDown := b.Eligibility() > choices[0].Eligibility()
+		if isDown && avoidsDown || !isDown && !takesAny && !isChoice[b] {
+			p.except += idSeparator + b.ID
 		}
 	}
 	return p
@@ -124,16 +131,24 @@ func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEng
 // room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Under --max-active auto it
 // counts requests with that need.
 func (s *Service) room(p Pool, need room.Need) int {
-	most, backends := s.settings.Load().MaxActive, s.Backends(p)
+	most := s.settings.Load().MaxActive
 	switch {
 	case most == 0:
 		return math.MaxInt
 	case s.lacksEngines(p):
 		return 0
-	case most == router.AutoMaxActive:
-		return s.cfg.Router.RoomForNeed(&router.Request{Model: p.Model, Pin: p.pinAmong(backends)}, backends, need)
 	}
-	return s.cfg.Router.RoomFor(&router.Request{Model: p.Model, Pin: p.pinAmong(backends)}, backends, most)
+	v := s.viewOf(p)
+	request := &router.Request{Model: p.Model, Pin: p.pinAmong(v.backends)}
+	if most == router.AutoMaxActive {
+		return v.roomForNeed(need, func() int { return s.cfg.Router.RoomForNeed(request, v.backends, need) })
+	}
+	if v.isLarge() {
+		if slots, free := s.slots(p, p.Model); slots > 0 {
+			return free
+		}
+	}
+	return s.cfg.Router.RoomFor(request, v.backends, most)
 }
 
 // RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here, or if the
@@ -143,30 +158,6 @@ func (s *Service) RoomForPeer(name string, backends uint64) (free int, known boo
 		return 0, false
 	}
 	return s.room(ParsePool(name), room.Need{}), true
-}
-
-// fingerprint is the same on the nodes that would find the same room in a pool. Each node judges the health of engines
-// alone, so one that disagrees with the scheduler schedules its own waiters. The backends' owners still guard the slots.
-func (s *Service) fingerprint(p Pool) uint64 {
-	sum := s.releasedFingerprint(p)
-	if slices.ContainsFunc(s.Backends(p), router.HasSlotsPerModel) {
-		sum += ring.Key("slots per model") // no backend's ID has a space
-	}
-	return sum
-}
-
-// releasedFingerprint is that of releases up to 0.8.0, which count the slots of all models together.
-func (s *Service) releasedFingerprint(p Pool) uint64 {
-	sum := s.cfg.Fleet.Fingerprint(p.Model)
-	if s.isAuto() {
-		sum = ring.Mix(sum)
-	}
-	for _, b := range s.Backends(p) {
-		if b.Eligibility() != router.Eligible {
-			sum += ring.Key(b.ID)
-		}
-	}
-	return sum
 }
 
 // GroupName is how the queue and peers know a group of models on one side. Under --max-active auto it is another, since

@@ -31,7 +31,7 @@ type reserveTable struct {
 type reserveSet struct {
 	model    string
 	backends map[string]bool // by ID
-	keys     []uint64        // of the same
+	keys     []uint64        // of the same, sorted
 	all      *waitlist.ReserveTable
 	// only has the tenants that may not use the group's first model, such as those of one adapter. It is nil for none.
 	only *waitlist.ReserveTable
@@ -76,6 +76,7 @@ func (x *Reserves) buildReserveTable(roster *tenant.Roster, sharing *backend.Sha
 			set.backends[b.ID] = true
 			set.keys = append(set.keys, ring.Key(b.ID))
 		}
+		slices.Sort(set.keys)
 		set.all = tables.of(roster, func(t *tenant.Tenant) bool { return mayUse(t, pool) })
 		set.only = tables.of(roster, func(t *tenant.Tenant) bool { return !mayUse(t, group) && mayUse(t, pool) })
 		table.sets[pool] = set
@@ -155,7 +156,7 @@ func (x *Reserves) reserveSetOf(model string) *reserveSet {
 
 // reservesIn returns a table's reserves in the backends of a pool, as the requests of a model find their slots. table may be nil.
 func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model string) waitlist.Reserves {
-	slots, free := x.service.cfg.Router.ModelSlots(model, x.service.Backends(in), x.service.settings.Load().MaxActive)
+	slots, free := x.service.slots(in, model)
 	if table == nil {
 		table = noReserves
 	}

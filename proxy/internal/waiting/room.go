@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"kvca/internal/room"
@@ -72,7 +73,7 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 		return Pool{Model: q.Model}, true
 	}
 	choices := w.cfg.Router.Choices(q, backends)
-	return w.poolOf(q.Model, choices), len(choices) > 0
+	return w.poolOf(q.Model, choices, w.avoidsDown), len(choices) > 0
 }
 
 // try books the request: at once if it has room and no waiter could use that, and else when the scheduler admits it. With an
@@ -132,7 +133,11 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 		w.routing.Rank = described.Need.Urgent().Rank
 	}
 	w.Reserves.countForModel(use.lease, described.Tenant, pool)
-	return w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
+	booked, err := w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
+	if isFull(err) && slices.ContainsFunc(w.viewOf(pool).down, admitted.Grant().Has) {
+		w.avoidsDown = true
+	}
+	return booked, err
 }
 
 // mustMove reports whether the request waits in the wrong pool, with the wrong priority, or in vain.
@@ -155,13 +160,16 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	described.Overdue = isOverdue
 	w.demand = watchDemand(described.Demand, changed)
 	defer w.demand.stop()
-	fingerprint := w.fingerprint(pool)
+	members := w.viewOf(pool).members
+	lacksEngines := w.lacksEngines(pool)
 	described.Requeue = func() bool {
-		return w.mustMove(pool, &described) || w.overdue.check() != isOverdue || w.fingerprint(pool) != fingerprint || w.demand.isOutdated(w.estimate)
+		hasOtherFleet := w.viewOf(pool).members != members || w.lacksEngines(pool) != lacksEngines
+		return w.mustMove(pool, &described) || w.overdue.check() != isOverdue || hasOtherFleet || w.demand.isOutdated(w.estimate)
 	}
-	described.Backends = fingerprint
-	if w.lacksEngines(pool) {
+	if lacksEngines {
 		described.Backends = noFleet
+	} else {
+		described.Members = members
 	}
 	service, need := w.Service, described.Need
 	waited, err := w.cfg.Queue.Wait(ctx, pool.Name(), described, func() int { return service.room(pool, need) })

@@ -54,6 +54,10 @@ type Service struct {
 	backlogSince atomic.Pointer[time.Time]
 	heldTurns    *heldTurns
 	timeouts     *timeoutTable
+	// changes counts the calls of Wake.
+	changes   atomic.Uint64
+	changeLog changeLog
+	views     views
 
 	mu sync.Mutex
 	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
@@ -63,6 +67,8 @@ type Service struct {
 // New returns a service without a limit, and connects it with the fleet and the queue.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{})}
+	s.changeLog.loads = cfg.Router.WatchLoads()
+	s.views.byPool = make(map[Pool]*view)
 	s.Reserves.service = s
 	s.Priorities.cfg = &s.cfg
 	s.Priorities.users = new(queue.RecentUsers)
@@ -93,6 +99,7 @@ func mayHaveBacklog(b backend.Status) bool { return b.Waiting > 0 || b.LoadUnkno
 
 // Wake makes every waiter find its pool anew. Call it after a change. It does not block, and calls nothing.
 func (s *Service) Wake() {
+	s.changes.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for changed := range s.waiters {

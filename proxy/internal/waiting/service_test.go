@@ -54,8 +54,22 @@ func TestSchedulerDeclinesAPeerThatFindsOtherRoom(t *testing.T) {
 func TestEarlierReleasesScheduleNoWaiterForAModelsOwnSlots(t *testing.T) {
 	s := newService(t, 2)
 	s.cfg.Fleet.All()[1].Describe(router.Capacity{SlotsPerModel: true})
-	own, earlier := s.fingerprint(Pool{Model: "m"}), s.cfg.Fleet.Fingerprint("m")
+	own, earlier := s.viewOf(Pool{Model: "m"}).withHealth(), s.cfg.Fleet.Fingerprint("m")
 	if own == earlier || !(fleet{s}).Matches("m", own) || !(fleet{s}).Matches("m", earlier) {
 		t.Errorf("the fingerprints are %x and %x: want different ones, which this node both takes", own, earlier)
+	}
+}
+
+func TestRetryKeepsItsPoolWhileAnotherEngineIsDown(t *testing.T) {
+	s := newService(t, 5)
+	s.Apply(Settings{MaxActive: 4})
+	all := s.cfg.Fleet.All()
+	poolOf := func(avoidsDown bool) string {
+		return s.poolOf("m", s.cfg.Router.Choices(&router.Request{Tried: all[:1]}, all), avoidsDown).except
+	}
+	before := poolOf(false)
+	all[1].SetStanding(router.Unhealthy)
+	if after, avoiding := poolOf(false), poolOf(true); before != "\n0" || after != before || avoiding != "\n0\n1" {
+		t.Errorf("its pool leaves out %q, then %q, and %q if it avoids what is down", before, after, avoiding)
 	}
 }

@@ -127,6 +127,8 @@ type waiter struct {
 	request  Request
 	routing  *router.Request // of the last findPool
 	priority room.Priority   // of the last try
-	overdue  overdueWatch
-	demand   demandWatch
+	// avoidsDown says that the scheduler has granted it an engine that is down for this node, and would do that again.
+	avoidsDown bool
+	overdue    overdueWatch
+	demand     demandWatch
 }

@@ -299,4 +299,5 @@ var eventFeatures = []feature{
 	// A new feature goes last, so that each seed keeps the features that it has.
 	{"direct-flush", 1, starts((*world).flushDirectly)},
 	{"proxies", 1.5, drawProxies},
+	{"large-pools", 3, func(s *scenario, _ dice) { s.hasLargePools = true }},
 }

@@ -14,6 +14,7 @@ import (
 	"testing/cryptotest"
 
 	"kvca/bench/simtest"
+	"kvca/internal/admission"
 	"kvca/internal/random"
 )
 
@@ -49,7 +50,11 @@ func runHere(t *testing.T, seed uint64, names []string) {
 	}()
 	seedProcess(t, seed)
 	simtest.Test(t, func(t *testing.T) {
-		w := newWorld(t, newScenario(seed, names))
+		s := newScenario(seed, names)
+		if s.hasLargePools {
+			admission.MaxSmallPool = 1
+		}
+		w := newWorld(t, s)
 		playing.Store(w)
 		defer w.close()
 		w.play()

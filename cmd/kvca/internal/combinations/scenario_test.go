@@ -52,6 +52,9 @@ type scenario struct {
 	// streaming is the share of the requests that ask for a stream.
 	streaming float64
 	share     int // of the trial, in percent
+
+	// hasLargePools makes the nodes schedule two engines as they would 1,000.
+	hasLargePools bool
 }
 
 type activity struct {
