@@ -509,6 +509,7 @@ components:
                   stray: { type: integer, description: "Those without a valid key, with an unknown path, or that asked for no work." }
             lacks: { type: array, items: { type: string }, description: Peers whose requests are missing. }
         last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
+        slow_nodes: { type: array, items: { type: string }, description: Nodes that can't keep up with their work. }
         refused_nodes:
           type: array
           description: The nodes with which this one can't form a cluster.

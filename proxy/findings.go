@@ -2,11 +2,13 @@ package proxy
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/internal/trial"
+	"kvca/proxy/tenant"
 	"kvca/proxy/timing"
 	"kvca/state/blockmap"
 )
@@ -36,13 +38,17 @@ const (
 
 // BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
 func (p *Proxy) BackendReport() []byte {
-	return p.backendStats.Report(p.statusNotes().Settings.Refusals)
+	notes := p.statusNotes()
+	return p.backendStats.Report(notes.Settings.Refusals, notes.Lag)
 }
 
 // Diagnose keeps the backends' figures those of the whole cluster, and logs the findings, until ctx ends.
 // askPeers returns each peer's BackendReport by its name, nil for one that gave none. It is nil for a node
 // without peers.
 func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(context.Context) map[string][]byte) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { p.watchTimers(ctx) })
 	var log finding.Log
 	for pause := diagnoseEvery; timing.Sleep(ctx, pause); {
 		if askPeers != nil {
@@ -58,6 +64,25 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 		p.forgetAccounts()
 		log.Write(p.env.Logger, p.currentFindings(m), time.Now())
 	}
+}
+
+// watchTimers measures how late this node's timers are, until ctx ends. They are late when the node lacks CPU.
+func (p *Proxy) watchTimers(ctx context.Context) {
+	const every = 500 * time.Millisecond
+	for due := time.Now().Add(every); timing.Sleep(ctx, every); due = time.Now().Add(every) {
+		p.timerLag.Add(due, time.Now())
+	}
+}
+
+// lag returns the zero value while this node keeps up.
+func (p *Proxy) lag() backendstats.Lag {
+	l := backendstats.Lag{Timers: p.timerLag.Lasting(time.Now())}
+	for _, q := range []*tenant.Queue{p.env.Queue, p.env.SessionQueue} {
+		if q != nil {
+			l.Queue = max(l.Queue, q.Lag())
+		}
+	}
+	return l
 }
 
 func (p *Proxy) currentFindings(m *blockmap.Map) []Finding {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/lag"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/feedback"
 	"kvca/proxy/internal/intake"
@@ -22,6 +23,7 @@ type Proxy struct {
 	stages
 	current        atomic.Pointer[setup.ActiveConfig]
 	backendStats   *backendstats.Tracker
+	timerLag       lag.Meter
 	pickerRefusals *pickerRefusals
 	servedPaths    *servedPaths
 }

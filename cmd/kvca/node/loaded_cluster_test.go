@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -79,6 +80,8 @@ type loadedCluster struct {
 	workload
 	nodes  []*configured
 	common string // the settings apart from max_active
+	// refused has the calls that fail, each as a host's name, a space and an address.
+	refused sync.Map
 
 	mu      sync.Mutex
 	replies replies
@@ -103,13 +106,14 @@ func (w workload) startCluster(t *testing.T, v virtualCluster, nodes int, maxAct
 type nodeHosts struct {
 	simtest.NodeNetwork
 	clients, engines simtest.NodeNetwork
+	refused          *sync.Map
 }
 
 func (c *loadedCluster) hostsOf(node string) nodeHosts {
 	host := func(suffix string) simtest.NodeNetwork {
 		return simtest.NodeNetwork{Host: c.network.Host(node + suffix)}
 	}
-	return nodeHosts{host(""), host("-clients"), host("-engines")}
+	return nodeHosts{host(""), host("-clients"), host("-engines"), &c.refused}
 }
 
 func (h nodeHosts) Listen(address string) (net.Listener, error) {
@@ -120,6 +124,9 @@ func (h nodeHosts) Listen(address string) (net.Listener, error) {
 }
 
 func (h nodeHosts) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if _, isRefused := h.refused.Load(h.engines.Host.Name() + " " + address); isRefused {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ECONNREFUSED}
+	}
 	if strings.HasSuffix(address, ":80") {
 		return h.engines.Dial(ctx, network, address)
 	}

@@ -47,12 +47,13 @@ type Tracker struct {
 	peers        map[string]Tally // their sum; replaced, never changed
 	missing      []string
 	refusedFiles map[string]RefusedFiles // by peer; replaced, never changed
+	lags         map[string]reportedLag  // by peer; only those that can't keep up
 }
 
 // NewTracker returns a Tracker that has counted nothing.
 func NewTracker() *Tracker {
 	return &Tracker{
-		started: time.Now(), own: make(map[string]*history), groups: make(map[Group]*Tally),
+		started: time.Now(), own: make(map[string]*history), groups: make(map[Group]*Tally), lags: make(map[string]reportedLag),
 		GroupOf: func(string) (Group, bool) { return Group{}, false },
 	}
 }
@@ -200,12 +201,13 @@ type report struct {
 	RefusedFiles []string         `json:"refused_files,omitempty"`
 	// Refusals has the same files with their reasons. Earlier releases send and read only their flags.
 	Refusals RefusedFiles `json:"refusals,omitempty"`
+	Lag      Lag          `json:"lag,omitzero"`
 }
 
 // Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
-// and 2 kB for each group. The files that the node has refused go along, for the peers' findings.
-func (t *Tracker) Report(refused RefusedFiles) []byte {
-	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused}) // numbers and strings can't fail
+// and 2 kB for each group. The files that the node has refused and its lag go along, for the peers' findings.
+func (t *Tracker) Report(refused RefusedFiles, lag Lag) []byte {
+	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag}) // numbers and strings can't fail
 	return text
 }
 
@@ -214,6 +216,7 @@ func (t *Tracker) Report(refused RefusedFiles) []byte {
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
 	refusedFiles := make(map[string]RefusedFiles)
+	lags := make(map[string]Lag)
 	var missing []string
 	var trials []trial.Report
 	for node, text := range reports {
@@ -224,6 +227,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 		}
 		addNode(sum, r.Backends)
 		trials = append(trials, r.Trials)
+		lags[node] = r.Lag
 		if len(r.RefusedFiles) > 0 {
 			refusedFiles[node] = ExplainRefusals(r.RefusedFiles, r.Refusals)
 		}
@@ -234,6 +238,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	defer t.mu.Unlock()
 	t.peers, t.missing = sum, missing
 	t.refusedFiles = refusedFiles
+	t.setLags(lags, missing)
 }
 
 // RefusedByPeers returns the files that each peer has refused. The caller must not change them.

@@ -23,6 +23,7 @@ type Notes struct {
 	PrefixChanges []PrefixChange
 	Settings      finding.SettingsReport
 	Differences   map[string][]string
+	Lag           backendstats.Lag
 }
 
 // Findings returns what is wrong with caches, engines and settings.
@@ -36,7 +37,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	fleet := finding.Fleet{
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
-		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences,
+		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()),
 		Paces:     s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
 	}

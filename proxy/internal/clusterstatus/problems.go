@@ -30,6 +30,9 @@ func memberProblems(s *Status) []Problem {
 	if !s.Ready {
 		p.add(Fault, "%s is not ready: %s", s.Node, cmp.Or(s.NotReady, "it gets no requests from a load balancer"))
 	}
+	for _, name := range s.SlowNodes {
+		p.add(Fault, "%s can't keep up with its work: see the finding %s", name, finding.SlowNode)
+	}
 	for _, m := range s.Members {
 		switch {
 		case m.State == "dead", m.State == "suspect":
@@ -37,6 +40,8 @@ func memberProblems(s *Status) []Problem {
 		case m.State == "waiting":
 			p.add(Warning, "%s waits for a place in the cluster, which is full", m.Name)
 		case m.State != "alive":
+		case m.Link == "down" && (slices.Contains(s.SlowNodes, m.Name) || slices.Contains(s.SlowNodes, s.Node)):
+			p.add(Fault, "%s has no link%s while a node can't keep up", m.Name, fallbackOf(&m))
 		case m.Link == "down":
 			p.add(Fault, "%s is alive but has no link%s: check --link and the firewall", m.Name, fallbackOf(&m))
 		case m.Differs != "":

@@ -1,6 +1,8 @@
 package clusterstatus
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"kvca/proxy/backend"
@@ -54,6 +56,7 @@ func (s *Sources) Complete(status *Status, f *Fleet) {
 	status.addEngineReports(minute)
 	status.Unpaired = s.Pool.UnpairedModels()
 	status.LastMinuteLacks = missing
+	status.SlowNodes = slices.Sorted(maps.Keys(s.Stats.Lags(f.Notes.Node, f.Notes.Lag)))
 	status.Findings = s.diagnose(backends, minute, f.Map, &f.Notes)
 	status.PrefixChanges = f.Notes.PrefixChanges
 	status.Groups = s.Groups(minute)

@@ -43,6 +43,8 @@ type Status struct {
 	Findings []finding.Finding `json:"findings"`
 	// LastMinuteLacks names the peers whose requests are missing from the backends' LastMinute.
 	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
+	// SlowNodes names the nodes that can't keep up with their work.
+	SlowNodes []string `json:"slow_nodes,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
 	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
 	// RefusedNodes are those with which this node can't form a cluster.

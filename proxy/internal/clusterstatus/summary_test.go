@@ -75,13 +75,17 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 			s.Usage = nil
 			s.Queue.Waiting = 6
 		}, "Warning: 6 requests waiting in this node"},
+		"no link to a slow node": {func(s *Status) {
+			s.Members[1].Link = "down"
+			s.SlowNodes = []string{"gw-2"}
+		}, "Fault: gw-2 can't keep up with its work: see the finding slow_node (1 of 2 problems)"},
 		"an earlier release": {func(s *Status) { s.Usage = nil }, well},
 	} {
 		s := calmStatus()
 		c.change(s)
 		got := Summarize(s)
 		level, _, _ := strings.Cut(strings.TrimPrefix(strings.ToLower(c.want), "all is "), ":")
-		if got.Text != c.want || got.Level != level {
+		if got.Text != c.want || got.Level != level || strings.Contains(fmt.Sprint(got.Problems), "firewall") {
 			t.Errorf("%s: got %s, %q, want %q", name, got.Level, got.Text, c.want)
 		}
 	}

@@ -48,6 +48,7 @@ const (
 	GroupShareMissed  = "group_share_missed"
 	RefusedFile       = "refused_file"
 	NodesDiffer       = "nodes_differ"
+	SlowNode          = "slow_node"
 	UnknownModel      = "unknown_model"
 	LostWeights       = "lost_weights"
 	LostAdapter       = "lost_adapter"
@@ -56,7 +57,7 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
-		CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
+		SlowNode, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel,
@@ -107,6 +108,8 @@ type Fleet struct {
 	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
 	Differences map[string][]string
 	Node        string
+	// Lags has the nodes that can't keep up.
+	Lags map[string]backendstats.Lag
 	// IsSalted reports whether a tenant with a cache salt may use one of these models. It may be nil.
 	IsSalted func(models []string) bool
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
@@ -143,7 +146,7 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
-		crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
+		slowNodes(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), connectionLimits(f.Backends), missing, slow,
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),

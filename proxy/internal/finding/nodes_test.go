@@ -1,8 +1,10 @@
 package finding
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"kvca/proxy/internal/backendstats"
 )
@@ -20,7 +22,7 @@ func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
 func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	stats := backendstats.NewTracker()
 	ofEarlierRelease := []byte(`{"backends":{},"refused_files":["--keys-file"]}`)
-	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}), "c": stats.Report(nil), "d": ofEarlierRelease})
+	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}), "c": stats.Report(nil, backendstats.Lag{}), "d": ofEarlierRelease})
 	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused the latest changes from --keys-file") {
 		t.Errorf("got %+v", found)
@@ -32,5 +34,29 @@ func TestRefusedFileTellsThisNodeFromItsPeers(t *testing.T) {
 	found := refusedFiles(&Fleet{Node: "a", Settings: SettingsReport{Refusals: files}, RefusedByPeers: map[string]backendstats.RefusedFiles{"b": files}})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have refused") {
 		t.Errorf("got %+v", found)
+	}
+}
+
+func TestSlowNodeStaysAFindingWhileItIsSilent(t *testing.T) {
+	stats := backendstats.NewTracker()
+	problems := func(reports map[string][]byte) (texts []string) {
+		stats.SetPeers(reports)
+		for _, f := range Diagnose(&Fleet{Lags: stats.Lags("a", backendstats.Lag{Queue: time.Second})}) {
+			texts = append(texts, f.Problem)
+		}
+		return texts
+	}
+	starved := stats.Report(nil, backendstats.Lag{Queue: time.Second, Timers: 2 * time.Second})
+	want := []string{
+		"KVCA lacks CPU on b: all its work there is up to 2.0 s late.",
+		"The queue's scheduler on a can't keep up: it admits requests up to 1.0 s late.",
+	}
+	for _, report := range [][]byte{starved, nil} {
+		if got := problems(map[string][]byte{"b": report}); !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	if got := problems(map[string][]byte{"b": stats.Report(nil, backendstats.Lag{})}); !slices.Equal(got, want[1:]) {
+		t.Errorf("b has recovered: got %q", got)
 	}
 }
