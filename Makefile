@@ -70,7 +70,7 @@ check: format vet staticcheck lint deploy-check sdk-check race ## [daily] Run th
 
 # Simulations and readers of recordings run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
-UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest|recording)
+UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest|scaletest|recording)
 # These long tests of other packages have a single goroutine too. make test runs them.
 UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
 UNRACED_TESTS := $(UNRACED_TESTS)|ScreenFitsEveryTerminal|ASurveysMemory|SimulatedQueueTakesNodes|ManualLinksResolve
@@ -266,6 +266,11 @@ SEEDS ?= 100
 admission: ## [long] Judge --max-active auto on SEEDS=100 random fleets and workloads.
 	@echo "kvca $(VERSION)"
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
+
+.PHONY: scale
+scale: build ## [long] Judge 1,000 engines and 64 nodes; takes half an hour and 10 GB. RUN=Queue, Nodes or Real selects a part.
+	@echo "kvca $(VERSION)"
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestScale.*$(RUN)' ./cmd/kvca/internal/scaletest -large -kvca "$(CURDIR)/bin/kvca" $(ARGS)
 
 FUZZTIME ?= 60s
 

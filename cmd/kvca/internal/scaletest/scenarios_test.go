@@ -1,0 +1,150 @@
+package scaletest
+
+import (
+	"flag"
+	"math"
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest/longtest"
+)
+
+var (
+	isLarge     = flag.Bool("large", false, "play the large runs, which take half an hour")
+	seed        = flag.Uint64("seed", 1, "the seed of the clients and the network")
+	manyEngines = flag.Int("engines", 1000, "the engines of the queue's large run")
+	manyNodes   = flag.Int("nodes", 64, "the nodes that are compared with one")
+)
+
+// The names of the loads.
+const (
+	agents = "agents"
+	chats  = "chats"
+)
+
+// fewEngines is the fleet with which larger ones are compared.
+const fewEngines = 64
+
+var underAuto = map[string]any{"max_active": "auto", "queue_wait": "10m", "queue_size": 16384}
+
+// overloaded has small engines, each of which ends about 1.5 requests a second while ten more wait.
+func overloaded(nodes, engines int) scenario {
+	backlog := load{
+		Name: agents, Class: 9, Workers: 15, SystemPrompts: 8, SystemTokens: 1000, Pause: 500 * time.Millisecond, EventTokens: 64,
+		Turns: span{2, 6}, First: span{1000, 2000}, Later: span{100, 400}, Answer: span{100, 300},
+	}
+	return scenario{
+		Seed: *seed, Nodes: nodes, Engines: engines, Profile: "70b", KVTokens: 16384, Settings: underAuto, Loads: []load{backlog}, Ramp: 2 * time.Second,
+	}
+}
+
+func chatsBesideAgents(nodes, engines int) scenario {
+	s := overloaded(nodes, engines)
+	s.Loads = append(s.Loads, load{Name: chats, Class: 1, Rate: 0.3, Turns: span{1, 1}, First: span{300, 300}, Answer: span{60, 60}, EventTokens: 4})
+	return s
+}
+
+// withoutFaults returns the same phases on a healthy fleet.
+func withoutFaults(phases []phase) []phase {
+	phases = slices.Clone(phases)
+	for i := range phases {
+		phases[i].Fault = ""
+	}
+	return phases
+}
+
+func skipUnlessLarge(t *testing.T) {
+	if !*isLarge {
+		t.Skip("it takes minutes: make scale runs it")
+	}
+}
+
+func TestScaleQueueKeepsItsPromisesOnManyEngines(t *testing.T) {
+	skipUnlessLarge(t)
+	phases := []phase{
+		{Duration: 10 * time.Second},
+		{Name: "steady", Duration: 10 * time.Second},
+		{Name: "restarts", Duration: 10 * time.Second, Fault: restartEngines},
+		{Duration: 5 * time.Second, Fault: killScheduler},
+		{Name: "killed", Duration: 10 * time.Second},
+	}
+	few, many := chatsBesideAgents(8, fewEngines), chatsBesideAgents(8, *manyEngines)
+	few.IsCharged, few.Phases = true, withoutFaults(phases)
+	many.IsCharged, many.Phases = true, phases
+	base := play(t, few)
+	for i, f := range play(t, many) {
+		expectLike(t, f, base[i])
+		if f.Waiters < 10*float64(many.Engines) {
+			t.Errorf("%s: %.0f requests wait, want 10 for each engine", f.Phase, f.Waiters)
+		}
+	}
+}
+
+// expectLike checks a phase of chatsBesideAgents against the same on few engines.
+func expectLike(t *testing.T, f, base figures) {
+	t.Helper()
+	if f.Output < 0.95*base.Output || f.Cached < base.Cached-0.05 {
+		t.Errorf("%s: output and cached share are %.1f and %.2f, want at most 5%% and 0.05 below %.1f and %.2f", f.Phase, f.Output, f.Cached, base.Output, base.Cached)
+	}
+	if first := f.Loads[chats].FirstP90; first >= 0.5 {
+		t.Errorf("%s: the chats' first token has a p90 of %.2f s, want under 0.5", f.Phase, first)
+	}
+	if f.LostLinks > 0 || f.Ownerless >= 0.01 {
+		t.Errorf("%s: %.0f links were lost and %.1f%% of the bookings lacked their owner, want none and under 1%%", f.Phase, f.LostLinks, 100*f.Ownerless)
+	}
+}
+
+func TestScaleManyNodesAnswerAsOne(t *testing.T) {
+	skipUnlessLarge(t)
+	const engines = 256
+	busy := scenario{Seed: *seed, Engines: engines, Profile: "8b", KVTokens: 400_000, Ramp: 3 * time.Second}
+	busy.Loads = []load{{
+		Name: agents, Workers: 18, SystemPrompts: 8, SystemTokens: 3000, Pause: time.Second, EventTokens: 64,
+		Turns: span{4, 12}, First: span{1000, 3000}, Later: span{200, 1000}, Answer: span{100, 300},
+	}}
+	busy.Phases = []phase{{Duration: 6 * time.Second}, {Name: "steady", Duration: 6 * time.Second}}
+
+	queued := overloaded(1, engines)
+	queued.Phases = []phase{{Duration: 10 * time.Second}, {Name: "steady", Duration: 10 * time.Second}}
+
+	held := busy
+	held.Profile, held.KVTokens, held.Ramp = "70b", 65536, 5*time.Second
+	held.Settings = map[string]any{"session_wait": "4m"}
+	held.Loads = []load{{
+		Name: agents, Workers: 20, SystemPrompts: 8, SystemTokens: 1000, Pause: time.Second, EventTokens: 64,
+		Turns: span{4, 12}, First: span{3000, 5000}, Later: span{200, 1000}, Answer: span{50, 150},
+	}}
+	held.Phases = []phase{{Duration: 14 * time.Second}, {Name: "steady", Duration: 10 * time.Second}}
+
+	t.Run("defaults", func(t *testing.T) { compareNodes(t, busy) })
+	t.Run("auto", func(t *testing.T) { compareNodes(t, queued) })
+	t.Run("session-wait", func(t *testing.T) { compareNodes(t, held) })
+}
+
+func compareNodes(t *testing.T, s scenario) {
+	s.Nodes = 1
+	one := play(t, s)[0].Loads[agents]
+	s.Nodes = *manyNodes
+	f := play(t, s)[0]
+	if many := f.Loads[agents]; many.Answer > 1.02*one.Answer || many.Failed > 0 {
+		t.Errorf("the mean answer takes %.3f s and %.0f have failed, want at most 2%% over %.3f s and none", many.Answer, many.Failed, one.Answer)
+	}
+	if f.Scrapes > 2 || f.Probes > 15 {
+		t.Errorf("an engine gets %.1f scrapes and %.1f probes a second, want at most 2 and 15", f.Scrapes, f.Probes)
+	}
+}
+
+func TestStudySchedulersWorkFollowsTheRequests(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	few, many := chatsBesideAgents(2, 40), chatsBesideAgents(2, 120)
+	few.Phases = []phase{{Duration: 10 * time.Second}, {Name: "restarts", Duration: 6 * time.Second, Fault: restartEngines}}
+	many.Phases = few.Phases
+	base, f := play(t, few)[0], play(t, many)[0]
+	if f.EnginesRead > 1.3*base.EnginesRead || f.WaitersVisited > 1.3*base.WaitersVisited {
+		t.Errorf("three times the engines take over 1.3 times the steps for an answer")
+	}
+	if math.Max(base.Entries, f.Entries) > 1.3 {
+		t.Errorf("a request enters the queue over 1.3 times: an engine's restart must not move the waiters")
+	}
+}
