@@ -65,6 +65,8 @@ type Pacer struct {
 
 	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
 	debt, rate float64
+	// duty is that rate as a part of the time.
+	duty float64
 	// slack is the part of the streams' recent time in which lower priorities ran and left their allowance unused.
 	slack float64
 	// At the last call of limit, they were held to leastDuty, or they ran and had room for more sequences.
@@ -103,7 +105,7 @@ func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
 func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.advance(moment{Work: *w, at: now})
 	p.isHeld, p.hadRoom = false, false
-	p.rate = 0
+	p.duty, p.rate = 0, 0
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
 	isTimed := len(p.steps.kept) > 0 && now-p.beatAt <= timedMemory
 	duty, sequences := 0.0, math.Inf(1)
@@ -121,7 +123,8 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	if p.keepsCache(now) {
 		duty = min(duty, (1/p.streams.Pause.Seconds()-p.loads[p.level].Turnover)*p.engine.memory/p.stalls.speed)
 	}
-	p.rate = max(duty, leastDuty) * p.stalls.speed
+	p.duty = max(duty, leastDuty)
+	p.rate = p.duty * p.stalls.speed
 	limit := room.Pacing{Below: room.First + room.Priority(p.level), Prefill: math.Inf(1), Sequences: sequences - float64(SequencesBelow(w, p.level))}
 	p.hadRoom = !p.isHeld && 0 < limit.Sequences && limit.Sequences < sequences
 	if limitsPrefill {
@@ -192,7 +195,7 @@ func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
 func (p *Pacer) advance(now moment) {
 	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
 	if hadStreams || p.keepsCache(now.at) {
-		p.settleDebt(p.chargedPrefill(&now, seconds), seconds)
+		p.settleDebt(&now, seconds)
 	}
 	if hadStreams {
 		p.stalls.addPrefill(now.prefillSince(&p.last, 0), seconds, float64(p.last.ByPriority[p.level].Streams))
@@ -216,19 +219,16 @@ func (p *Pacer) advance(now moment) {
 	}
 }
 
-// chargedPrefill returns what lower priorities pay for in the seconds since the last call: their own prompts, and those of the
-// streams' priority beyond the mean that the rate allows for. It may be negative. The least duty is theirs in any case.
-func (p *Pacer) chargedPrefill(now *moment, seconds float64) float64 {
-	if p.isHeld {
-		return now.prefillSince(&p.last, p.level+1)
+// settleDebt counts the prefill of the seconds since the last call. The rate allows for the mean prefill of the streams' priority, so
+// lower priorities also pay for what exceeds that mean. The least duty is theirs in any case.
+func (p *Pacer) settleDebt(now *moment, seconds float64) {
+	prefill, rate := now.prefillSince(&p.last, p.level+1), p.rate
+	if p.duty > leastDuty {
+		prefill = now.prefillSince(&p.last, p.level)
+		rate += p.loads[p.level].Turnover * p.engine.memory
 	}
-	return now.prefillSince(&p.last, p.level) - p.loads[p.level].Turnover*p.engine.memory*seconds
-}
-
-// settleDebt counts the prefill that was charged in so many seconds.
-func (p *Pacer) settleDebt(prefill, seconds float64) {
-	debt := p.debt + prefill - p.rate*seconds
-	p.debt = min(max(debt, -p.rate*burstSeconds), p.rate*maxDebtSeconds)
+	debt := p.debt + prefill - rate*seconds
+	p.debt = min(max(debt, -p.rate*burstSeconds), rate*maxDebtSeconds)
 	p.slack *= math.Exp(-seconds / stallMemory)
 	if p.hadRoom && p.debt > debt {
 		p.slack += min((p.debt-debt)/p.rate, seconds) / (stallMemory + seconds)

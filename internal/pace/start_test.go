@@ -109,6 +109,22 @@ func TestPromptsOfTheStreamsTakeNothingOfTheLeastDuty(t *testing.T) {
 	}
 }
 
+func TestLongPromptsOfConversationsEarnTheBatchNoTime(t *testing.T) {
+	for _, pause := range []time.Duration{45 * time.Second, 3 * time.Minute} {
+		r := newRig(0)
+		r.work.ByPriority[0].Pause = pause
+		mean := 0.0
+		for range 40 {
+			r.work.ByPriority[0].Prefill += 4 * trueSpeed // they alone replace the cache in 50 s
+			_, batch := r.run(16 * time.Second)
+			mean += batch / 40
+		}
+		if mean > 0.12 {
+			t.Errorf("with pauses of %v the batch gets %.2f, want little", pause, mean)
+		}
+	}
+}
+
 func TestAllowanceShrinksWhileTheRecentTokensMissTheGoal(t *testing.T) {
 	r := newBusyRig()
 	r.run(time.Minute)
