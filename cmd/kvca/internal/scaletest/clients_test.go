@@ -59,18 +59,20 @@ func (w *world) startClients(l load, stream uint64) {
 	}
 	for l.Rate > 0 {
 		time.Sleep(time.Duration(d.ExpFloat64() / (l.Rate * float64(w.Engines)) * float64(time.Second)))
-		go w.converse(l, fork())
+		go w.converse(l, fork(), 0)
 	}
 }
 
+// work begins in the middle of a conversation. Otherwise all workers would be at the same turn, and the load would come in waves.
 func (w *world) work(l load, d *rand.Rand) {
 	time.Sleep(time.Duration(d.Float64() * float64(w.Ramp)))
-	for {
-		w.converse(l, d)
+	for skipped := d.Float64(); ; skipped = 0 {
+		w.converse(l, d, skipped)
 	}
 }
 
-func (w *world) converse(l load, d *rand.Rand) {
+// converse leaves out a part of the turns at the start, from 0 up to 1. The prompts have them all the same.
+func (w *world) converse(l load, d *rand.Rand, skipped float64) {
 	messages, session := "", ""
 	if l.SystemPrompts > 0 {
 		messages = message("system", uint64(d.IntN(l.SystemPrompts)), l.SystemTokens) + ","
@@ -81,17 +83,17 @@ func (w *world) converse(l load, d *rand.Rand) {
 	}
 	question := l.First
 	for turn := range turns {
-		if turn > 0 {
-			question = l.Later
-			time.Sleep(time.Duration(d.ExpFloat64() * float64(l.Pause)))
-		}
 		tokens := l.Answer.draw(d)
 		messages += message("user", d.Uint64(), question.draw(d))
-		body := fmt.Sprintf(`{"model":%q,"stream":true,"max_tokens":%d,"ignore_eos":true,"messages":[%s]}`, model, tokens, messages)
-		for !w.exchange(l, w.newRequest(l, d.Uint64(), body, session), tokens) && l.Workers > 0 {
-			time.Sleep(retryAfter)
+		if turn >= int(skipped*float64(turns)) {
+			body := fmt.Sprintf(`{"model":%q,"stream":true,"max_tokens":%d,"ignore_eos":true,"messages":[%s]}`, model, tokens, messages)
+			for !w.exchange(l, w.newRequest(l, d.Uint64(), body, session), tokens) && l.Workers > 0 {
+				time.Sleep(retryAfter)
+			}
+			time.Sleep(time.Duration(d.ExpFloat64() * float64(l.Pause)))
 		}
 		messages += "," + message("assistant", d.Uint64(), tokens) + ","
+		question = l.Later
 	}
 }
 

@@ -2,7 +2,7 @@ package scaletest
 
 import (
 	"flag"
-	"math"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -63,7 +63,7 @@ func skipUnlessLarge(t *testing.T) {
 func TestScaleQueueKeepsItsPromisesOnManyEngines(t *testing.T) {
 	skipUnlessLarge(t)
 	phases := []phase{
-		{Duration: 10 * time.Second},
+		{Duration: 20 * time.Second}, // for the first backlog, whose sizes were guessed before any answer had ended
 		{Name: "steady", Duration: 10 * time.Second},
 		{Name: "restarts", Duration: 10 * time.Second, Fault: restartEngines},
 		{Duration: 5 * time.Second, Fault: killScheduler},
@@ -72,13 +72,32 @@ func TestScaleQueueKeepsItsPromisesOnManyEngines(t *testing.T) {
 	few, many := chatsBesideAgents(8, fewEngines), chatsBesideAgents(8, *manyEngines)
 	few.IsCharged, few.Phases = true, withoutFaults(phases)
 	many.IsCharged, many.Phases = true, phases
-	base := play(t, few)
+	base := meanOfSeeds(t, few)
 	for i, f := range play(t, many) {
 		expectLike(t, f, base[i])
 		if f.Waiters < 10*float64(many.Engines) {
 			t.Errorf("%s: %.0f requests wait, want 10 for each engine", f.Phase, f.Waiters)
 		}
 	}
+}
+
+// meanOfSeeds returns the mean output and cached share in each phase of a small run, where one seed's output is off by up to 5 %.
+func meanOfSeeds(t *testing.T, s scenario) (means []figures) {
+	const seeds = 4
+	for range seeds {
+		for i, f := range play(t, s) {
+			if i == len(means) {
+				means = append(means, figures{Phase: f.Phase})
+			}
+			means[i].Output += f.Output / seeds
+			means[i].Cached += f.Cached / seeds
+		}
+		s.Seed++
+	}
+	for _, f := range means {
+		fmt.Printf("%-9s mean output %.1f tokens/s, cached %.1f%%\n", f.Phase, f.Output, 100*f.Cached)
+	}
+	return means
 }
 
 // expectLike checks a phase of chatsBesideAgents against the same on few engines.
@@ -144,7 +163,7 @@ func TestStudySchedulersWorkFollowsTheRequests(t *testing.T) {
 	if f.EnginesRead > 1.3*base.EnginesRead || f.WaitersVisited > 1.3*base.WaitersVisited {
 		t.Errorf("three times the engines take over 1.3 times the steps for an answer")
 	}
-	if math.Max(base.Entries, f.Entries) > 1.3 {
+	if max(base.Entries, f.Entries) > 1.3 {
 		t.Errorf("a request enters the queue over 1.3 times: an engine's restart must not move the waiters")
 	}
 }
