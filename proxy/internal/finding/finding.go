@@ -148,7 +148,7 @@ func Diagnose(f *Fleet) []Finding {
 	found := mergeAlike(slices.Concat(
 		slowNodes(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
-		thrashing(f, missing), unfairQueues(f), connectionLimits(f.Backends), missing, slow,
+		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f),
@@ -196,8 +196,12 @@ func unfairQueues(f *Fleet) []Finding {
 // minConnectionWaits is for how long requests must have waited for connections. A burst may reach the limit for a moment.
 const minConnectionWaits = 5 * time.Second
 
-func connectionLimits(backends []Backend) (found []Finding) {
-	for _, b := range backends {
+func connectionLimits(f *Fleet) (found []Finding) {
+	advice := "Raise --max-connections."
+	if !f.IsAuto {
+		advice += " If the engine is full, set --max-active auto instead."
+	}
+	for _, b := range f.Backends {
 		if b.WaitingForConnection == 0 || b.ConnectionWaitsLasted < minConnectionWaits {
 			continue
 		}
@@ -205,7 +209,7 @@ func connectionLimits(backends []Backend) (found []Finding) {
 			Kind: ConnectionLimit, Backend: b.ID,
 			Problem: fmt.Sprintf("This node uses all the connections that it may open to %s, and %d requests wait for one.", b.ID, b.WaitingForConnection),
 			Cost:    "They wait in no order of priority, although the engine may have room for them.",
-			Advice:  "Raise --max-connections. If the engine is full, set --max-active auto instead.",
+			Advice:  advice,
 		})
 	}
 	return found
