@@ -198,7 +198,7 @@ func (p *Pacer) advance(now moment) {
 		p.settleDebt(&now, seconds)
 	}
 	if hadStreams {
-		p.stalls.addPrefill(now.prefillSince(&p.last, 0), seconds, float64(p.last.ByPriority[p.level].Streams))
+		p.stalls.addPrefill(now.prefillSince(&p.last, 0), seconds)
 	}
 	if now.Events != p.last.Events && now.at-p.beatAt >= beatTime {
 		p.beats++

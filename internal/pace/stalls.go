@@ -37,7 +37,7 @@ func (t *tokenTimes) inSteps() float64 { return min(ratio(t.stepSeconds, t.secon
 
 // stalls measures for how long prompts stop the streams. Its sums fade, and cover only the time in which streams ran.
 type stalls struct {
-	// So much prefill was booked in so many seconds. Both count once for each stream, as the times of tokens do.
+	// So much prefill was booked in so many seconds.
 	prefill, seconds float64
 	// unread is for how many seconds streams have run since the last tokens.
 	unread float64
@@ -47,10 +47,10 @@ type stalls struct {
 	speed float64
 }
 
-// addPrefill counts the bytes that were booked in so many seconds beside so many streams.
-func (s *stalls) addPrefill(bytes, seconds, streams float64) {
-	s.prefill += streams * bytes
-	s.seconds += streams * seconds
+// addPrefill counts the bytes that were booked in so many seconds of streaming.
+func (s *stalls) addPrefill(bytes, seconds float64) {
+	s.prefill += bytes
+	s.seconds += seconds
 	s.unread += seconds
 }
 

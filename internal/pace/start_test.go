@@ -161,22 +161,11 @@ func TestSpeedRisesOnlyAsFarAsItIsSafe(t *testing.T) {
 		"a held batch":  {step: 0.9, isHeld: true, want: 1000},
 	} {
 		s := stalls{speed: 1000}
-		s.addPrefill(5000, 1, 1)
+		s.addPrefill(5000, 1)
 		s.addTokens(1, 1, c.step)
 		s.learnSpeed(5000, 0, c.isHeld)
 		if math.Abs(s.speed-c.want) > 0.1 {
 			t.Errorf("%s: the speed goes from 1000 to %v, want %v", name, s.speed, c.want)
 		}
-	}
-}
-
-func TestSpeedDoesNotDependOnWhenManyStreamsRan(t *testing.T) {
-	s := stalls{speed: 1e6}
-	s.addPrefill(0, 1, 9)
-	s.addPrefill(500, 1, 1) // it stalls the one stream for half of that second
-	s.addTokens(950, 10, 0.01)
-	s.learnSpeed(1000, 0, false)
-	if math.Abs(s.speed-1000) > 1 {
-		t.Errorf("the speed is %.0f, want 1000", s.speed)
 	}
 }
