@@ -612,6 +612,7 @@ components:
         active: { type: integer, description: Requests reserved by all nodes. }
         running: { type: number, description: As the engine reports. }
         waiting: { type: number, description: As the engine reports. }
+        waiting_for_connection: { type: integer, description: "Requests of this node beyond --max-connections." }
         kv_usage: { type: number }
         cache_tokens: { type: integer }
         block_tokens: { type: integer }
