@@ -3,8 +3,9 @@ package queue
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 type fleetWithView struct {
@@ -23,7 +24,7 @@ func TestNodeLeavesASchedulerThatLacksItsEngines(t *testing.T) {
 		"it lacks a few": {View{WithHealth: 2}, false},
 		"both lack them": {View{WithHealth: 1, LacksMany: true}, false},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			s := newQueueCluster(2, 1, time.Millisecond)
 			s.nodes[0].fleet = fleetWithView{s.nodes[0].fleet, c.scheduler}
 			s.nodes[1].fleet = fleetWithView{s.nodes[1].fleet, View{WithHealth: 1}}
