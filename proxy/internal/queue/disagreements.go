@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// disagreeFor is for how long a scheduler may lack engines that this node can use. Nodes notice a recovery at different moments.
-const disagreeFor = 3 * time.Second
+// disagreeFor is for how long a scheduler may lack engines that this node can use. With the default health checks, nodes
+// notice a silent engine up to 6.6 s apart.
+const disagreeFor = 7 * time.Second
 
 // disagreements has the pools whose scheduler lacks other engines than this node, by its announcements. It would leave engines idle that
 // this node can use. They are kept whether or not this node has waiters, for maxContended pools at most.
