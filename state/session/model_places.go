@@ -14,6 +14,8 @@ const (
 	// The steps, as parts of the share. It settles where one resident's turn in a hundred misses.
 	missStep = 0.01
 	hitStep  = 0.0001
+	// The steps shrink beyond so many residents. All of them miss for one cause, before a lower share can take effect.
+	fullStepResidents = 512
 )
 
 // maxOpeningTenants bounds the tenants whose openings are known, to 350 KiB a model. At the bound all are forgotten.
@@ -145,9 +147,10 @@ func (p *Place) room() float64 { return float64(max(p.Bytes, 1)) }
 
 // learnShare takes the evidence of a turn that has ended. misses are those that count: see FlushFilter.Add.
 func (m *modelPlaces) learnShare(e Evidence, misses int) {
-	m.share *= math.Pow(1-missStep, float64(misses))
+	weight := fullStepResidents / float64(max(m.residents.Sessions, fullStepResidents))
+	m.share *= math.Pow(1-missStep, weight*float64(misses))
 	if e == Hit && m.waiters.Sessions > 0 {
-		m.share *= 1 + hitStep
+		m.share *= 1 + weight*hitStep
 	}
 	m.share = min(max(m.share, minShare), maxShare)
 }

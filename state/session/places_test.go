@@ -114,6 +114,18 @@ func TestShareGrowsOnlyWhileSessionsWait(t *testing.T) {
 	}
 }
 
+func TestShareFallsNoFurtherOnALargerFleet(t *testing.T) {
+	afterMisses := func(residents int) float64 {
+		m := newModelPlaces()
+		m.residents.Sessions = residents
+		m.learnShare(Miss, residents/32)
+		return m.share
+	}
+	if few, many := afterMisses(fullStepResidents), afterMisses(8*fullStepResidents); few > 0.9 || many != few {
+		t.Errorf("the same part of the residents has missed, and the shares are %.2f and %.2f", few, many)
+	}
+}
+
 func TestKeepCoversThePausesThatPay(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {

@@ -134,7 +134,7 @@ func TestScaleManyNodesAnswerAsOne(t *testing.T) {
 		Name: agents, Workers: 20, SystemPrompts: 8, SystemTokens: 1000, Pause: time.Second, EventTokens: 64,
 		Turns: span{4, 12}, First: span{3000, 5000}, Later: span{200, 1000}, Answer: span{50, 150},
 	}}
-	held.Phases = []phase{{Duration: 14 * time.Second}, {Name: "steady", Duration: 10 * time.Second}}
+	held.Phases = []phase{{Duration: 24 * time.Second}, {Name: "steady", Duration: 20 * time.Second}} // few held turns end before that
 
 	t.Run("defaults", func(t *testing.T) { compareNodes(t, busy) })
 	t.Run("auto", func(t *testing.T) { compareNodes(t, queued) })
@@ -143,11 +143,15 @@ func TestScaleManyNodesAnswerAsOne(t *testing.T) {
 
 func compareNodes(t *testing.T, s scenario) {
 	s.Nodes = 1
-	one := play(t, s)[0].Loads[agents]
+	base := play(t, s)[0]
+	one := base.Loads[agents]
 	s.Nodes = *manyNodes
 	f := play(t, s)[0]
 	if many := f.Loads[agents]; many.Answer > 1.02*one.Answer || many.Failed > 0 {
 		t.Errorf("the mean answer takes %.3f s and %.0f have failed, want at most 2%% over %.3f s and none", many.Answer, many.Failed, one.Answer)
+	}
+	if f.Output < 0.95*base.Output { // the mean leaves out what still waits
+		t.Errorf("an engine writes %.1f tokens a second, want at most 5%% below %.1f", f.Output, base.Output)
 	}
 	if f.Scrapes > 2 || f.Probes > 15 {
 		t.Errorf("an engine gets %.1f scrapes and %.1f probes a second, want at most 2 and 15", f.Scrapes, f.Probes)
