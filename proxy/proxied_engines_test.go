@@ -36,7 +36,9 @@ func (f *virtualFleet) addAlike(count int, answer http.HandlerFunc) (served func
 }
 
 func TestErrorIsJudgedByTheWorkBeforeIt(t *testing.T) {
-	fullQueue := func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "The request queue is full.", http.StatusServiceUnavailable) }
+	fullQueue := func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "The request queue is full.", http.StatusServiceUnavailable)
+	}
 	lateEvent := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		io.WriteString(w, `data: {"error":{"message":"gone","code":503}}`+"\n\n")
