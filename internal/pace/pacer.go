@@ -84,7 +84,7 @@ type drain struct {
 
 // isOver reports whether tokens with a step of so many seconds count as written alone. A reading stands for a second.
 func (d *drain) isOver(step float64) bool {
-	return float64(d.alone) >= max(aloneReadings, aloneSteps*step) || d.readings >= maxDrainReadings
+	return float64(d.alone) >= min(max(aloneReadings, aloneSteps*step), maxAloneReadings) || d.readings >= maxDrainReadings
 }
 
 // moment is an engine's work at one time.

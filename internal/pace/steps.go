@@ -17,6 +17,8 @@ const (
 	aloneReadings = 3
 	// aloneSteps is how many steps that time must have too. A sample is up to three events old, and an event may have 20 tokens.
 	aloneSteps = 60
+	// maxAloneReadings bounds that on a slow engine, where rare streams would keep lower priorities out for minutes.
+	maxAloneReadings = 6
 	// idleWeight is how far one reading moves a known idle step.
 	idleWeight = 0.2
 	// outdatedFactor is how many idle steps a nearly empty engine must take for the idle step to be measured again.
