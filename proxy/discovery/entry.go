@@ -38,12 +38,12 @@ func (e *entry) fields() []entryField {
 		{"ca_file", scalar(&c.CAFile, asText)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
-		{"lockstep", scalar(&c.Lockstep, asText)},
+		{"lockstep", scalar(&c.Lockstep, wordOrText("host"))},
 		{"group", scalar(&c.Group, asText)},
 		{"server_name", scalar(&c.ServerName, asText)},
-		{"events", scalar(&c.Events, asText)},
-		{"role", scalar(&c.Role, asText)},
-		{"kv_transfer", scalar(&c.KVTransfer, asText)},
+		{"events", scalar(&c.Events, wordOrText("auto"))},
+		{"role", scalar(&c.Role, asWord)},
+		{"kv_transfer", scalar(&c.KVTransfer, asWord)},
 		{"bootstrap_port", scalar(&c.BootstrapPort, readPort)},
 		{drainingKey, scalar(&c.Draining, document.Bool)},
 	}
@@ -162,6 +162,19 @@ func scalar[T any](to *T, parse func(string) (T, error)) func(document.Value) er
 }
 
 func asText(text string) (string, error) { return text, nil }
+
+// asWord reads a fixed word in any letter case.
+func asWord(text string) (string, error) { return strings.ToLower(text), nil }
+
+// wordOrText returns a parser that reads one word in any letter case, and leaves any other text as it is.
+func wordOrText(word string) func(string) (string, error) {
+	return func(text string) (string, error) {
+		if strings.EqualFold(text, word) {
+			return word, nil
+		}
+		return text, nil
+	}
+}
 
 func readWeight(text string) (float64, error) {
 	if weight, err := strconv.ParseFloat(text, 64); err == nil && !math.IsNaN(weight) && !math.IsInf(weight, 0) {

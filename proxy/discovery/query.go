@@ -45,9 +45,9 @@ func (q *query) readText(key, def string) string {
 	}
 }
 
-// oneOf reads a key whose value must be in want.
+// oneOf reads a key whose value must be in want, in any letter case.
 func (q *query) oneOf(key, def string, want ...string) string {
-	v := q.readText(key, def)
+	v := strings.ToLower(q.readText(key, def))
 	if !slices.Contains(want, v) {
 		q.faults = append(q.faults, fmt.Errorf("%s: %q: want one of %s", key, v, strings.Join(want, ", ")))
 	}
@@ -63,7 +63,7 @@ const (
 // readInterval reads the time between lookups.
 func (q *query) readInterval() time.Duration {
 	text := q.readText("interval", defaultInterval.String())
-	d, err := time.ParseDuration(text)
+	d, err := document.Duration(text)
 	if err != nil || d < minInterval || d > maxInterval {
 		q.faults = append(q.faults, fmt.Errorf("interval: %q: want %v to %v", text, minInterval, maxInterval))
 		return defaultInterval

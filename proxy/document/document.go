@@ -351,13 +351,17 @@ var durations = map[string]time.Duration{
 }
 
 // Duration reads a duration in Go's notation, a number of seconds, or a number with a unit
-// that systemd or nginx has, such as 5 min or 1d.
+// that systemd or nginx has, such as 5 min or 1d. Units may have any letter case, except for 5M, which means months to both of those.
 func Duration(text string) (time.Duration, error) {
-	if d, err := time.ParseDuration(text); err == nil {
+	if number, unit := cutUnit(text); unit == "M" && IsBareNumber(number) {
+		return 0, fmt.Errorf("%.40q is ambiguous, since M may mean months: want one such as 5m for minutes", text)
+	}
+	lower := strings.ToLower(text)
+	if d, err := time.ParseDuration(lower); err == nil {
 		return d, nil
 	}
-	number, unit := cutUnit(text)
-	of, known := durations[strings.ToLower(unit)]
+	number, unit := cutUnit(lower)
+	of, known := durations[unit]
 	if !known {
 		if d, err := time.ParseDuration(number + unit); err == nil { // 10 ms
 			return d, nil

@@ -167,6 +167,7 @@ func TestDurations(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"0": 0, "500ms": 500 * time.Millisecond, "1m30s": 90 * time.Second, "30": 30 * time.Second, "0.5": 500 * time.Millisecond,
 		"1d": 24 * time.Hour, "5 min": 5 * time.Minute, "10 minutes": 10 * time.Minute, "1 m": time.Minute, "20 ms": 20 * time.Millisecond, "2 Days": 48 * time.Hour,
+		"30S": 30 * time.Second, "20 MS": 20 * time.Millisecond, "1H30M": 90 * time.Minute,
 	} {
 		if got, err := Duration(text); err != nil || got != want {
 			t.Errorf("%q: got %v, %v; want %v", text, got, err, want)

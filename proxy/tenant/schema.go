@@ -1,7 +1,6 @@
 package tenant
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -250,18 +249,6 @@ func (r *parsedFile) hash(k *key, prefix string, n document.Value, p position) {
 		r.digestLine[k.digest] = max(p.line, 1)
 		return nil
 	})(n, p)
-}
-
-const wantExpiry = "a day such as 2027-01-31, through which the key is valid, or a time such as 2027-01-31T18:00:00Z"
-
-// setExpiry reads a time, or a date, which means the end of that day in UTC.
-func (k *key) setExpiry(text string) error {
-	if day, err := time.Parse(time.DateOnly, text); err == nil {
-		k.expires = day.AddDate(0, 0, 1)
-	} else if k.expires, err = time.Parse(time.RFC3339, text); err != nil || k.expires.IsZero() {
-		return errors.New("is not an ISO 8601 date: want " + wantExpiry)
-	}
-	return nil
 }
 
 var wantNote = fmt.Sprintf("a text of at most %d bytes", MaxNoteBytes)

@@ -176,7 +176,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{head + "keys: {}", "keys.yaml:3: keys: is a mapping: want a list of hashes"},
 		{head + "keys: [" + one + ", " + one + "]", "keys.yaml:3: keys: is already the key on line 3"},
 		{head + "keys: [sha256:12]", "keys.yaml:3: keys: has 2 characters after sha256:, want 64"},
-		{head + "keys: [{hash: " + one + ", expires: soon}]", "keys.yaml:3: keys.expires: is not an ISO 8601 date: want a day such as 2027-01-31"},
+		{head + "keys: [{hash: " + one + ", expires: soon}]", "keys.yaml:3: keys.expires: is not a date: want a day such as 2027-01-31"},
 		{head + "keys: [{hash: " + one + ", sha256: " + two[7:] + "}]", "keys.yaml:3: keys.sha256: a second hash"},
 		{head + "keys: [{note: who}]", "keys.yaml:3: keys: has no hash"},
 		{head + "keys: [{hash: " + one + ", note: " + strings.Repeat("n", 201) + "}]", "keys.yaml:3: keys.note: has 201 bytes"},

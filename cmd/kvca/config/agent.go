@@ -53,7 +53,7 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	}
 	settings := newSettings()
 	for _, v := range c.StringSlice("events") {
-		note("events", settings.addEvents(v))
+		note("events", settings.addEvents(lowerAuto(v)))
 	}
 	s.Events = settings.Index.Events
 	for _, v := range c.StringSlice("engine") {
@@ -64,7 +64,7 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	note("grace", store(&s.Grace, durationBetween(0, day))(c.String("grace")))
 	for _, key := range []string{"log_level", "log_format"} { // as a node reads them
 		o := optionOf(settings.options(), key)
-		note(o.Name, o.set(c.String(o.Name)))
+		note(o.Name, o.set(o.lowerWords(c.String(o.Name))))
 	}
 	for flag, err := range s.check() {
 		note(flag, err)

@@ -160,6 +160,9 @@ func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given [
 	if len(given) == 0 && o.def != "" {
 		given = append(given, sourceValues{byDefault, src.defaultOf(o)})
 	}
+	for i := range given {
+		given[i].items = o.withLowerWords(given[i].items)
+	}
 	return given
 }
 

@@ -36,6 +36,8 @@ type Option struct {
 	set setter
 	// setValue reads a value of any shape in place of set, for options that take mappings.
 	setValue func(document.Value) []fault
+	// lowerWords changes the fixed words in a value to lower case. It is nil for an option without such words.
+	lowerWords func(value string) string
 	// current formats the value that set has stored. It is nil if only the text as given is known.
 	current func() string
 }

@@ -87,19 +87,19 @@ func (s *Settings) addressOptions() []*Option {
 func (s *Settings) routingOptions() []*Option {
 	return []*Option{
 		newOption("policy", "how a backend is chosen: "+strings.Join(router.PolicyNames(), ", ")).
-			value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
+			anyCase().value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
 		newOption("model-policy", "policy of one model").
-			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
-				_, again := s.Router.Policies[model]
-				policy, err := readPolicy(policy)
-				s.Router.Policies[model] = policy
-				return again, err
-			}).reloadable(),
+			anyCaseIn(lowerAfterModel).pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
+			_, again := s.Router.Policies[model]
+			policy, err := readPolicy(policy)
+			s.Router.Policies[model] = policy
+			return again, err
+		}).reloadable(),
 		newOption("weights", "weights for the weighted policy").
-			value("NAME=X,...", func(v string) error {
-				w := &s.Router.Weights
-				return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
-			}).withDefault("cache=0.5,tier=0.3,load=0.2"),
+			anyCase().value("NAME=X,...", func(v string) error {
+			w := &s.Router.Weights
+			return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
+		}).withDefault("cache=0.5,tier=0.3,load=0.2"),
 		newOption("min-blocks", "minimum number of cached blocks that the weighted policy counts").
 			count(&s.Router.Weights.MinBlocks, 0, 1<<20).withDefault("1"),
 		newOption("guard", "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins").
@@ -128,7 +128,7 @@ func (s *Settings) promptOptions() []*Option {
 		newOption("cbr-behind", "field to hash after the last message, like unknown fields, so that a change costs one block").
 			list("[MODEL=]FIELD", s.addField(fieldBehind)).reloadable(),
 		newOption("cbr-order", "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: "+strings.Join(cbr.OrderNames, " or ")).
-			list("[MODEL=]ORDER", s.setOrder).reloadable(),
+			anyCaseIn(lowerAfterModel).list("[MODEL=]ORDER", s.setOrder).reloadable(),
 		newOption("block-size", "size of the blocks that prompts are cut into for matching; a multiple of 8, the same on all nodes").
 			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
 				n, err := readCount(v)
@@ -204,13 +204,13 @@ func (s *Settings) shutdownOptions() []*Option {
 		newOption("drain-timeout", "how long requests in flight may take to finish at shutdown").
 			duration(&s.DrainTimeout, 0, day).withDefault("60s").reloadable(),
 		newOption("log-level", "lowest level to log: debug, info, warn or error").
-			value("LEVEL", func(v string) error {
-				v = cmp.Or(routerLogLevels[v], v)
-				known := oneOf("debug", "info", "warn", "error")
-				return cmp.Or(known(strings.ToLower(v)), s.LogLevel.UnmarshalText([]byte(v)))
-			}).withDefault("info").reloadable(),
+			anyCase().value("LEVEL", func(v string) error {
+			v = cmp.Or(routerLogLevels[v], v)
+			known := oneOf("debug", "info", "warn", "error")
+			return cmp.Or(known(v), s.LogLevel.UnmarshalText([]byte(v)))
+		}).withDefault("info").reloadable(),
 		newOption("log-format", "text or json").
-			text("FORMAT", &s.LogFormat, oneOf("text", "json")).withDefault("text"),
+			anyCase().text("FORMAT", &s.LogFormat, oneOf("text", "json")).withDefault("text"),
 	}
 }
 
@@ -219,7 +219,7 @@ func (s *Settings) simulateOptions() []*Option {
 		newOption("simulate", "simulated backends to run inside this process").
 			count(&s.Simulate, 0, 1024).withDefault("0"),
 		newOption("simulate-profile", "model of the simulated backends: "+engine.ProfileNames).
-			value("PROFILE", store(&s.SimulateProfile, engine.ProfileNamed)).withDefault("8b"),
+			anyCase().value("PROFILE", store(&s.SimulateProfile, engine.ProfileNamed)).withDefault("8b"),
 		newOption("simulate-speed", "speed of the simulated backends relative to real ones").
 			value("X", store(&s.SimulateSpeed, between(readFloat, math.SmallestNonzeroFloat32, 1e6))).withDefault("1"),
 		newOption("simulate-events", "let the simulated backends publish KV cache events, which the node reads").
@@ -323,7 +323,7 @@ func (s *Settings) fieldsText() string {
 func (s *Settings) splitOptions() []*Option {
 	return []*Option{
 		newOption("split", "when to compute the prompt on a vLLM backend with the role prefill: cost, always, never").
-			text("WHEN", (*string)(&s.Router.Split.Mode), oneOf(string(router.SplitByCost), string(router.SplitAlways), string(router.SplitNever))).withDefault("cost"),
+			anyCase().text("WHEN", (*string)(&s.Router.Split.Mode), oneOf(string(router.SplitByCost), string(router.SplitAlways), string(router.SplitNever))).withDefault("cost"),
 		newOption("transfer-rate", "KV cache transfer rate between two engines, in GB/s").
 			value("GB", store(&s.Router.Split.TransferRate, func(v string) (float64, error) {
 				gigabytes, err := between(readFloat, 0.001, 100_000)(v)
@@ -353,13 +353,13 @@ func (s *Settings) telemetryOptions() []*Option {
 		newOption("access-log", "file that gets one line per request; - is standard output").
 			text("FILE", &s.Telemetry.AccessLog.Path, notEmpty).defaultNote("none").reloadable(),
 		newOption("access-log-format", "json or text").
-			text("FORMAT", &s.Telemetry.AccessLog.Format, oneOf(accesslog.JSON, accesslog.Text)).withDefault(accesslog.JSON).reloadable(),
+			anyCase().text("FORMAT", &s.Telemetry.AccessLog.Format, oneOf(accesslog.JSON, accesslog.Text)).withDefault(accesslog.JSON).reloadable(),
 		newOption("access-log-ratio", "share of successful requests to log; errors are always logged").
 			value("X", store(&s.Telemetry.AccessLog.Ratio, between(readFloat, 0, 1))).withDefault("1").reloadable(),
 		newOption("access-log-slow", "always log requests that take longer than this; 0 for off").
 			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s").reloadable(),
 		newOption("access-log-client", "how to log the client's address: full, network (its /24 or /48), hash or none").
-			text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork).reloadable(),
+			anyCase().text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork).reloadable(),
 		newOption("access-log-user", "show the end user that a request names in the access log and in kvca requests; it may be a personal detail").
 			toggle(&s.Telemetry.AccessLog.User).reloadable(),
 		newOption("trace-endpoint", "URL of an OpenTelemetry collector (OTLP over HTTP), such as http://otel:4318").
@@ -400,7 +400,7 @@ const mostMaxActive = 1 << 20
 
 // ParseMaxActive reads a value of --max-active: a number, or "auto" for router.AutoMaxActive.
 func ParseMaxActive(text string) (int, error) {
-	if text == "auto" {
+	if strings.EqualFold(text, "auto") {
 		return router.AutoMaxActive, nil
 	}
 	n, err := between(readCount, 0, mostMaxActive)(text)
@@ -434,7 +434,7 @@ const (
 func (o *Option) queueWait(to *tenant.QueueConfig) *Option {
 	setWait := store(&to.MaxWait, durationBetween(time.Millisecond, tenant.MaxQueueWait))
 	return formatted(o, &to.MaxWait).value("DURATION", func(text string) error {
-		if text == "auto" {
+		if strings.EqualFold(text, "auto") {
 			to.MaxWait = autoQueueWait
 			to.MaxLowPriorityWait = autoLowPriorityWait
 			return nil
@@ -457,7 +457,7 @@ func (o *Option) streamKeepalive(to *proxy.Config) *Option {
 	}
 	setInterval := store(&to.StreamKeepalive, durationBetween(0, day))
 	return o.value("DURATION", func(text string) error {
-		to.KeepaliveWaitsForQueue = text == "auto"
+		to.KeepaliveWaitsForQueue = strings.EqualFold(text, "auto")
 		if to.KeepaliveWaitsForQueue {
 			to.StreamKeepalive = proxy.DefaultConfig().StreamKeepalive
 		} else if err := setInterval(text); err != nil {

@@ -61,7 +61,7 @@ func (s *Settings) tenantOptions() []*Option {
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),
 		newOption("steering", "what to do with request fields that steer engines past the gateway (kv_transfer_params, input_ids, chat_template and others): pass, strip, or refuse with 403").
-			text("WHAT", &s.Access.steering, oneOf(steeringPass, steeringStrip, steeringRefuse)).withDefault(steeringPass).reloadable(),
+			anyCase().text("WHAT", &s.Access.steering, oneOf(steeringPass, steeringStrip, steeringRefuse)).withDefault(steeringPass).reloadable(),
 		newOption("steering-field", "extra top-level field that steers engines; a trailing * matches any suffix").
 			list("FIELD", func(v string) error {
 				s.Access.steeringFields = append(s.Access.steeringFields, v)
@@ -84,7 +84,7 @@ func (s *Settings) connectionOptions() []*Option {
 		newOption("proxy-protocol-required", "close connections from the --proxy-protocol networks that send no PROXY header").
 			toggle(&s.Access.ProxyProtocolRequired),
 		newOption("max-client-connections", "limit on client connections; at the limit a new one replaces the longest idle one, or waits; auto: derived from the limit on open files; 0: no limit").
-			value("N", store(&s.Access.maxConnections, between(readConnections, autoConnections, 1<<24))).withDefault("auto"),
+			anyCase().value("N", store(&s.Access.maxConnections, between(readConnections, autoConnections, 1<<24))).withDefault("auto"),
 		newOption("client-idle", "how long a client's connection stays open without a request; set it above the idle timeout of a load balancer in front").
 			duration(&s.Access.ClientIdle, time.Second, day).withDefault("2m"),
 	}
@@ -103,7 +103,7 @@ func (s *Settings) queueOptions() []*Option {
 		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
 			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; N: the most requests that one engine of weight 1 runs at once; 0: no queue").
-			maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
+			anyCase().maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
 		newOption("time-per-token", "under --max-active auto: how slow lower priorities may make each token of a stream, such as 80ms; a tenant's time_per_token overrides it").
 			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice a token's time alone, at least 25ms").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").

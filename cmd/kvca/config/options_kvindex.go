@@ -59,27 +59,27 @@ func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 func (s *Settings) indexOptions() []*Option {
 	return []*Option{
 		newOption("events", "a backend's KV event source (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it").
-			list("ID=ENDPOINT[,REPLAY]", s.addEvents),
+			anyCaseIn(lowerAuto).list("ID=ENDPOINT[,REPLAY]", s.addEvents),
 		newOption("block-hashes", "hash algorithm (sha256_cbor, sha256, xxhash_cbor or xxhash), block size and PYTHONHASHSEED of an engine whose events carry no tokens; * for all backends").
-			list("ID=ALGORITHM/TOKENS[/SEED]", s.addHashes),
+			anyCaseIn(lowerAlgorithm).list("ID=ALGORITHM/TOKENS[/SEED]", s.addHashes),
 		newOption("max-kv-index-bytes", "memory limit of the KV index, about 48 bytes per block").
 			size(&s.Index.MaxBytes, kvindex.MinBytes, kvindex.MaxBytes).withDefault("256MiB"),
 		newOption("tokenizer", "folder with a model's tokenizer.json and chat template, used once a self-test agrees with the engine").
 			list("[MODEL=]DIR", s.addTokenizer),
 		newOption("tokens", "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)").
-			text("WAY", (*string)(&s.Index.Prompts.Preference), oneOf(string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))).withDefault(string(tokens.Auto)),
+			anyCase().text("WAY", (*string)(&s.Index.Prompts.Preference), oneOf(string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))).withDefault(string(tokens.Auto)),
 		newOption("token-budget", "how long a request waits for its tokens, or 3 % of its expected prefill if that is longer; then the block map decides").
 			duration(&s.Index.Prompts.Budget, time.Millisecond, 250*time.Millisecond).withDefault("20ms"),
 		newOption("index-fallback", "what decides when the KV index has no answer: map (the default) or load").
-			list("[MODEL=]WAY", s.addIndexFallback),
+			anyCaseIn(lowerAfterModel).list("[MODEL=]WAY", s.addIndexFallback),
 		newOption("tier-weights", "value of a cached block in each storage tier").
-			value("TIER=X,...", func(v string) error {
-				parts := make(map[string]*float64)
-				for t := range kvindex.Tier(kvindex.Tiers) {
-					parts[t.String()] = &s.Router.Tiers[t]
-				}
-				return readWeights(v, parts)
-			}).withDefault("gpu=1,cpu=0.7,ssd=0.4,remote=0.2"),
+			anyCase().value("TIER=X,...", func(v string) error {
+			parts := make(map[string]*float64)
+			for t := range kvindex.Tier(kvindex.Tiers) {
+				parts[t.String()] = &s.Router.Tiers[t]
+			}
+			return readWeights(v, parts)
+		}).withDefault("gpu=1,cpu=0.7,ssd=0.4,remote=0.2"),
 	}
 }
 
