@@ -89,17 +89,17 @@ func (s *Settings) routingOptions() []*Option {
 		newOption("policy", "how a backend is chosen: "+strings.Join(router.PolicyNames(), ", ")).
 			anyCase().value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
 		newOption("model-policy", "policy of one model").
-			anyCaseIn(lowerAfterModel).pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
-			_, again := s.Router.Policies[model]
-			policy, err := readPolicy(policy)
-			s.Router.Policies[model] = policy
-			return again, err
-		}).reloadable(),
+			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
+				_, again := s.Router.Policies[model]
+				policy, err := readPolicy(policy)
+				s.Router.Policies[model] = policy
+				return again, err
+			}).reloadable().anyCaseIn(lowerAfterModel),
 		newOption("weights", "weights for the weighted policy").
-			anyCase().value("NAME=X,...", func(v string) error {
-			w := &s.Router.Weights
-			return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
-		}).withDefault("cache=0.5,tier=0.3,load=0.2"),
+			value("NAME=X,...", func(v string) error {
+				w := &s.Router.Weights
+				return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
+			}).withDefault("cache=0.5,tier=0.3,load=0.2").anyCase(),
 		newOption("min-blocks", "minimum number of cached blocks that the weighted policy counts").
 			count(&s.Router.Weights.MinBlocks, 0, 1<<20).withDefault("1"),
 		newOption("guard", "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins").
@@ -204,11 +204,11 @@ func (s *Settings) shutdownOptions() []*Option {
 		newOption("drain-timeout", "how long requests in flight may take to finish at shutdown").
 			duration(&s.DrainTimeout, 0, day).withDefault("60s").reloadable(),
 		newOption("log-level", "lowest level to log: debug, info, warn or error").
-			anyCase().value("LEVEL", func(v string) error {
-			v = cmp.Or(routerLogLevels[v], v)
-			known := oneOf("debug", "info", "warn", "error")
-			return cmp.Or(known(v), s.LogLevel.UnmarshalText([]byte(v)))
-		}).withDefault("info").reloadable(),
+			value("LEVEL", func(v string) error {
+				v = cmp.Or(routerLogLevels[v], v)
+				known := oneOf("debug", "info", "warn", "error")
+				return cmp.Or(known(v), s.LogLevel.UnmarshalText([]byte(v)))
+			}).withDefault("info").reloadable().anyCase(),
 		newOption("log-format", "text or json").
 			anyCase().text("FORMAT", &s.LogFormat, oneOf("text", "json")).withDefault("text"),
 	}

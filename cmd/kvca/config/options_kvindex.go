@@ -73,13 +73,13 @@ func (s *Settings) indexOptions() []*Option {
 		newOption("index-fallback", "what decides when the KV index has no answer: map (the default) or load").
 			anyCaseIn(lowerAfterModel).list("[MODEL=]WAY", s.addIndexFallback),
 		newOption("tier-weights", "value of a cached block in each storage tier").
-			anyCase().value("TIER=X,...", func(v string) error {
-			parts := make(map[string]*float64)
-			for t := range kvindex.Tier(kvindex.Tiers) {
-				parts[t.String()] = &s.Router.Tiers[t]
-			}
-			return readWeights(v, parts)
-		}).withDefault("gpu=1,cpu=0.7,ssd=0.4,remote=0.2"),
+			value("TIER=X,...", func(v string) error {
+				parts := make(map[string]*float64)
+				for t := range kvindex.Tier(kvindex.Tiers) {
+					parts[t.String()] = &s.Router.Tiers[t]
+				}
+				return readWeights(v, parts)
+			}).withDefault("gpu=1,cpu=0.7,ssd=0.4,remote=0.2").anyCase(),
 	}
 }
 
