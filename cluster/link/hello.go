@@ -63,6 +63,8 @@ type Extensions uint64
 const (
 	// Observations means that the node takes what its peers have read from engines.
 	Observations Extensions = 1 << iota
+	// SharedSettings means that the node offers its settings and tenants to peers that learn them.
+	SharedSettings
 )
 
 // Role is what a side of a link is.

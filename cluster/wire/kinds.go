@@ -89,6 +89,12 @@ const (
 	UserSeen
 	// Observation has what one probe of an engine has found. It goes only to peers with link.Observations.
 	Observation
+	// SettingsOffer names the settings and tenants that the sender has. It goes only to peers with link.SharedSettings.
+	SettingsOffer
+	// SettingsWant asks for a part of what SettingsOffer has named.
+	SettingsWant
+	// SettingsPart answers SettingsWant.
+	SettingsPart
 )
 
 // RelayTerms is the body of a RelayOffer frame.
