@@ -207,7 +207,7 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path != path || q.Get("labelSelector") != selector:
 		fault(w, 404, "NotFound", "the server could not find the requested resource")
 	case q.Get("watch") == "":
-		a.list(w, q.Get("continue"))
+		a.list(w, q.Get("continue"), q.Get("fieldSelector"))
 	case version < oldest:
 		fault(w, 410, "Expired", fmt.Sprintf("too old resource version: %d (%d)", version, oldest))
 	default:
@@ -221,13 +221,16 @@ func fault(w http.ResponseWriter, status int, reason, message string) {
 	fmt.Fprintf(w, `{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","message":%q,"reason":%q,"code":%d}`, message, reason, status)
 }
 
-func (a *fakeAPI) list(w http.ResponseWriter, from string) {
+func (a *fakeAPI) list(w http.ResponseWriter, from, fields string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	start, _ := strconv.Atoi(from)
 	var items []string
 	for _, name := range slices.Sorted(maps.Keys(a.items)) {
-		items = append(items, a.items[name])
+		_, rest, isPod := strings.Cut(a.items[name], `"phase":"`)
+		if phase, _, _ := strings.Cut(rest, `"`); !isPod || !strings.Contains(fields, "status.phase!="+phase) {
+			items = append(items, a.items[name])
+		}
 	}
 	end, next := min(start+a.page, len(items)), ""
 	if end < len(items) {

@@ -254,6 +254,7 @@ func TestDocumentedLimitsAreThoseOfTheCode(t *testing.T) {
 		fmt.Sprintf("| `--discover file:PATH` | %d MiB |", maxFileBytes>>20),
 		fmt.Sprintf("| backends of one `--discover` source | %d,%03d |", maxFound/1000, maxFound%1000),
 		fmt.Sprintf("| EndpointSlices of one service | %d,%03d |", maxSlices/1000, maxSlices%1000),
+		fmt.Sprintf("| pods of one InferencePool, without failed and finished ones | %d,%03d |", maxPods/1000, maxPods%1000),
 	} {
 		if !strings.Contains(string(page), row) {
 			t.Errorf("docs/limits.md has no row %s", row)

@@ -27,6 +27,10 @@ const (
 	// A watch that ends without an event within briefWatch has failed.
 	briefWatch = time.Second
 	maxSlices  = 1000
+	// maxPods bounds the pods that have not ended. It is above maxFound, since a pod may be no backend: it waits for a GPU, or only encodes.
+	maxPods = 4 * maxFound
+	// notEnded selects those pods. One lost GPU can leave thousands of failed pods behind.
+	notEnded = "status.phase!=Failed,status.phase!=Succeeded"
 )
 
 // kubeSource follows the endpoints of one service, or the pods of one InferencePool.
@@ -128,7 +132,7 @@ func (s *kubeSource) collection() collection {
 	}
 	return collection{
 		what: "the slices of " + s.name, path: "/apis/discovery.k8s.io/v1/namespaces/" + s.namespace + "/endpointslices",
-		selector: "kubernetes.io/service-name=" + s.name, watchFor: watchDuration,
+		selector: "kubernetes.io/service-name=" + s.name, maxObjects: maxSlices, watchFor: watchDuration,
 		rights: "list and watch on endpointslices of discovery.k8s.io in namespace " + s.namespace,
 	}
 }
@@ -178,8 +182,8 @@ func (s *kubeSource) applyEvent(e *event) error {
 	switch e.Type {
 	case "BOOKMARK":
 	case "ADDED", "MODIFIED":
-		if s.slices[e.slice.Metadata.Name] == nil && len(s.slices) >= maxSlices {
-			return fmt.Errorf("there are more than %d", maxSlices)
+		if most := s.collection().maxObjects; s.slices[e.slice.Metadata.Name] == nil && len(s.slices) >= most {
+			return fmt.Errorf("there are more than %d", most)
 		}
 		s.slices[e.slice.Metadata.Name] = &e.slice
 	case "DELETED":
@@ -302,14 +306,17 @@ func (s *kubeSource) eachPod(visit func(*endpoint)) {
 // metadataOnly asks the API to leave out the pods' specs.
 const metadataOnly = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
 
-// listPodRoles returns the roles of a namespace's labelled pods, by name.
+// listPodRoles returns the roles of a namespace's labelled pods that have not ended, by name.
 func (a *kubeClient) listPodRoles(ctx context.Context, namespace string) (map[string]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
 	roles := make(map[string]string)
-	query := url.Values{"labelSelector": {roleLabel}, "limit": {strconv.Itoa(5 * pageItems)}}
+	query := url.Values{"labelSelector": {roleLabel}, "fieldSelector": {notEnded}, "limit": {strconv.Itoa(5 * pageItems)}}
 	_, err := a.listPages(ctx, "list on pods", "/api/v1/namespaces/"+namespace+"/pods?"+query.Encode(), metadataOnly, func(pod *endpointSlice) error {
 		roles[pod.Metadata.Name] = pod.Metadata.labelledRole()
+		if len(roles) > maxPods {
+			return fmt.Errorf("there are more than %d", maxPods)
+		}
 		return nil
 	})
 	return roles, err

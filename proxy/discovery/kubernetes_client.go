@@ -31,7 +31,7 @@ const (
 	watchDuration = 5 * time.Minute  // the API ends a watch after that
 	watchSlack    = 30 * time.Second
 	pageItems     = 100
-	maxPages      = 20
+	maxPages      = 2 * maxPods / pageItems // a page may be short
 	maxPageBytes  = 8 << 20
 	maxEventBytes = 4 << 20
 	maxErrorBytes = 64 << 10
@@ -132,12 +132,17 @@ func (a *kubeClient) connect(base string) error {
 // collection is the objects of one kind that have certain labels.
 type collection struct {
 	path, selector string
+	fields         string        // a field selector, or ""
+	maxObjects     int           // a list with more is refused
 	watchFor       time.Duration // the API ends a watch after that
 	what, rights   string        // for errors: their name, and what a service account needs to read them
 }
 
 func (c collection) target(query url.Values) string {
 	query.Set("labelSelector", c.selector)
+	if c.fields != "" {
+		query.Set("fieldSelector", c.fields)
+	}
 	return c.path + "?" + query.Encode()
 }
 
@@ -216,8 +221,8 @@ func (a *kubeClient) list(ctx context.Context, c collection) (map[string]*endpoi
 	all := make(map[string]*endpointSlice)
 	path := c.target(url.Values{"limit": {strconv.Itoa(pageItems)}})
 	version, err := a.listPages(ctx, c.rights, path, "application/json", func(s *endpointSlice) error {
-		if all[s.Metadata.Name] = s; len(all) > maxSlices {
-			return fmt.Errorf("there are more than %d", maxSlices)
+		if all[s.Metadata.Name] = s; len(all) > c.maxObjects {
+			return fmt.Errorf("there are more than %d", c.maxObjects)
 		}
 		return nil
 	})

@@ -100,7 +100,7 @@ func (s *kubeSource) readPool(ctx context.Context, found func([]backend.Config))
 	return true, nil
 }
 
-// pods names the pods of a pool.
+// pods names the pods of a pool that have not ended. The API reports a pod that ends as deleted.
 func (p *poolSpec) pods(namespace, name string) collection {
 	var labels []string
 	for key, value := range p.Selector.MatchLabels {
@@ -108,7 +108,8 @@ func (p *poolSpec) pods(namespace, name string) collection {
 	}
 	slices.Sort(labels)
 	return collection{
-		what: "the pods of " + name, path: "/api/v1/namespaces/" + namespace + "/pods", selector: strings.Join(labels, ","), watchFor: poolInterval,
+		what: "the pods of " + name, path: "/api/v1/namespaces/" + namespace + "/pods", selector: strings.Join(labels, ","),
+		fields: notEnded, maxObjects: maxPods, watchFor: poolInterval,
 		rights: "get on inferencepools of inference.networking.k8s.io, and list and watch on pods, in namespace " + namespace,
 	}
 }
