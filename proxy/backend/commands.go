@@ -145,7 +145,7 @@ func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 	if d.PausedPath != "" {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		status, body, err := b.client.AskAside(ctx, http.MethodGet, d.PausedPath, nil)
+		status, body, err := b.askAside(ctx, http.MethodGet, d.PausedPath, nil)
 		answered = err == nil && status < http.StatusInternalServerError
 		paused = status == http.StatusOK && d.IsPaused(body)
 	}

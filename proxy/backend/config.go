@@ -2,13 +2,10 @@ package backend
 
 import (
 	"cmp"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"reflect"
 	"slices"
 	"strconv"
@@ -19,6 +16,7 @@ import (
 
 	"kvca/proxy/backend/internal/health"
 	"kvca/proxy/engine/feed"
+	"kvca/proxy/internal/credentials"
 	"kvca/proxy/internal/dialect"
 	"kvca/state"
 )
@@ -66,12 +64,17 @@ type Config struct {
 	// those. Default: none, they are sent like all others.
 	AdminKey string `json:"-"`
 
-	// APIKeyFile and AdminKeyFile name the files that the keys were read from. They are only shown.
+	// APIKeyFile and AdminKeyFile name the files that the keys were read from. A pool follows them, and their content then wins over
+	// APIKey and AdminKey. A file may have a second key on its next line, for engines that refuse the first.
 	APIKeyFile, AdminKeyFile string `json:"-"`
 
 	// CAFile holds the PEM certificates that the engine's certificate is checked
-	// against. Default: the system's. Only with https.
+	// against. A pool follows it. Default: the system's. Only with https.
 	CAFile string `json:"ca_file,omitempty"`
+
+	// ClientCertFile and ClientKeyFile hold the PEM certificate chain and its private key, for an engine that requires a client
+	// certificate. A pool follows them. Default: none. Both or neither, and only with https.
+	ClientCertFile, ClientKeyFile string `json:"-"`
 
 	// InsecureSkipVerify accepts any certificate: any server at that address reads every prompt.
 	// Only with https.
@@ -139,8 +142,14 @@ func (c *Config) copyTunable(from *Config) {
 	c.Models = slices.Clone(from.Models)
 	c.CacheTokens = from.CacheTokens
 	c.Slots = from.Slots
+	c.APIKey = from.APIKey
 	c.APIKeyFile = from.APIKeyFile
+	c.APIKeyHeader = from.APIKeyHeader
+	c.AdminKey = from.AdminKey
 	c.AdminKeyFile = from.AdminKeyFile
+	c.CAFile = from.CAFile
+	c.ClientCertFile = from.ClientCertFile
+	c.ClientKeyFile = from.ClientKeyFile
 	c.Zone = from.Zone
 	c.Group = from.Group
 	c.Lockstep = from.Lockstep
@@ -183,7 +192,7 @@ func (c *Config) lockstepName() string {
 
 // CheckFiles reports whether the files that the configuration names can be used.
 func (c Config) CheckFiles() error {
-	_, err := tlsConfig(c)
+	_, err := c.TLS()
 	return err
 }
 
@@ -247,8 +256,16 @@ func (c Config) checkModels() error {
 }
 
 func (c Config) checkTLS(base *url.URL) error {
-	if base.Scheme == "https" {
+	switch {
+	case c.ClientCertFile != "" && c.ClientKeyFile == "":
+		return errors.New("client_cert_file: comes without its private key: want client_key_file too, which may be the same file")
+	case c.ClientCertFile == "" && c.ClientKeyFile != "":
+		return errors.New("client_key_file: comes without its certificate: want client_cert_file too")
+	case base.Scheme == "https":
 		return nil
+	}
+	if c.ClientCertFile != "" {
+		return fmt.Errorf("client_cert_file: %q has no effect with %q: want an https URL", c.ClientCertFile, base.Scheme)
 	}
 	if c.CAFile != "" {
 		return fmt.Errorf("ca_file: %q has no effect with %q: want an https URL", c.CAFile, base.Scheme)
@@ -321,38 +338,19 @@ func hostPort(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), port)
 }
 
-// TLS returns the settings of connections to the backend. It fails if CAFile can't be read.
-func (c Config) TLS() (*tls.Config, error) { return tlsConfig(c) }
-
-func tlsConfig(c Config) (*tls.Config, error) {
-	config := &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		ServerName:         c.ServerName,
-		InsecureSkipVerify: c.InsecureSkipVerify, // the operator's own choice, off by default
-		ClientSessionCache: tls.NewLRUClientSessionCache(8),
-	}
-	if c.CAFile == "" {
-		return config, nil
-	}
-	pem, err := os.ReadFile(c.CAFile)
-	if err != nil {
-		return nil, fmt.Errorf("ca_file: %w", err)
-	}
-	config.RootCAs = x509.NewCertPool()
-	if !config.RootCAs.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("ca_file: %q holds no certificate: want PEM", c.CAFile)
-	}
-	return config, nil
-}
-
 // Change gives a running backend the settings of c that can change in place: see Config.Tunable. For
-// any other, remove the backend and add it again.
+// any other, remove the backend and add it again. It changes nothing if a file that c names can't be used.
 func (p *Pool) Change(c Config) error {
 	c, _, err := c.resolve()
 	if err != nil {
 		return fmt.Errorf("change backend: %w", err)
 	}
-	if err := p.applyChange(c); err != nil {
+	set, err := p.files.Open(c.credentialSettings())
+	if err != nil {
+		return fmt.Errorf("change backend %s: %w", c.ID, err)
+	}
+	if err := p.applyChange(c, set); err != nil {
+		set.Close()
 		return fmt.Errorf("change backend %s: %w", c.ID, err)
 	}
 	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "slots", c.Slots, "zone", c.Zone, "group", c.Group, "lockstep", c.Lockstep, "role", c.Role)
@@ -361,8 +359,8 @@ func (p *Pool) Change(c Config) error {
 }
 
 // applyChange holds the pool's lock throughout: a backend that is taken out meanwhile
-// gives its slot to another one.
-func (p *Pool) applyChange(c Config) error {
+// gives its slot to another one. Unless it fails, the backend owns set afterwards.
+func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b := p.backends[c.ID]
@@ -375,8 +373,13 @@ func (p *Pool) applyChange(c Config) error {
 	b.mu.Lock()
 	roleChanged := b.config.Role != c.Role || b.config.KVTransfer != c.KVTransfer
 	b.config.copyTunable(&c)
+	b.credentials.Close()
+	b.credentials = set
+	credentialChange := b.loadCredentials()
 	cards := b.engine.cards
 	b.mu.Unlock()
+	p.startPolling(set)
+	b.finishCredentialChange(credentialChange)
 	b.updateCondition(func(*health.Condition, time.Time) {}) // the speed follows the weight
 	if roleChanged {
 		b.updateRole(func(*engineRole) {})

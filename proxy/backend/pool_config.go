@@ -31,9 +31,8 @@ type PoolConfig struct {
 	// reading; longer lets traffic that bypasses the gateway go unseen.
 	ScrapeInterval time.Duration
 
-	// ConnectTimeout bounds name lookup, connect and TLS handshake, each. Default
-	// 2 s. Shorter fails over distant links; longer keeps a request waiting on a
-	// host that is gone.
+	// ConnectTimeout bounds name lookup and connect, each. Default 2 s. Shorter fails over distant links; longer
+	// keeps a request waiting on a host that is gone. A TLS handshake is the engine's work, and has LostAfter.
 	ConnectTimeout time.Duration
 
 	// HeaderTimeout bounds the wait for response headers. Default 0: none, since a

@@ -2,21 +2,27 @@ package backend
 
 import (
 	"context"
+	"crypto/tls"
 	"maps"
 	"net/http"
 	"net/url"
+	"sync/atomic"
 
+	"kvca/proxy/internal/credentials"
 	"kvca/proxy/internal/upstream"
 )
 
-// sender sends requests to one engine, with that engine's keys in place of the client's. Its fields never change.
+// sender sends requests to one engine, with that engine's keys in place of the client's. A request whose key is refused goes out again
+// with the engine's other keys, if it has any.
 type sender struct {
-	base          *url.URL
-	client        *upstream.Client
-	keyHeader     string   // carries authorization
-	authorization []string // nil without a key
-	adminKey      string
-	loops         loopMarker
+	base   *url.URL
+	client *upstream.Client
+	loops  loopMarker
+
+	// Backend.loadCredentials replaces these when a file or a setting changes.
+	keys      atomic.Pointer[keyChoice]
+	adminKeys atomic.Pointer[credentials.Keys] // nil for none
+	tls       atomic.Pointer[tls.Config]
 }
 
 // loopMarker marks the requests that have passed this gateway, so that it can refuse one that comes back.
@@ -25,54 +31,80 @@ type loopMarker interface {
 	MarkPassed(http.Header)
 }
 
-// newSender returns a sender that still lacks its client.
-func newSender(c *Config, base *url.URL, loops loopMarker) sender {
-	s := sender{base: base, adminKey: c.AdminKey, loops: loops}
-	if c.APIKey != "" {
-		s.keyHeader, s.authorization = "Authorization", []string{"Bearer " + c.APIKey}
-		if c.APIKeyHeader != "" {
-			s.keyHeader, s.authorization = http.CanonicalHeaderKey(c.APIKeyHeader), []string{c.APIKey}
+// acceptedKey is the key that the next request gets first, nil for none.
+func (s *sender) acceptedKey() *apiKey { return s.keys.Load().accepted.Load() }
+
+// sendWithKeys calls send with the outgoing header, and again for each further key while the engine answers 401. It returns the last answer.
+func (s *sender) sendWithKeys(header http.Header, send func(http.Header) (*http.Response, error)) (resp *http.Response, err error) {
+	s.keys.Load().try(refusesRequestKey, func(key *apiKey) int {
+		if resp != nil {
+			_ = resp.Body.Close()
 		}
+		resp, err = send(s.headerWithKey(header, key))
+		return statusOf(resp)
+	})
+	return resp, err
+}
+
+// statusOf is 0 for no response.
+func statusOf(resp *http.Response) int {
+	if resp == nil {
+		return 0
 	}
-	return s
+	return resp.StatusCode
 }
 
 // Do sends a request with the backend's key, and returns the response, whose body the caller closes.
 // target is the path and query as the client sent them. The header is not changed. Failures are of type
 // *Error, for Classify and Report, except for the context's own. See upstream.Client.Do for the rest.
 func (s *sender) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.client.Do(ctx, method, target, s.outgoingHeader(header), body)
+	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.Do(ctx, method, target, h, body) })
 }
 
 // DoCommand is Do for a control request. It has connections of its own, so it never waits for the requests that it would end.
 func (s *sender) DoCommand(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.client.DoCommand(ctx, method, target, s.outgoingHeader(header), body)
+	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.DoCommand(ctx, method, target, h, body) })
 }
 
-// DoAsAdmin is DoCommand with Config.AdminKey, if there is one.
-func (s *sender) DoAsAdmin(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	if s.adminKey == "" {
+// DoAsAdmin is DoCommand with Config.AdminKey, if there is one. Of two admin keys, the second is sent after a 401.
+func (s *sender) DoAsAdmin(ctx context.Context, method, target string, header http.Header, body []byte) (resp *http.Response, err error) {
+	keys := s.adminKeys.Load()
+	if keys == nil {
 		return s.DoCommand(ctx, method, target, header, body)
 	}
+	for _, key := range *keys {
+		if resp != nil {
+			_ = resp.Body.Close()
+		}
+		resp, err = s.client.DoCommand(ctx, method, target, s.adminHeader(header, key), body)
+		if !refusesRequestKey(statusOf(resp)) {
+			break
+		}
+	}
+	return resp, err
+}
+
+// adminHeader is outgoingHeader with an admin key as its bearer token.
+func (s *sender) adminHeader(header http.Header, key string) http.Header {
 	admin := make(http.Header, len(header))
 	maps.Copy(admin, header)
 	for _, name := range clientSecrets {
 		delete(admin, name)
 	}
 	admin = s.outgoingHeader(admin)
-	admin["Authorization"] = []string{"Bearer " + s.adminKey}
-	return s.client.DoCommand(ctx, method, target, admin, body)
+	admin["Authorization"] = []string{"Bearer " + key}
+	return admin
 }
 
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
 // wraps ErrStaleConnection.
 func (s *sender) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.client.PostOnce(ctx, target, s.outgoingHeader(header), body)
+	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.PostOnce(ctx, target, h, body) })
 }
 
 // Upgrade is Do for a WebSocket. The body of a 101 is the connection itself: see upstream.Client.Upgrade.
 func (s *sender) Upgrade(ctx context.Context, target string, header http.Header) (*http.Response, error) {
-	return s.client.Upgrade(ctx, target, s.outgoingHeader(header))
+	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.Upgrade(ctx, target, h) })
 }
 
 // Delegate starts watching a request that another proxy sends. Close it, or the body that SetBody makes.
@@ -98,8 +130,13 @@ func (s *sender) Outgoing(target string, header http.Header) (string, http.Heade
 // loops and the backend's key. The caller's map is left alone: it may go to another
 // backend next.
 func (s *sender) outgoingHeader(header http.Header) http.Header {
+	return s.headerWithKey(header, s.acceptedKey())
+}
+
+// headerWithKey is outgoingHeader with a certain key, nil for none.
+func (s *sender) headerWithKey(header http.Header, key *apiKey) http.Header {
 	marked := s.loops.HasPassed(header)
-	if marked && s.authorization == nil {
+	if marked && key == nil {
 		return header
 	}
 	if header = maps.Clone(header); header == nil {
@@ -108,11 +145,11 @@ func (s *sender) outgoingHeader(header http.Header) http.Header {
 	if !marked {
 		s.loops.MarkPassed(header)
 	}
-	if s.authorization != nil {
+	if key != nil {
 		for _, name := range clientSecrets {
 			delete(header, name)
 		}
-		header[s.keyHeader] = s.authorization
+		header[key.header] = key.value
 	}
 	return header
 }
@@ -137,7 +174,7 @@ func (s *sender) Abort(match func(*AbortTarget) bool) { s.client.Abort(match) }
 func (s *sender) AbortWaiting(match func(*AbortTarget) bool) { s.client.AbortWaiting(match) }
 
 // HasKey reports whether requests carry the backend's own key in place of their client's.
-func (s *sender) HasKey() bool { return s.authorization != nil }
+func (s *sender) HasKey() bool { return s.acceptedKey() != nil }
 
 // Host is the host of the backend's URL.
 func (s *sender) Host() string { return s.base.Hostname() }

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -367,7 +368,8 @@ func (w *watcher) digestModels() uint64 {
 		cards[i].Created = 0 // vLLM gives the time of each answer
 	}
 	properties.Loaded.Value = slices.Sorted(slices.Values(properties.Loaded.Value)) // Ollama orders them by their last use
-	key := sha256.Sum256(fmt.Append(nil, w.keyHeader, w.authorization))
+	sent := cmp.Or(w.acceptedKey(), new(apiKey))
+	key := sha256.Sum256(fmt.Append(nil, sent.header, sent.value))
 	var text bytes.Buffer
 	if err := json.NewEncoder(&text).Encode([]any{cards, properties, facts, key[:2]}); err != nil {
 		return 0

@@ -236,7 +236,11 @@ func (w *watcher) checkHealth(ctx context.Context) (health.ProbeResult, error) {
 		}
 		status, err = w.get(ctx, w.healthPath, nil)
 	}
-	return classifyProbe(status, err)
+	result, err := classifyProbe(status, err)
+	if status/100 == 4 && w.client.LacksCertificate() {
+		err = fmt.Errorf("%w; %s", err, upstream.MissingCertificateAdvice)
+	}
+	return result, err
 }
 
 // asksReadyPath reports whether health checks go to the dialect's ReadyPath.
@@ -287,6 +291,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	w.nextModels = w.modelsAt.Add(timing.Jitter(modelsInterval))
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
+	w.testNewKey(ctx)
 	cards, err := w.fetchCards(ctx)
 	w.listTimedOut = err != nil && ctx.Err() != nil
 	if err != nil {
@@ -452,7 +457,7 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
 func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
-	resp, err := b.client.Probe(ctx, path)
+	resp, err := b.sendProbe(ctx, path)
 	if err != nil {
 		return 0, err
 	}

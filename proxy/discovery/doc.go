@@ -21,7 +21,7 @@
 // of its service, wins over the spec's role: prefill-decode and encode-prefill-decode mean both, encode-prefill means
 // prefill, and a pod with encode is no backend. Behind a service, a running pod's new label takes about 15 minutes.
 //
-// A new weight, cache size, zone or model list changes a backend in place. A new address or pod UID
+// A new weight, cache size, zone, model list, key or certificate changes a backend in place. A new address or pod UID
 // means another engine: the old backend is removed at once and the new one starts empty. An
 // endpoint is not added before it is ready, and one without a pod has the ID address:port. The
 // Reconciler never undoes an operator's drain.

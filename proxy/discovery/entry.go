@@ -3,12 +3,14 @@ package discovery
 import (
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/document"
+	"kvca/state"
 )
 
 // This file parses one backend as a YAML file has it: either [ID=]URL, or a mapping of keys.
@@ -36,6 +38,8 @@ func (e *entry) fields() []entryField {
 		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
 		{AdminKeyFileKey, keyFile(&c.AdminKey, &c.AdminKeyFile)},
 		{"ca_file", scalar(&c.CAFile, asText)},
+		{"client_cert_file", scalar(&c.ClientCertFile, asText)},
+		{clientKeyFileKey, scalar(&c.ClientKeyFile, readSecretPath)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
 		{"lockstep", scalar(&c.Lockstep, wordOrText("host"))},
@@ -51,6 +55,9 @@ func (e *entry) fields() []entryField {
 
 // AdminKeyFileKey names the file with a backend's key for control requests.
 const AdminKeyFileKey = "admin_key_file"
+
+// clientKeyFileKey names the file with the private key of a client certificate.
+const clientKeyFileKey = "client_key_file"
 
 // drainingKey is allowed in discovery files, but not in the settings.
 const drainingKey = "draining"
@@ -176,6 +183,14 @@ func wordOrText(word string) func(string) (string, error) {
 	}
 }
 
+// readSecretPath refuses a secret that stands in place of its file's name, so that no error quotes it.
+func readSecretPath(text string) (string, error) {
+	if state.MaybeSecret(os.Stat, text) {
+		return "", state.ErrMaybeSecret
+	}
+	return text, nil
+}
+
 func readWeight(text string) (float64, error) {
 	if weight, err := strconv.ParseFloat(text, 64); err == nil && !math.IsNaN(weight) && !math.IsInf(weight, 0) {
 		return weight, nil
@@ -190,7 +205,7 @@ func readCacheTokens(text string) (int, error) {
 	return 0, fmt.Errorf("%.40q is not a whole number: want one such as 400000", text)
 }
 
-// keyFile returns a setter that reads a key from the named file. Configurations never hold the key itself.
+// keyFile returns a setter that reads the first key of the named file. Configurations never hold the key itself.
 func keyFile(key, file *string) func(document.Value) error {
 	return scalar(key, func(name string) (string, error) {
 		*file = name

@@ -91,6 +91,7 @@ func (s *fileSource) load(stamp filewatch.Stamp) error {
 	for _, e := range elements {
 		warnIfWorldReadable(s.log, e.key)
 		warnIfWorldReadable(s.log, e.adminKey)
+		warnIfWorldReadable(s.log, e.config.ClientKeyFile)
 	}
 	last := s.list
 	if len(last) == 0 && time.Since(s.leftAt) < emptyGrace {

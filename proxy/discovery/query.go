@@ -14,9 +14,8 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/filewatch"
-
 	"kvca/proxy/document"
+	"kvca/proxy/internal/credentials"
 	"kvca/state"
 )
 
@@ -91,15 +90,28 @@ type backendTemplate struct {
 func (q *query) readTemplate(name string) backendTemplate {
 	s := backendTemplate{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
 	s.config = q.readSettings()
-	s.config.APIKey = q.readKeyFile("api_key_file")
-	s.config.AdminKey = q.readKeyFile(AdminKeyFileKey)
+	s.config.APIKey, s.config.APIKeyFile = q.readKeyFile("api_key_file")
+	s.config.AdminKey, s.config.AdminKeyFile = q.readKeyFile(AdminKeyFileKey)
 	if s.scheme == "https" && s.config.ServerName == "" {
 		s.config.ServerName = name
 	}
 	if _, err := s.at("127.0.0.1", 80).Complete(); err != nil {
 		q.faults = append(q.faults, err)
 	}
+	q.checkClientCertificate(&s.config)
 	return s
+}
+
+// checkClientCertificate reads the source's client certificate, if it has one, so that a fault shows before the first backend does.
+func (q *query) checkClientCertificate(c *backend.Config) {
+	q.secret = q.secret || slices.ContainsFunc(q.values[clientKeyFileKey], func(file string) bool { return state.MaybeSecret(os.Stat, file) })
+	if c.ClientCertFile == "" || c.ClientKeyFile == "" {
+		return
+	}
+	warnIfWorldReadable(q.log, c.ClientKeyFile)
+	if err := c.CheckFiles(); err != nil {
+		q.faults = append(q.faults, err)
+	}
 }
 
 // notInQuery are the keys of a listed backend that readSettings skips. A source's backends can't share them, or they
@@ -127,11 +139,11 @@ func (q *query) readSettings() backend.Config {
 	return e.config
 }
 
-// readKeyFile returns the key in the file that a parameter names, or "" without that parameter.
-func (q *query) readKeyFile(name string) string {
-	file := q.readText(name, "")
+// readKeyFile returns the file that a parameter names and its first key, or "" twice without that parameter.
+func (q *query) readKeyFile(name string) (key, file string) {
+	file = q.readText(name, "")
 	if file == "" {
-		return ""
+		return "", ""
 	}
 	warnIfWorldReadable(q.log, file)
 	q.secret = q.secret || state.MaybeSecret(os.Stat, file)
@@ -139,7 +151,7 @@ func (q *query) readKeyFile(name string) string {
 	if err != nil {
 		q.faults = append(q.faults, fmt.Errorf("%s: %w", name, err))
 	}
-	return key
+	return key, file
 }
 
 // at is the backend at a host and port.
@@ -154,23 +166,16 @@ const (
 	maxFileBytes = 1 << 20
 )
 
-// ReadKey reads a file that holds one key.
+// ReadKey reads a file that holds one key. Of a new key and the old one on the next line, it returns the new one.
 func ReadKey(name string) (string, error) {
-	if state.MaybeSecret(os.Stat, name) {
-		return "", state.ErrMaybeSecret
+	if _, err := readSecretPath(name); err != nil {
+		return "", err
 	}
-	text, err := filewatch.Read(name, maxKeyBytes)
+	keys, err := credentials.KeyFile.Read(name)
 	if err != nil {
 		return "", err
 	}
-	key, err := document.Secret(text)
-	if err != nil {
-		return "", fmt.Errorf("%q %w", name, err)
-	}
-	if key == "" {
-		return "", fmt.Errorf("%q is empty: want a file with one key", name)
-	}
-	return key, nil
+	return (*keys)[0], nil
 }
 
 // warnIfWorldReadable warns if all users of the host can read the key file.

@@ -23,6 +23,7 @@ func (s *Settings) addBackend(v document.Value) (wrong []fault) {
 	c, keyFile, faults := discovery.ReadBackend(v)
 	s.warnIfWorldReadable("key of a backend", keyFile)
 	s.warnIfWorldReadable("admin key of a backend", v.Of(discovery.AdminKeyFileKey).Text)
+	s.warnIfWorldReadable("key of a backend's client certificate", c.ClientKeyFile)
 	for _, f := range faults {
 		switch {
 		case f.Key == "": // of the value as a whole
@@ -98,7 +99,7 @@ func (s *Settings) backendOptions() []*Option {
 			count(&s.Pool.MaxConns, 1, 1<<20).withDefault("1024"),
 		newOption("health-interval", "time between two health checks of a backend").
 			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),
-		newOption("connect-timeout", "timeout for each of name lookup, connect and TLS handshake with a backend").
+		newOption("connect-timeout", "timeout for each of a backend's name lookup and connect; a TLS handshake is the engine's work, and has --lost-after").
 			duration(&s.Pool.ConnectTimeout, time.Millisecond, time.Hour).withDefault("2s"),
 		newOption("lost-after", "how long a backend may be unresponsive, even at /v1/models, or make no progress, before its requests are retried elsewhere or ended").
 			duration(&s.Pool.LostAfter, time.Second, day).withDefault("45s"),

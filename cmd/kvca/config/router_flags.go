@@ -88,7 +88,7 @@ var foreignFlags = []struct {
 
 	{"api-key api-key-validation-urls", false, "list clients' keys in --keys-file, and give each backend its own with api_key_file in --config"},
 	{"control-plane-* jwt-*", false, "protect the admin API with --admin-token-file or --admin-tls-client-ca"},
-	{"ca-cert-paths client-cert-path client-key-path", false, "give backends ca_file in --config; client certificates need a sidecar"},
+	{"ca-cert-paths client-cert-path client-key-path", false, "give backends ca_file, client_cert_file and client_key_file in --config"},
 	{"service-discovery* *selector vllm-discovery-address", false, "give the pods a Service, and use --discover k8s://NAMESPACE/SERVICE"},
 	{"max-concurrent-requests", false, "set --max-active, which counts for each backend"},
 	{"rate-limit-tokens-per-second", false, "set limits in --keys-file"},

@@ -198,6 +198,8 @@ type ListedBackend struct {
 	APIKeyHeader       string `json:"api_key_header,omitempty"`
 	AdminKeyFile       string `json:"admin_key_file,omitempty"`
 	CAFile             string `json:"ca_file,omitempty"`
+	ClientCertFile     string `json:"client_cert_file,omitempty"`
+	ClientKeyFile      string `json:"client_key_file,omitempty"`
 	ServerName         string `json:"server_name,omitempty"`
 	InsecureSkipVerify bool   `json:"insecure_skip_verify,omitempty"`
 }
@@ -209,6 +211,7 @@ func listedBackend(c *backend.Config) ListedBackend {
 		ServerName: c.ServerName, InsecureSkipVerify: c.InsecureSkipVerify,
 		Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
 		APIKeyFile: c.APIKeyFile, APIKeyHeader: c.APIKeyHeader, AdminKeyFile: c.AdminKeyFile, CAFile: c.CAFile,
+		ClientCertFile: c.ClientCertFile, ClientKeyFile: c.ClientKeyFile,
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 )
 
 // localFields are the fields of backend.Config that must not pass between nodes. The last two are no settings.
-var localFields = []string{"APIKey", "APIKeyFile", "APIKeyHeader", "AdminKey", "AdminKeyFile", "CAFile", "Instance", "Draining"}
+var localFields = []string{"APIKey", "APIKeyFile", "APIKeyHeader", "AdminKey", "AdminKeyFile", "CAFile", "ClientCertFile", "ClientKeyFile", "Instance", "Draining"}
 
 // configsWithOneField returns a configuration for each field, by its name. Only that field is set.
 func configsWithOneField() map[string]backend.Config {

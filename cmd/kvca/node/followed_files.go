@@ -18,12 +18,39 @@ type followedFiles struct {
 	watchers []func(context.Context) // each follows files until its context ends
 	onHangup []func() error          // each rereads or reopens files on SIGHUP
 	secrets  []secretFile            // the tokens, secrets and certificates among them
+	owners   []fileOwner
 }
 
 // secretFile is the file of a flag. refused reports whether its latest version is not in force.
 type secretFile struct {
 	flag    string
 	refused func() bool
+}
+
+// fileOwner follows the files of its outgoing connections by itself, as the pool of backends and the tracer do.
+type fileOwner interface {
+	ReloadFiles() error
+	// RefusedFiles returns the settings, such as ca_file, of which a file's latest version is not in force.
+	RefusedFiles() []string
+}
+
+// addOwner has SIGHUP reload an owner's files, and status show those that it refuses.
+func (f *followedFiles) addOwner(owner fileOwner) {
+	f.owners = append(f.owners, owner)
+	f.onHangup = append(f.onHangup, owner.ReloadFiles)
+}
+
+// refused returns the flags and the other settings whose files have changes that are not in force.
+func (f *followedFiles) refused() (settings []string) {
+	for _, file := range f.secrets {
+		if file.refused() {
+			settings = append(settings, "--"+file.flag)
+		}
+	}
+	for _, owner := range f.owners {
+		settings = append(settings, owner.RefusedFiles()...)
+	}
+	return settings
 }
 
 // follow passes a secret file's content to apply, and again on each change while the node runs.

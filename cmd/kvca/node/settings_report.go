@@ -42,11 +42,7 @@ func (r *settingsReporter) refusedFiles() (flags []string) {
 	if tenants := r.node.tenants.Load(); tenants != nil && tenants.HasFaults() {
 		flags = append(flags, "--keys-file")
 	}
-	for _, file := range r.node.files.secrets {
-		if file.refused() {
-			flags = append(flags, "--"+file.flag)
-		}
-	}
+	flags = append(flags, r.node.files.refused()...)
 	slices.Sort(flags)
 	return slices.Compact(flags) // two listeners may share a certificate
 }

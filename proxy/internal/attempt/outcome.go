@@ -286,6 +286,23 @@ func (o *Outcome) EngineFailure() backend.Failure {
 	return backend.StreamFailure
 }
 
+// FailureCause says for the log how a failed attempt has ended. It leaves out the engine's own words, which may quote the prompt.
+func (o *Outcome) FailureCause() error {
+	switch a := o.Answer; {
+	case o.Err != nil:
+		return o.Err
+	case o.Status() >= 300 || a == nil:
+		return fmt.Errorf("the engine answered with status %d", o.Status())
+	case a.Failed:
+		return errors.New("the engine's answer reported an error")
+	case a.Aborted:
+		return errors.New("the engine aborted its answer")
+	case a.Err != nil && !errors.Is(a.Err, io.EOF):
+		return fmt.Errorf("read the engine's answer: %w", a.Err)
+	}
+	return errors.New("the engine's answer ended early")
+}
+
 func blamesRequest(c backend.Cause) bool {
 	return c == backend.BadRequest || c == backend.TooLong || c == backend.NoSuchRank
 }

@@ -220,7 +220,7 @@ func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 		f.service.countFailure(o.Source, failure, f.Prompt.Origin())
 		return
 	}
-	o.Source.ReportEnd(failure, f.Prompt.Origin())
+	o.Source.ReportEndWithCause(failure, f.Prompt.Origin(), o.FailureCause())
 }
 
 // NoteJobStatus passes on what an answer that has ended shows of a background response.

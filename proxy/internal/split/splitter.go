@@ -154,7 +154,7 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 // reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
 func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 	if l.backend != nil && o.Failure != backend.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, backend.ErrStaleConnection) {
-		l.backend.ReportEnd(o.Failure, l.origin)
+		l.backend.ReportEndWithCause(o.Failure, l.origin, o.FailureCause())
 	}
 }
 

@@ -1,13 +1,14 @@
 // Package upstream is the HTTP client of one backend: its connections, the round trip of a request, the
 // watch on requests that stall, and the bodies of errors. It knows neither engines nor the pool.
 //
-// A Client owns three transports: one for requests, bounded by Config.MaxConns, one for commands, and one of a
-// single connection for probes. So neither a command nor a probe queues behind requests.
+// A Client owns three transports: one for requests, bounded by Config.MaxConns, one for commands, and one for
+// probes. So neither a command nor a probe queues behind requests.
 //
 // Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a copy. Only
 // a slow upload has a goroutine. TLS, HTTP/2 and WebSockets go through http.Transport. A request that meets
 // an idle connection which the engine has just closed is sent once more. One that breaks later than a
-// connect may take is not, since the engine may have worked on it.
+// connect may take is not, since the engine may have worked on it. One that HTTP/2 hands back unprocessed
+// is repeated however late that happens.
 //
 // This client is written here because http.Transport hands each request between three goroutines, which takes
 // 20 % of the gateway's CPU time for a short request. Each of net/http's layers also costs a cache miss per
@@ -47,6 +48,8 @@ type Client struct {
 	stalls       stallWatch
 	address      atomic.Pointer[string] // see PlainAddress
 	staleRetries atomic.Uint64
+
+	lacksCertificate atomic.Bool // see LacksCertificate
 }
 
 // New makes a client, which has no connection yet.
@@ -187,8 +190,8 @@ type Config struct {
 	Backend string
 	// Base is what targets are joined to. Its scheme is http, https or h2c.
 	Base *url.URL
-	// TLS is nil unless the scheme is https.
-	TLS *tls.Config
+	// TLS returns the settings for the next handshake, from any goroutine. Only https needs it.
+	TLS func() *tls.Config
 	// Dial connects to HOST:PORT, and looks up a name.
 	Dial DialFunc
 
@@ -199,8 +202,8 @@ type Config struct {
 	UpgradeTimeout time.Duration
 	LostAfter      time.Duration
 
-	// ProbeHeader goes with Probe, AskAside and pings.
-	ProbeHeader http.Header
+	// PingHeader returns the header of a ping, from any goroutine.
+	PingHeader func() http.Header
 	// PingPath is asked of a backend that is silent. The engine must answer it without its scheduler.
 	PingPath string
 
@@ -253,10 +256,17 @@ func (d *Delegated) Close() { d.trip.end() }
 // maxAsideBytes bounds what AskAside reads of an answer.
 const maxAsideBytes = 4 << 10
 
-// newProbeTransport makes a transport of one connection, which records where it has connected to.
+// maxProbeHandshakes bounds the TLS connections for probes. A handshake goes on when its probe has given up, so that the next
+// probe can use it. That probe also starts one of its own, in case the first never ends.
+const maxProbeHandshakes = 4
+
+// newProbeTransport makes a transport for one request at a time, which records where it has connected to.
 func (c *Client) newProbeTransport() transport {
 	config := c.config
 	config.MaxConns = 1
+	if c.base.Scheme == "https" {
+		config.MaxConns = maxProbeHandshakes
+	}
 	config.HeaderTimeout = 0
 	if _, err := netip.ParseAddrPort(c.base.Host); err != nil {
 		config.Dial = c.dialAndRecord
@@ -283,26 +293,27 @@ func (c *Client) PlainAddress() string {
 
 // Probe sends a GET on the connection for probes, and waits as long as ctx lasts. The caller closes the
 // response's body. Any response is a sign of life.
-func (c *Client) Probe(ctx context.Context, path string) (*http.Response, error) {
-	e := &roundTrip{method: http.MethodGet, url: *c.base, header: c.config.ProbeHeader}
+func (c *Client) Probe(ctx context.Context, path string, header http.Header) (*http.Response, error) {
+	e := &roundTrip{method: http.MethodGet, url: *c.base, header: header}
 	path, e.url.RawQuery, _ = strings.Cut(path, "?")
 	e.url.Path += path
 	e.url.RawPath = ""
 	resp, err := c.probes.roundTrip(ctx, e)
 	if err == nil {
 		c.stalls.markAlive()
+		c.lacksCertificate.Store(e.tls != nil && e.tls.handshake.Load().lacksCertificate())
 	}
 	return resp, err
 }
 
 // AskAside sends a request on a connection of its own, so that it waits behind no other. It returns the
 // answer's status, 0 for none, and up to 4 KiB of its body. data is JSON, or nil.
-func (c *Client) AskAside(ctx context.Context, method, path string, data []byte) (status int, body []byte, err error) {
+func (c *Client) AskAside(ctx context.Context, method, path string, header http.Header, data []byte) (status int, body []byte, err error) {
 	t := c.newProbeTransport()
 	defer t.CloseIdleConnections()
-	e := &roundTrip{method: method, header: c.config.ProbeHeader, data: data}
+	e := &roundTrip{method: method, header: header, data: data}
 	if data != nil {
-		e.header = c.config.ProbeHeader.Clone()
+		e.header = header.Clone()
 		e.header.Set("Content-Type", "application/json")
 	}
 	c.joinURL(&e.url, path)

@@ -19,8 +19,7 @@ import (
 
 // This file follows one request to a backend, from its connection to the end of its response. The stall watch is the timer that ends
 // requests whose backend has fallen silent. Each read tells it two things: any byte shows that the backend is alive, and data after the
-// first output shows that the engine makes progress. A replay is a further reader of the request's body, with which net/http sends it
-// again.
+// first output shows that the engine makes progress.
 
 // roundTrip is one attempt at a request, and how far it has come. It becomes the response's body.
 type roundTrip struct {
@@ -36,6 +35,8 @@ type roundTrip struct {
 	// connectTime is how long the connection took to open.
 	connectTime time.Duration
 	answered    atomic.Bool // the first byte of a response has arrived
+
+	tls *tlsRequest // nil unless the request goes through net/http
 
 	// For the stall watch; probes have none.
 	watch              *stallWatch
@@ -57,8 +58,8 @@ type roundTrip struct {
 	ticks              int   // that it has waited; guarded by stallWatch.mu
 
 	mu      sync.Mutex
-	conn    net.Conn // nil until it has one
-	replays []*bodyReader
+	conn    net.Conn    // nil until it has one
+	netBody *bodyReader // what net/http has yet to send of a long body; nil for none
 }
 
 func (e *roundTrip) setConnection(c timedConn, reused bool) {
@@ -90,16 +91,23 @@ func (e *roundTrip) release() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.data = nil
-	for _, p := range e.replays {
-		p.detach()
+	if e.netBody != nil {
+		e.netBody.detach()
 	}
+}
+
+// isSent reports whether the request's body has been sent whole.
+func (e *roundTrip) isSent() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.body.sent() && (e.netBody == nil || e.netBody.sent())
 }
 
 // TryRelease ends the use of the request's body if it has been sent whole, and
 // reports whether it has. A response that takes long need not hold its request:
 // callers find the method on the response's body.
 func (e *roundTrip) TryRelease() bool {
-	if !e.body.sent() {
+	if !e.isSent() {
 		return false
 	}
 	e.release()
@@ -191,7 +199,7 @@ func (e *roundTrip) failure(err error) Failure {
 	switch {
 	case e.gotAt.IsZero() && IsOutOfResources(err):
 		return LocalFailure
-	case e.gotAt.IsZero():
+	case e.gotAt.IsZero(), errors.Is(err, errCertificateRefused):
 		return ConnectFailure
 	case isTimeout(err):
 		return HeaderTimeout
@@ -208,13 +216,29 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	switch {
 	case len(e.data) == 0:
 	case len(e.data) <= smallBody: // net/http writes headers and body at once only for readers it knows
-		req.Body, req.GetBody = io.NopCloser(bytes.NewReader(bytes.Clone(e.data))), e.replay
+		req.Body = io.NopCloser(bytes.NewReader(bytes.Clone(e.data)))
 	default:
-		e.body.rest = e.data
-		req.Body, req.GetBody = &e.body, e.replay
+		req.Body = e.newNetBody()
 	}
-	trace := &httptrace.ClientTrace{GotConn: e.gotConn, GotFirstResponseByte: func() { e.answered.Store(true) }}
+	secure := &tlsRequest{needsHTTP1: e.isUpgrade()}
+	e.tls = secure
+	ctx = context.WithValue(ctx, tlsRequestKey{}, secure)
+	trace := &httptrace.ClientTrace{GotConn: e.gotConn, GotFirstResponseByte: func() {
+		e.answered.Store(true)
+		secure.handshake.Load().markAccepted()
+	}}
 	return req.WithContext(httptrace.WithClientTrace(ctx, trace))
+}
+
+// newNetBody returns a reader of the whole body, and ends that of a try before.
+func (e *roundTrip) newNetBody() *bodyReader {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.netBody != nil {
+		e.netBody.detach()
+	}
+	e.netBody = &bodyReader{rest: e.data}
+	return e.netBody
 }
 
 // hideIdempotencyKeys returns the header with these keys in lower case, where net/http does not look.
@@ -248,22 +272,8 @@ func (e *roundTrip) gotConn(info httptrace.GotConnInfo) {
 		c = secure.NetConn()
 	}
 	own, _ := c.(timedConn)
+	e.tls.handshake.Store(own.handshake)
 	e.setConnection(own, info.Reused)
-}
-
-var errMayHaveBegun = errors.New("the backend may have begun work on the request")
-
-// replay is the request's GetBody. net/http asks for it when it has written nothing, but also after
-// some HTTP/2 errors that may come at any time.
-func (e *roundTrip) replay() (io.ReadCloser, error) {
-	if !e.gotAt.IsZero() && !e.justSent() {
-		return nil, errMayHaveBegun
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	p := &bodyReader{rest: e.data}
-	e.replays = append(e.replays, p)
-	return p, nil
 }
 
 var errBodyReleased = errors.New("request body is no longer there")

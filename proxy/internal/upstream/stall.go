@@ -212,7 +212,7 @@ func (w *stallWatch) startPing() {
 // ignoresPing asks for Config.PingPath on a new connection. Any status is an answer. So is a refused
 // connect, since most engines that shut down close their port first, and then finish their requests.
 func (c *Client) ignoresPing(ctx context.Context) bool {
-	status, _, err := c.AskAside(ctx, http.MethodGet, c.config.PingPath, nil)
+	status, _, err := c.AskAside(ctx, http.MethodGet, c.config.PingPath, c.config.PingHeader(), nil)
 	if status != 0 {
 		return false
 	}

@@ -38,7 +38,11 @@ func (t transport) roundTrip(ctx context.Context, e *roundTrip) (*http.Response,
 	if t.http1 != nil && !e.isUpgrade() {
 		return t.http1.roundTrip(ctx, e)
 	}
-	return t.netHTTP.RoundTrip(e.httpRequest(ctx))
+	resp, err := sendUntilProcessed(ctx, t.netHTTP, e)
+	if err != nil && ctx.Err() == nil {
+		err = e.tls.handshake.Load().explain(err)
+	}
+	return resp, err
 }
 
 // CloseIdleConnections also closes those that become idle before the next request.
@@ -55,12 +59,11 @@ func newTransport(c Config) (t transport) {
 	connect := dial(c)
 	t.netHTTP = &http.Transport{
 		DialContext:            connect,
-		TLSClientConfig:        c.TLS.Clone(),
+		DialTLSContext:         dialTLS(c, connect),
 		DisableCompression:     true,
 		MaxConnsPerHost:        c.MaxConns,
 		MaxIdleConnsPerHost:    c.MaxConns,
 		IdleConnTimeout:        c.IdleTimeout,
-		TLSHandshakeTimeout:    c.ConnectTimeout,
 		ResponseHeaderTimeout:  c.HeaderTimeout,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 		WriteBufferSize:        writeBufferBytes,
@@ -97,6 +100,7 @@ func protocols(scheme string) *http.Protocols {
 type timedConn struct {
 	net.Conn
 	connectTime time.Duration
+	handshake   *handshake // nil without TLS
 }
 
 // CloseWrite ends this side's half of a connection that has become a WebSocket.
@@ -118,7 +122,7 @@ func dial(c Config) DialFunc {
 		if err != nil {
 			return nil, err
 		}
-		return timedConn{socket.Wrap(conn), time.Since(began)}, nil
+		return timedConn{Conn: socket.Wrap(conn), connectTime: time.Since(began)}, nil
 	}
 }
 
