@@ -184,6 +184,7 @@ func (n *Node) assemble() (err error) {
 		return err
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
+	n.files.addOwner(n.pool)
 	n.services.RefusedFiles = n.reporter.refusedFiles
 	n.services.SettingsReport = n.reporter.settingsReport
 	n.services.Differences = n.reporter.differences.list
@@ -432,6 +433,8 @@ func (n *Node) openObservers() error {
 	}
 	if w.tracer != nil {
 		n.services.Tracer = w.tracer
+		n.files.watchers = append(n.files.watchers, w.tracer.FollowFiles)
+		n.files.addOwner(w.tracer)
 	}
 	return nil
 }

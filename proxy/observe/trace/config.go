@@ -2,8 +2,6 @@ package trace
 
 import (
 	"cmp"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,9 +14,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/net/http/httpguts"
-
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
 )
 
 // Config says where spans go.
@@ -29,7 +24,7 @@ type Config struct {
 	Endpoint string
 	// HeadersFile has headers for the collector, a line NAME: VALUE each, such as a
 	// key. They are secrets: they win over OTEL_EXPORTER_OTLP_HEADERS, which shows in the
-	// process's environment. Empty lines and those that begin with # are skipped.
+	// process's environment. Empty lines and those that begin with # are skipped. See Tracer.FollowFiles.
 	HeadersFile string
 	// Ratio is the share of requests that begin a trace of their own, 0 to 1; those
 	// of clients that sent a traceparent are traced as that says. Below zero:
@@ -56,21 +51,6 @@ const (
 
 // maxHeaders bounds the headers file.
 const maxHeaders = 64 << 10
-
-// headers reads the headers file. Errors name lines, never values.
-func (c *Config) headers() (map[string]string, error) {
-	if c.HeadersFile == "" {
-		return nil, nil
-	}
-	text, err := filewatch.Read(c.HeadersFile, maxHeaders)
-	if err != nil {
-		return nil, fmt.Errorf("read the headers file: %w", err)
-	}
-	if text, err = document.Plain(text); err != nil {
-		return nil, fmt.Errorf("the headers file %s %w", c.HeadersFile, err)
-	}
-	return parseHeaders(text)
-}
 
 func parseHeaders(text []byte) (map[string]string, error) {
 	headers := make(map[string]string)
@@ -103,8 +83,7 @@ type environment struct {
 	header   http.Header
 	gzip     bool
 	timeout  time.Duration
-	tls      *tls.Config // nil for the system's
-	faults   []error     // without values that may be secret
+	faults   []error // without values that may be secret
 }
 
 // variable returns an exporter variable, preferring the one for traces, and its name.
@@ -151,7 +130,6 @@ func readEnvironment(ownEndpoint bool) *environment {
 			e.fault("%s: %q is not a number of milliseconds above zero", from, text)
 		}
 	}
-	e.readTLS()
 	return e
 }
 
@@ -211,32 +189,6 @@ func (e *environment) readHeaders() {
 	e.header = headers
 }
 
-// readTLS takes the certificates that can be read.
-func (e *environment) readTLS() {
-	c := &tls.Config{MinVersion: tls.VersionTLS12}
-	if ca, from := variable("CERTIFICATE"); ca != "" {
-		roots := x509.NewCertPool()
-		if pem, err := os.ReadFile(ca); err != nil {
-			e.fault("%s: %w", from, err)
-		} else if !roots.AppendCertsFromPEM(pem) {
-			e.fault("%s: %s has no PEM certificate", from, ca)
-		} else {
-			c.RootCAs, e.tls = roots, c
-		}
-	}
-	certificate, from := variable("CLIENT_CERTIFICATE")
-	key, ofKey := variable("CLIENT_KEY")
-	if certificate == "" && key == "" {
-		return
-	}
-	pair, err := tls.LoadX509KeyPair(certificate, key)
-	if err != nil {
-		e.fault("%s and %s: %w", from, ofKey, err)
-		return
-	}
-	c.Certificates, e.tls = []tls.Certificate{pair}, c
-}
-
 // newClient returns the collector's client, or nil if there is none. Settings override variables.
 func newClient(cfg *Config) (*client, error) {
 	target, err := parseEndpoint(cfg.Endpoint)
@@ -256,22 +208,15 @@ func newClient(cfg *Config) (*client, error) {
 	if target = cmp.Or(target, e.endpoint); target == nil {
 		return nil, nil
 	}
-	c := &client{url: target.String(), header: e.header, gzip: e.gzip, timeout: e.timeout}
-	headers, err := cfg.headers()
+	files, err := openFiles(cfg)
 	if err != nil {
 		return nil, err
 	}
-	for name, value := range headers {
-		c.header.Set(name, value)
-	}
+	c := &client{url: target.String(), header: e.header, gzip: e.gzip, timeout: e.timeout, files: files}
 	c.header.Set("Content-Type", "application/x-protobuf")
 	c.header.Set("User-Agent", cmp.Or(c.header.Get("User-Agent"), "kvca/"+cfg.Version))
 	if c.gzip {
 		c.header.Set("Content-Encoding", "gzip")
 	}
-	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.TLSClientConfig, transport.MaxConnsPerHost = e.tls, 2
-	// Redirects could leak a key in the headers.
-	c.http = &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	return c, nil
 }

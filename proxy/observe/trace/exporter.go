@@ -103,7 +103,7 @@ type client struct {
 	header  http.Header
 	gzip    bool
 	timeout time.Duration // of one export, all tries included
-	http    *http.Client
+	files   *collectorFiles
 }
 
 // Bounds on one export.
@@ -117,7 +117,7 @@ func (c *client) Start(context.Context) error { return nil }
 
 // Stop implements otlptrace.Client.
 func (c *client) Stop(context.Context) error {
-	c.http.CloseIdleConnections()
+	c.files.client().CloseIdleConnections()
 	return nil
 }
 
@@ -179,7 +179,8 @@ func (c *client) post(ctx context.Context, body []byte) error {
 		return err
 	}
 	r.Header = c.header.Clone()
-	resp, err := c.http.Do(r)
+	c.files.addHeaders(r.Header)
+	resp, err := c.files.client().Do(r)
 	if err != nil {
 		return &retryableError{err: err}
 	}

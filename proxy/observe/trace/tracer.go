@@ -27,6 +27,7 @@ type Tracer struct {
 	tracer   otel.Tracer
 	queue    *queue
 	exporter *exporter
+	files    *collectorFiles
 	address  func(backend string) string
 }
 
@@ -59,7 +60,7 @@ func New(cfg Config) (*Tracer, error) {
 	}
 	return &Tracer{
 		provider: provider, tracer: provider.Tracer(scope, otel.WithInstrumentationVersion(cfg.Version)),
-		queue: q, exporter: e, address: address,
+		queue: q, exporter: e, address: address, files: client.files,
 	}, nil
 }
 
