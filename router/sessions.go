@@ -97,6 +97,9 @@ func (r *Router) HasPlace(pool string, members []*Backend, bytes int64) bool {
 	return r.places.HasPlace(pool, members, bytes)
 }
 
+// SplitsAll reports whether prefill engines compute all prompts of members, so that their caches have the sessions' places.
+func (r *Router) SplitsAll(members []*Backend) bool { return r.fleet.SplitsAll(members) }
+
 // CanHold reports whether a pool's sessions wait when its caches are full. They don't while the size of a cache is
 // unknown, or holding them would not pay.
 func (r *Router) CanHold(pool string, members []*Backend) bool {

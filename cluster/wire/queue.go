@@ -22,6 +22,13 @@ const (
 	membersBit
 )
 
+// The further flags of a queue message. They follow all that the first flags announce, and are left out if none is set.
+const (
+	limitBit = 1 << iota
+	fingerprintBit
+	enginesBit
+)
+
 // AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
@@ -46,9 +53,62 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 		b = appendU64(b, m.Members)
 	}
 	if m.Op == queuemsg.SlotUsage {
-		b = appendUsage(b, m.Usage)
+		return appendUsage(b, m.Usage)
+	}
+	return appendEngineFields(b, m)
+}
+
+func appendEngineFields(b []byte, m *queuemsg.Message) []byte {
+	flags := flag(m.Limit != 0, limitBit) | flag(m.Fingerprint != 0, fingerprintBit) | flag(m.Engines != nil, enginesBit)
+	if flags == 0 {
+		return b
+	}
+	b = append(b, flags)
+	if m.Limit != 0 {
+		b = append(b, byte(m.Limit))
+	}
+	if m.Fingerprint != 0 {
+		b = appendU64(b, m.Fingerprint)
+	}
+	if m.Engines != nil {
+		b = appendEngineKeys(appendEngineKeys(b, m.Engines.Usable), m.Engines.Down)
 	}
 	return b
+}
+
+func (r *Reader) engineFields(m *queuemsg.Message) {
+	flags := r.U8()
+	if flags&limitBit != 0 {
+		m.Limit = queuemsg.Limit(r.U8())
+	}
+	if flags&fingerprintBit != 0 {
+		m.Fingerprint = r.U64()
+	}
+	if flags&enginesBit != 0 {
+		m.Engines = &queuemsg.Engines{Usable: r.engineKeys(), Down: r.engineKeys()}
+	}
+}
+
+func appendEngineKeys(b []byte, keys []uint64) []byte {
+	keys = keys[:min(len(keys), queuemsg.MaxEngines)]
+	b = binary.AppendUvarint(b, uint64(len(keys)))
+	for _, key := range keys {
+		b = appendU64(b, key)
+	}
+	return b
+}
+
+func (r *Reader) engineKeys() (keys []uint64) {
+	const keyBytes = 8
+	count := r.Count(keyBytes)
+	if count > queuemsg.MaxEngines {
+		r.fail()
+		return nil
+	}
+	for range count {
+		keys = append(keys, r.U64())
+	}
+	return keys
 }
 
 func appendNeed(b []byte, n *queuemsg.Need) []byte {
@@ -148,6 +208,8 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()
+	} else if r.Rest() > 0 {
+		r.engineFields(&m)
 	}
 	if !m.Op.Known() {
 		r.bad = true

@@ -1,6 +1,8 @@
 package wire
 
 import (
+	"bytes"
+	"encoding/binary"
 	"math"
 	"reflect"
 	"testing"
@@ -22,7 +24,7 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 			Overdue: rapid.Bool().Draw(t, "overdue"),
 		}
 		whole := AppendQueueMessage(nil, &want)
-		r := NewReader(append(whole[:len(whole):len(whole)], "what a later version appends"...))
+		r := NewReader(append(whole[:len(whole):len(whole)], "\x80 announces what a later version appends"...))
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("sent %+v, read %+v", want, got)
 		}
@@ -85,6 +87,30 @@ func TestUserFollowsAllThatEarlierReleasesRead(t *testing.T) {
 	r, last := NewReader(whole), NewReader(whole[len(whole)-8:])
 	if got := r.QueueMessage(); got != want || r.Bad() || last.U64() != want.User {
 		t.Errorf("sent %+v as %x, read %+v", want, whole, got)
+	}
+}
+
+func TestEngineFieldsFollowAllThatEarlierReleasesRead(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42, Members: 7}
+	released := AppendQueueMessage(nil, &want)
+	want.Limit = queuemsg.AutoLimit
+	want.Fingerprint = 9
+	want.Engines = &queuemsg.Engines{Usable: []uint64{1, math.MaxUint64}, Down: []uint64{3}}
+	whole := AppendQueueMessage(nil, &want)
+	if !bytes.HasPrefix(whole, released) {
+		t.Errorf("%x does not begin with %x", whole, released)
+	}
+	for n := len(released) + 1; n <= len(whole); n++ {
+		r := NewReader(whole[:n])
+		got := r.QueueMessage()
+		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && !reflect.DeepEqual(got, want) {
+			t.Errorf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
+		}
+	}
+	tooMany := binary.AppendUvarint(append(released, enginesBit), queuemsg.MaxEngines+1)
+	r := NewReader(append(tooMany, make([]byte, 8*queuemsg.MaxEngines+9)...))
+	if r.QueueMessage(); !r.Bad() {
+		t.Error("a list beyond the bound was read")
 	}
 }
 

@@ -9,11 +9,19 @@
 // Each node broadcasts once a second how many slots its tenants hold (SlotUsage). While that decides who is
 // next, it also tells the scheduler of each change, before the load update that shows a slot as free.
 //
+// QueueNonEmpty and Admit have a fingerprint of the engines that the scheduler can use. A node with another one asks for them (AskEngines,
+// ListEngines), and then keeps telling which of them it can't use (LackEngines). These three only follow a fingerprint, so releases up to
+// 0.10.0, which send none, never get them.
+//
 // Any message may be lost. If the scheduler is silent for a second, a node schedules its own
 // waiters.
 package queuemsg
 
-import "time"
+import (
+	"time"
+
+	"kvca/state"
+)
 
 // Op is the type of a message.
 type Op uint8
@@ -42,6 +50,12 @@ const (
 	// UserSeen is broadcast when Message.User has sent a request to the group that Message.Pool names. Releases up to
 	// 0.8.0 neither send nor read it.
 	UserSeen
+	// AskEngines asks a scheduler for ListEngines.
+	AskEngines
+	// ListEngines has the sender's Engines of the pool, and their Fingerprint.
+	ListEngines
+	// LackEngines keeps the sender's waiters in the pool off the engines of Engines.Down, for a few seconds.
+	LackEngines
 )
 
 // Ops is more than any Op of release 0.4.0.
@@ -50,7 +64,7 @@ const (
 const Ops Op = 9
 
 // Known reports whether this version has the Op.
-func (o Op) Known() bool { return o >= Wait && o <= UserSeen }
+func (o Op) Known() bool { return o >= Wait && o <= LackEngines }
 
 // MaxName bounds the name of a pool or of a tenant in a message, in bytes.
 const MaxName = 1024
@@ -93,9 +107,38 @@ type Message struct {
 	Grant  *[]GrantedEngine
 	// Members, for Wait, is Backends without the health, and takes its place unless it is 0. Releases up to 0.9.0 neither send nor read it.
 	Members uint64
+	// Limit, for Wait, takes the place of Backends and Members unless it is 0: a scheduler with the same kind of limit accepts the
+	// waiter. Fingerprint stands for the scheduler's Engines.Usable, for QueueNonEmpty, Admit and ListEngines. Releases up to 0.10.0
+	// neither send nor read these and Engines.
+	Limit       Limit
+	Fingerprint uint64
+	// Engines is for ListEngines and LackEngines.
+	Engines *Engines
 
 	// Usage is for SlotUsage only.
 	Usage *Usage
+}
+
+// Limit is a kind of limit under which requests wait.
+type Limit uint8
+
+// The values are part of the peer protocol.
+const (
+	// SlotLimit is --max-active with a number.
+	SlotLimit Limit = 1 + iota
+	// AutoLimit is --max-active auto.
+	AutoLimit
+	// PlaceLimit is --session-wait.
+	PlaceLimit
+)
+
+// MaxEngines bounds each list of Engines. It is the most backends that a node can have.
+const MaxEngines = state.MaxBackends
+
+// Engines are the backends of a pool at one node, each as ring.Key of its ID, in no order.
+type Engines struct {
+	// Usable are those to which the node would send a request, and Down the others.
+	Usable, Down []uint64
 }
 
 // Need is the size of a waiter, as package kvca/internal/room has it. Releases up to 0.6.0 have none.

@@ -42,6 +42,8 @@ type team struct {
 	pause          time.Duration
 	// keepsNode gives each client one node. Otherwise each request goes to a random one.
 	keepsNode bool
+	// namesSessions makes each conversation an agent's session from its first turn.
+	namesSessions bool
 }
 
 var chatTeam = team{name: "chat", class: 1, clients: 4, prompt: tokenRange{100, 300}, pause: 2 * time.Second}
@@ -53,9 +55,12 @@ func (m team) drawSession(dice *rand.Rand) (s load.Session) {
 	if m.documents > 0 {
 		first.System = text(1+dice.Uint64N(uint64(m.documents)), 6000)
 	}
+	if m.namesSessions {
+		first.Agent = dice.Uint64()
+	}
 	s.AddTurn(first)
 	for range m.followUps {
-		s.AddTurn(load.Turn{User: text(dice.Uint64(), 200), AnswerTokens: answer.draw(dice), Pause: 500 * time.Millisecond})
+		s.AddTurn(load.Turn{User: text(dice.Uint64(), 200), AnswerTokens: answer.draw(dice), Pause: 500 * time.Millisecond, Agent: first.Agent})
 	}
 	return s
 }

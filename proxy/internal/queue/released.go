@@ -37,7 +37,7 @@ func replaceInFleet(q *Queue, replace func(*funcFleet)) {
 	defer q.mu.Unlock()
 	f := &funcFleet{Fleet: q.fleet, group: q.fleet.Group, scope: q.fleet.ReserveScope, reserves: q.fleet.Reserves}
 	replace(f)
-	q.fleet, q.scheduler.Fleet = f, f
+	q.fleet = f
 }
 
 // SetGroups replaces Fleet.Group. Call it before the first request.

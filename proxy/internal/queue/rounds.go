@@ -212,7 +212,7 @@ func (q *Queue) groupsOf(pools map[string]bool, now time.Time) map[string]wokenG
 
 // admitWaiters admits those of a group that the scheduler lets go, and returns their number. q.mu is held.
 func (q *Queue) admitWaiters(g wokenGroup, now time.Time) int {
-	isPaused := q.cluster.inFallback
+	isPaused := q.cluster.waitsForPoll
 	if g.isPoll {
 		isPaused = nil
 	}
@@ -223,7 +223,7 @@ func (q *Queue) admitWaiters(g wokenGroup, now time.Time) int {
 			q.cluster.admitRemote(a, g.name, now)
 		} else {
 			q.metrics.admissions.WithLabelValues("own").Inc()
-			q.admitLocal(a.Request.(*entry), Admission{group: g.name, grant: &a.Grant, isUrgent: a.UsesHeadroom})
+			q.cluster.admitOwn(a, g.name)
 		}
 	}
 	return len(admitted)

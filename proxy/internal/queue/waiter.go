@@ -40,6 +40,9 @@ type Waiter struct {
 	Weight float64
 	// Bytes is the memory that is held while it waits.
 	Bytes int64
+	// Limit is the kind of limit under which it waits, or 0. With one, a node that has EngineLists schedules the waiter whichever
+	// backends the two have, and ignores Backends and Members.
+	Limit queuemsg.Limit
 	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
 	// backends under the pool's name declines to schedule the waiter.
 	Backends uint64
@@ -109,6 +112,8 @@ type entry struct {
 	pool      string
 	headStart time.Duration
 	room      Room
+	// isLeased says that it gets a lease, on whichever node it waits.
+	isLeased bool
 	// listed is its place in Queue.local, and scheduled that in Queue.scheduler.
 	listed    waitlist.Entry
 	scheduled admission.Waiter
@@ -119,14 +124,14 @@ type entry struct {
 
 func newEntry(pool string, w Waiter, room Room) *entry {
 	w.Admission = cmp.Or(w.Admission, w.Slot)
-	return &entry{Waiter: w.clamped(), pool: pool, room: room, done: make(chan error, 1)}
+	return &entry{Waiter: w.clamped(), pool: pool, room: room, isLeased: w.Lease != nil, done: make(chan error, 1)}
 }
 
 // listEntry describes e to a list, as exempt from its bounds: only Queue.local has any.
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
 		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
-		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.Lease != nil, Units: e.Units, Owner: e,
+		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.isLeased, Units: e.Units, Owner: e,
 	}
 }
 
@@ -165,7 +170,7 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	m := &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
-		Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
+		Limit: e.Limit, Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
 		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: uint8(n.Rank)},
 	}
 	if d := e.Demand; d != nil {

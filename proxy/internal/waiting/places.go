@@ -13,6 +13,7 @@ import (
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/collect"
+	"kvca/state/queuemsg"
 	"kvca/state/session"
 )
 
@@ -142,6 +143,7 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
 	described.User = 0 // turns of users would override the order that keeps sessions cached
 	described.Size = bytes
+	described.Limit = queuemsg.PlaceLimit
 	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
 	described.Cached = h.place.Precedence
 	described.Since = h.began

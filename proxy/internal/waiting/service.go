@@ -90,7 +90,11 @@ func New(cfg Config) *Service {
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {
 		cfg.Queue.SetFleet(fleet{s})
+		cfg.Queue.SetEngineLists(engineLists{Service: s})
 		s.Priorities.users = &cfg.Queue.Users
+	}
+	if cfg.SessionQueue != nil {
+		cfg.SessionQueue.SetEngineLists(engineLists{Service: s, isForPlaces: true})
 	}
 	return s
 }
@@ -222,6 +226,7 @@ type view struct {
 	mu       sync.Mutex
 	counters map[string]*router.SlotCounter // by model
 	rooms    map[needClass]int
+	usable   *usableEngines // nil until it is needed
 }
 
 // needClass stands for the needs of one priority whose sizes differ by less than a factor of two.

@@ -305,6 +305,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	if lacksEngines {
 		described.Backends = noFleet
 	} else {
+		described.Limit = w.roomLimit()
 		described.Members = members
 	}
 	service, need := w.Service, described.Need
