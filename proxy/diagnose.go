@@ -27,7 +27,7 @@ const (
 // BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
 func (p *Proxy) BackendReport() []byte {
 	notes := p.statusNotes()
-	return p.backendStats.Report(notes.Settings.Refusals, notes.Lag)
+	return p.backendStats.Report(notes.Settings.Refusals, notes.Lag, notes.Faults)
 }
 
 // Diagnose keeps the backends' figures those of the whole cluster, and logs the findings, until ctx ends.

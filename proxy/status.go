@@ -70,6 +70,9 @@ func (p *Proxy) statusNotes() clusterstatus.Notes {
 	if p.env.RefusedFiles != nil {
 		notes.Settings.Refusals = backendstats.ExplainRefusals(p.env.RefusedFiles(), notes.Settings.Refusals)
 	}
+	if p.env.OwnFaults != nil {
+		notes.Faults = p.env.OwnFaults()
+	}
 	if p.env.Differences != nil {
 		notes.Differences = p.env.Differences()
 	}
@@ -126,6 +129,12 @@ type Finding = finding.Finding
 
 // SettingsReport is what a node tells the findings about its settings.
 type SettingsReport = finding.SettingsReport
+
+// NodeFaults is what is wrong with one node's own certificates and logs.
+type NodeFaults = backendstats.NodeFaults
+
+// CertificateFault is a certificate that is invalid, or soon will be.
+type CertificateFault = backendstats.CertificateFault
 
 // FileRefusal says why a file's changes are not in force.
 type FileRefusal = backendstats.FileRefusal

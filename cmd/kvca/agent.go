@@ -19,6 +19,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
+	"kvca/internal/logbuffer"
 	"kvca/proxy/dns"
 	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/zmtp"
@@ -67,7 +68,14 @@ func agentCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			return runAgent(c.Context, s, config.NewLogger(c.App.ErrWriter, s.LogFormat, s.LogLevel), c.App.Writer, c.App.ErrWriter)
+			// A started engine writes through these too, so a stalled reader can't hold it up.
+			out, errs := logbuffer.New(c.App.Writer, logBufferBytes), logbuffer.New(c.App.ErrWriter, logBufferBytes)
+			defer errs.Close(logFlushTimeout)
+			defer out.Close(logFlushTimeout)
+			log := config.NewLogger(errs, s.LogFormat, s.LogLevel)
+			logGaps(errs, log)
+			logGaps(out, log.With("output", "stdout"))
+			return runAgent(c.Context, s, log, out, errs)
 		},
 	}
 }

@@ -44,8 +44,13 @@ var subcommands = []func() *cli.Command{
 }
 
 func main() {
+	reportError := report
+	if isDaemon(os.Args) {
+		surviveClosedOutput()
+		reportError = reportInTime
+	}
 	err := newApp(os.Stdin, os.Stdout, os.Stderr).RunContext(context.Background(), joinRouterArguments(os.Args))
-	os.Exit(report(os.Stderr, err))
+	os.Exit(reportError(os.Stderr, err))
 }
 
 // joinRouterArguments prepares a command line for the subcommands that take a node's flags.

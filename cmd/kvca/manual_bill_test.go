@@ -54,9 +54,10 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	_, section, _ := strings.Cut(readPage(t, repository+"docs/reporting.md"), "## Write a monthly bill")
 	section, _, _ = strings.Cut(section, "\n## ")
 	command := regexp.MustCompile(`--arg month \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--arg month 2001-02")
-	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month.
+	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut.
 	printed := runScript(t, `inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}/\"time\":\"$1/" '`+logs+`'/$2; }
 		inMonth 2001-02 gw-1.log >gw-1.log
+		echo '{"time":"2001-02-03T04:05:06.000Z","prompt_tok' >>gw-1.log
 		inMonth 2001-03 gw-1.log >>gw-1.log
 		inMonth 2001-02 gw-2.log | gzip >gw-2.log.1.gz
 	`+command)

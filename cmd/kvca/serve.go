@@ -9,6 +9,7 @@ import (
 
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
+	"kvca/internal/logbuffer"
 
 	"github.com/urfave/cli/v2"
 )
@@ -53,7 +54,10 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	s.WarnUnknownVariables(os.Environ())
 	level := new(slog.LevelVar)
 	level.Set(s.LogLevel)
-	log := config.NewLogger(logs, s.LogFormat, level)
+	output := logbuffer.New(logs, logBufferBytes)
+	defer output.Close(logFlushTimeout)
+	log := config.NewLogger(output, s.LogFormat, level)
+	logGaps(output, log)
 	ctx, stop := untilSignal(ctx, log)
 	defer stop()
 	for _, w := range s.Warnings {
@@ -72,6 +76,7 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 		_, all := config.Check(src) // a node stops at its first fault, the check finds all
 		return cmp.Or(all, err)
 	}
+	n.ReportLossesOf(output)
 	n.EnableReload(src, level)
 	return n.Run(ctx)
 }

@@ -344,9 +344,10 @@ groups:
         expr: |
           increase(kvca_trace_spans_dropped_total{reason!="closed"}[15m]) > 0
             or increase(kvca_access_log_dropped_total{reason!="closed"}[15m]) > 0
+            or increase(kvca_log_dropped_total[15m]) > 0
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} loses spans or lines of the access log ({{ $labels.reason }})"
-          meaning: "The collector or the disk is unavailable or too slow. Requests are not affected."
-          action: "Check the collector or the disk, or lower the share of requests that are traced or logged."
+          summary: "{{ $labels.instance }} loses spans or log lines ({{ $labels.reason }})"
+          meaning: "The collector, the disk or the log's reader is unavailable or too slow. Requests are not affected."
+          action: "`kvca status` names the cause. Repair that, or lower the share of requests that are traced or logged."

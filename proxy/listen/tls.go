@@ -116,6 +116,9 @@ func (t *TLS) Refused() bool {
 	return t.invalid || t.lastError != ""
 }
 
+// Chain returns the certificate in use and its chain. The caller must not change them.
+func (t *TLS) Chain() []*x509.Certificate { return t.current.Load().chain }
+
 func openFault(err error) error { return fmt.Errorf("open certificate: %w", err) }
 
 // Run polls the files and warns of expiry until ctx ends.
@@ -204,6 +207,7 @@ type snapshot struct {
 	expires     time.Time // of the certificate or, if earlier, one of its chain
 	begins      time.Time
 	names       []string
+	chain       []*x509.Certificate
 }
 
 // newSnapshot makes a configuration of the certificate with its chain, the key,
@@ -244,6 +248,7 @@ func (s *snapshot) parseChain(chain [][]byte) error {
 		if err != nil {
 			return fmt.Errorf("certificate %d of the chain: %w", i+1, err)
 		}
+		s.chain = append(s.chain, c)
 		if i == 0 {
 			sum := sha256.Sum256(der)
 			s.fingerprint = hex.EncodeToString(sum[:])

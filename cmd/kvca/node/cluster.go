@@ -163,6 +163,7 @@ func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
 		}
 		tls = certs
+		n.own.watchLinkCertificate(certs)
 		n.files.watchers = append(n.files.watchers, certs.Run)
 	}
 	return keys, tls, nil

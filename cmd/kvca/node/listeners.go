@@ -120,7 +120,9 @@ func (n *Node) followTLS(flag string, files config.TLSFiles) (*listen.TLS, error
 	if err != nil {
 		return nil, fmt.Errorf("TLS of --%s: %w", flag, err)
 	}
-	n.files.secrets = append(n.files.secrets, secretFile{cmp.Or(certificateFlags[flag], "tls-cert"), t.Refused})
+	certificateFlag := cmp.Or(certificateFlags[flag], "tls-cert")
+	n.own.watchCertificate(certificateFlag, t.Chain)
+	n.files.secrets = append(n.files.secrets, secretFile{certificateFlag, t.Refused})
 	n.files.watchers, n.files.onHangup = append(n.files.watchers, t.Run), append(n.files.onHangup, t.Reload)
 	return t, nil
 }

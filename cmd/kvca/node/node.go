@@ -76,6 +76,7 @@ type Node struct {
 	current  atomic.Pointer[config.Settings]
 	reloader reloader
 	reporter settingsReporter
+	own      ownParts
 
 	applying sync.Mutex    // makes one step of reading the settings and reconfiguring the proxy
 	isClosed bool          // applying guards it
@@ -114,6 +115,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 func (n *Node) openMetrics() {
 	n.metrics = collect.NewRegistry()
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	n.own.registerMetrics(n.metrics)
 	n.reloader.reloads = collect.With(n.metrics).CounterBy("kvca_config_reload_total", "Reloads of the configuration by result: ok, error.", "result", "ok", "error")
 }
 
@@ -183,6 +185,7 @@ func (n *Node) assemble() (err error) {
 	if err = n.openObservers(); err != nil {
 		return err
 	}
+	n.services.OwnFaults = n.ownFaults
 	n.services.Router, n.services.Pool = n.router, n.pool
 	n.files.addOwner(n.pool)
 	n.services.RefusedFiles = n.reporter.refusedFiles

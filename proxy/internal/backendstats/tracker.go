@@ -55,6 +55,7 @@ type Tracker struct {
 	peers        map[string]Tally // their sum; replaced, never changed
 	missing      []string
 	refusedFiles map[string]RefusedFiles // by peer; replaced, never changed
+	nodeFaults   map[string]NodeFaults   // likewise
 	lags         map[string]reportedLag  // by peer; only those that can't keep up
 }
 
@@ -212,12 +213,13 @@ type report struct {
 	// Refusals has the same files with their reasons. Earlier releases send and read only their flags.
 	Refusals RefusedFiles `json:"refusals,omitempty"`
 	Lag      Lag          `json:"lag,omitzero"`
+	Faults   NodeFaults   `json:"faults,omitzero"`
 }
 
 // Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
-// and 2 kB for each group. The files that the node has refused and its lag go along, for the peers' findings.
-func (t *Tracker) Report(refused RefusedFiles, lag Lag) []byte {
-	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag}) // numbers and strings can't fail
+// and 2 kB for each group. The files that the node has refused, its lag and its faults go along, for the peers' findings.
+func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byte {
+	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag, faults}) // numbers and strings can't fail
 	return text
 }
 
@@ -227,6 +229,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
 	refusedFiles := make(map[string]RefusedFiles)
 	lags := make(map[string]Lag)
+	nodeFaults := make(map[string]NodeFaults)
 	var missing []string
 	var trials []trial.Report
 	for node, text := range reports {
@@ -238,6 +241,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 		addNode(sum, r.Backends)
 		trials = append(trials, r.Trials)
 		lags[node] = r.Lag
+		nodeFaults[node] = r.Faults
 		if len(r.RefusedFiles) > 0 {
 			refusedFiles[node] = ExplainRefusals(r.RefusedFiles, r.Refusals)
 		}
@@ -248,6 +252,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	defer t.mu.Unlock()
 	t.peers, t.missing = sum, missing
 	t.refusedFiles = refusedFiles
+	t.nodeFaults = nodeFaults
 	t.setLags(lags, missing)
 }
 

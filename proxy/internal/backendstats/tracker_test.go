@@ -31,7 +31,7 @@ func TestTheLastMinuteIsThatOfAllNodes(t *testing.T) {
 	peer.CountRequest(answer(0, 300*time.Millisecond))
 	peer.CountError("a", upstream.BadStatus)
 	own.SetPeers(map[string][]byte{
-		"peer": peer.Report(nil, Lag{}), "idle": NewTracker().Report(nil, Lag{}), "silent": nil, "earlier": []byte(`{"seconds":{},"over_s":0}`),
+		"peer": peer.Report(nil, Lag{}, NodeFaults{}), "idle": NewTracker().Report(nil, Lag{}, NodeFaults{}), "silent": nil, "earlier": []byte(`{"seconds":{},"over_s":0}`),
 		"later": []byte(`{"backends":{"b":[2,-5,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,7]}}`),
 	})
 	if f := figuresOf(own, "a"); f.Answers != 2 || f.Errors != 1 || *f.CachedShare != 0.5 || *f.TTFT != 200 {

@@ -257,6 +257,7 @@ type Notes struct {
 	Settings      finding.SettingsReport
 	Differences   map[string][]string
 	Lag           backendstats.Lag
+	Faults        backendstats.NodeFaults
 }
 
 // Findings returns what is wrong with caches, engines and settings.
@@ -271,8 +272,8 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
 		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
-		TimeLimit: s.Stats.TimeLimits.Find(time.Now()),
-		Paces:     s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
+		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
+		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
 	for i := range backends {

@@ -236,6 +236,8 @@ func findingProblems(s *Status) []Problem {
 	}
 	switch {
 	case len(kinds) == 0:
+	case slices.Contains(kinds, finding.InvalidCertificate):
+		p.add(Fault, "%s: %s", plural(len(s.Findings), "finding"), someNames(kinds))
 	case len(kinds) == 1 && kinds[0] == finding.BetterGroup:
 		p.add(Note, "%s: %s", plural(len(s.Findings), "finding"), kinds[0])
 	default:

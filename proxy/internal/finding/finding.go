@@ -58,10 +58,11 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
+		InvalidCertificate, ExpiringCertificate,
 		SlowNode, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
-		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel,
+		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel, LostAccessLog, LostLog, LostTraces,
 	}
 }
 
@@ -111,6 +112,8 @@ type Fleet struct {
 	Node        string
 	// Lags has the nodes that can't keep up.
 	Lags map[string]backendstats.Lag
+	// NodeFaults has the faults of each node's own certificates and logs.
+	NodeFaults map[string]backendstats.NodeFaults
 	// IsSalted reports whether a tenant with a cache salt may use one of these models. It may be nil.
 	IsSalted func(models []string) bool
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
@@ -147,12 +150,13 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
+		certificateFaults(f),
 		slowNodes(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
-		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f),
+		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f), lostOutputs(f),
 	))
 	for i := range found {
 		found[i].Advice += f.Settings.restartNote(found[i].Advice)

@@ -29,7 +29,7 @@ func TestAnotherMaxActiveCostsTheQueueWhenANodeStops(t *testing.T) {
 func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	stats := backendstats.NewTracker()
 	ofEarlierRelease := []byte(`{"backends":{},"refused_files":["--keys-file"]}`)
-	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}), "c": stats.Report(nil, backendstats.Lag{}), "d": ofEarlierRelease})
+	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}, backendstats.NodeFaults{}), "c": stats.Report(nil, backendstats.Lag{}, backendstats.NodeFaults{}), "d": ofEarlierRelease})
 	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused the latest changes from --keys-file") {
 		t.Errorf("got %+v", found)
@@ -53,7 +53,7 @@ func TestSlowNodeStaysAFindingWhileItIsSilent(t *testing.T) {
 		}
 		return texts
 	}
-	starved := stats.Report(nil, backendstats.Lag{Queue: time.Second, Timers: 2 * time.Second})
+	starved := stats.Report(nil, backendstats.Lag{Queue: time.Second, Timers: 2 * time.Second}, backendstats.NodeFaults{})
 	want := []string{
 		"KVCA lacks CPU on b: all its work there is up to 2.0 s late.",
 		"The queue's scheduler on a can't keep up: it admits requests up to 1.0 s late.",
@@ -63,7 +63,7 @@ func TestSlowNodeStaysAFindingWhileItIsSilent(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	if got := problems(map[string][]byte{"b": stats.Report(nil, backendstats.Lag{})}); !slices.Equal(got, want[1:]) {
+	if got := problems(map[string][]byte{"b": stats.Report(nil, backendstats.Lag{}, backendstats.NodeFaults{})}); !slices.Equal(got, want[1:]) {
 		t.Errorf("b has recovered: got %q", got)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/internal/panics"
@@ -127,6 +128,8 @@ type Services struct {
 	RefusedFiles func() []string
 	// SettingsReport returns the reasons for those, and what else the findings need to know of the settings.
 	SettingsReport func() finding.SettingsReport
+	// OwnFaults returns what is wrong with the node's certificates, logs and traces.
+	OwnFaults func() backendstats.NodeFaults
 	// Differences returns, for each peer that has differed from this node for a while, the names of the parts that differ.
 	Differences func() map[string][]string
 	// Observers get a record of each finished request.

@@ -286,6 +286,9 @@ func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 		if got := count(t, l.metrics.full); got != more {
 			t.Errorf("%v lines were dropped, want %d", got, more)
 		}
+		if got := l.metrics.losses.Recent(); got.Count != more || !strings.Contains(got.Cause, "too slow") {
+			t.Errorf("status would show %+v", got)
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := l.Close(ctx); err == nil || !strings.Contains(err.Error(), "in time") {
@@ -339,7 +342,7 @@ func TestFileThatIsMovedAwayIsOpenedAnew(t *testing.T) {
 	now := time.Now()
 	write := func(line string, at time.Duration) {
 		t.Helper()
-		if err := s.write([]byte(line), now.Add(at)); err != nil {
+		if _, err := s.write([]byte(line), now.Add(at)); err != nil {
 			t.Error(err)
 		}
 	}

@@ -8,7 +8,7 @@
 // Ended formats the line and appends it to a buffer of at most Config.MaxBytes. If it does not fit,
 // it is dropped and counted, so a stalled disk never delays a request. One goroutine, owned by the
 // Log, writes the buffer within flushAfter or when it is half full, while a second buffer fills.
-// Close flushes and waits for it.
+// Close flushes and waits for it. If a full disk takes half a line, that half is cut off again.
 //
 // The file is reopened by Reopen, and within a second of being moved or removed, so logrotate needs
 // no signal. If that fails, the old file stays in use.

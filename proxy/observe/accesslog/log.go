@@ -2,6 +2,7 @@ package accesslog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/logbuffer"
 	"kvca/proxy/observe"
 	"kvca/state"
 )
@@ -114,6 +116,9 @@ func (s *perSecondLimit) allow(now time.Time) bool {
 	return s.passed <= maxUnread
 }
 
+// errTooSlow is the cause of lines that found the buffer full.
+var errTooSlow = errors.New("its disk or reader is too slow, or has stalled")
+
 // enqueue appends a line to what is pending, or drops it.
 func (l *Log) enqueue(line []byte) {
 	l.mu.Lock()
@@ -126,6 +131,7 @@ func (l *Log) enqueue(line []byte) {
 	case before+len(line) > l.cfg.MaxBytes:
 		l.mu.Unlock()
 		l.metrics.full.Inc()
+		l.metrics.losses.Add(1, errTooSlow)
 		return
 	}
 	l.pending = append(l.pending, line...)
@@ -139,7 +145,7 @@ func (l *Log) enqueue(line []byte) {
 	}
 }
 
-// Reopen reopens the file after rotation. Pending lines go to the new file.
+// Reopen reopens the file after rotation. Pending lines go to the new file. It never waits for a write.
 func (l *Log) Reopen() error {
 	if err := l.sink.reopen(time.Now()); err != nil {
 		return fmt.Errorf("reopen access log: %w", err)
@@ -260,6 +266,16 @@ func (r *Reloadable) Ended(record *observe.Record) {
 	if r.log != nil {
 		r.log.Ended(record)
 	}
+}
+
+// RecentLoss returns the lines that were lost in the last minutes, also under an earlier configuration.
+func (r *Reloadable) RecentLoss() logbuffer.Loss {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if r.metrics == nil {
+		return logbuffer.Loss{}
+	}
+	return r.metrics.losses.Recent()
 }
 
 // Reopen is Log.Reopen. It does nothing while the log is off.

@@ -9,10 +9,12 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/logbuffer"
 	"kvca/state/collect"
 )
 
@@ -21,20 +23,21 @@ import (
 // checkEvery is the minimum time between checks for rotation.
 const checkEvery = time.Second
 
-// sink is the file, or standard output. Its lock is held while it is written to:
-// only the writer and Reopen wait for it.
+// sink is the file, or standard output. Its lock is held during a write, which may stall, so only the writer waits for it.
 type sink struct {
 	path string // "" for standard output
+	// reopenDue asks the next write to reopen the file.
+	reopenDue atomic.Bool
 
 	mu      sync.Mutex
-	out     io.Writer
+	out     *logbuffer.LineWriter
 	file    *os.File // nil for standard output
 	checked time.Time
 }
 
 func openSink(path string, standard io.Writer) (*sink, error) {
 	if path == Stdout {
-		return &sink{out: cmp.Or[io.Writer](standard, os.Stdout)}, nil
+		return &sink{out: logbuffer.NewLineWriter(cmp.Or[io.Writer](standard, os.Stdout))}, nil
 	}
 	s := &sink{path: path}
 	return s, s.open(time.Now())
@@ -84,12 +87,16 @@ func (s *sink) open(now time.Time) error {
 	if s.file != nil {
 		s.file.Close() // writes are unbuffered, so nothing is lost
 	}
-	s.out, s.file, s.checked = file, file, now
+	s.out, s.file, s.checked = logbuffer.AppendingTo(file), file, now
 	return nil
 }
 
+// reopen opens the file again. During a write it leaves that to the next one.
 func (s *sink) reopen(now time.Time) error {
-	s.mu.Lock()
+	if !s.mu.TryLock() {
+		s.reopenDue.Store(true)
+		return nil
+	}
 	defer s.mu.Unlock()
 	if s.path == "" {
 		return nil
@@ -97,20 +104,20 @@ func (s *sink) reopen(now time.Time) error {
 	return s.open(now)
 }
 
-// write writes whole lines. If a rotated file can't be replaced, it keeps using it and returns the
-// error.
-func (s *sink) write(lines []byte, now time.Time) error {
+// write writes whole lines, and returns the size of those that the output has taken. If a rotated file can't be replaced, it keeps
+// using it and returns the error.
+func (s *sink) write(lines []byte, now time.Time) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var moved error
-	if s.path != "" && now.Sub(s.checked) >= checkEvery {
+	if due := s.reopenDue.Swap(false); s.path != "" && (due || now.Sub(s.checked) >= checkEvery) {
 		s.checked = now
-		if s.rotated() {
+		if due || s.rotated() {
 			moved = s.open(now)
 		}
 	}
-	_, err := s.out.Write(lines)
-	return errors.Join(moved, err)
+	n, err := s.out.Write(lines)
+	return n, cmp.Or(err, moved)
 }
 
 // rotated reports whether the path no longer leads to the open file.
@@ -131,7 +138,7 @@ func (s *sink) close() error {
 		return nil
 	}
 	err := s.file.Close()
-	s.path, s.file, s.out = "", nil, io.Discard
+	s.path, s.file, s.out = "", nil, logbuffer.NewLineWriter(io.Discard)
 	return err
 }
 
@@ -176,24 +183,28 @@ func (l *Log) flush(batch []byte, failing bool) bool {
 	if len(batch) == 0 {
 		return failing
 	}
-	lines := float64(bytes.Count(batch, []byte{'\n'}))
-	if err := l.sink.write(batch, time.Now()); err != nil {
-		l.metrics.failed.Add(lines)
-		if !failing {
-			l.cfg.Logger.Error("access log can't be written: lines are lost", "path", l.cfg.Path, "error", err)
-		}
-		return true
+	n, err := l.sink.write(batch, time.Now())
+	l.metrics.lines.Add(float64(bytes.Count(batch[:n], []byte{'\n'})))
+	if lost := bytes.Count(batch[n:], []byte{'\n'}); lost > 0 {
+		l.metrics.failed.Add(float64(lost))
+		l.metrics.losses.Add(int64(lost), err)
 	}
-	l.metrics.lines.Add(lines)
-	if failing {
+	switch {
+	case err == nil && failing:
 		l.cfg.Logger.Info("access log writes have recovered", "path", l.cfg.Path)
+	case err == nil || failing:
+	case n == len(batch):
+		l.cfg.Logger.Error("access log can't be reopened: lines go to the rotated file", "path", l.cfg.Path, "error", err)
+	default:
+		l.cfg.Logger.Error("access log can't be written: lines are lost", "path", l.cfg.Path, "error", err)
 	}
-	return false
+	return err != nil
 }
 
 type metrics struct {
 	lines                prometheus.Counter
 	full, failed, closed prometheus.Counter
+	losses               logbuffer.Losses // of full and failed
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {

@@ -11,8 +11,10 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
+	"net/url"
 	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -22,6 +24,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"kvca/internal/logbuffer"
 	"kvca/proxy/timing"
 	"kvca/state/collect"
 )
@@ -60,6 +63,7 @@ func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) er
 			e.metrics.sent.Add(float64(len(spans)) - lost)
 		}
 		e.metrics.failed.Add(lost)
+		e.metrics.losses.Add(int64(lost), err)
 		if !e.failing {
 			e.failing = true
 			e.log.Error("traces can't be sent: spans are lost", "error", err)
@@ -83,6 +87,7 @@ func (e *exporter) Shutdown(ctx context.Context) error {
 type metrics struct {
 	sent                 prometheus.Counter
 	full, failed, closed prometheus.Counter
+	losses               logbuffer.Losses // of full and failed
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -182,7 +187,7 @@ func (c *client) post(ctx context.Context, body []byte) error {
 	c.files.addHeaders(r.Header)
 	resp, err := c.files.client().Do(r)
 	if err != nil {
-		return &retryableError{err: err}
+		return &retryableError{err: explainFailure(err)}
 	}
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
@@ -199,6 +204,20 @@ func (c *client) post(ctx context.Context, body []byte) error {
 		return &retryableError{fault, time.Duration(min(max(after, 0), 3600)) * time.Second}
 	}
 	return fault
+}
+
+// errGRPCPort is for a collector that answers HTTP/1.1 with a frame of HTTP/2, as its port for gRPC does.
+var errGRPCPort = errors.New("the collector speaks gRPC on this port: want its port for OTLP over HTTP, usually 4318")
+
+// explainFailure returns why a request got no answer. It leaves out the URL, whose query may hold a key.
+func explainFailure(err error) error {
+	if strings.Contains(err.Error(), `malformed HTTP response "\x00\x00`) { // net/http has no type for it
+		return errGRPCPort
+	}
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		return failed.Err
+	}
+	return err
 }
 
 // partialFailure decodes partial_success (field 1) of an export response.
@@ -235,6 +254,9 @@ type queue struct {
 	metrics *metrics
 }
 
+// errTooSlow is the cause of spans that found the queue full.
+var errTooSlow = errors.New("the collector is too slow, or does not answer")
+
 func newQueue(e *exporter, m *metrics) *queue {
 	bound := sdk.DefaultMaxQueueSize
 	if n, err := strconv.Atoi(os.Getenv("OTEL_BSP_MAX_QUEUE_SIZE")); err == nil && n > 0 {
@@ -255,6 +277,7 @@ func (q *queue) OnEnd(s sdk.ReadOnlySpan) {
 	if q.waiting.Add(1) > q.bound {
 		q.waiting.Add(-1)
 		q.metrics.full.Inc()
+		q.metrics.losses.Add(1, errTooSlow)
 		return
 	}
 	q.SpanProcessor.OnEnd(s)
@@ -265,3 +288,6 @@ func (q *queue) Shutdown(ctx context.Context) error {
 	q.closed.Store(true)
 	return q.SpanProcessor.Shutdown(ctx)
 }
+
+// RecentLoss returns the spans that were lost in the last minutes.
+func (t *Tracer) RecentLoss() logbuffer.Loss { return t.exporter.metrics.losses.Recent() }

@@ -429,6 +429,9 @@ func TestFullQueueDropsAndCountsAndCloseEndsInTime(t *testing.T) {
 	if got := count(t, m.full); got != 12 {
 		t.Errorf("%v spans were dropped, want 12", got)
 	}
+	if got := tracer.RecentLoss(); got.Count != 12 || !strings.Contains(got.Cause, "too slow") {
+		t.Errorf("status would show %+v", got)
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := tracer.Close(ctx); err == nil {

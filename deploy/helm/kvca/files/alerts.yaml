@@ -476,15 +476,16 @@ groups:
       severity: warning
   - alert: KVCATelemetryLost
     annotations:
-      action: Check the collector or the disk, or lower the share of requests that
-        are traced or logged.
-      meaning: The collector or the disk is unavailable or too slow. Requests are
-        not affected.
-      summary: '{{ $labels.instance }} loses spans or lines of the access log ({{
-        $labels.reason }})'
+      action: '`kvca status` names the cause. Repair that, or lower the share of requests
+        that are traced or logged.'
+      meaning: The collector, the disk or the log's reader is unavailable or too slow.
+        Requests are not affected.
+      summary: '{{ $labels.instance }} loses spans or log lines ({{ $labels.reason
+        }})'
     expr: |
       increase(kvca_trace_spans_dropped_total{reason!="closed"}[15m]) > 0
         or increase(kvca_access_log_dropped_total{reason!="closed"}[15m]) > 0
+        or increase(kvca_log_dropped_total[15m]) > 0
     for: 15m
     labels:
       severity: info

@@ -1,0 +1,44 @@
+package backendstats
+
+import (
+	"time"
+
+	"kvca/internal/logbuffer"
+)
+
+// NodeFaults is what is wrong with one node's own certificates and logs. The zero value is nothing. Its JSON form is part of the peer
+// protocol.
+type NodeFaults struct {
+	// Certificates has those that are invalid, or soon will be.
+	Certificates []CertificateFault `json:"certificates,omitempty"`
+	// AccessLog and Log count lost lines, and Traces lost spans.
+	AccessLog logbuffer.Loss `json:"access_log,omitzero"`
+	Log       logbuffer.Loss `json:"log,omitzero"`
+	Traces    logbuffer.Loss `json:"traces,omitzero"`
+}
+
+// CertificateFault is a certificate that needs attention, as its own node's clock sees it.
+type CertificateFault struct {
+	// Flag names its file, such as --tls-cert.
+	Flag string `json:"flag"`
+	// Time is when it expires or has expired. With IsEarly, it is when it becomes valid.
+	Time time.Time `json:"time"`
+	// IsExpired and IsEarly are both false for one that expires soon.
+	IsExpired bool `json:"expired,omitempty"`
+	IsEarly   bool `json:"early,omitempty"`
+}
+
+// maxCertificates bounds those of one peer. A node has four flags for certificates.
+const maxCertificates = 16
+
+// NodeFaults returns the faults of this node, which has that name, and of its peers, by their names.
+func (t *Tracker) NodeFaults(node string, own NodeFaults) map[string]NodeFaults {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := map[string]NodeFaults{node: own}
+	for peer, faults := range t.nodeFaults {
+		faults.Certificates = faults.Certificates[:min(len(faults.Certificates), maxCertificates)]
+		all[peer] = faults
+	}
+	return all
+}
