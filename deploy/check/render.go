@@ -68,6 +68,9 @@ func Chart(dir string, values map[string]any) (manifests []byte, notes string, e
 	if err != nil {
 		return nil, "", fmt.Errorf("load chart: %w", err)
 	}
+	if err := chartutil.ProcessDependenciesWithMerge(chart, values); err != nil {
+		return nil, "", fmt.Errorf("choose subcharts: %w", err)
+	}
 	all, err := chartutil.ToRenderValues(chart, values, chartutil.ReleaseOptions{
 		Name: "kvca", Namespace: "kvca", Revision: 1, IsInstall: true,
 	}, chartutil.DefaultCapabilities)

@@ -34,7 +34,7 @@ func TestValuesThatAReleaseLacksHaveTheirDefaults(t *testing.T) {
 config: {drain_timeout: 10m}
 goMemLimit: ""
 discovery: {services: [{service: a, port: 8000}]}
-networkPolicy: {enginesTo: []}
+networkPolicy: {enginesTo: [], dnsTo: []}
 `
 	for _, version := range []string{"0.1.0", "0.2.0"} {
 		holds(t, decode(t, reusing(t, version, "")))

@@ -54,16 +54,14 @@ spec:
         - port: 8000
         - port: 5557
         - port: 5657
-    # Names; the address is that of the cache that some clusters run on each node.
-    - to:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: kube-system
-        - ipBlock:
-            cidr: 169.254.20.10/32
-      ports:
+    # Name servers, whose place differs between clusters. A policy sees the pod's port,
+    # which is 5353 on OpenShift.
+    - ports:
         - port: 53
         - port: 53
+          protocol: UDP
+        - port: 5353
+        - port: 5353
           protocol: UDP
     # The API server, for discovery. It has no labels to select it by: to be
     # stricter, put its addresses here (kubectl get endpointslices -n default).

@@ -1,3 +1,6 @@
+# For a parent chart that has the condition kvca.enabled. This chart does not read it.
+# enabled: true
+
 # The chart's own name in labels, and of everything that it makes; empty for
 # kvca, and for the release's name with it.
 nameOverride: ""
@@ -161,8 +164,7 @@ serviceAccount:
   annotations: {}
 
 # Of the pods, and of the container. They fit namespaces that enforce the restricted
-# standard. Where the platform chooses the users, as OpenShift does, take the IDs out:
-# podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}.
+# standard.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -175,6 +177,10 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+
+# Leaves runAsUser, runAsGroup and fsGroup out of podSecurityContext, for a platform that
+# assigns them, as OpenShift does.
+omitUserIDs: false
 
 # Annotations and labels of the pods, beside the chart's own.
 podAnnotations: {}
@@ -225,14 +231,8 @@ networkPolicy:
   # Their API, their events, and the replay of those. The ports that backends,
   # discovery.services and config name are open, too.
   enginePorts: [8000, 5557, 5657]
-  # Where names are looked up; the address is that of the cache that some clusters
-  # run on each node.
-  dnsTo:
-    - namespaceSelector:
-        matchLabels:
-          kubernetes.io/metadata.name: kube-system
-    - ipBlock:
-        cidr: 169.254.20.10/32
+  # Where the name servers are; empty for anywhere, on ports 53 and 5353.
+  dnsTo: []
   # Where the API server is, for discovery; empty for anywhere, on its ports.
   apiServerTo: []
   # Where the collector of config.trace_endpoint is; empty for anywhere, on its port.

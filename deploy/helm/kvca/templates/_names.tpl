@@ -1,5 +1,6 @@
+{{/* A parent chart's alias replaces the chart's name, and may have capitals and _. */}}
 {{- define "kvca.name" -}}
-{{- default .Chart.Name .Values.nameOverride | trunc 63 | trimSuffix "-" }}
+{{- default (.Chart.Name | lower | replace "_" "-") .Values.nameOverride | trunc 63 | trimSuffix "-" }}
 {{- end }}
 
 {{/* 50, so that there is room for -discovery and for the pods' numbers. */}}
@@ -28,9 +29,14 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{- define "kvca.labels" -}}
 {{ include "kvca.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "kvca.labelValue" .Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+helm.sh/chart: {{ include "kvca.labelValue" (printf "%s-%s" .Chart.Name .Chart.Version) }}
+{{- end }}
+
+{{/* A version as a label may have it. Flux appends +REVISION to a chart's version. */}}
+{{- define "kvca.labelValue" -}}
+{{- replace "+" "_" . | trunc 63 | trimAll "-_." | quote }}
 {{- end }}
 
 {{/* Where one service's engines are found: k8s://[NAMESPACE/]SERVICE[:PORT][?models=...]. */}}

@@ -24,6 +24,9 @@ spec:
         - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name]
           separator: /
           targetLabel: job
+        # The operator's label endpoint would rename KVCA's to exported_endpoint.
+        - action: labeldrop
+          regex: endpoint
       {{- if and .Values.tls.secret .Values.tls.admin }}
       scheme: https
       tlsConfig:

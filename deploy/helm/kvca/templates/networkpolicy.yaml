@@ -95,12 +95,18 @@ spec:
       to:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-    - to:
-        {{- toYaml $p.dnsTo | nindent 8 }}
-      ports:
+    # Name servers. A policy sees the pod's port, which is 5353 on OpenShift.
+    - ports:
         - port: 53
         - port: 53
           protocol: UDP
+        - port: 5353
+        - port: 5353
+          protocol: UDP
+      {{- with $p.dnsTo }}
+      to:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     {{- if (include "kvca.watched" . | fromJsonArray) }}
     - ports:
         - port: 443

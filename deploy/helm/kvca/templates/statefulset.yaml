@@ -58,7 +58,11 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       securityContext:
+        {{- if .Values.omitUserIDs }}
+        {{- omit (.Values.podSecurityContext | default dict) "runAsUser" "runAsGroup" "fsGroup" | toYaml | nindent 8 }}
+        {{- else }}
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
+        {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
