@@ -38,6 +38,7 @@ type Agent struct {
 	changed  chan struct{}
 	epochs   atomic.Uint64
 	status   atomic.Pointer[Status]
+	token    atomic.Pointer[[]byte] // see SetToken
 }
 
 // New returns an agent whose replicas can be fed at once. Run streams them.
@@ -47,6 +48,7 @@ func New(cfg Config) (*Agent, error) {
 	}
 	a := &Agent{cfg: cfg, log: cfg.Logger, byID: make(map[wire.SourceID]*Replica), changed: make(chan struct{}, 1)}
 	a.status.Store(new(Status))
+	a.token.Store(&cfg.Token)
 	memory := &memory{maxBytes: cfg.MaxBytes, onFull: sync.OnceFunc(func() {
 		a.log.Warn("memory limit reached, so nodes miss some blocks: raise --max-bytes", "max_bytes", cfg.MaxBytes)
 	})}
@@ -70,6 +72,16 @@ func (a *Agent) Sink(backend string, rank int) (*Replica, error) {
 		return nil, fmt.Errorf("agent: backend %q rank %d: not among the agent's backends", backend, rank)
 	}
 	return m, nil
+}
+
+// SetToken replaces Config.Token for the next link. A node ends the current one when its own file changes. SetToken fails, and
+// changes nothing, unless the token has 16 to 1,024 bytes. Any goroutine may call it.
+func (a *Agent) SetToken(token []byte) error {
+	if len(token) < minToken || len(token) > maxToken {
+		return fmt.Errorf("a token of %d bytes: want %d to %d, as in the nodes' file", len(token), minToken, maxToken)
+	}
+	a.token.Store(new(slices.Clone(token)))
+	return nil
 }
 
 func (a *Agent) wake() { state.Wake(a.changed) }
@@ -113,7 +125,7 @@ func (a *Agent) Run(ctx context.Context) error {
 func (a *Agent) call(ctx context.Context, addr string) error {
 	s := &stream{a: a, addr: addr}
 	return link.Call(ctx, link.CallConfig{
-		Addr: addr, Name: a.cfg.Name, Token: a.cfg.Token, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
+		Addr: addr, Name: a.cfg.Name, Token: *a.token.Load(), MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		Dial: a.cfg.Dial, TLS: a.cfg.TLS, Receiver: s, Logger: a.log,
 	})
 }

@@ -162,7 +162,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 		Nodes: s.Nodes, Name: s.Name, Token: []byte(token), TLS: tls, Backends: s.Backends(), MaxBytes: s.MaxBytes, Logger: log,
 		Dial: func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) },
 	})
-	return a, watch, err
+	return a, withTokenFile(watch, a, s.TokenFile, log), err
 }
 
 // agentEngines lists the engines whose events the agent reads.
