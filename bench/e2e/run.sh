@@ -20,8 +20,9 @@
 #   part O  the newest vLLM with scripted answers: plain and hybrid layouts, and what their caches hold
 #   part P  real Open WebUI and llama.cpp in router mode, with trained models, around two nodes; the manual's llama.cpp command (needs micromamba)
 #   part Q  the account of prompt tokens on three nodes, before llama.cpp and vLLM with a GPU's timing: small caches, a restart
+#   part R  engines with TLS: a burst at two busy uvicorn servers, and real vLLM that requires a client certificate (needs openssl)
 #
-# Parts B to D, F, I, J, L and O to Q are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F, I, J, L and O to R are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 set -euo pipefail
@@ -32,7 +33,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghijklmnopq}
+parts=${E2E_PARTS:-abcdefghijklmnopqr}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 newest_vllm_version=0.36.0
@@ -407,7 +408,7 @@ venv "$here/.venv" "$(cksum <"$here/requirements.txt")" install_clients ||
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j k l m n o p q; do
+for part in a b c d e f g h i j k l m n o p q r; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -509,10 +510,11 @@ if wanted o; then
 fi
 
 if [[ ${E2E_ENGINES:-yes} == no ]]; then
-  reason[p]="left out by E2E_ENGINES=no" reason[q]="left out by E2E_ENGINES=no"
+  reason[p]="left out by E2E_ENGINES=no" reason[q]="left out by E2E_ENGINES=no" reason[r]="left out by E2E_ENGINES=no"
 else
   limit=2400 on_testbed p small_team.py llama small-models open-webui
   limit=2400 on_testbed q accounts.py llama small-models vllm
+  limit=1500 on_testbed r engine_tls.py vllm
 fi
 
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
@@ -535,6 +537,7 @@ declare -A title=(
   [o]="vLLM $newest_vllm_version with scripted answers"
   [p]="Open WebUI 0.12.4 before two nodes and two llama.cpp b9222 in router mode, with SmolLM2-135M and all-MiniLM-L6-v2"
   [q]="the account of prompt tokens on three nodes, before llama.cpp b9222 with SmolLM2-135M and vLLM 0.32.0 with a GPU's timing"
+  [r]="engines with TLS: two busy uvicorn servers, and vLLM $vllm_version that requires a client certificate"
 )
 
 report() {
