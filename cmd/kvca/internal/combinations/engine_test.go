@@ -116,6 +116,10 @@ func (e *engineHost) observe(server *engine.Server) http.Handler {
 		if err != nil {
 			return
 		}
+		if !e.takesKey(r) {
+			w.WriteHeader(http.StatusUnauthorized)
+			return
+		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		v := e.noteArrival(r, body)
 		if r.URL.Path == e.lacks {

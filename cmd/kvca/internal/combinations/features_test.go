@@ -300,4 +300,5 @@ var eventFeatures = []feature{
 	{"direct-flush", 1, starts((*world).flushDirectly)},
 	{"proxies", 1.5, drawProxies},
 	{"large-pools", 3, func(s *scenario, _ dice) { s.hasLargePools = true }},
+	{"engine-key", 1.5, drawKeyRotation},
 }

@@ -71,6 +71,7 @@ type engineSpec struct {
 	context        int    // in tokens
 	lacks          string // a path
 	keys           map[string]any
+	apiKeys        []string // that it takes, nil for any; world.mu guards it
 	profile        engine.Profile
 	proxy          *proxyKind // nil for none
 	addedLater     bool       // to the nodes' settings
