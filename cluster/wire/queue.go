@@ -27,6 +27,7 @@ const (
 	limitBit = 1 << iota
 	fingerprintBit
 	enginesBit
+	groupModelBit
 )
 
 // AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
@@ -59,7 +60,8 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 }
 
 func appendEngineFields(b []byte, m *queuemsg.Message) []byte {
-	flags := flag(m.Limit != 0, limitBit) | flag(m.Fingerprint != 0, fingerprintBit) | flag(m.Engines != nil, enginesBit)
+	flags := flag(m.Limit != 0, limitBit) | flag(m.Fingerprint != 0, fingerprintBit) | flag(m.Engines != nil, enginesBit) |
+		flag(m.GroupModel != "", groupModelBit)
 	if flags == 0 {
 		return b
 	}
@@ -72,6 +74,9 @@ func appendEngineFields(b []byte, m *queuemsg.Message) []byte {
 	}
 	if m.Engines != nil {
 		b = appendEngineKeys(appendEngineKeys(b, m.Engines.Usable), m.Engines.Down)
+	}
+	if m.GroupModel != "" {
+		b = AppendBytes(b, m.GroupModel)
 	}
 	return b
 }
@@ -86,6 +91,9 @@ func (r *Reader) engineFields(m *queuemsg.Message) {
 	}
 	if flags&enginesBit != 0 {
 		m.Engines = &queuemsg.Engines{Usable: r.engineKeys(), Down: r.engineKeys()}
+	}
+	if flags&groupModelBit != 0 {
+		m.GroupModel = r.text(queuemsg.MaxName)
 	}
 }
 

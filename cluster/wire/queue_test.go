@@ -95,6 +95,7 @@ func TestEngineFieldsFollowAllThatEarlierReleasesRead(t *testing.T) {
 	released := AppendQueueMessage(nil, &want)
 	want.Limit = queuemsg.AutoLimit
 	want.Fingerprint = 9
+	want.GroupModel = "aya"
 	want.Engines = &queuemsg.Engines{Usable: []uint64{1, math.MaxUint64}, Down: []uint64{3}}
 	whole := AppendQueueMessage(nil, &want)
 	if !bytes.HasPrefix(whole, released) {

@@ -114,6 +114,9 @@ type Message struct {
 	Fingerprint uint64
 	// Engines is for ListEngines and LackEngines.
 	Engines *Engines
+	// GroupModel is the model after which the sender names the pool's group, for Wait, Admit and QueueNonEmpty. For the last two, Left is
+	// how long that name holds. Releases up to 0.10.0 neither send nor read it.
+	GroupModel string
 
 	// Usage is for SlotUsage only.
 	Usage *Usage

@@ -151,17 +151,32 @@ func (c *unevenCluster) listEngineThatIsOff(t *testing.T, node int) {
 	c.restartWith(t, node, c.backends(0, 1, 2, 3)+off)
 }
 
+// listFurtherModel gives some nodes an engine that is off, and has a second model. Their name for the group of both models is that one's,
+// which would lead them to another scheduler.
+func (c *unevenCluster) listFurtherModel(t *testing.T, nodes ...int) {
+	model := "alpha"
+	for c.nodes[c.scheduler].peers.queue.Scheduler(strings.Replace(c.limit.group, "sim", model, 1)) == "" {
+		model += "x"
+	}
+	off := fmt.Sprintf("- {id: off, url: \"http://%s\", models: [sim, %s]}\n", c.network.Host("off").IP(), model)
+	for _, node := range nodes {
+		c.restartWith(t, node, c.backends(0, 1, 2, 3)+off)
+	}
+}
+
 // engineFaults are the ways in which nodes come to have different engines.
 var engineFaults = map[string]func(*testing.T, *unevenCluster){
 	"none": func(*testing.T, *unevenCluster) {},
-	"scheduler restarts beside a dead engine": func(t *testing.T, c *unevenCluster) { c.restartBesideDeadEngine(t, c.scheduler) },
-	"other restarts beside a dead engine":     func(t *testing.T, c *unevenCluster) { c.restartBesideDeadEngine(t, c.other) },
-	"scheduler lists an engine that is off":   func(t *testing.T, c *unevenCluster) { c.listEngineThatIsOff(t, c.scheduler) },
-	"other lists an engine that is off":       func(t *testing.T, c *unevenCluster) { c.listEngineThatIsOff(t, c.other) },
-	"scheduler lacks an engine":               func(t *testing.T, c *unevenCluster) { c.restartWith(t, c.scheduler, c.backends(1, 2, 3)) },
-	"other lacks an engine":                   func(t *testing.T, c *unevenCluster) { c.restartWith(t, c.other, c.backends(1, 2, 3)) },
-	"scheduler can't reach an engine":         func(_ *testing.T, c *unevenCluster) { c.cutOff(c.scheduler) },
-	"other can't reach an engine":             func(_ *testing.T, c *unevenCluster) { c.cutOff(c.other) },
+	"scheduler restarts beside a dead engine":   func(t *testing.T, c *unevenCluster) { c.restartBesideDeadEngine(t, c.scheduler) },
+	"other restarts beside a dead engine":       func(t *testing.T, c *unevenCluster) { c.restartBesideDeadEngine(t, c.other) },
+	"scheduler lists an engine that is off":     func(t *testing.T, c *unevenCluster) { c.listEngineThatIsOff(t, c.scheduler) },
+	"other lists an engine that is off":         func(t *testing.T, c *unevenCluster) { c.listEngineThatIsOff(t, c.other) },
+	"scheduler lacks an engine":                 func(t *testing.T, c *unevenCluster) { c.restartWith(t, c.scheduler, c.backends(1, 2, 3)) },
+	"other lacks an engine":                     func(t *testing.T, c *unevenCluster) { c.restartWith(t, c.other, c.backends(1, 2, 3)) },
+	"scheduler can't reach an engine":           func(_ *testing.T, c *unevenCluster) { c.cutOff(c.scheduler) },
+	"other can't reach an engine":               func(_ *testing.T, c *unevenCluster) { c.cutOff(c.other) },
+	"one node alone lists a model of an engine": func(t *testing.T, c *unevenCluster) { c.listFurtherModel(t, c.other) },
+	"one node alone lacks a model of an engine": func(t *testing.T, c *unevenCluster) { c.listFurtherModel(t, c.other, c.scheduler) },
 	"each node lacks another engine": func(t *testing.T, c *unevenCluster) {
 		for node := range c.nodes {
 			c.restartWith(t, node, c.backends(slices.Delete([]int{0, 1, 2, 3}, node, node+1)...))
@@ -223,6 +238,7 @@ func (c *unevenCluster) expectEnginesBusyWithinLimit(t *testing.T, all replies) 
 
 func TestNodesWithDifferentEnginesShareOneQueue(t *testing.T) {
 	checkOneQueue(t, "number", "each node lacks another engine")
+	checkOneQueue(t, "number", "one node alone lacks a model of an engine")
 }
 
 func TestStudyNodesWithDifferentEnginesShareOneQueue(t *testing.T) {

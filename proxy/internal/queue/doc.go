@@ -35,7 +35,8 @@
 // within a tick that a pool has waiters; until then their requests can overtake.
 //
 // Nodes need not list or reach the same engines. The scheduler admits a waiter only onto engines that its node can use, and that node
-// fills the engines which the scheduler lacks (engine_lists.go). A passing difference in an engine's health moves no waiter.
+// fills the engines which the scheduler lacks (engine_lists.go). A passing difference in an engine's health moves no waiter. Nodes that
+// know different models of a group agree on one name for it, and so on one scheduler (group_names.go).
 //
 // # Rounds
 //

@@ -1,6 +1,7 @@
 package waiting
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strings"
@@ -167,10 +168,14 @@ func (s *Service) RoomForPeer(name string, backends uint64) (free int, known boo
 	return s.room(ParsePool(name), room.Need{}), true
 }
 
-// GroupName is how the queue and peers know a group of models on one side. Under --max-active auto it is another, since
-// its leases have another unit.
+// GroupName is how the queue and peers know a group of models on one side. It may follow a peer that has further models in the group.
 func (s *Service) GroupName(group, side string) string {
-	name := Pool{Model: group, Side: side}.Name()
+	return s.leasesName(cmp.Or(s.adoptions.find(group).model, group), side)
+}
+
+// leasesName names leases after a model and a side. Under --max-active auto the name is another, since leases have another unit.
+func (s *Service) leasesName(model, side string) string {
+	name := Pool{Model: model, Side: side}.Name()
 	if s.isAuto() {
 		return name + idSeparator + "auto"
 	}

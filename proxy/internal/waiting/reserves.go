@@ -207,7 +207,7 @@ func (x *Reserves) ofPool(pool string) []waitlist.Reserves {
 
 // partName names the leases of one model within its group.
 func (x *Reserves) partName(model, side string) string {
-	return x.service.GroupName(model, side) + idSeparator + "model"
+	return x.service.leasesName(model, side) + idSeparator + "model"
 }
 
 // countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's group.

@@ -71,6 +71,7 @@ type Service struct {
 	changes   atomic.Uint64
 	changeLog changeLog
 	views     views
+	adoptions adoptions
 
 	mu sync.Mutex
 	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
@@ -141,7 +142,7 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 	delete(s.waiters, changed)
 }
 
-// fleet is the queue's view of a Service: it implements queue.Fleet, queue.HealthViews and admission.ChangeLog.
+// fleet is the queue's view of a Service: it implements queue.Fleet, queue.HealthViews, queue.GroupNames and admission.ChangeLog.
 type fleet struct{ *Service }
 
 // changeLog is where the scheduler stands in the changes of the fleet. The queue's lock guards it.
