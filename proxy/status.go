@@ -73,6 +73,7 @@ func (p *Proxy) statusNotes() clusterstatus.Notes {
 	if p.env.OwnFaults != nil {
 		notes.Faults = p.env.OwnFaults()
 	}
+	notes.Faults.QueueFallback = clusterstatus.QueueFallback(p.env.Queue, p.env.SessionQueue)
 	if p.env.Differences != nil {
 		notes.Differences = p.env.Differences()
 	}
@@ -130,7 +131,7 @@ type Finding = finding.Finding
 // SettingsReport is what a node tells the findings about its settings.
 type SettingsReport = finding.SettingsReport
 
-// NodeFaults is what is wrong with one node's own certificates and logs.
+// NodeFaults is what is wrong with one node's own certificates, logs and queue.
 type NodeFaults = backendstats.NodeFaults
 
 // CertificateFault is a certificate that is invalid, or soon will be.

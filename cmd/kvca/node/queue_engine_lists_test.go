@@ -197,10 +197,23 @@ func checkOneQueue(t *testing.T, limit, fault string) {
 			}
 			all := c.watch(c.limit.watch)
 			all.expectNoFailure(t)
+			if found := c.outsideQueue(t, c.other); found != "" {
+				t.Errorf("status says %q", found)
+			}
 			c.expectEvenAnswers(t, all.answers())
 			c.expectEnginesBusyWithinLimit(t, all.answers())
 		})
 	})
+}
+
+// outsideQueue returns the problem of that finding in a node's status, or "".
+func (c *unevenCluster) outsideQueue(t *testing.T, node int) string {
+	for _, f := range (&operatedFleet{T: t}).statusOf(c.nodes[node]).Findings {
+		if f.Kind == "outside_queue" {
+			return f.Problem
+		}
+	}
+	return ""
 }
 
 func (c *unevenCluster) expectEvenAnswers(t *testing.T, all replies) {
@@ -248,4 +261,28 @@ func TestStudyNodesWithDifferentEnginesShareOneQueue(t *testing.T) {
 			checkOneQueue(t, limit, fault)
 		}
 	}
+}
+
+func TestStatusNamesNodesOutsideTheQueueUntilTheyAreBack(t *testing.T) {
+	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+		c := startUnevenCluster(t, v, queueLimits["session-wait"])
+		scheduler := c.nodes[c.scheduler]
+		reloadWith := func(setting string) {
+			scheduler.write(t, c.file(scheduler.Name(), strings.Replace(c.common, c.limit.setting, setting, 1)+c.backends(0, 1, 2, 3)))
+			if _, err := scheduler.reloader.reload(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		reloadWith("session_wait: 0s")
+		defer c.startClients(t, 1, time.Second)(0)
+		time.Sleep(25 * time.Second)
+		if got, want := c.outsideQueue(t, c.scheduler), "are outside the shared queue: the scheduler, "+scheduler.Name(); !strings.Contains(got, want) {
+			t.Errorf("the scheduler's status says %q, want %q", got, want)
+		}
+		reloadWith(c.limit.setting)
+		time.Sleep(20 * time.Second)
+		if got := c.outsideQueue(t, c.scheduler); got != "" {
+			t.Errorf("after the repair, status says %q", got)
+		}
+	})
 }

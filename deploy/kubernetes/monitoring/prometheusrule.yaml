@@ -280,12 +280,12 @@ spec:
       annotations:
         action: '`kvca status` names the backend or model, what it costs and what
           to do; see docs/troubleshoot.md.'
-        meaning: A node can't keep up, an engine does not cache, has stale metrics,
-          is far slower than its like or fails far more often, a backend is a balancer,
-          a tenant's tokens are slow, prompts change at their start and defeat the
-          cache, or a trial is worse or misses its share.
+        meaning: A node can't keep up or is outside the shared queue, an engine does
+          not cache, has stale metrics, is far slower than its like or fails far more
+          often, a backend is a balancer, a tenant's tokens are slow, prompts change
+          at their start and defeat the cache, or a trial is worse or misses its share.
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"slow_node|prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"slow_node|outside_queue|prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
         > 0.5
       for: 2m
       labels:

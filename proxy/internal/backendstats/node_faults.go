@@ -6,8 +6,8 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// NodeFaults is what is wrong with one node's own certificates and logs. The zero value is nothing. Its JSON form is part of the peer
-// protocol.
+// NodeFaults is what is wrong with one node's own certificates, logs and queue. The zero value is nothing. Its JSON form is part of the
+// peer protocol.
 type NodeFaults struct {
 	// Certificates has those that are invalid, or soon will be.
 	Certificates []CertificateFault `json:"certificates,omitempty"`
@@ -15,6 +15,14 @@ type NodeFaults struct {
 	AccessLog logbuffer.Loss `json:"access_log,omitzero"`
 	Log       logbuffer.Loss `json:"log,omitzero"`
 	Traces    logbuffer.Loss `json:"traces,omitzero"`
+	// QueueFallback is set while the node stays outside the shared queue.
+	QueueFallback QueueFallback `json:"queue_fallback,omitzero"`
+}
+
+// QueueFallback says why a node admits its own waiting requests. It has the fields of queue.Fallback.
+type QueueFallback struct {
+	Scheduler string `json:"scheduler"`
+	IsSilent  bool   `json:"silent,omitempty"`
 }
 
 // CertificateFault is a certificate that needs attention, as its own node's clock sees it.

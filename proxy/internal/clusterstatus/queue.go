@@ -11,6 +11,7 @@ import (
 
 	"kvca/internal/waitlist"
 	"kvca/proxy/internal/accounting"
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -85,6 +86,16 @@ func (s *Sources) QueueStatus() queueStatus {
 		status.Shares = new(shares[:min(len(shares), MaxListed)])
 	}
 	return status
+}
+
+// QueueFallback returns why this node stays outside one of its shared queues, or the zero value. Any queue may be nil.
+func QueueFallback(queues ...*tenant.Queue) (f backendstats.QueueFallback) {
+	for _, q := range queues {
+		if q != nil {
+			f = cmp.Or(f, backendstats.QueueFallback(q.Fallback()))
+		}
+	}
+	return f
 }
 
 func (s *Sources) backendsByGroup() map[string]map[*router.Backend]bool {

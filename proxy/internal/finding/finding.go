@@ -59,7 +59,7 @@ const (
 func Kinds() []string {
 	return []string{
 		InvalidCertificate, ExpiringCertificate,
-		SlowNode, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
+		SlowNode, OutsideQueue, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel, LostAccessLog, LostLog, LostTraces,
@@ -151,7 +151,7 @@ func Diagnose(f *Fleet) []Finding {
 	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
 		certificateFaults(f),
-		slowNodes(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
+		slowNodes(f), nodesOutsideQueue(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
