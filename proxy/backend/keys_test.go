@@ -23,12 +23,31 @@ func (e *secureEngine) addWithKey(key, text string) (b *Backend, file string) {
 
 func (e *secureEngine) takeKeys(keys ...string) { e.set(func() { e.keys = keys }) }
 
+func (e *secureEngine) wantRefusals(least, most int) {
+	e.t.Helper()
+	e.set(func() {
+		if e.refused < least || e.refused > most {
+			e.t.Errorf("the engine has refused %d requests, want %d to %d", e.refused, least, most)
+		}
+	})
+}
+
+func TestEngineThatRefusesBothKeysIsProbedAtTheUsualPace(t *testing.T) {
+	withSecureEngine(t, func(_ *testing.T, e *secureEngine) {
+		e.guardsAll = true
+		e.addWithKey("neither", "new\nold")
+		time.Sleep(25 * time.Second)
+		e.wantRefusals(30, 90) // about one probe a second, with two keys
+	})
+}
+
 func TestEngineKeepsItsOldKeyUntilItRefusesIt(t *testing.T) {
 	for _, text := range []string{"new\n", "new\nold\n"} {
 		withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 			_, file := e.addWithKey("old", "old\n")
 			rewrite(t, file, text)
 			time.Sleep(time.Minute)
+			e.wantRefusals(1, 1) // the test of the new key
 			e.wantPost(200, "old")
 			e.takeKeys("new")
 			e.wantPost(200, "old", "new")

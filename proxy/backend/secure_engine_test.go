@@ -39,6 +39,7 @@ type secureEngine struct {
 	busyUntil time.Time
 	onPost    http.HandlerFunc
 	posts     []string // the Authorization of each POST
+	refused   int      // requests of any method
 }
 
 func withSecureEngine(t *testing.T, test func(*testing.T, *secureEngine)) {
@@ -80,6 +81,9 @@ func (e *secureEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		e.posts = append(e.posts, key)
 	}
 	isRefused := e.keys != nil && (e.guardsAll || strings.HasPrefix(r.URL.Path, "/v1")) && !slices.Contains(e.keys, key)
+	if isRefused {
+		e.refused++
+	}
 	refusal, onPost := e.refusal, e.onPost
 	e.mu.Unlock()
 	switch {

@@ -116,22 +116,54 @@ func TestStatusNamesAMissingClientCertificateBehindNginx(t *testing.T) {
 	})
 }
 
-func TestCrashUnderAConnectionsFirstRequestIsNoRefusedCertificate(t *testing.T) {
-	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+func TestCrashIsNoRefusedCertificate(t *testing.T) {
+	for sign, c := range map[string]struct {
+		version              uint16
+		noTickets, hasServed bool
+	}{
+		"a whole handshake": {version: tls.VersionTLS12, noTickets: true},
+		"a session ticket":  {version: tls.VersionTLS13},
+		"an earlier answer": {version: tls.VersionTLS13, noTickets: true, hasServed: true},
+	} {
 		withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 			authority := simtest.NewAuthority(t, "all")
 			server := authority.ServerTLS(t, e.ip(), authority)
-			server.MaxVersion = version
-			// Each handshake is a whole one, as after a restart.
+			server.MaxVersion, server.SessionTicketsDisabled = c.version, c.noTickets
+			// No session is resumed, as after a restart.
 			server.UnwrapSession = func([]byte, tls.ConnectionState) (*tls.SessionState, error) { return nil, nil }
-			e.onPost = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 			e.start(server)
 			b := e.add("https", withClientCertificate(t, trusting(t, authority), authority))
+			if c.hasServed {
+				e.wantPost(200, "")
+			}
+			e.set(func() {
+				e.onPost = func(http.ResponseWriter, *http.Request) {
+					time.Sleep(time.Second)
+					panic(http.ErrAbortHandler)
+				}
+			})
 			if _, err := post(t.Context(), b); Classify(err, 0) != BrokenConnection || strings.Contains(err.Error(), "certificate") {
-				t.Errorf("the request fails as %v: %v", Classify(err, 0), err)
+				t.Errorf("after %s the request fails as %v: %v", sign, Classify(err, 0), err)
 			}
 		})
 	}
+}
+
+func TestEngineThatFreezesInAHandshakeHasRefusedNoCertificate(t *testing.T) {
+	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
+		authority := simtest.NewAuthority(t, "all")
+		server := authority.ServerTLS(t, e.ip(), authority)
+		server.MaxVersion = tls.VersionTLS12
+		server.VerifyConnection = func(tls.ConnectionState) error {
+			time.Sleep(10 * time.Minute)
+			return nil
+		}
+		e.start(server)
+		b := e.add("https", withClientCertificate(t, trusting(t, authority), authority))
+		if _, _, err := b.askAside(t.Context(), http.MethodGet, "/health", nil); err == nil || !strings.HasPrefix(err.Error(), "no answer to the TLS handshake") {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 func TestHandshakeWaitsForABusyEngineUntilLostAfter(t *testing.T) {

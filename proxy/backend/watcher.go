@@ -463,7 +463,7 @@ func (b *Backend) get(ctx context.Context, path string, read func(body []byte) e
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode == http.StatusUnauthorized && !b.HasServed() {
-		b.ReportRefusedKey(path, resp.StatusCode)
+		b.showRefusedKey(path, resp.StatusCode)
 	}
 	buf := buffers.Get().(*bytes.Buffer)
 	defer recycle(buf)
