@@ -11,7 +11,7 @@ from typing import Any
 
 from checks import Checks, want
 from fleet import Node, call, run_part, start_cluster
-from processes import HOST, PORTS, Process, Testbed
+from processes import HOST, PORTS, Process, Testbed, fetch
 
 HERE = Path(__file__).parent.resolve()
 BURST_REQUESTS = 500
@@ -61,10 +61,10 @@ def chat(node: Node, model: str, number: int) -> int:
 
 
 def play_burst(bed: Testbed) -> str:
-    """A burst's handshakes wait for seconds behind the servers' work, and all its requests are served."""
+    """A burst's handshakes wait for seconds behind the servers' work, and each request is served at its first attempt."""
     ports = [next(PORTS), next(PORTS)]
     for port in ports:
-        flags = f"""--host {HOST} --port {port} --lifespan off
+        flags = f"""--host {HOST} --port {port} --lifespan off --loop uvloop
             --ssl-certfile engine.pem --ssl-keyfile engine.key""".split()
         python = bed.tools / "vllm/bin/python"
         bed.start(
@@ -83,8 +83,11 @@ def play_burst(bed: Testbed) -> str:
         results = list(clients.map(send, range(BURST_REQUESTS)))
     statuses = Counter(status for _, status in results)
     want(statuses[200] == BURST_REQUESTS, "the statuses are", dict(statuses))
+    page = fetch(int(node.admin.url.rpartition(":")[2]), "/metrics")
+    retried = "\nkvca_retries_total 0\n" not in page
+    want(not retried, "requests were retried, which hides failed handshakes")
     sent, took = max(at for at, _ in results), time.monotonic() - began
-    return f"{statuses[200]} sent in {sent:.1f} s, and all served after {took:.1f} s"
+    return f"{statuses[200]} sent in {sent:.1f} s, and all served after {took:.1f} s without a retry"
 
 
 def start_vllm(bed: Testbed, port: int) -> Process:
