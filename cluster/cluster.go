@@ -66,6 +66,7 @@ type shared struct {
 	flushDue     chan struct{}                   // wakes flushLoop
 	fleetChanged chan struct{}                   // wakes fleetSync
 	live         atomic.Pointer[[]member.Member] // the other live members
+	keysRequired atomic.Bool                     // see Cluster.KeysRequired
 }
 
 // liveMember returns the other live member of that name, or nil.
@@ -116,8 +117,9 @@ func newCluster(cfg Config) *Cluster {
 	}
 	c.fleet = &fleetSync{
 		shared: s, owners: c.owners, facts: c.facts, readiness: c.readiness,
-		refused: make(map[string]Backend), configuredOn: make(map[string]map[string]bool),
+		refused: make(map[string]Backend), passWanted: make(chan chan struct{}),
 	}
+	c.readiness.applyPeers = c.fleet.applyNow
 	c.fallback = &gossipFallback{shared: s, owners: c.owners, loads: c.loads, blocks: c.blocks}
 	c.frames = &dispatcher{shared: s, loads: c.loads, blocks: c.blocks, facts: c.facts, fleet: c.fleet}
 	c.manager = &peerManager{
@@ -156,7 +158,7 @@ func (c *Cluster) connect() (err error) {
 		Meta: member.Meta{
 			Link: c.linkAddress(), Boot: cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin, Roles: true,
-			Updates: cfg.allowsFallback(),
+			Updates: cfg.allowsFallback(), Keys: cfg.KeyPolicy,
 		},
 		Mixed: cfg.MixedBlockSizes, MaxMembers: cfg.MaxNodes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
 		OnChange: c.manager.membersChanged, OnFact: c.facts.apply, OnUpdate: c.fallback.apply,
@@ -201,6 +203,9 @@ func (c *Cluster) Locations() *Locations { return &Locations{c.cfg.Map, c.blocks
 
 // Ready reports whether the initial sync has finished or timed out.
 func (c *Cluster) Ready() bool { return c.readiness.ready.Load() }
+
+// JoinFailure says why this node has never had a peer, although it has join addresses. Otherwise it returns the zero value.
+func (c *Cluster) JoinFailure() state.JoinFailure { return c.members.JoinFailure() }
 
 // Status describes the cluster as this node sees it now.
 func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
@@ -380,6 +385,8 @@ func (c *Cluster) flush() {
 // membership is the part of member.Members that the core uses.
 type membership interface {
 	Refusals() []state.RefusedNode
+	JoinFailure() state.JoinFailure
+	SetKeyPolicy(p member.KeyPolicy)
 	Run(ctx context.Context)
 	Leave(timeout time.Duration) error
 	Members() []member.Member

@@ -73,6 +73,8 @@ type Config struct {
 
 	// LearnBackends adds the backends that other nodes were given.
 	LearnBackends bool
+	// KeyPolicy tells the peers whether this node's clients need API keys. SetKeyPolicy changes it.
+	KeyPolicy member.KeyPolicy
 	// OwnerBudget is the timeout for an owner that has recently missed calls; a healthy owner gets
 	// HealthyFactor times as long. Either gets at least two round trips, up to 250 ms. After the
 	// timeout this node decides alone. Default 3 ms.

@@ -88,6 +88,19 @@ func (f *factStore) apply(fact member.Fact) {
 	}
 }
 
+// catchUp takes the operators' changes that the membership has merged, and has yet to pass to apply.
+func (f *factStore) catchUp() {
+	merged := f.members.Facts()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	byKind := map[member.FactKind]map[string]member.Fact{member.Drain: f.drained, member.Fleet: f.fleet}
+	for _, fact := range merged {
+		if known := byKind[fact.Kind]; known != nil && fact.Version > known[fact.Subject].Version {
+			known[fact.Subject] = fact
+		}
+	}
+}
+
 // publishFleetChange publishes that an operator added or removed a backend. text describes an added backend in JSON. An addition without
 // text adds nothing, and only cancels a removal. Adding also clears a drain.
 func (f *factStore) publishFleetChange(id, text string, added bool) {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -69,10 +70,20 @@ type Backend struct {
 	Source uint64 `json:"source,omitempty"`
 	// Instance tells engines under one ID apart, such as by a pod's UID. It may be empty.
 	Instance string `json:"instance,omitempty"`
+	// GuardedModels are the models that the sender gets from the backend by a key or a certificate, which peers don't learn.
+	// IsGuarded is true for such a backend even before it has listed its models.
+	GuardedModels []string `json:"guarded_models,omitempty"`
+	IsGuarded     bool     `json:"guarded,omitempty"`
+	// KeptFrom is set for a learned backend that the sender keeps although its source is gone. The cluster sets it, not the fleet.
+	KeptFrom ListOrigin `json:"kept_from,omitzero"`
 }
 
 // FleetChanged says that backends have come, gone or changed their health here.
 func (c *Cluster) FleetChanged() { state.Wake(c.fleetChanged) }
+
+// ApplyPeers returns when the fleet follows all that has come from peers so far: backends, drains, additions and removals. It also
+// returns when ctx ends. The cluster must be running.
+func (c *Cluster) ApplyPeers(ctx context.Context) { c.fleet.applyNow(ctx) }
 
 // Added publishes a backend that an operator added, so that every node adds it. It fails without
 // effect if the description is too long for a fact.
@@ -155,15 +166,17 @@ func (c *Cluster) PublishSources(sources []state.SourceSummary, keys map[string]
 	c.FleetChanged()
 }
 
-// tagBackends returns a copy of list with each backend's Source set, and the sources.
-func (s *localSources) tagBackends(list []Backend) ([]Backend, []state.SourceSummary) {
+// readBackends returns the fleet's backends with each one's Source set, and the sources. It reads the sources first, so that a source
+// which has answered comes with its backends.
+func (s *localSources) readBackends(fleet Fleet) ([]Backend, []state.SourceSummary) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	list = slices.Clone(list)
+	summaries, keys := s.summaries, s.keys
+	s.mu.Unlock()
+	list := slices.Clone(fleet.Backends())
 	for i := range list {
-		list[i].Source = s.keys[list[i].ID]
+		list[i].Source = keys[list[i].ID]
 	}
-	return list, s.summaries
+	return list, summaries
 }
 
 func sameSource(a, b state.SourceSummary) bool {

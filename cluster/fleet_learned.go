@@ -12,7 +12,7 @@ import (
 )
 
 // This file changes the local fleet to follow other nodes. It adds, updates and removes learned backends, which are those taken over from
-// a peer's roster (its list of backends). The argument given has the backends that are configured on peers, by id.
+// a peer's roster (its list of backends). The argument given has the backends that are configured on peers, or kept from departed ones, by id.
 //
 // It also applies what operators have added or removed at any node. Such a change arrives as a fact, a versioned entry of which each
 // backend has only the latest. Its Value and Text say what to do:
@@ -49,6 +49,9 @@ func (b Backend) settings() Backend {
 	b.Learned = false
 	b.Source = 0
 	b.Instance = ""
+	b.GuardedModels = nil
+	b.IsGuarded = false
+	b.KeptFrom = ListOrigin{}
 	return b
 }
 
@@ -62,7 +65,7 @@ func sameBackend(a, b Backend) bool {
 }
 
 // followSettings brings the learned backends up to date with the live peers that list them. While those disagree, as during a rollout, a
-// backend keeps its settings until no peer has them any more.
+// backend keeps its settings until no peer has them any more. One that no live peer lists follows the list that is kept.
 func (fs *fleetSync) followSettings(given map[string]Backend) {
 	outdated := make(map[string]Backend)
 	for _, b := range fs.cfg.Fleet.Backends() {
@@ -71,6 +74,11 @@ func (fs *fleetSync) followSettings(given map[string]Backend) {
 		}
 	}
 	changes := make(map[string]Backend)
+	for id, own := range outdated {
+		if kept := given[id]; kept.KeptFrom.Node != "" && !sameSettings(own, kept) {
+			changes[id] = kept
+		}
+	}
 	for _, m := range *fs.live.Load() {
 		for _, theirs := range fs.rosterOf(m.Name) {
 			own, isLearned := outdated[theirs.ID]
@@ -125,6 +133,7 @@ func (fs *fleetSync) changeInPlace(own, theirs Backend) (inPlace bool, err error
 // asLearned returns a peer's backend as this node takes it over.
 func asLearned(b Backend) Backend {
 	b.Learned = true
+	b.KeptFrom = ListOrigin{}
 	if b.Health != healthDraining {
 		b.Health = ""
 	}

@@ -1,11 +1,11 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
@@ -44,7 +44,10 @@ type rosterFrame struct {
 	// Ready is the sender's readiness.
 	Ready bool `json:"ready,omitempty"`
 	// Syncing says that it is ready only because its time ran out, and still lacks the cluster's map.
-	Syncing  bool              `json:"syncing,omitempty"`
+	Syncing bool `json:"syncing,omitempty"`
+	// Undecided says that the sender does not know its own backends yet, so that its list withdraws none. Releases up to 0.10.0 never say so.
+	Undecided bool `json:"undecided,omitempty"`
+
 	Version  string            `json:"version,omitempty"`
 	Settings map[string]string `json:"settings,omitempty"`
 	Backends []Backend         `json:"backends"`
@@ -61,23 +64,29 @@ type fleetSync struct {
 	facts     *factStore
 	readiness *readiness
 	sources   localSources
+	// passWanted asks syncLoop for a pass at once. The loop closes the channel that it gets when the pass is over.
+	passWanted chan chan struct{}
+	// unlisted has the learned backends that no live peer lists, for status.
+	unlisted atomic.Pointer[[]UnlistedBackends]
 
 	// The fields below belong to syncLoop.
-	roster         []Backend // the local backends, as last sent
-	rosterReady    bool
-	rosterSyncing  bool
-	rosterSources  []state.SourceSummary
-	rosterSettings map[string]string
-	rosterMore     map[string]string
-	roleWaits      RoleWaits               // as last passed to the fleet
-	probed         map[string]string       // the peers' health reports that were acted on
-	disputes       map[dispute]bool        // those that were acted on; bounded by the peers' rosters
-	commands       map[string]string       // the peers' Backend.Command as last passed on, by id
-	refused        map[string]Backend      // the peers' backends that could not be added, by id
-	lastChanges    map[string]Backend      // the new settings that the last pass found for learned backends, by id
-	drains         map[string]appliedDrain // as last passed to the fleet, by id
-	// configuredOn lists the backends configured on each peer, including departed peers.
-	configuredOn map[string]map[string]bool
+	roster          []Backend // the local backends, as last sent
+	rosterReady     bool
+	rosterSyncing   bool
+	rosterUndecided bool
+	hasListed       bool // this run has had a backend of its own, or an answer from a discovery source
+	rosterSources   []state.SourceSummary
+	rosterSettings  map[string]string
+	rosterMore      map[string]string
+	roleWaits       RoleWaits               // as last passed to the fleet
+	probed          map[string]string       // the peers' health reports that were acted on
+	disputes        map[dispute]bool        // those that were acted on; bounded by the peers' rosters
+	commands        map[string]string       // the peers' Backend.Command as last passed on, by id
+	refused         map[string]Backend      // the peers' backends that could not be added, by id
+	lastChanges     map[string]Backend      // the new settings that the last pass found for learned backends, by id
+	drains          map[string]appliedDrain // as last passed to the fleet, by id
+	liveLists       []backendList           // of the live peers, at the last pass
+	keptLists       []backendList           // see keepLists
 }
 
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
@@ -85,38 +94,67 @@ type fleetSync struct {
 func (fs *fleetSync) syncLoop(ctx context.Context) {
 	fs.drains = make(map[string]appliedDrain)
 	changes := make(map[string]member.Fact)
+	changed := fs.fleetChanged // nil during a pause
+	var pause <-chan time.Time
 	for {
+		var done chan struct{}
 		select {
 		case <-ctx.Done():
 			return
-		case <-fs.fleetChanged:
+		case <-pause:
+			changed = fs.fleetChanged
+			continue
+		case <-changed:
+		case done = <-fs.passWanted:
+			fs.facts.catchUp()
 		}
 		fs.sendRoster()
 		fs.applyChanges(changes)
 		fs.applyRosters()
 		fs.applyRoles()
-		if fs.waiter.wait(ctx, nil, rosterEvery+time.Duration(len(fs.roster))*rosterEach) == Cancelled {
-			return
+		if done != nil {
+			close(done)
 		}
+		changed = nil
+		pause = time.After(rosterEvery + time.Duration(len(fs.roster))*rosterEach)
+	}
+}
+
+// applyNow has syncLoop make a whole pass, and waits for it until ctx ends.
+func (fs *fleetSync) applyNow(ctx context.Context) {
+	done := make(chan struct{})
+	select {
+	case fs.passWanted <- done:
+	case <-ctx.Done():
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
 	}
 }
 
 // sendRoster sends the list of backends if it has changed, and over every new link.
 func (fs *fleetSync) sendRoster() {
-	list, sources := fs.sources.tagBackends(fs.cfg.Fleet.Backends())
+	isStarting := fs.cfg.FleetKnown != nil && !isClosed(fs.cfg.FleetKnown)
+	list, sources := fs.sources.readBackends(fs.cfg.Fleet)
+	markKept(list, fs.keptLists)
+	fs.hasListed = fs.hasListed || listsAny(list, sources, fs.facts.changes())
+	undecided := isStarting || !fs.hasListed
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
 	syncing := ready && !fs.readiness.synced.Load()
 	settings, more := fs.facts.localSettings()
-	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && maps.Equal(settings, fs.rosterSettings) && maps.Equal(more, fs.rosterMore) &&
+	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && undecided == fs.rosterUndecided &&
+		maps.Equal(settings, fs.rosterSettings) && maps.Equal(more, fs.rosterMore) &&
 		slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
 	fs.rosterSettings = settings
 	fs.rosterMore = more
 	fs.rosterSources = sources
 	fs.rosterSyncing = syncing
+	fs.rosterUndecided = undecided
 	fs.roster, fs.rosterReady = list, ready
 	for _, p := range fs.peers.all() {
 		l := p.connected()
-		if l == nil || same && p.rosterLink == l {
+		if l == nil || !p.hasFactsOver(l) || same && p.rosterLink == l {
 			continue
 		}
 		p.rosterLink = l
@@ -124,7 +162,7 @@ func (fs *fleetSync) sendRoster() {
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
 			frame := rosterFrame{
-				First: first, Last: n == len(rest), Ready: ready, Syncing: syncing,
+				First: first, Last: n == len(rest), Ready: ready, Syncing: syncing, Undecided: undecided,
 				Version: fs.cfg.Version, Settings: settings, Backends: rest[:n],
 			}
 			if frame.Last {
@@ -154,7 +192,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 		p.partialRoster = nil
 	}
 	fit := slices.DeleteFunc(f.Backends, func(b Backend) bool {
-		return state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL)+len(b.Instance) > maxRosterName
+		return state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL)+len(b.Instance)+len(b.KeptFrom.Node) > maxRosterName
 	})
 	if len(fit) < len(f.Backends) {
 		p.Malformed(wire.Roster)
@@ -167,6 +205,10 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 		p.sources = boundSources(f.Sources)
 		p.ready.Store(f.Ready)
 		p.syncing = f.Syncing
+		p.undecided = f.Undecided
+		if f.Settings[KeysSetting] != "" {
+			fs.keysRequired.Store(true) // before any of its backends is learned
+		}
 		state.Wake(fs.fleetChanged)
 	}
 }
@@ -217,7 +259,7 @@ func (fs *fleetSync) applyRosters() {
 	fs.suspectDisputed(backends)
 	for _, b := range backends {
 		own[b.ID] = true
-		if b.Learned && !fs.isConfiguredOnPeer(b.ID) {
+		if _, isGiven := given[b.ID]; b.Learned && !isGiven {
 			fs.removeLearned(b.ID)
 		}
 		if h := health[b.ID]; h != "" && h != b.Health && fs.probed[b.ID] != h {
@@ -229,53 +271,32 @@ func (fs *fleetSync) applyRosters() {
 		fs.learnMissing(given, own)
 	}
 	fs.applyDrains(given)
+	fs.noteUnlisted(given)
 }
 
-// readRosters returns the backends configured on peers, and their health there. One of given is draining only if it is
-// on all those peers. readRosters also updates configuredOn, where a departed peer's entry stays, since its backends may
-// still exist.
+// readRosters returns the backends that live peers have configured or that are kept from departed ones, and their health at the peers.
+// One of given is draining only if it is on all the peers that have it configured. readRosters also updates the lists that are kept.
 func (fs *fleetSync) readRosters() (given map[string]Backend, health map[string]string) {
 	given, health = make(map[string]Backend), make(map[string]string)
-	for _, p := range fs.peers.all() {
-		p.mu.Lock()
-		roster, heard := p.roster, p.hasRoster
-		p.mu.Unlock()
-		if !heard {
-			continue
-		}
-		names := make(map[string]bool)
-		for _, b := range roster {
+	rosters := fs.liveRosters()
+	for _, r := range rosters {
+		for _, b := range r.backends {
 			health[b.ID] = b.Health
-			if b.Learned {
-				continue
-			}
-			names[b.ID] = true
-			if _, listed := given[b.ID]; !listed || b.Health != healthDraining {
+			if _, listed := given[b.ID]; !b.Learned && (!listed || b.Health != healthDraining) {
+				b.KeptFrom = ListOrigin{}
 				given[b.ID] = b
 			}
 		}
-		if fs.configuredOn[p.name] = names; len(fs.configuredOn) > maxRosters {
-			maps.DeleteFunc(fs.configuredOn, func(name string, _ map[string]bool) bool { return fs.peers.get(name) == nil })
-		}
+	}
+	if fs.cfg.LearnBackends {
+		fs.updateLists(rosters)
+		fs.addKept(given)
 	}
 	return given, health
 }
 
 // healthDraining is the Health of a backend that takes no new requests.
 const healthDraining = "draining"
-
-// maxRosters bounds the nodes whose lists are remembered.
-const maxRosters = 256
-
-// isConfiguredOnPeer reports whether any peer has the backend in its configuration.
-func (fs *fleetSync) isConfiguredOnPeer(id string) bool {
-	for _, names := range fs.configuredOn {
-		if names[id] {
-			return true
-		}
-	}
-	return false
-}
 
 // followRoster updates the owners after a part of a peer's list of backends has come.
 func (fs *fleetSync) followRoster(p *Peer) {
@@ -346,80 +367,6 @@ func (fs *fleetSync) followCommands(own []Backend) {
 		}
 	}
 	fs.commands = followed
-}
-
-// BackendRole is a backend's configured part in split requests. Nodes without roles ignore it.
-type BackendRole struct {
-	Role          string `json:"role,omitempty"`
-	KVTransfer    string `json:"kv_transfer,omitempty"`
-	BootstrapPort int    `json:"bootstrap_port,omitempty"`
-}
-
-func (r BackendRole) name() string { return cmp.Or(r.Role, "both") }
-
-// RoleWaits names the live members that keep roles from taking effect. They would send whole requests
-// to prefill engines, which look idle to them while the other members keep such requests away.
-type RoleWaits struct {
-	// All run a version without roles.
-	All []string
-	// ByBackend have another role configured for the backend with that ID.
-	ByBackend map[string][]string
-}
-
-// peerRole is what one peer has configured for a backend.
-type peerRole struct {
-	peer string
-	role BackendRole
-}
-
-// applyRoles gives learned backends their peers' roles, and tells the fleet which members disagree.
-func (fs *fleetSync) applyRoles() {
-	own := fs.cfg.Fleet.Backends()
-	unaware, others, confirmed := fs.compareRoles(own)
-	waits := RoleWaits{All: unaware, ByBackend: make(map[string][]string)}
-	for _, b := range own {
-		if b.Learned && len(others[b.ID]) > 0 && !confirmed[b.ID] {
-			b.BackendRole = others[b.ID][0].role
-			if err := fs.cfg.Fleet.SetRole(b.ID, b.BackendRole); err != nil {
-				fs.cfg.Logger.Warn("cannot apply a backend role from a peer", "backend", b.ID, "error", err)
-			}
-		}
-		for _, other := range others[b.ID] {
-			if other.role.name() != b.name() {
-				waits.ByBackend[b.ID] = append(waits.ByBackend[b.ID], other.peer)
-			}
-		}
-	}
-	if !slices.Equal(waits.All, fs.roleWaits.All) || !maps.EqualFunc(waits.ByBackend, fs.roleWaits.ByBackend, slices.Equal) {
-		fs.roleWaits = waits
-		fs.cfg.Fleet.SetRoleWaits(waits)
-	}
-}
-
-// compareRoles returns the live members without roles. By backend, it also returns what the rest have
-// configured differently, and whether any has the same.
-func (fs *fleetSync) compareRoles(own []Backend) (unaware []string, others map[string][]peerRole, confirmed map[string]bool) {
-	here := make(map[string]BackendRole, len(own))
-	for _, b := range own {
-		here[b.ID] = b.BackendRole
-	}
-	others, confirmed = make(map[string][]peerRole), make(map[string]bool)
-	for _, m := range *fs.live.Load() {
-		if !m.Meta.Roles {
-			unaware = append(unaware, m.Name)
-			continue
-		}
-		for _, b := range fs.rosterOf(m.Name) {
-			switch role, known := here[b.ID]; {
-			case !known, b.Learned:
-			case role == b.BackendRole:
-				confirmed[b.ID] = true
-			default:
-				others[b.ID] = append(others[b.ID], peerRole{m.Name, b.BackendRole})
-			}
-		}
-	}
-	return unaware, others, confirmed
 }
 
 // rosterOf returns a member's backends, nil until it has sent them.

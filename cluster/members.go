@@ -53,6 +53,9 @@ func (pm *peerManager) updatePeers() {
 		if m.Name == pm.cfg.Node {
 			continue
 		}
+		if m.Meta.Keys == member.KeysRequired {
+			pm.keysRequired.Store(true)
+		}
 		if pm.peers.getOrCreate(m.Name) == nil {
 			if leftOut[m.Name] = true; !pm.leftOut[m.Name] {
 				pm.cfg.Logger.Info("node joins as soon as the lease of a departed node has expired", "node", m.Name, "most", ledger.MaxHolders)
@@ -85,6 +88,7 @@ func (pm *peerManager) linkUp(l peerLink) {
 	pm.fallback.end(p)
 	pm.owners.rebuildView()
 	pm.facts.sendAll(p)
+	p.factsLink.Store(&attached{l})
 	p.mu.Lock()
 	p.sentHolds = true           // the peer may still have reservations from an earlier link, so even an empty set is sent
 	p.needsSubtotals.Store(true) // sent with the next flush, in order with the changes

@@ -37,6 +37,8 @@ type Peer struct {
 
 	// link is the link now, nil while there is none.
 	link atomic.Pointer[attached]
+	// factsLink is the last link over which all facts were sent. A roster follows them, so a peer that has the roster has the facts too.
+	factsLink atomic.Pointer[attached]
 	// loggedMalformed is whether a malformed frame of it was logged.
 	loggedMalformed atomic.Bool
 	// ready is the peer's own report of its readiness.
@@ -85,6 +87,7 @@ type Peer struct {
 	roster, partialRoster  []Backend
 	hasRoster              bool // a list has come
 	syncing                bool // see rosterFrame.Syncing
+	undecided              bool // see rosterFrame.Undecided
 	sources                []state.SourceSummary
 	settings, moreSettings map[string]string
 	version                string
@@ -128,6 +131,12 @@ func (p *Peer) connected() peerLink {
 	return nil
 }
 
+// hasFactsOver reports whether all facts were sent over a link.
+func (p *Peer) hasFactsOver(l peerLink) bool {
+	at := p.factsLink.Load()
+	return at != nil && at.peerLink == l
+}
+
 // supports reports whether the peer is linked and has a feature.
 func (p *Peer) supports(feature link.Features) bool {
 	l := p.connected()
@@ -154,6 +163,16 @@ func (p *Peer) sendHoldFrame(kind byte, body []byte) {
 		defer p.mu.Unlock()
 		p.sentHolds = true
 	}
+}
+
+// silence returns for how long the peer has sent nothing.
+func (p *Peer) silence(now time.Duration) time.Duration {
+	if l := p.connected(); l != nil {
+		return l.Silence()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return now - p.lastSeen
 }
 
 // expireLease returns true once, when the lease has run out.

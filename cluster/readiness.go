@@ -29,12 +29,15 @@ type readiness struct {
 	hasBackends   atomic.Bool   // a peer's backends have been learned
 	lacksBackends atomic.Bool   // see Cluster.SetLacksBackends
 	progress      chan struct{} // wakes awaitSync
+	// applyPeers is Cluster.ApplyPeers.
+	applyPeers func(context.Context)
 }
 
 // awaitSync marks the node ready once it is synced or readyAfter has passed, and returns when it is
 // synced or syncedAfter has passed.
 func (r *readiness) awaitSync(ctx context.Context) {
 	if r.awaitSynced(ctx, readyAfter) {
+		r.applyPeers(ctx) // a balancer's first request must find the drains in force
 		r.becomeSynced()
 		r.becomeReady("the initial sync is complete")
 		return

@@ -150,6 +150,9 @@ func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) { return h.c.ba
 // Generation returns the generation of the backend in a slot, as this node's block map has it.
 func (h *Host) Generation(slot state.Slot) uint64 { return h.c.cfg.Map.Generation(slot) }
 
+// HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
+func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }
+
 // Supports reports whether a peer is linked and knows an addition to the protocol.
 func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
 

@@ -146,12 +146,17 @@ func (c *Cluster) DifferingSettings() map[string][]string {
 	return names
 }
 
+// AwaitsSettings is the name in SetMoreSettings that a node has until it has learned its cluster's settings. Its value is "".
+const AwaitsSettings = "awaits settings"
+
 // LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is
 // unset. peer is "" if this node leads. The argument follows names a setting of SetMoreSettings by which a node shows that it can take over
 // another's value. A peer without that setting leads, since it can't adapt. Apart from that the node that has run longest leads, so that a
-// newcomer changes nothing.
+// newcomer changes nothing. A node with AwaitsSettings comes last: its values are only defaults.
 func (c *Cluster) LeadingSetting(name, follows string) (peer, value string) {
 	leader := settingHolder{name: c.cfg.Node, boot: c.cfg.Boot, follows: true}
+	_, more := c.facts.localSettings()
+	_, leader.awaits = more[AwaitsSettings]
 	for _, p := range c.peers.all() {
 		if other, isKnown := p.settingHolder(name, follows); isKnown && other.leads(leader) {
 			leader = other
@@ -166,9 +171,13 @@ type settingHolder struct {
 	name, value string
 	boot        uint64
 	follows     bool
+	awaits      bool
 }
 
 func (h settingHolder) leads(other settingHolder) bool {
+	if h.awaits != other.awaits {
+		return other.awaits
+	}
 	if h.follows != other.follows {
 		return other.follows
 	}
@@ -185,5 +194,6 @@ func (p *Peer) settingHolder(name, follows string) (h settingHolder, isKnown boo
 	h = settingHolder{name: p.name, boot: p.boot}
 	h.value, isKnown = p.settings[name]
 	_, h.follows = p.moreSettings[follows]
+	_, h.awaits = p.moreSettings[AwaitsSettings]
 	return h, isKnown || p.moreSettings != nil
 }

@@ -227,6 +227,9 @@ func (m simMembership) Leave(time.Duration) error   { return errSimulated }
 func (m simMembership) Members() []member.Member    { return m.s.live }
 func (simMembership) Refusals() []state.RefusedNode { return nil }
 
+func (simMembership) JoinFailure() state.JoinFailure { return state.JoinFailure{} }
+func (simMembership) SetKeyPolicy(member.KeyPolicy)  {}
+
 func (m simMembership) Joined() <-chan struct{} { return m.s.joined }
 func (m simMembership) Address() string         { return m.s.cfg.Node }
 

@@ -1,5 +1,7 @@
 package state
 
+import "time"
+
 // ClusterStatus is the cluster as one node sees it.
 type ClusterStatus struct {
 	// Members are all known nodes, this one first.
@@ -16,6 +18,14 @@ type ClusterStatus struct {
 	Divergence map[string]int64
 	// RefusedNodes are those with which this node can't form a cluster.
 	RefusedNodes []RefusedNode
+}
+
+// JoinFailure says why a node that has never had a peer has not reached one. The zero value stands for no failure.
+type JoinFailure struct {
+	// Address is the join address that has failed last, and Error the reason.
+	Address, Error string
+	// Since is the time of the first failure.
+	Since time.Time
 }
 
 // RefusedNode is a node that this one refuses, or by which it is refused. Its JSON form is part of /cluster/status.

@@ -31,6 +31,7 @@ func (m *Members) handleJoin(n *memberlist.Node, what string) {
 	at := address(n)
 	m.mu.Lock()
 	m.known.markAlive(Member{Name: n.Name, Address: at, Meta: meta}, time.Now())
+	m.unjoined.hasHadPeer = m.unjoined.hasHadPeer || n.Name != m.config.Name
 	m.mu.Unlock()
 	state.Wake(m.wake)
 	if name := n.Name; name != m.config.Name {
@@ -183,7 +184,7 @@ var (
 )
 
 // NodeMeta returns what others learn of this node.
-func (h hooks) NodeMeta(int) []byte { return h.m.meta }
+func (h hooks) NodeMeta(int) []byte { return h.m.encodeMeta() }
 
 // NotifyMsg takes a fact or an update off the packet goroutine, which reuses the buffer.
 func (h hooks) NotifyMsg(b []byte) {

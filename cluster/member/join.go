@@ -125,6 +125,9 @@ func (j *joiner) missingAddresses(ctx context.Context) (wanted []memberlist.Addr
 	wanted = slices.DeleteFunc(wanted, func(a memberlist.Address) bool { return slices.Contains(live, a.Addr) })
 	j.m.forgetJoins(wanted)
 	j.missing = len(wanted) > 0 || !complete
+	if !j.missing {
+		j.m.forgetJoinFailure()
+	}
 	random.Shuffle(wanted)
 	return wanted
 }
@@ -283,8 +286,9 @@ func (j *joiner) recordJoin(ctx context.Context, a memberlist.Address, err error
 	j.logFailure("join failed; will retry", addr, err)
 }
 
-// logFailure logs the first failure of an address since it last worked, the others at debug.
+// logFailure keeps a failure for status. It logs the first one of an address since it last worked, and the others at debug.
 func (j *joiner) logFailure(what, addr string, err error) {
+	j.m.noteJoinFailure(addr, err)
 	if j.m.logLimit.Allow(addr, time.Now()) {
 		j.m.log.Warn(what, "address", addr, "error", err)
 		return

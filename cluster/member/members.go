@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"kvca/state"
 	"kvca/state/ratelog"
 )
 
@@ -24,7 +25,6 @@ import (
 // Members is this node's membership.
 type Members struct {
 	config   Config
-	meta     []byte // config.Meta encoded
 	self     string // the address others reach
 	log      *slog.Logger
 	metrics  *metrics
@@ -45,6 +45,9 @@ type Members struct {
 	waiting     map[string]bool        // the waiting members at the last OnChange
 	activeCount int
 
+	keyPolicy atomic.Uint32 // a KeyPolicy, in place of that in config.Meta
+	toldKeys  KeyPolicy     // as last gossiped; it belongs to Run's goroutine
+
 	leaving atomic.Bool
 	left    chan struct{} // closed when the departure is sent
 
@@ -55,6 +58,7 @@ type Members struct {
 	learned   map[factKey]struct{} // came by Learn, not yet delivered
 	conflicts nameConflicts
 	refusals  refusalLog
+	unjoined  unjoined
 }
 
 const (
@@ -81,9 +85,8 @@ func New(c Config) (*Members, error) {
 	}
 	m.known.maxActive = c.MaxMembers
 	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitFactMult, NumNodes: m.liveCount}
-	if m.meta, err = c.Meta.encode(); err != nil {
-		return nil, err
-	}
+	m.toldKeys = c.Meta.Keys
+	m.keyPolicy.Store(uint32(c.Meta.Keys))
 	if m.keys, err = newKeys(c.Keys); err != nil {
 		return nil, fmt.Errorf("gossip keys: %w", err)
 	}
@@ -124,6 +127,7 @@ func (m *Members) deliverLoop(ctx context.Context) {
 		case note := <-m.notes:
 			note()
 		case <-m.wake:
+			m.gossipKeyPolicy()
 			m.deliverChanges()
 		case <-ticker.C:
 			m.housekeep()
@@ -143,6 +147,28 @@ func (m *Members) deliverChanges() {
 	for _, f := range m.takeLearned() {
 		m.deliverFact(f)
 	}
+}
+
+// SetKeyPolicy changes this node's Meta.Keys for all members. It does not wait.
+func (m *Members) SetKeyPolicy(p KeyPolicy) {
+	if m.keyPolicy.Swap(uint32(p)) != uint32(p) {
+		state.Wake(m.wake)
+	}
+}
+
+func (m *Members) gossipKeyPolicy() {
+	if p := KeyPolicy(m.keyPolicy.Load()); p != m.toldKeys {
+		m.toldKeys = p
+		_ = m.list.UpdateNode(time.Millisecond) // its only error is that the queued message has not been sent yet
+	}
+}
+
+// encodeMeta returns what others learn of this node.
+func (m *Members) encodeMeta() []byte {
+	meta := m.config.Meta
+	meta.Keys = KeyPolicy(m.keyPolicy.Load())
+	encoded, _ := meta.encode() // New has checked it
+	return encoded
 }
 
 // housekeep rotates keys, expires old members and logs lost ones.

@@ -32,7 +32,26 @@ type Meta struct {
 	Client, Admin string
 	// Updates means that the node takes loads and locations by gossip; see Update.
 	Updates bool
+	// Keys says whether the node's clients need API keys. It alone may change while the node runs: see Members.SetKeyPolicy.
+	Keys KeyPolicy
 }
+
+// KeyPolicy is what a node says about its clients' API keys.
+type KeyPolicy uint8
+
+const (
+	// KeysUntold is the policy of releases up to 0.10.0, which say nothing.
+	KeysUntold KeyPolicy = iota
+	// KeysRequired means that the node checks keys, or serves no client until it can.
+	KeysRequired
+	// KeysMissing means that the node serves every client, whatever its peers require.
+	KeysMissing
+	// KeysOptional means that the node serves every client on purpose, or only until a peer requires keys.
+	KeysOptional
+)
+
+// keyPolicyShift is where the two bits of a KeyPolicy stand in the flags.
+const keyPolicyShift = 3
 
 // metaLayout is the first byte of the metadata. Appending fields does not change it, since older
 // nodes skip them. It is not MessagePack, because released nodes refuse a member with any other layout.
@@ -57,7 +76,7 @@ func (m *Meta) fields() []*string {
 //
 // integers little-endian. It is at most memberlist.MetaMaxSize bytes, or an error.
 //
-// The flag bits are 1 for Mixed, 2 for Roles and 4 for Updates.
+// The flag bits are 1 for Mixed, 2 for Roles and 4 for Updates. Those of 8 and 16 hold Keys.
 func (m *Meta) encode() ([]byte, error) {
 	b := make([]byte, 0, memberlist.MetaMaxSize)
 	b = append(b, metaLayout)
@@ -75,6 +94,7 @@ func (m *Meta) encode() ([]byte, error) {
 	if m.Updates {
 		flags |= 4
 	}
+	flags |= byte(m.Keys&3) << keyPolicyShift
 	b = append(b, flags)
 	for _, s := range m.fields() {
 		if len(*s) > maxMetaString {
@@ -105,6 +125,7 @@ func decodeMeta(b []byte) (Meta, error) {
 		Mixed:     b[23]&1 != 0,
 		Roles:     b[23]&2 != 0,
 		Updates:   b[23]&4 != 0,
+		Keys:      KeyPolicy(b[23]>>keyPolicyShift) & 3,
 	}
 	rest := b[fixed:]
 	for _, s := range m.fields() {
