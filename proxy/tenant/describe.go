@@ -109,22 +109,27 @@ func (d *Directory) Describe(secret []byte) []Description {
 	}
 	list := make([]Description, len(s.tenants))
 	for i, t := range s.tenants {
-		list[i] = Description{
-			Name: t.Name, Keys: append([]KeyDescription{}, keys[t.Name]...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
-			Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
-			Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
-		}
-		if t.TimePerToken > 0 {
-			list[i].TimePerToken = t.TimePerToken.String()
-		}
-		if t.QueueWait > 0 {
-			list[i].QueueWait = t.QueueWait.String()
-		}
-		for model, l := range t.PerModel {
-			list[i].PerModel[model] = t.describeLimits(model, l)
-		}
+		list[i] = t.describe(keys[t.Name])
 	}
 	return list
+}
+
+func (t *Tenant) describe(keys []KeyDescription) Description {
+	d := Description{
+		Name: t.Name, Keys: append([]KeyDescription{}, keys...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
+		Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
+		Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
+	}
+	if t.TimePerToken > 0 {
+		d.TimePerToken = t.TimePerToken.String()
+	}
+	if t.QueueWait > 0 {
+		d.QueueWait = t.QueueWait.String()
+	}
+	for model, l := range t.PerModel {
+		d.PerModel[model] = t.describeLimits(model, l)
+	}
+	return d
 }
 
 // difference lists what a reload changed. It holds names only, because values may be secrets.
@@ -207,10 +212,14 @@ func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 
 func (d *Directory) logDifference(before, after *snapshot) {
 	diff := diffSnapshots(before, after)
+	what, where := "keys file changed", slog.String("file", d.path)
+	if d.source != "" {
+		what, where = "the cluster's tenants changed", slog.String("source", d.source)
+	}
 	if len(diff.added)+len(diff.removed)+len(diff.changed) == 0 {
-		d.log.Info("keys file read again, the tenants and keys in force stay the same", slog.String("file", d.path))
+		d.log.Info("keys file read again, the tenants and keys in force stay the same", where)
 		return
 	}
-	d.log.Info("keys file changed", slog.String("file", d.path), slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
+	d.log.Info(what, where, slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
 		slog.String("added", document.JoinNames(diff.added)), slog.String("removed", document.JoinNames(diff.removed)), slog.String("changed", document.JoinNames(diff.changed)))
 }

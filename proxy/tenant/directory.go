@@ -30,8 +30,9 @@ type Directory struct {
 	snapshot atomic.Pointer[snapshot]
 	faulty   atomic.Bool // the last read refused the file or an entry
 
-	mu         sync.Mutex // guards reloading, not requests
-	path       string
+	mu         sync.Mutex      // guards reloading, not requests
+	path       string          // "" for tenants from Import
+	source     string          // the peer that those are from
 	faultLines []int           // of the last read
 	files      []string        // the files of the last read, successful or not
 	used       filewatch.Stamp // at the last read
@@ -65,6 +66,13 @@ func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().
 
 // Roster returns the tenants of the version that is in force.
 func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
+
+// Source returns the peer that the tenants were imported from, or "" for those of a file.
+func (d *Directory) Source() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.source
+}
 
 // HasFaults reports whether the latest version of the file was refused, wholly or in part.
 func (d *Directory) HasFaults() bool { return d.faulty.Load() }
@@ -104,6 +112,9 @@ func (d *Directory) changed() bool {
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.path == "" {
+		return nil
+	}
 	before := d.snapshot.Load()
 	s, err := d.read(before)
 	d.metrics.reloaded(err)
@@ -119,11 +130,12 @@ func (d *Directory) Reload() error {
 }
 
 // SwitchTo puts the tenants of another directory in force, and follows that one's file from here on. other must come
-// straight from Open, and is not to be used afterwards.
+// straight from Open or Import, and is not to be used afterwards.
 func (d *Directory) SwitchTo(other *Directory) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.path = other.path
+	d.source = other.source
 	d.files = other.files
 	d.used = other.used
 	d.faulty.Store(other.HasFaults())

@@ -22,6 +22,7 @@ import (
 type parsedFile struct {
 	decoder
 	refused    bool           // the file can't be used at all
+	isImported bool           // it comes from a peer, and so must name no file
 	noTenants  bool           // it says `tenants: []`
 	entries    []*tenantEntry // in the order of the file
 	anonymous  *tenantEntry   // nil for none

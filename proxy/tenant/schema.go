@@ -58,7 +58,6 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"name":             noting(&named, r.scalar(wantName, t.setName)),
 		"models":           func(n document.Value, p position) { r.models(t, n, p) },
 		"cache_salt":       noting(&salt, r.salt(t)),
-		"cache_salt_file":  noting(&saltFile, r.saltFile(t)),
 		"class":            r.integer(&t.Class, 0, lowestClass),
 		"time_per_token":   r.timePerToken(t),
 		"queue_wait":       r.duration(&t.QueueWait, time.Millisecond, MaxQueueWait),
@@ -68,6 +67,9 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"trusted":          r.boolean(&t.Trusted),
 		"limits":           func(n document.Value, p position) { t.Limits = r.limits(t, "", n, p) },
 		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },
+	}
+	if !r.isImported {
+		takers["cache_salt_file"] = noting(&saltFile, r.saltFile(t))
 	}
 	if !anonymous {
 		takers["keys"] = func(n document.Value, p position) {

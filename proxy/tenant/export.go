@@ -1,0 +1,163 @@
+package tenant
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"kvca/proxy/document"
+)
+
+// This file passes the tenants that are in force to a node without a keys file. They travel as a keys file in JSON, with each salt in
+// place of its file:
+//
+//	{"tenants":[{"name":"acme","keys":[{"hash":"sha256:9f86..."}],"cache_salt":"0123abcd","limits":{"concurrent":2}}]}
+//
+// The receiver reads that by the rules of the keys file. A field is written only if it is set, so a node of an earlier release refuses
+// only the tenants that use a field which it does not know.
+
+// exportedFile is the top level of an export.
+type exportedFile struct {
+	Tenants   []*exportedTenant `json:"tenants"`
+	Anonymous *exportedTenant   `json:"anonymous,omitempty"`
+}
+
+type exportedTenant struct {
+	Name            string                       `json:"name"`
+	Keys            []exportedKey                `json:"keys,omitempty"`
+	Models          []string                     `json:"models,omitempty"`
+	CacheSalt       string                       `json:"cache_salt,omitempty"`
+	Class           int                          `json:"class"`
+	TimePerToken    string                       `json:"time_per_token,omitempty"`
+	QueueWait       string                       `json:"queue_wait,omitempty"`
+	Weight          float64                      `json:"weight"`
+	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
+	Priority        int                          `json:"priority,omitempty"`
+	Trusted         bool                         `json:"trusted,omitempty"`
+	Limits          LimitsDescription            `json:"limits,omitzero"`
+	PerModel        map[string]LimitsDescription `json:"per_model,omitempty"`
+}
+
+type exportedKey struct {
+	Hash    string `json:"hash"`
+	Expires string `json:"expires,omitempty"`
+	Note    string `json:"note,omitempty"`
+}
+
+// Export returns the version in force for Import. The same tenants give the same bytes. They hold salts and the hashes of keys, so they
+// must pass only over an authenticated, encrypted connection.
+func (d *Directory) Export() []byte {
+	s := d.snapshot.Load()
+	keys := make(map[*Tenant][]exportedKey)
+	for _, k := range s.sortedKeys() {
+		keys[k.tenant] = append(keys[k.tenant], exportedKey{hashPrefix + hex.EncodeToString(k.digest[:]), formatExpiry(k.expires), k.note})
+	}
+	file := exportedFile{Tenants: []*exportedTenant{}}
+	for _, t := range s.tenants {
+		if t == s.anonymous {
+			file.Anonymous = t.export(nil)
+		} else {
+			file.Tenants = append(file.Tenants, t.export(keys[t]))
+		}
+	}
+	text, _ := json.Marshal(file) // texts and finite numbers: can't fail
+	return text
+}
+
+func (t *Tenant) export(keys []exportedKey) *exportedTenant {
+	d := t.describe(nil)
+	return &exportedTenant{
+		Name: t.Name, Keys: keys, Models: t.Models, CacheSalt: t.CacheSalt, Class: t.Class, TimePerToken: d.TimePerToken, QueueWait: d.QueueWait,
+		Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted, Limits: d.Limits, PerModel: d.PerModel,
+	}
+}
+
+func formatExpiry(expires time.Time) string {
+	const lastYear = 9999 // that a time can be written with
+	switch {
+	case expires.IsZero():
+		return ""
+	case expires.Year() > lastYear: // the end of 9999-12-31
+		return expires.AddDate(0, 0, -1).Format(time.DateOnly)
+	}
+	return expires.Format(time.RFC3339Nano)
+}
+
+// Import returns a directory of the tenants that a peer's Export has written. It follows no file, and opens none. source names that peer in
+// logs and errors.
+//
+// A tenant with a fault is left out, and its keys are not known. That includes a field of a later release, which may be a restriction.
+// refused joins those faults. err is for a text that can't be used at all, and the directory is then nil.
+func Import(text []byte, source string, log *slog.Logger) (d *Directory, refused, err error) {
+	top, err := readJSON(text)
+	if err != nil {
+		return nil, nil, fmt.Errorf("the tenants of %s: %w", source, err)
+	}
+	for _, field := range top.Fields {
+		if field.Key != "tenants" && field.Key != "anonymous" {
+			return nil, nil, fmt.Errorf("the tenants of %s: no such key: %s", source, shorten(field.Key))
+		}
+	}
+	if top.Of("tenants").Kind != document.Sequence {
+		return nil, nil, fmt.Errorf("the tenants of %s: want a list under tenants", source)
+	}
+	r := &parsedFile{decoder: decoder{path: "the tenants of " + source}, isImported: true, nameLines: make(map[string]int), digestLine: make(map[digest]int)}
+	for _, entry := range top.Of("tenants").List {
+		r.entries = append(r.entries, r.importTenant(entry, false))
+	}
+	if entry := top.Of("anonymous"); entry.Kind != document.Nothing {
+		r.anonymous = r.importTenant(entry, true)
+	}
+	refused = r.err()
+	d = &Directory{source: source, log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics()}
+	d.snapshot.Store(cmp.Or(r.merge(nil), &snapshot{roster: NewRoster(nil)}))
+	return d, refused, nil
+}
+
+// importTenant reads one tenant. Its faults begin with its name, since they have no line.
+func (r *parsedFile) importTenant(entry document.Value, anonymous bool) *tenantEntry {
+	return r.tenant(entry, position{path: shorten(entry.Of("name").Text)}, anonymous)
+}
+
+// readJSON is document.Read for an export, which may be larger than a keys file.
+func readJSON(text []byte) (document.Value, error) {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	var top map[string]any
+	if decoder.Decode(&top) != nil {
+		return document.Value{}, errors.New("are no JSON object") // the decoder's error may quote a salt
+	}
+	return valueOf(top), nil
+}
+
+func valueOf(decoded any) (v document.Value) {
+	switch x := decoded.(type) {
+	case map[string]any:
+		v.Kind = document.Mapping
+		for _, key := range slices.Sorted(maps.Keys(x)) {
+			v.Fields = append(v.Fields, document.Field{Key: key, Value: valueOf(x[key])})
+		}
+	case []any:
+		v.Kind = document.Sequence
+		for _, element := range x {
+			v.List = append(v.List, valueOf(element))
+		}
+	case string:
+		v = document.Value{Kind: document.Scalar, Text: x}
+	case json.Number:
+		v = document.Value{Kind: document.Scalar, Text: x.String()}
+	case bool:
+		v = document.Value{Kind: document.Scalar, Text: strconv.FormatBool(x)}
+	default:
+		v.Kind = document.Nothing
+	}
+	return v
+}
