@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sync/atomic"
 	"time"
 
 	"kvca/router/internal/match"
@@ -36,12 +37,23 @@ var (
 
 // Service books the requests of one router. It is safe for concurrent use.
 type Service struct {
-	split      SplitConfig
+	split      atomic.Pointer[SplitConfig]
 	placements placements
 }
 
 // NewService returns a service for a configuration that ValidateSplit accepts.
-func NewService(split SplitConfig) *Service { return &Service{split: split} }
+func NewService(split SplitConfig) *Service {
+	s := new(Service)
+	s.split.Store(&split)
+	return s
+}
+
+// SetMaxPrefill replaces SplitConfig.MaxPrefill. Calls must not overlap.
+func (s *Service) SetMaxPrefill(limit time.Duration) {
+	split := *s.split.Load()
+	split.MaxPrefill = limit
+	s.split.Store(&split)
+}
 
 // Open returns the empty reservation of a request that arrives now.
 func (s *Service) Open(now time.Duration) Reservation { return Reservation{service: s, Began: now} }
@@ -49,7 +61,7 @@ func (s *Service) Open(now time.Duration) Reservation { return Reservation{servi
 // Peek returns what Book would choose, and the ID of the prefill engine or "". It books nothing. With needsRoom, it passes
 // over full backends.
 func (s *Service) Peek(p *plan.Plan, needsRoom bool) (grant ledger.Grant, prefill string) {
-	pairs := findPairs(p, &s.split)
+	pairs := findPairs(p, s.split.Load())
 	defer pairs.closeLegs()
 	if needsRoom {
 		p.Offer.LimitOrder()
@@ -94,7 +106,7 @@ func (r *Reservation) BeginDecision() {
 // The errors are ErrFull, ErrCopyPlaced and ErrSplitRefused.
 func (r *Reservation) Book(ctx context.Context, p *plan.Plan) error {
 	r.plan = p
-	r.pairs = findPairs(p, &r.service.split)
+	r.pairs = findPairs(p, r.service.split.Load())
 	if !p.Offer.LimitOrder() {
 		return ErrFull
 	}
