@@ -242,8 +242,8 @@ restarts: build ## [measure] Grow a cluster with a full block map, and restart e
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
-# those of this version: 0.9.0 and 0.8.0.
-EARLIER ?= e6551c7 3eac549
+# those of this version: 0.10.0 and 0.9.0.
+EARLIER ?= b20b461 e6551c7
 NODES ?= 8
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
@@ -251,7 +251,7 @@ $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## [long] Compare flags, routes, metrics and Go names with 0.9.0 and 0.8.0, or the commits of EARLIER, and run clusters with each.
+mixed: build $(TOOLS)/apidiff ## [long] Compare flags, routes, metrics and Go names with 0.10.0 and 0.9.0, or the commits of EARLIER, and run clusters with each.
 	set -eo pipefail; for commit in $(EARLIER); do \
 	  rm -rf bin/earlier; mkdir -p bin/earlier; \
 	  git archive $$commit | tar -x -C bin/earlier; \
