@@ -29,7 +29,8 @@ admin: 127.0.0.1:8081
 #  - MODEL=/etc/kvca/tokenizers/MODEL
 #agents_file: /etc/kvca/agents
 
-# Who may use the gateway; without it whoever reaches listen. `kvca key` makes keys.
+# Who may use the gateway; without it whoever reaches listen, unless the node learns
+# its cluster's tenants. `kvca key` makes keys.
 #keys_file: /etc/kvca/keys.yaml
 # Fields by which clients steer engines past the gateway: pass, strip or refuse.
 #steering: strip

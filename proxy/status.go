@@ -137,6 +137,15 @@ type NodeFaults = backendstats.NodeFaults
 // CertificateFault is a certificate that is invalid, or soon will be.
 type CertificateFault = backendstats.CertificateFault
 
+// Membership is what a node tells the findings about its place in the cluster.
+type Membership = finding.Membership
+
+// Orphan is something that a node has learned from a node that is gone.
+type Orphan = finding.Orphan
+
+// RefusedRules says why a node refuses its cluster's settings or tenants.
+type RefusedRules = finding.RefusedRules
+
 // FileRefusal says why a file's changes are not in force.
 type FileRefusal = backendstats.FileRefusal
 

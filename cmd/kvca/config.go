@@ -157,6 +157,12 @@ func writeInForce(w io.Writer, f *node.InForce) error {
 	for _, id := range f.Removed {
 		fmt.Fprintf(&b, "# The backend %s was removed by command. Take it out of the file, or it is back after the last node has stopped.\n", id)
 	}
+	if len(f.Learned) > 0 {
+		fmt.Fprintf(&b, "# Backends learned from peers: %s\n", strings.Join(f.Learned, ", "))
+	}
+	if f.TenantsFrom != "" {
+		fmt.Fprintf(&b, "# The tenants are learned from %s.\n", f.TenantsFrom)
+	}
 	b.WriteString(f.Settings)
 	writeDocument(&b, "backends", f.Backends)
 	writeDocument(&b, "tenants", f.Tenants)

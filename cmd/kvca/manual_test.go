@@ -67,6 +67,9 @@ func TestManualListsFlags(t *testing.T) {
 			if o.Reloadable {
 				reload = "yes"
 			}
+			if o.IsLearned() {
+				reload = "yes, learned"
+			}
 			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.Name+" "+strings.ReplaceAll(o.Placeholder, "|", `\|`)), def, reload, tableCell(o.Usage))
 		}
 	}

@@ -315,6 +315,14 @@ groups:
           summary: "{{ $labels.instance }} has refused a changed file"
           meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
           action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
+      - alert: KVCAOpenNode
+        expr: max by (job) (kvca_findings{kind="open_node"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "a node serves every client without an API key, while other nodes require keys"
+          meaning: "Anyone who reaches that node gets past the keys, limits and salts of all tenants."
+          action: "`kvca status` names the node. Give it keys_file, or restart it with --learn-settings. If it is open on purpose, restart it with --learn-settings=false."
       - alert: KVCANodesDiffer
         # Kubernetes takes up to two minutes to bring a changed file to all pods.
         expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0

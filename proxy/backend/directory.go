@@ -253,8 +253,9 @@ func (p *Pool) Models() []string {
 // updateModels makes the models that b serves now visible to requests.
 func (p *Pool) updateModels(b *Backend) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	p.publishModels(b)
+	p.mu.Unlock()
+	p.config.OnChange()
 }
 
 // publishModels is updateModels for a caller that holds p.mu. It does nothing for a

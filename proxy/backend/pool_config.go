@@ -89,7 +89,7 @@ type PoolConfig struct {
 	// looked up at each connect, so that a name server that fails is an outage.
 	Resolver Resolver
 
-	// OnChange is called after a backend came or went, or its health changed, from
+	// OnChange is called after a backend came or went, or its health or models changed, from
 	// any goroutine and without a lock held. It must return at once. Default: none.
 	OnChange func()
 

@@ -138,6 +138,9 @@ func (s *Settings) NeedsRestart(name string) bool {
 	if o == nil {
 		return false
 	}
+	if s.learned.Source != "" && o.IsLearned() && !s.hasOwnValue(o) {
+		return false // it changes at the source
+	}
 	from := cmp.Or(s.origins[o.key()], byDefault)
 	return !o.Reloadable || s.file.name == "" || from != byDefault && from.place != s.file.name
 }

@@ -174,6 +174,10 @@ func (s *Settings) checkListening(note func(string, error)) {
 		_, err := resolveIP(ctx, s.Cluster.Advertise)
 		note("advertise", err)
 	}
+	if key, _ := s.Cluster.wildcard(); key != "" {
+		_, err := s.Cluster.findAddress(ctx, hostNetwork{})
+		note(key, err)
+	}
 }
 
 // boundAddress is a listen address and the key that sets it.

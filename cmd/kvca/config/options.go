@@ -337,7 +337,7 @@ func (s *Settings) splitOptions() []*Option {
 		newOption("transfer-overhead", "fixed latency that a split adds to a request").
 			duration(&s.Router.Split.Overhead, 0, time.Hour).withDefault("40ms"),
 		newOption("kv-lease", "kv_lease_duration of vLLM's prefill engines; a higher value than theirs risks wrong answers").
-			duration(&s.Proxy.KVLease, 100*time.Millisecond, time.Hour).withDefault("30s"),
+			duration(&s.Proxy.KVLease, 100*time.Millisecond, time.Hour).withDefault("30s").reloadable(),
 	}
 }
 

@@ -55,7 +55,7 @@ func (s *Settings) listenerTLSOptions() []*Option {
 func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
-			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("no API key is needed").reloadable(),
+			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants under --learn-settings, else no API key is needed").reloadable(),
 		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
@@ -129,7 +129,7 @@ func tlsOptions(prefix, of string, t *TLSFiles) []*Option {
 	}
 }
 
-// finish validates related settings and derives the proxy's steering rules.
+// finish validates related settings.
 func (f *Access) finish(s *Settings) (faults []error) {
 	for prefix, t := range map[string]TLSFiles{"tls": f.ListenTLS, "admin_tls": f.AdminTLS, "picker_tls": f.PickerTLS} {
 		if (t.Cert == "") != (t.Key == "") {
@@ -142,21 +142,24 @@ func (f *Access) finish(s *Settings) (faults []error) {
 	if f.ProxyProtocolRequired && len(f.ProxyProtocol) == 0 {
 		faults = append(faults, errors.New("proxy_protocol_required: no network is named: want --proxy-protocol too"))
 	}
-	s.Proxy.Steering = proxy.Steering{Headers: f.steering != steeringPass}
-	fields := append(bodyfilter.DefaultFields(), f.steeringFields...)
-	switch f.steering {
-	case steeringStrip:
-		s.Proxy.Steering.Strip = fields
-	case steeringRefuse:
-		s.Proxy.Steering.Refuse = fields
-	}
 	if f.AdminReadTokenFile != "" && f.AdminTokenFile == "" {
 		faults = append(faults, errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both"))
 	}
 	s.warnOpenListeners()
 	s.warnOpenPicker()
-	f.Queue.MaxBytes = min(f.Queue.MaxBytes, max(s.Proxy.BodyBudget/2, 1))
 	return faults
+}
+
+func (f *Access) steeringRules() proxy.Steering {
+	rules := proxy.Steering{Headers: f.steering != steeringPass}
+	fields := append(bodyfilter.DefaultFields(), f.steeringFields...)
+	switch f.steering {
+	case steeringStrip:
+		rules.Strip = fields
+	case steeringRefuse:
+		rules.Refuse = fields
+	}
+	return rules
 }
 
 // adminOptions control access to the admin API.

@@ -45,8 +45,8 @@ func (s *Settings) clusterOptions() []*Option {
 			}).withDefault("127.0.0.1:7946"),
 		newOption("link", "address where peers connect to reserve load and share state, TCP").
 			text("HOST:PORT", &s.Cluster.Link, checkAddress).withDefault("127.0.0.1:7947"),
-		newOption("advertise", "address that peers reach this node at; required if --gossip or --link binds every interface").
-			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link"),
+		newOption("advertise", "address that peers reach this node at, if --gossip or --link binds every interface").
+			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link, else the address that reaches --join, else the only private one"),
 		newOption("join", "gossip address of a peer, or a name that resolves to several; retried for ever").
 			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))),
 		newOption("cluster-secret-file", "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change").
@@ -70,6 +70,12 @@ func (s *Settings) clusterOptions() []*Option {
 			value("", func(v string) error {
 				on, err := document.Bool(v)
 				s.Cluster.learn = &on
+				return err
+			}).defaultNote("true without --backend, --discover and --simulate"),
+		newOption("learn-settings", "take the peers' tenants and reloadable settings, where this node has none of its own; false also says that a node without API keys is meant").
+			value("", func(v string) error {
+				on, err := document.Bool(v)
+				s.Cluster.learnSettings = &on
 				return err
 			}).defaultNote("true without --backend, --discover and --simulate"),
 		newOption("owner-budget", "timeout for a reservation at a peer that has been hanging; a healthy peer gets eight times as long; after it the node decides alone").
@@ -120,6 +126,7 @@ type Cluster struct {
 	CertFile, KeyFile, CAFile string
 
 	learn           *bool // nil if not given
+	learnSettings   *bool // nil until it is given, or kept from the start
 	OwnerBudget     time.Duration
 	MixedBlockSizes bool
 }
@@ -163,9 +170,7 @@ func (c *Cluster) checkReachable() (faults state.Faults) {
 		return nil
 	}
 	for _, own := range []struct{ key, address string }{{"gossip", c.Gossip}, {"link", c.Link}} {
-		if IsUnspecified(own.address) {
-			faults.Add("%s: %q binds every interface, so peers can't dial it: want --advertise with this host's address", own.key, own.address)
-		} else if far := firstRemote(c.Join); far != "" && IsLoopback(own.address) {
+		if far := firstRemote(c.Join); far != "" && IsLoopback(own.address) {
 			faults.Add("%s: %q is reachable only from this host, but --join has %s: want a network address", own.key, own.address, far)
 		}
 	}

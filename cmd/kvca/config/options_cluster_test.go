@@ -17,8 +17,6 @@ func TestClusterSettingsThatCannotWork(t *testing.T) {
 		{"join without a port for it", map[string][]string{"gossip": {"off"}, "join": {"gw-1:7946"}}, "--join: gw-1:7946: joining needs a gossip port"},
 		{"join without a port", map[string][]string{"join": {"gw-1"}}, `--join: "gw-1" is not a peer address: want HOST:PORT`},
 		{"join without a host", map[string][]string{"join": {":7946"}}, `--join: ":7946" is not a peer address`},
-		{"every interface", map[string][]string{"gossip": {"0.0.0.0:7946"}}, `--gossip: "0.0.0.0:7946" binds every interface, so peers can't dial it: want --advertise`},
-		{"every interface, link", map[string][]string{"gossip": {"10.0.0.5:7946"}, "link": {":7947"}}, `--link: ":7947" binds every interface`},
 		{"advertised as every interface", map[string][]string{"advertise": {"::"}}, `--advertise: "::" is every interface`},
 		{"advertised with a port", map[string][]string{"advertise": {"10.0.0.5:7946"}}, `--advertise: "10.0.0.5:7946" is not a host`},
 		{"loopback joins the network", map[string][]string{"join": {"10.0.0.6:7946"}}, `default: gossip: "127.0.0.1:7946" is reachable only from this host, but --join has 10.0.0.6:7946`},

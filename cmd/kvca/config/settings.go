@@ -63,6 +63,8 @@ type Settings struct {
 	origins map[string]origin
 	// file describes the configuration file, if there is one.
 	file fileInfo
+	// learned is what WithLearned was given.
+	learned Learned
 }
 
 // newSettings returns the components' defaults, before any option is applied.
@@ -84,11 +86,8 @@ func (s *Settings) finish() []error {
 	if s.HashKey != nil {
 		s.Proxy.Key = *s.HashKey
 	}
-	// A client that may pause for long may also take long.
-	s.Proxy.UploadLimit = max(s.Proxy.UploadLimit, s.Proxy.UploadIdle)
-	s.Router.Split.MaxPrefill = s.Proxy.KVLease / 2
-	faults := s.compileRules()
-	faults = append(faults, document.Faults(errors.Join(s.Router.Validate(), s.Proxy.Validate(), backend.CheckZone(s.Pool.Zone)))...)
+	faults := s.finishRequestRules()
+	faults = append(faults, document.Faults(backend.CheckZone(s.Pool.Zone))...)
 	s.Cluster.closePorts()
 	faults = append(faults, s.Cluster.finish()...)
 	faults = append(faults, s.Access.finish(s)...)
@@ -128,6 +127,17 @@ func (s *Settings) finish() []error {
 		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)
 	}
 	return faults
+}
+
+// finishRequestRules is the part of finish that depends on options which a node may learn.
+func (s *Settings) finishRequestRules() []error {
+	// A client that may pause for long may also take long.
+	s.Proxy.UploadLimit = max(s.Proxy.UploadLimit, s.Proxy.UploadIdle)
+	s.Router.Split.MaxPrefill = s.Proxy.KVLease / 2
+	s.Proxy.Steering = s.Access.steeringRules()
+	s.Access.Queue.MaxBytes = min(s.Access.Queue.MaxBytes, max(s.Proxy.BodyBudget/2, 1))
+	faults := s.compileRules()
+	return append(faults, document.Faults(errors.Join(s.Router.Validate(), s.Proxy.Validate()))...)
 }
 
 func (s *Settings) warn(format string, args ...any) {
@@ -174,6 +184,10 @@ func (s *Settings) computedDefault(key string) (value, why string) {
 		return "true", "no backends are given"
 	case key == "learn_backends":
 		return "false", "backends are given"
+	case key == "learn_settings" && s.LearnsSettings():
+		return "true", "the node starts without backends"
+	case key == "learn_settings":
+		return "false", "the node starts with backends"
 	case key == "gossip" && s.Cluster.Gossip == "":
 		return Off, "no setting asks for peers"
 	}
@@ -226,15 +240,6 @@ func (s *Settings) ShowInForce(w io.Writer, changed bool, o Overrides) error {
 	return shown.Show(w, changed)
 }
 
-// perNode are the options that nodes need not share: their addresses and names, the limits of their hosts, their logs,
-// and what only they reach. A name that ends in - stands for all that begin so. Every other option is compared.
-var perNode = []string{
-	"listen", "admin", "admin-", "trusted-listen", "picker", "picker-tls-", "tls-", "node-name", "zone",
-	"gossip", "link", "advertise", "join", "learn-backends", "mixed-block-sizes", "agents-file", "cluster-", "hash-key-file",
-	"body-budget", "max-client-connections", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
-	"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",
-}
-
 // comparedApart are compared by what they have put in force, or by ComparedWithPeers.
 var comparedApart = []string{
 	"keys-file", "backend", "discover", "block-size",
@@ -244,18 +249,12 @@ var comparedApart = []string{
 // maxComparedText bounds a value that status shows. A longer one is compared by its digest.
 const maxComparedText = 60
 
-func isAmong(names []string, option string) bool {
-	return slices.ContainsFunc(names, func(name string) bool {
-		return name == option || strings.HasSuffix(name, "-") && strings.HasPrefix(option, name)
-	})
-}
-
 // MoreComparedWithPeers returns the options beyond ComparedWithPeers that should be equal on all nodes, by
 // name. Their values don't depend on spelling: 600s is 10m. One that is not set has "".
 func (s *Settings) MoreComparedWithPeers() map[string]string {
 	values := make(map[string]string)
 	for _, o := range s.options() {
-		if isAmong(perNode, o.Name) || isAmong(comparedApart, o.Name) {
+		if isAmong(hostOptions, o.Name) || isAmong(comparedApart, o.Name) {
 			continue
 		}
 		text := maskCredentials(s.comparedText(o))

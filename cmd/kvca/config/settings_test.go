@@ -8,7 +8,7 @@ import (
 )
 
 func TestListsOfOptionsThatAreNotComparedNameRealOnes(t *testing.T) {
-	for _, name := range slices.Concat(perNode, comparedApart) {
+	for _, name := range slices.Concat(hostOptions, learnedOptions, comparedOptions, comparedApart) {
 		if !slices.ContainsFunc(Options(), func(o *Option) bool { return isAmong([]string{name}, o.Name) }) {
 			t.Errorf("there is no option %s", name)
 		}

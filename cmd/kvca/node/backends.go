@@ -75,9 +75,27 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		entry.Health = b.Health()
 		entry.Command = commandNames[b.Effect()]
 		entry.Instance = c.Instance
+		if !c.Learned && (c.APIKey != "" || c.CAFile != "" || c.ClientCertFile != "") {
+			describeGuard(&entry, b.Status())
+		}
 		list = append(list, entry)
 	}
 	return list
+}
+
+// maxGuardedBytes bounds the names of one backend's models in a roster.
+const maxGuardedBytes = 512
+
+// describeGuard tells peers which models this node gets from a backend by files that they can't learn. It tells nothing while those files
+// don't help this node either.
+func describeGuard(entry *cluster.Backend, s backend.Status) {
+	entry.IsGuarded = !isShutOut(&s) && s.Health != healthDraining
+	room := maxGuardedBytes
+	for _, model := range s.BaseModels {
+		if room -= len(model) + len(`"",`); entry.IsGuarded && room >= 0 {
+			entry.GuardedModels = append(entry.GuardedModels, model)
+		}
+	}
 }
 
 // Add adds a backend that a peer reported.

@@ -54,6 +54,16 @@ type peers struct {
 	ran                 atomic.Bool
 }
 
+// findAddress sets --advertise where a cluster port binds every interface without it.
+func (n *Node) findAddress() error {
+	address, err := n.settings.Cluster.FindAdvertise(context.Background())
+	if address != "" {
+		n.settings.Cluster.Advertise = address
+		n.log.Info("peers reach this node at the address that it has found; --advertise sets another", "address", address)
+	}
+	return err
+}
+
 // openPeers opens the cluster's ports, unless gossip is off.
 func (n *Node) openPeers() error {
 	c := &n.settings.Cluster
@@ -103,16 +113,17 @@ func (n *Node) openPeers() error {
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
 	p.probes = probesync.New(s.Proxy.Node, func(id string, o backend.PeerObservation) error { return p.fleet.pool.TakeObservation(id, o) })
+	n.learner = newLearner(n)
 	cfg := cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
 		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
-		Settings: n.reporter.comparedSettings(),
-		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
+		Settings: n.reporter.comparedSettings(), KeyPolicy: n.learner.keyPolicy(),
+		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
-		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes},
+		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.learner.sync},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	}
 	if n.network != nil {
@@ -311,14 +322,18 @@ const (
 // followMaxActive keeps the cluster's --max-active in force, until ctx ends.
 func (n *Node) followMaxActive(ctx context.Context) {
 	for range timing.Ticks(ctx, followEvery) {
-		n.applying.Lock()
-		cfg := n.current.Load().Proxy
-		peer := ""
-		cfg.MaxActive, peer = n.leadingMaxActive(cfg.MaxActive)
-		if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil { // the rest of cfg is in force, and so valid
-			n.log.Info("using the cluster's max-active", "max_active", config.FormatMaxActive(cfg.MaxActive), "of_node", cmp.Or(peer, cfg.Node))
-		}
-		n.applying.Unlock()
+		n.useLeadingMaxActive()
+	}
+}
+
+func (n *Node) useLeadingMaxActive() {
+	n.applying.Lock()
+	defer n.applying.Unlock()
+	cfg := n.current.Load().Proxy
+	peer := ""
+	cfg.MaxActive, peer = n.leadingMaxActive(cfg.MaxActive)
+	if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil { // the rest of cfg is in force, and so valid
+		n.log.Info("using the cluster's max-active", "max_active", config.FormatMaxActive(cfg.MaxActive), "of_node", cmp.Or(peer, cfg.Node))
 	}
 }
 

@@ -250,6 +250,22 @@ func withHealth(next, health http.Handler, isHealth func(path string) bool) http
 	})
 }
 
+// holdChanges makes an admin request that may change the fleet wait until the node has heard its peers. A drain that is made earlier
+// would lose against the cluster's last one.
+func (n *Node) holdChanges(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet && len(n.settings.Cluster.Join) > 0 {
+			select {
+			case <-n.heard:
+			case <-time.After(peersTimeout):
+			case <-r.Context().Done():
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // protectAdmin wraps the admin API in the configured access control. Health checks bypass it.
 func (n *Node) protectAdmin(h http.Handler) (http.Handler, error) {
 	f := &n.settings.Access

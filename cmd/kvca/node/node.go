@@ -58,7 +58,8 @@ type Node struct {
 	resolver  *dns.Resolver // of backends and peers
 	locations *blockmap.Map
 	loads     *ledger.Ledger
-	peers     *peers // nil if gossip is off
+	peers     *peers   // nil if gossip is off
+	learner   *learner // likewise
 	router    *router.Router
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
@@ -83,6 +84,7 @@ type Node struct {
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
 	started  chan struct{} // closed when the configured and the first discovered backends are known
+	heard    chan struct{} // closed when the node has heard its peers, or has waited for them
 	draining atomic.Bool
 	close    sync.Once
 }
@@ -95,7 +97,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	own := *s
 	n := &Node{
 		settings: &own, log: log, network: network, boot: uint64(time.Now().UnixNano()), created: time.Now(),
-		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
+		failed: make(chan error, maxListeners+1), started: make(chan struct{}), heard: make(chan struct{}),
 		files: followedFiles{log: log}, tenants: keysFile{isSet: make(chan struct{})}, kv: kvIndex{settings: &own, log: log},
 	}
 	n.reloader.node = n
@@ -103,7 +105,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	n.current.Store(n.settings)
 	n.openMetrics()
 	n.resolver = dns.New(dns.Config{Logger: log, Registerer: n.metrics})
-	for _, step := range []func() error{n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
+	for _, step := range []func() error{n.findAddress, n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -192,6 +194,7 @@ func (n *Node) assemble() (err error) {
 	n.services.SettingsReport = n.reporter.settingsReport
 	n.services.Differences = n.reporter.differences.list
 	if n.peers != nil {
+		n.services.Refusal = n.learner.refusal
 		n.services.PeerBackends = n.peers.peerBackends
 		n.services.AbortAtPeers = n.peers.traffic.Abort
 		n.services.ReportCrash = n.peers.traffic.ReportCrash
@@ -246,7 +249,7 @@ func (n *Node) openAdmin() error {
 	if err != nil {
 		return err
 	}
-	n.listeners.byFlag("admin").startup.open(withHealth(guarded, n.health, proxy.IsHealthPath))
+	n.listeners.byFlag("admin").startup.open(withHealth(n.holdChanges(guarded), n.health, proxy.IsHealthPath))
 	return nil
 }
 
@@ -255,7 +258,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends, Record: n.serveRecord, InForce: n.reporter.serveInForce,
+		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers

@@ -37,25 +37,42 @@ const retryReloadEvery = 5 * time.Second
 
 // reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
 func (r *reloader) reload() (config.Changes, error) {
-	next, err := config.Load(*r.from)
+	read, err := config.Load(*r.from)
 	if err != nil {
 		return nil, err
 	}
-	list, err := r.node.current.Load().Changes(next)
-	if err != nil || len(list) == 0 {
-		return nil, err
+	changes, err := r.change(read.AfterReloadOf)
+	if len(changes) > 0 && r.node.learner != nil {
+		r.node.learner.sync.Reapply()
 	}
-	return list, r.apply(next, list)
+	return changes, err
 }
 
-// apply switches to next. Steps that can fail with valid settings come first, so that an error changes nothing.
-func (r *reloader) apply(next *config.Settings, changes config.Changes) error {
+// change puts in force the settings that derive makes of the running ones. Reloads and a peer's settings take turns in it.
+func (r *reloader) change(derive func(running *config.Settings) (*config.Settings, error)) (config.Changes, error) {
 	r.node.applying.Lock()
 	defer r.node.applying.Unlock()
 	if r.node.isClosed {
-		return errors.New("the node has stopped")
+		return nil, errors.New("the node has stopped")
 	}
 	was := r.node.current.Load()
+	next, err := derive(was)
+	if err != nil {
+		return nil, err
+	}
+	changes, err := was.Changes(next)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(changes) > 0:
+		return changes, r.apply(was, next, changes)
+	}
+	r.node.current.Store(was.WithOriginsOf(next)) // a value may have become the node's own, or another peer's
+	return nil, nil
+}
+
+// apply switches to next. Steps that can fail with valid settings come first, so that an error changes nothing.
+func (r *reloader) apply(was, next *config.Settings, changes config.Changes) error {
 	if err := r.checkBackends(was.Backends, next.Backends); err != nil {
 		return next.FaultOf("backend", err)
 	}
@@ -72,7 +89,10 @@ func (r *reloader) apply(next *config.Settings, changes config.Changes) error {
 		return err
 	}
 	r.applyBackends(was.Backends, next.Backends)
-	r.level.Set(next.LogLevel)
+	r.node.router.SetMaxPrefill(next.Router.Split.MaxPrefill)
+	if r.level != nil {
+		r.level.Set(next.LogLevel)
+	}
 	r.node.current.Store(next)
 	next.WarnIfFileGrew(was, r.node.log)
 	if changes.Touches("max-active") && inForce.MaxActive != next.Proxy.MaxActive {
@@ -97,12 +117,17 @@ func (r *reloader) applyFiles(next *config.Settings, changes config.Changes) (er
 	if tenants == nil {
 		return nil
 	}
-	if inForce := r.node.tenants.Load(); inForce != nil {
+	return r.node.useTenants(tenants)
+}
+
+// useTenants puts tenants from a file or from a peer in force. The caller holds n.applying.
+func (n *Node) useTenants(tenants *tenant.Directory) error {
+	if inForce := n.tenants.Load(); inForce != nil {
 		inForce.SwitchTo(tenants)
 		return nil
 	}
-	r.node.proxy.RequireKeys(tenants)
-	return r.node.tenants.setFirst(tenants, r.node.metrics)
+	n.proxy.RequireKeys(tenants)
+	return n.tenants.setFirst(tenants, n.metrics)
 }
 
 // listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP does not end the process.

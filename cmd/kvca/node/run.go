@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -10,19 +9,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/cluster"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/proxy/discovery"
 	"kvca/proxy/socket"
 	"kvca/proxy/timing"
 	"kvca/state"
 )
 
 // This file is a node's life: Run starts its goroutines, waits for its backends and serves, and at the end drains. To drain is to
-// refuse new requests and let the running ones finish. A new node is not ready while it lacks backends that its peers have. A peer's
-// "fleet" is its list of backends, and a "source" is one value of --discover.
+// refuse new requests and let the running ones finish.
 
 // EnableReload makes the node load src again on SIGHUP and when its file changes. A reload
 // sets level to the configured log level. Call it before Run.
@@ -60,17 +56,19 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { follow(background) })
 	}
 	if n.peers != nil {
-		// This entry tells the peers that the node can take over their --max-active, as followMaxActive does.
-		n.peers.SetMoreSettings(map[string]string{followsMaxActive: ""})
+		n.reporter.publish(false) // the first link must find the settings
 		work.Go(func() { n.failed <- n.peers.run(background) })
+		work.Go(func() { n.learner.sync.Run(background) })
 		work.Go(func() { n.reportReadiness(background) })
 		work.Go(func() { n.reporter.compareWithPeers(background) })
 		work.Go(func() { n.followMaxActive(background) })
+		n.awaitPeers(ctx)
 	}
+	close(n.heard)
 	if n.discovery != nil {
 		n.awaitDiscovery(ctx)
 	}
-	n.openClients()
+	n.openClients(ctx)
 	if n.picker != nil {
 		work.Go(n.servePicker)
 	}
@@ -116,7 +114,15 @@ func (n *Node) addBackends() error {
 }
 
 // openClients begins to serve clients.
-func (n *Node) openClients() {
+func (n *Node) openClients(ctx context.Context) {
+	if n.peers != nil {
+		// An operator may have drained or removed a backend that discovery has only just found.
+		ctx, cancel := context.WithTimeout(ctx, peersTimeout)
+		defer cancel()
+		n.peers.ApplyPeers(ctx)
+		n.useLeadingMaxActive()
+		defer n.peers.FleetChanged() // the node's list counts from here on
+	}
 	close(n.started)
 	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health, n.proxy.AnswersHealth))
 	if l := n.listeners.byFlag("trusted-listen"); l != nil {
@@ -189,9 +195,10 @@ const (
 
 // Values of a backend's health.
 const (
-	healthStarting = "starting"
-	healthHealthy  = "healthy"
-	healthDraining = "draining"
+	healthStarting  = "starting"
+	healthHealthy   = "healthy"
+	healthUnhealthy = "unhealthy"
+	healthDraining  = "draining"
 )
 
 // awaitDiscovery waits until the first backends are found, or borrowed from peers, and checked.
@@ -219,109 +226,6 @@ func pollUntil(ctx context.Context, limit time.Duration, done func() bool) {
 	for ctx.Err() == nil && !done() {
 		timing.Sleep(ctx, startupPoll)
 	}
-}
-
-// lacksBackends says why this node can't serve what its peers serve, or returns "". Once the node
-// has been able to, it always returns "": failing engines must not take gateways out of service.
-func (n *Node) lacksBackends() string {
-	if n.peers == nil || n.provedAble.Load() || n.discovering() || !n.pool.Ready() || !n.peers.Ready() {
-		return ""
-	}
-	own := localFleet{backends: n.pool.Status(), sources: n.discovery.Status()}
-	fleets, complete := n.peers.PeerFleets()
-	for _, peer := range fleets {
-		if why := own.shortfall(peer); why != "" {
-			return why
-		}
-	}
-	if own.hasHealthy() {
-		n.provedAble.Store(true)
-	} else if !complete && time.Since(n.created) < peerFleetsTimeout {
-		return awaitsPeerFleets
-	}
-	return ""
-}
-
-const awaitsPeerFleets = "it has no healthy backend, and is waiting to learn whether its peers have one"
-
-// reportReadiness tells the log and the peers while the node lacks backends. It returns when that
-// can't happen any more, or ctx ends.
-func (n *Node) reportReadiness(ctx context.Context) {
-	logged := ""
-	for !n.provedAble.Load() && timing.Sleep(ctx, readinessPoll) {
-		why := n.lacksBackends()
-		n.peers.SetLacksBackends(why != "")
-		if why != "" && why != logged && why != awaitsPeerFleets {
-			n.log.Warn("not ready: check this node's backends and discovery sources with kvca status", "because", why)
-			logged = why
-		}
-	}
-	if !n.provedAble.Load() {
-		return
-	}
-	n.peers.SetLacksBackends(false)
-	if logged != "" {
-		n.log.Info("ready: the missing backends are available")
-	}
-}
-
-// localFleet is what this node routes to.
-type localFleet struct {
-	backends []backend.Status
-	sources  []state.SourceStatus
-}
-
-func (f localFleet) hasHealthy() bool {
-	return slices.ContainsFunc(f.backends, func(b backend.Status) bool { return b.Health == healthHealthy })
-}
-
-func (f localFleet) serves(model string) bool {
-	return slices.ContainsFunc(f.backends, func(b backend.Status) bool { return slices.Contains(b.Models, model) })
-}
-
-// shortfall says what a peer can serve and this node can't, or returns "".
-func (f localFleet) shortfall(peer cluster.PeerFleet) string {
-	inService := 0
-	healthy := make(map[uint64]bool) // by source
-	for _, b := range peer.Backends {
-		if b.Health != healthDraining {
-			inService++
-		}
-		if b.Health == healthHealthy {
-			healthy[b.Source] = true
-		}
-	}
-	switch {
-	case len(f.backends) == 0 && inService > 0:
-		return fmt.Sprintf("it has no backend, while %s has %d", peer.Node, inService)
-	case !f.hasHealthy() && len(healthy) > 0:
-		return fmt.Sprintf("none of its backends is healthy, while %s has healthy ones", peer.Node)
-	}
-	return f.lostModel(peer, healthy)
-}
-
-// lostModel names a peer's model that this node lacks because one of its sources is wrong, or
-// returns "". A source that was taken out on purpose leaves no broken one behind, so it passes.
-// healthy has the keys of the peer's sources with a healthy backend.
-func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) string {
-	lost := slices.IndexFunc(peer.Sources, func(s state.SourceSummary) bool {
-		shared := slices.ContainsFunc(f.sources, func(own state.SourceStatus) bool { return discovery.SourceKey(own.Source) == s.Key })
-		// A source without a healthy backend may be scaled to zero. It counts only if this node lacks it, since a node that has it
-		// would find no backend there either.
-		worksAtPeer := healthy[s.Key] || s.State == state.SourceOK && !shared
-		return worksAtPeer && len(s.Models) > 0 && !slices.ContainsFunc(s.Models, f.serves)
-	})
-	if lost < 0 {
-		return ""
-	}
-	for _, own := range f.sources {
-		key := discovery.SourceKey(own.Source)
-		emptyAtPeer := !healthy[key] && slices.ContainsFunc(peer.Sources, func(s state.SourceSummary) bool { return s.Key == key })
-		if own.Backends == 0 && own.State != state.SourceOK && !emptyAtPeer {
-			return fmt.Sprintf("%s gives no backend (%s), and it lacks the model %q that %s has", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
-		}
-	}
-	return ""
 }
 
 // Fixed shutdown timeouts: for the errors of requests that are cut off, for handlers whose connections

@@ -64,7 +64,8 @@ func TestQueueWaitsUntilItsOwnNodeHasTheFirstEngine(t *testing.T) {
 	t.Parallel()
 	engine := backend.Config{ID: "first", URL: run(t, simulated).SimulatedBackends()[0].URL}
 	for _, names := range [][]string{{"a", "b"}, {"b", "a"}} {
-		flags := map[string][]string{"max-active": {"1"}, "gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}, "learn-backends": {"false"}, "node-name": names[:1]}
+		flags := map[string][]string{"max-active": {"1"}, "gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}, "node-name": names[:1]}
+		flags["learn-backends"], flags["learn-settings"] = []string{"false"}, []string{"false"} // as with a real source
 		early := scaledToZero(t, "sim", flags)
 		flags["node-name"] = names[1:]
 		flags["join"] = []string{early.GossipAddress()}

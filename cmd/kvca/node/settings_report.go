@@ -27,11 +27,21 @@ import (
 type settingsReporter struct {
 	node        *Node
 	differences differences
+	// published and reloaded belong to publish. reloaded has those of the compared settings that only a new version changes.
+	published version
+	reloaded  map[string]string
+}
+
+// version stands for all that is in force on a node.
+type version struct {
+	settings       *config.Settings
+	tenants        *tenant.Roster
+	awaitsSettings bool
 }
 
 // settingsReport tells the findings what only the node knows of its settings.
 func (r *settingsReporter) settingsReport() proxy.SettingsReport {
-	return proxy.SettingsReport{Refusals: r.refusals(), UnknownModels: r.unknownModels(), NeedsRestart: r.node.current.Load().NeedsRestart}
+	return proxy.SettingsReport{Refusals: r.refusals(), UnknownModels: r.unknownModels(), NeedsRestart: r.node.current.Load().NeedsRestart, Membership: r.node.membership()}
 }
 
 // refusedFiles returns the flags whose files have changes that are not in force.
@@ -77,8 +87,12 @@ type InForce struct {
 	// Added are the IDs of those that no file lists. Removed are the IDs of listed ones that were removed by command.
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
-	// Tenants is nil without a keys file.
+	// Tenants is nil on a node that checks no keys.
 	Tenants []tenant.Description `json:"tenants,omitempty"`
+	// TenantsFrom is the node that the tenants were learned from, or "" for those of the keys file.
+	TenantsFrom string `json:"tenants_from,omitempty"`
+	// Learned are the IDs of the backends that come from peers.
+	Learned []string `json:"learned,omitempty"`
 	// Refused are the flags whose files have changes that are not in force.
 	Refused []string `json:"refused,omitempty"`
 }
@@ -98,6 +112,9 @@ func (r *settingsReporter) describeBackends(answer *InForce) {
 		c := b.Config()
 		_, isSimulated := simulated[c.ID]
 		isAdded := !isListed[c.ID] && !isSimulated && !c.Learned && !r.node.discovery.Manages(c.ID)
+		if c.Learned {
+			answer.Learned = append(answer.Learned, c.ID)
+		}
 		if isAdded {
 			answer.Added = append(answer.Added, c.ID)
 		}
@@ -106,6 +123,7 @@ func (r *settingsReporter) describeBackends(answer *InForce) {
 		}
 	}
 	slices.Sort(answer.Added)
+	slices.Sort(answer.Learned)
 	slices.SortFunc(answer.Backends, func(a, b ListedBackend) int { return strings.Compare(a.ID, b.ID) })
 }
 
@@ -120,6 +138,7 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 	answer.Settings = settings.String()
 	if tenants := r.node.tenants.Load(); tenants != nil {
 		answer.Tenants = tenants.Describe(r.digestSecret())
+		answer.TenantsFrom = tenants.Source()
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
@@ -130,7 +149,7 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 func (r *settingsReporter) comparedSettings() map[string]string {
 	settings := r.node.current.Load().ComparedWithPeers()
 	if tenants := r.node.tenants.Load(); tenants != nil {
-		settings["keys-file"] = digestOfTenants(tenants.Tenants())
+		settings[cluster.KeysSetting] = digestOfTenants(tenants.Tenants())
 	}
 	return settings
 }
@@ -204,32 +223,46 @@ func digestOf(value any) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// compareWithPeers tells the peers what is in force here, and notes in what they differ, until ctx ends. Those of SetSettings are compared
-// with all peers. One of SetMoreSettings is compared only with peers that have its name, so that a new release may add some.
+// compareWithPeers tells the peers what is in force here, and notes in what they differ, until ctx ends.
 func (r *settingsReporter) compareWithPeers(ctx context.Context) {
-	type version struct {
-		settings *config.Settings
-		tenants  *tenant.Roster
-	}
-	var published version
-	var reloaded map[string]string // what only a reload changes
-	for range timing.Ticks(ctx, filewatch.Interval) {
-		current := version{settings: r.node.current.Load()}
-		if tenants := r.node.tenants.Load(); tenants != nil {
-			current.tenants = tenants.Roster()
+	var compared time.Time
+	for range timing.Ticks(ctx, followEvery) {
+		isDue := time.Since(compared) >= filewatch.Interval
+		r.publish(isDue)
+		if isDue {
+			compared = time.Now()
+			r.differences.update(compared, r.node.peers.DifferingSettings())
 		}
-		if current != published {
-			published = current
-			r.node.peers.SetSettings(r.comparedSettings())
-			reloaded = current.settings.MoreComparedWithPeers()
-			maps.Copy(reloaded, r.secretSettings())
-			reloaded[followsMaxActive] = ""
-		}
-		more := maps.Clone(reloaded)
-		maps.Copy(more, r.fleetSettings())
-		r.node.peers.SetMoreSettings(more)
-		r.differences.update(time.Now(), r.node.peers.DifferingSettings())
 	}
+}
+
+// publish tells the peers of a new version. With withFleet it also looks for changes of the listed backends. The settings of SetSettings
+// are compared with all peers. One of SetMoreSettings is compared only with peers that have its name, so that a new release may add some.
+func (r *settingsReporter) publish(withFleet bool) {
+	learner := r.node.learner
+	learner.tellKeys()
+	current := version{settings: r.node.current.Load(), awaitsSettings: learner.awaitsSettings.Load()}
+	if tenants := r.node.tenants.Load(); tenants != nil {
+		current.tenants = tenants.Roster()
+	}
+	if current == r.published && !withFleet {
+		return
+	}
+	if current != r.published {
+		r.published = current
+		learner.offerSettings(current.settings)
+		learner.offerTenants(current.settings)
+		r.node.peers.SetSettings(r.comparedSettings())
+		r.reloaded = current.settings.MoreComparedWithPeers()
+		maps.Copy(r.reloaded, r.secretSettings())
+		r.reloaded[followsMaxActive] = ""
+		if current.awaitsSettings {
+			r.reloaded[cluster.AwaitsSettings] = ""
+		}
+	}
+	more := maps.Clone(r.reloaded)
+	maps.Copy(more, r.fleetSettings())
+	r.node.peers.SetMoreSettings(more)
 }
 
 // differenceGrace is how long nodes may differ without a finding. A reload takes up to 4 s, and its news 2 s more.

@@ -17,7 +17,7 @@ func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
 		keys := "tenants:\n  - name: team\n    weight: 3\n    keys: [{sha256: " + strings.Repeat("a", 64) + "}]\n"
 		start := func(name string) (c *configured, changeConfig, changeKeys func()) {
 			keysFile := simtest.WriteFile(t, "keys.yaml", keys)
-			text := "group_share: [next=10]\nkeys_file: " + keysFile + "\n"
+			text := "learn_settings: false\ngroup_share: [next=10]\nkeys_file: " + keysFile + "\n"
 			c = cluster.run(t, name, text)
 			changeConfig = func() {
 				c.write(t, strings.Replace(cluster.file(name, text), "next=10", "next=0", 1)+"policy: p2c\nmax_active: 8\n")

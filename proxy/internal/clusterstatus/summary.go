@@ -124,10 +124,18 @@ func refusalProblems(s *Status) []Problem {
 	return p.list
 }
 
+// membershipLevels has the findings that the summary quotes.
+var membershipLevels = map[string]string{finding.OpenNode: Fault, finding.MissingEngineKey: Fault, finding.NotJoined: Warning}
+
 func memberProblems(s *Status) []Problem {
 	p := problems{about: "members"}
 	if !s.Ready {
 		p.add(Fault, "%s is not ready: %s", s.Node, cmp.Or(s.NotReady, "it gets no requests from a load balancer"))
+	}
+	for _, f := range s.Findings {
+		if level := membershipLevels[f.Kind]; level != "" {
+			p.add(level, "%s", strings.TrimSuffix(f.Problem, "."))
+		}
 	}
 	for _, name := range s.SlowNodes {
 		p.add(Fault, "%s can't keep up with its work: see the finding %s", name, finding.SlowNode)

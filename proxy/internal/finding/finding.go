@@ -51,6 +51,11 @@ const (
 	NodesDiffer       = "nodes_differ"
 	SlowNode          = "slow_node"
 	UnknownModel      = "unknown_model"
+	OpenNode          = "open_node"
+	NotJoined         = "not_joined"
+	RefusedSettings   = "refused_settings"
+	MissingEngineKey  = "missing_engine_key"
+	NoLiveSource      = "no_live_source"
 	LostWeights       = "lost_weights"
 	LostAdapter       = "lost_adapter"
 )
@@ -58,6 +63,7 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
+		OpenNode, NotJoined, RefusedSettings, MissingEngineKey, NoLiveSource,
 		InvalidCertificate, ExpiringCertificate,
 		SlowNode, OutsideQueue, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
@@ -150,7 +156,7 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	slow := slowEngines(f.Backends, f.Paces)
 	found := mergeAlike(slices.Concat(
-		certificateFaults(f),
+		membershipFaults(f), certificateFaults(f),
 		slowNodes(f), nodesOutsideQueue(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
 		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,

@@ -84,6 +84,8 @@ type SettingsReport struct {
 	UnknownModels []string
 	// NeedsRestart reports whether a flag, named without dashes, is the node's and can't be changed while it runs. It may be nil.
 	NeedsRestart func(flag string) bool
+	// Membership is the node's place in its cluster.
+	Membership Membership
 }
 
 var flagPattern = regexp.MustCompile(`--[a-z][a-z-]*`)

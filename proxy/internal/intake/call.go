@@ -129,6 +129,11 @@ func (call *Call) CheckAccess() error {
 	if err := c.checkOperator(); err != nil {
 		return err
 	}
+	if refusal := call.Env.Refusal; refusal != nil {
+		if code, message := refusal(c.Endpoint.Local == setup.NotLocal && !IsTrusted(c.Request)); code != "" {
+			return apierror.Unavailable(code, message)
+		}
+	}
 	if err := call.Caller.authenticate(c, call.Env.CurrentTenants()); err != nil {
 		return err
 	}

@@ -109,6 +109,9 @@ type Services struct {
 	Pool   *backend.Pool
 	// Tenants checks API keys. Without it every client is served.
 	Tenants Tenants
+	// Refusal returns the code and the message of a 503 while the node must serve no client, or else "". It is asked before the key is
+	// checked, and must not wait. needsBackend is true for an untrusted client's request that is to be routed.
+	Refusal func(needsBackend bool) (code, message string)
 	// Limiter holds tenants to their limits.
 	Limiter *tenant.Limiter
 	// Queue holds the requests beyond Config.MaxActive.

@@ -31,7 +31,7 @@ var workloads = []workload{
 	{feature{"peak", 2, drawPeak}, []string{"named-timeouts", "patient-batch", "picker"}},
 }
 
-var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator", "large-pools"}
+var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator", "large-pools", "joined-nodes"}
 
 // calmFeatures draw after the workload, and before the features that rough seeds have too.
 var calmFeatures = slices.Concat([]feature{

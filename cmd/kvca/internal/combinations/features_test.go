@@ -11,7 +11,7 @@ import (
 // features are in the order in which they draw: a later one may change what an earlier one has added.
 var features = slices.Concat(workloadFeatures(), calmFeatures, roughFeatures)
 
-var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures)
+var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures, joiningFeatures)
 
 var fleetFeatures = []feature{
 	{"cluster", 3, func(s *scenario, d dice) {
@@ -20,6 +20,7 @@ var fleetFeatures = []feature{
 		s.set(d, "cluster-name", "kvca", "other")
 		s.set(d, "mixed-block-sizes", true, false)
 		s.set(d, "learn-backends", true, false)
+		s.set(d, "learn-settings", true, false)
 	}},
 	{"network-delay", 1, func(s *scenario, d dice) { s.networkDelay = d.duration(50*time.Microsecond, 2*time.Millisecond) }},
 	{"second-model", 1, func(s *scenario, d dice) { s.addSpareModel(d) }},

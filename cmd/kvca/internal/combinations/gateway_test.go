@@ -70,6 +70,9 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 		settings["backend"] = nil // see writeFiles
 	}
 	maps.Copy(settings, s.settings)
+	if s.has("joined-nodes") && index > 0 {
+		s.keepOnlyHostsOwn(settings)
+	}
 	return settings
 }
 

@@ -439,6 +439,18 @@ groups:
     for: 1m
     labels:
       severity: warning
+  - alert: KVCAOpenNode
+    annotations:
+      action: '`kvca status` names the node. Give it keys_file, or restart it with
+        --learn-settings. If it is open on purpose, restart it with --learn-settings=false.'
+      meaning: Anyone who reaches that node gets past the keys, limits and salts of
+        all tenants.
+      summary: a node serves every client without an API key, while other nodes require
+        keys
+    expr: max by (job) (kvca_findings{kind="open_node"}) > 0
+    for: 5m
+    labels:
+      severity: critical
   - alert: KVCANodesDiffer
     annotations:
       action: '`kvca status` names the node and the part. `kvca config running` shows

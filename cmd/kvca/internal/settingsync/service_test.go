@@ -1,0 +1,160 @@
+package settingsync
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/bench/simtest/simcluster"
+	"kvca/cluster"
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+)
+
+func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
+
+// testNode learns, unless it is n0. Its links have no secret.
+type testNode struct {
+	simcluster.Node
+	service *Service
+
+	mu      sync.Mutex
+	applied [kinds][]byte
+}
+
+func (n *testNode) NewServices() []cluster.Service {
+	cfg := Config{Node: n.Name, Boot: uint64(time.Now().UnixNano())}
+	if n.Name != "n0" {
+		cfg.Apply = func(kind Kind, _ string, text []byte) error {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			n.applied[kind] = text
+			return nil
+		}
+	}
+	n.service = New(cfg)
+	return []cluster.Service{n.service}
+}
+
+func (n *testNode) has(kind Kind, want []byte) func() string {
+	return func() string {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if !bytes.Equal(n.applied[kind], want) {
+			return fmt.Sprintf("%s has %d bytes: %.20q", n.Name, len(n.applied[kind]), n.applied[kind])
+		}
+		return ""
+	}
+}
+
+func inPair(t *testing.T, test func(w *simcluster.World[*testNode], source, learner *testNode)) {
+	simcluster.Test(t, 1, func() *testNode { return new(testNode) }, func(w *simcluster.World[*testNode]) {
+		w.Start(2, 1)
+		ctx, stop := context.WithCancel(w.T.Context())
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer stop()
+		running.Go(func() { w.Nodes[1].service.Run(ctx) })
+		w.Eventually("together", 5*time.Second, w.Together)
+		test(w, w.Nodes[0], w.Nodes[1])
+	})
+}
+
+func TestLargeDocumentArrivesAcrossABrokenLinkAndAnEdit(t *testing.T) {
+	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
+		w.Net.SetStreams(5*time.Millisecond, 0)
+		first, second := bytes.Repeat([]byte("first"), 3*partBytes/5), bytes.Repeat([]byte("second"), partBytes)
+		source.service.SetOwn(Settings, Configured, first)
+		time.Sleep(40 * time.Millisecond)
+		if learner.service.IsCurrent() {
+			t.Error("it is current in the midst of a download")
+		}
+		source.service.SetOwn(Settings, Configured, second)
+		time.Sleep(80 * time.Millisecond)
+		w.Net.CutStreams("n0", "n1")
+		w.Eventually("learned", 5*time.Second, learner.has(Settings, second))
+		if state := learner.service.State(Settings); state.Source != "n0" || !state.Orphaned.IsZero() {
+			t.Errorf("its state is %+v", state)
+		}
+	})
+}
+
+func TestTenantsNeitherLeaveNorArriveOverOpenLinks(t *testing.T) {
+	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
+		secret := []byte("salts")
+		source.service.SetOwn(Tenants, Configured, secret)
+		source.service.mu.Lock()
+		if source.service.documents[Tenants].held != nil {
+			t.Error("any host that asks would get the tenants")
+		}
+		// A host that poses as a node offers them all the same.
+		source.service.documents[Tenants].held = &document{version{Digest: digestOf(secret), Bytes: len(secret), Source: "n0", IsOriginal: true}, secret}
+		source.service.updateOffer()
+		source.service.mu.Unlock()
+		time.Sleep(5 * time.Second)
+		w.Eventually("without tenants", 0, learner.has(Tenants, nil))
+	})
+}
+
+func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
+	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
+		source.service.mu.Lock()
+		source.service.documents[Settings].held = &document{version{Digest: digestOf([]byte("right")), Bytes: 5, Source: "n0"}, []byte("wrong")}
+		source.service.updateOffer()
+		source.service.mu.Unlock()
+		peer := source.service.host.Peer("n1")
+		for _, frame := range []byte{wire.SettingsOffer, wire.SettingsWant, wire.SettingsPart} {
+			peer.Send(link.Deltas, frame, []byte("?"))
+		}
+		time.Sleep(5 * time.Second)
+		w.Eventually("without settings", 0, learner.has(Settings, nil))
+		source.service.SetOwn(Settings, Configured, []byte("right"))
+		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("right")))
+	})
+}
+
+func TestVersionsAreOrderedByRankThenLifeThenAge(t *testing.T) {
+	bestFirst := []version{
+		{Rank: Configured, IsOriginal: true, Boot: 1, Stamp: 1},
+		{Rank: Configured, IsOriginal: true, Boot: 2, Stamp: 9},
+		{Rank: Configured, Boot: 2, Stamp: 20},
+		{Rank: Configured, Boot: 1, Stamp: 10, Digest: "a"},
+		{Rank: Configured, Boot: 1, Stamp: 10, Digest: "b"},
+		{Rank: LearnsWithBackends, IsOriginal: true},
+		{Rank: Joined, IsOriginal: true},
+	}
+	for i := range bestFirst {
+		for j := range bestFirst {
+			if got := bestFirst[i].isBetter(&bestFirst[j]); got != (i < j) {
+				t.Errorf("%+v is better than %+v: %t", bestFirst[i], bestFirst[j], got)
+			}
+		}
+	}
+}
+
+func TestCopyOfTheLastLiveSourceWinsEvenWithAnEarlierStamp(t *testing.T) {
+	missed := version{Digest: "a", Stamp: 100}
+	followed := version{Digest: "b", Stamp: 50, IsOriginal: true}.after(&missed)
+	followed.IsOriginal = false
+	if !followed.isBetter(&missed) {
+		t.Errorf("%+v loses against %+v", followed, missed)
+	}
+}
+
+func FuzzFrames(f *testing.F) {
+	f.Add(position{Tenants, "digest", 300}.encode())
+	f.Add([]byte(`{"settings":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0"},"keys_required":true}`))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= MaxBytes) {
+			t.Errorf("took %+v", at)
+		}
+		if o := readOffer(body); o != nil && o.Settings != nil && o.Settings.Bytes > MaxBytes {
+			t.Errorf("took %+v", o.Settings)
+		}
+	})
+}

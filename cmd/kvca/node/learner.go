@@ -1,0 +1,241 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"kvca/cluster/member"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/settingsync"
+	"kvca/proxy/tenant"
+)
+
+// This file makes a node a full member of its cluster. Each node offers its own settings and tenants to its peers. One under
+// --learn-settings puts theirs in force, and serves no client before it has done so. Package settingsync chooses and fetches them.
+
+// learner is a node's side of package settingsync. Only a node with peers has one.
+type learner struct {
+	node *Node
+	sync *settingsync.Service
+	// isOn is --learn-settings, as the node started with it.
+	isOn bool
+	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
+	awaitsSettings atomic.Bool
+}
+
+func newLearner(n *Node) *learner {
+	l := &learner{node: n, isOn: n.settings.LearnsSettings() && !n.settings.Cluster.AgentsOnly}
+	l.awaitsSettings.Store(l.isOn)
+	cfg := settingsync.Config{Node: n.settings.Proxy.Node, Boot: n.boot}
+	if l.isOn {
+		cfg.Apply = l.apply
+	}
+	l.sync = settingsync.New(cfg)
+	return l
+}
+
+// offerSettings offers the peers the values that this node has from its flags, variables and file.
+func (l *learner) offerSettings(s *config.Settings) {
+	own, rank := s.ForPeers(), l.rank(s)
+	var text []byte
+	// Having no values is an offer too, but only that of a configured node.
+	if len(own.Values) > 0 || rank == settingsync.Configured {
+		text, _ = json.Marshal(own) // texts: can't fail
+	}
+	l.sync.SetOwn(settingsync.Settings, rank, text)
+}
+
+// offerTenants offers the peers the tenants of this node's keys file, if it has one.
+func (l *learner) offerTenants(s *config.Settings) {
+	tenants := l.node.tenants.Load()
+	if tenants == nil || s.Access.KeysFile == "" {
+		return
+	}
+	text := tenants.Export()
+	if len(text) > settingsync.MaxBytes {
+		l.node.log.Error("the tenants are too large to pass to other nodes: give each node the keys file", "bytes", len(text), "most", settingsync.MaxBytes)
+		return
+	}
+	l.sync.SetOwn(settingsync.Tenants, l.rank(s), text)
+}
+
+func (l *learner) rank(s *config.Settings) settingsync.Rank {
+	switch {
+	case s.HasNoBackends():
+		return settingsync.Joined
+	case l.isOn:
+		return settingsync.LearnsWithBackends
+	}
+	return settingsync.Configured
+}
+
+// keysRequired reports whether any peer has required API keys since this node started.
+func (l *learner) keysRequired() bool {
+	return l.node.peers != nil && l.node.peers.KeysRequired() || l.sync.KeysRequired()
+}
+
+// keyPolicy returns what the node gossips about its clients' keys.
+func (l *learner) keyPolicy() member.KeyPolicy {
+	switch {
+	case l.node.tenants.Load() != nil, l.isOn && l.keysRequired():
+		return member.KeysRequired
+	case l.isOn, l.node.settings.MeansToDiffer():
+		return member.KeysOptional
+	}
+	return member.KeysMissing
+}
+
+// tellKeys tells the peers whether clients need keys. A node that may hand on backends also hands on that they need keys.
+func (l *learner) tellKeys() {
+	policy := l.keyPolicy()
+	l.node.peers.SetKeyPolicy(policy)
+	if policy == member.KeysRequired || l.node.settings.LearnsBackends() && l.keysRequired() {
+		l.sync.TellKeysRequired()
+	}
+}
+
+// apply is settingsync.Config.Apply.
+func (l *learner) apply(kind settingsync.Kind, source string, text []byte) error {
+	if kind == settingsync.Tenants {
+		err := l.applyTenants(source, text)
+		if err != nil {
+			l.node.log.Error("the cluster's tenants are refused, wholly or in part", "source", source, "error", err)
+		}
+		return err
+	}
+	err := l.applySettings(source, text)
+	if err != nil {
+		l.node.log.Error("the cluster's settings are refused; settings are unchanged", "source", source, "error", err)
+	}
+	return err
+}
+
+func (l *learner) applySettings(source string, text []byte) error {
+	learned := config.Learned{Source: source}
+	if err := json.Unmarshal(text, &learned); err != nil {
+		return fmt.Errorf("read the settings of %s: %w", source, err)
+	}
+	guardsBefore := l.node.current.Load().MissingGuards()
+	changes, err := l.node.reloader.change(func(running *config.Settings) (*config.Settings, error) { return running.WithLearned(learned) })
+	if err != nil {
+		return err
+	}
+	if len(changes) > 0 {
+		l.node.log.Info("the cluster's settings are in force", "source", source, "changes", changes.String())
+	}
+	if guards := l.node.current.Load().MissingGuards(); len(guards) > 0 && !slices.Equal(guards, guardsBefore) {
+		l.node.log.Warn("the source of the settings has flags that a node can't learn, and this node lacks them: set them here too, unless that is meant",
+			"source", source, "flags", strings.Join(guards, " "))
+	}
+	return nil
+}
+
+// applyTenants does nothing on a node with a keys file of its own.
+func (l *learner) applyTenants(source string, text []byte) error {
+	n := l.node
+	if n.current.Load().Access.KeysFile != "" {
+		return nil
+	}
+	tenants, refused, err := tenant.Import(text, source, n.log)
+	if err != nil {
+		return err
+	}
+	n.applying.Lock()
+	defer n.applying.Unlock()
+	if n.current.Load().Access.KeysFile != "" { // a reload has named one meanwhile
+		return nil
+	}
+	if n.tenants.Load() == nil {
+		n.log.Info("the cluster's tenants are in force", "source", source, "tenants", len(tenants.Roster().Names()))
+	}
+	return errors.Join(n.useTenants(tenants), refused)
+}
+
+// lacksKeys reports whether the node knows that its cluster requires keys, and has none to check.
+func (l *learner) lacksKeys() bool {
+	return l.isOn && l.node.tenants.Load() == nil && l.keysRequired()
+}
+
+// lacksRules says why the node must serve no client, or returns "". It takes no lock once the node has its cluster's settings.
+func (l *learner) lacksRules() string {
+	if l.lacksKeys() {
+		return l.whyNoKeys()
+	}
+	if !l.awaitsSettings.Load() || l.node.discovering() {
+		return ""
+	}
+	// A peer's backends come after its link, so the pool is read first.
+	hasBackends := len(l.node.pool.All()) > 0 || !l.node.settings.HasNoBackends()
+	isCurrent := l.sync.IsCurrent()
+	learned := l.sync.State(settingsync.Settings)
+	switch {
+	case !hasBackends:
+	case !isCurrent:
+		return "it is fetching its cluster's settings"
+	case learned.Err != nil:
+		return fmt.Sprintf("it refuses the settings of %s: %s", learned.Source, firstLine(learned.Err))
+	case l.lacksKeys(): // an offer has just told of them
+		return l.whyNoKeys()
+	default:
+		l.awaitsSettings.Store(false)
+	}
+	return ""
+}
+
+func (l *learner) whyNoKeys() string {
+	const problem = "its cluster requires API keys, and it has none"
+	const otherwise = "or give this node --keys-file; --learn-settings=false serves every client"
+	cluster := &l.node.settings.Cluster
+	switch learned := l.sync.State(settingsync.Tenants); {
+	case learned.Err != nil:
+		return fmt.Sprintf("%s: %s: upgrade this node, %s", problem, firstLine(learned.Err), otherwise)
+	case cluster.SecretFile == "" && cluster.CertFile == "":
+		return fmt.Sprintf("%s: keys pass only over secure links: set --cluster-secret-file on all nodes, %s", problem, otherwise)
+	}
+	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file and upgrade that node, %s", problem, otherwise)
+}
+
+// refusal is proxy.Services.Refusal.
+func (l *learner) refusal(needsBackend bool) (code, message string) {
+	if l.lacksRules() != "" {
+		return "starting", "This gateway does not have its cluster's settings and API keys yet. Try again shortly."
+	}
+	// The first backend may come while the request's body does, and with it rules that the request has passed.
+	if needsBackend && l.awaitsSettings.Load() && l.node.tenants.Load() == nil {
+		return "no_backend", "No inference server has been found yet. Try again later. Operators can see why with `kvca status`."
+	}
+	return "", ""
+}
+
+// firstLine returns the first of several faults.
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return line
+}
+
+// peersTimeout bounds how long a starting node holds its clients until it has heard its peers.
+const peersTimeout = 2 * time.Second
+
+// awaitPeers waits until the node has its peers' backends, drains, settings and tenants, and has asked the learned backends for their
+// models. It returns at once for a node without --join, which can't know whether it has peers.
+func (n *Node) awaitPeers(ctx context.Context) {
+	if len(n.settings.Cluster.Join) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, peersTimeout)
+	defer cancel()
+	pollUntil(ctx, peersTimeout, func() bool {
+		_, hasRosters := n.peers.PeerFleets()
+		return hasRosters && n.learner.sync.IsCurrent()
+	})
+	n.peers.ApplyPeers(ctx)
+	if n.settings.LearnsBackends() {
+		pollUntil(ctx, peersTimeout, n.pool.Ready)
+	}
+}

@@ -1,0 +1,170 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvca/cluster"
+	"kvca/proxy/backend"
+	"kvca/proxy/discovery"
+	"kvca/proxy/timing"
+	"kvca/state"
+)
+
+// This file keeps a node from being ready while it can't serve what its peers serve, so that a wrong setting stops a rollout at its
+// first node. A peer's "fleet" is its list of backends, and a "source" is one value of --discover.
+
+// whyNotReady says what the node lacks of its cluster's rules or backends, or returns "".
+func (n *Node) whyNotReady() string {
+	if n.learner == nil {
+		return ""
+	}
+	if why := n.learner.lacksRules(); why != "" {
+		return why
+	}
+	return n.lacksBackends()
+}
+
+// lacksBackends says why this node can't serve what its peers serve, or returns "". Once the node
+// has been able to, it always returns "": failing engines must not take gateways out of service.
+func (n *Node) lacksBackends() string {
+	if n.peers == nil || n.provedAble.Load() || n.discovering() || !n.pool.Ready() || !n.peers.Ready() {
+		return ""
+	}
+	own := localFleet{backends: n.pool.Status(), sources: n.discovery.Status()}
+	fleets, complete := n.peers.PeerFleets()
+	for _, peer := range fleets {
+		if why := own.shortfall(peer); why != "" {
+			return why
+		}
+	}
+	if own.hasHealthy() {
+		n.provedAble.Store(true)
+	} else if !complete && time.Since(n.created) < peerFleetsTimeout {
+		return awaitsPeerFleets
+	}
+	return ""
+}
+
+const awaitsPeerFleets = "it has no healthy backend, and is waiting to learn whether its peers have one"
+
+// reportReadiness tells the log and the peers while the node is not ready, until ctx ends.
+func (n *Node) reportReadiness(ctx context.Context) {
+	logged, before := "", ""
+	for timing.Sleep(ctx, readinessPoll) {
+		why := n.whyNotReady()
+		n.peers.SetLacksBackends(why != "")
+		switch {
+		case why == "" && logged != "":
+			n.log.Info("ready: the node has what it lacked")
+			logged = ""
+		case why == before && why != logged && why != awaitsPeerFleets: // it has lasted
+			n.log.Warn("not ready: check this node's backends, discovery sources and settings with kvca status", "because", why)
+			logged = why
+		}
+		before = why
+	}
+}
+
+// localFleet is what this node routes to.
+type localFleet struct {
+	backends []backend.Status
+	sources  []state.SourceStatus
+}
+
+func (f localFleet) hasHealthy() bool {
+	return slices.ContainsFunc(f.backends, func(b backend.Status) bool { return b.Health == healthHealthy })
+}
+
+func (f localFleet) serves(model string) bool {
+	return slices.ContainsFunc(f.backends, func(b backend.Status) bool { return slices.Contains(b.Models, model) })
+}
+
+// shortfall says what a peer can serve and this node can't, or returns "".
+func (f localFleet) shortfall(peer cluster.PeerFleet) string {
+	inService := 0
+	healthy := make(map[uint64]bool) // by source
+	for _, b := range peer.Backends {
+		if b.Health != healthDraining {
+			inService++
+		}
+		if b.Health == healthHealthy {
+			healthy[b.Source] = true
+		}
+	}
+	if why := f.guardedModel(peer); why != "" {
+		return why + ": " + guardedAdvice
+	}
+	switch {
+	case len(f.backends) == 0 && inService > 0:
+		return fmt.Sprintf("it has no backend, while %s has %d", peer.Node, inService)
+	case !f.hasHealthy() && len(healthy) > 0:
+		return fmt.Sprintf("none of its backends is healthy, while %s has healthy ones", peer.Node)
+	}
+	return f.lostModel(peer, healthy)
+}
+
+// lostModel names a peer's model that this node lacks because one of its sources is wrong, or
+// returns "". A source that was taken out on purpose leaves no broken one behind, so it passes.
+// healthy has the keys of the peer's sources with a healthy backend.
+func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) string {
+	lost := slices.IndexFunc(peer.Sources, func(s state.SourceSummary) bool {
+		shared := slices.ContainsFunc(f.sources, func(own state.SourceStatus) bool { return discovery.SourceKey(own.Source) == s.Key })
+		// A source without a healthy backend may be scaled to zero. It counts only if this node lacks it, since a node that has it
+		// would find no backend there either.
+		worksAtPeer := healthy[s.Key] || s.State == state.SourceOK && !shared
+		return worksAtPeer && len(s.Models) > 0 && !slices.ContainsFunc(s.Models, f.serves)
+	})
+	if lost < 0 {
+		return ""
+	}
+	for _, own := range f.sources {
+		key := discovery.SourceKey(own.Source)
+		emptyAtPeer := !healthy[key] && slices.ContainsFunc(peer.Sources, func(s state.SourceSummary) bool { return s.Key == key })
+		if own.Backends == 0 && own.State != state.SourceOK && !emptyAtPeer {
+			return fmt.Sprintf("%s gives no backend (%s), and it lacks the model %q that %s has", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
+		}
+	}
+	return ""
+}
+
+// guardedModel names a model that a peer gets from an engine by a key or a certificate which this node lacks, or returns "".
+func (f localFleet) guardedModel(peer cluster.PeerFleet) string {
+	for _, own := range f.backends {
+		if !own.Learned || !isShutOut(&own) {
+			continue
+		}
+		i := slices.IndexFunc(peer.Backends, func(b cluster.Backend) bool { return b.ID == own.ID })
+		if i < 0 || !peer.Backends[i].IsGuarded {
+			continue
+		}
+		if model := f.firstMissing(peer.Backends[i].GuardedModels); model != "" {
+			return fmt.Sprintf("it lacks %s, because %s wants a key or a certificate that only %s has (%s)", model, own.ID, peer.Node, own.LastError)
+		}
+	}
+	return ""
+}
+
+// isShutOut reports whether an engine refuses this node's key, or can't be reached by it.
+func isShutOut(b *backend.Status) bool {
+	return b.Reason == backend.ReasonKeyRefused || b.Health == healthUnhealthy
+}
+
+// firstMissing describes the first of an engine's models that no backend serves to this node, or returns "". No models stand for
+// those of an engine that has yet to list them.
+func (f localFleet) firstMissing(models []string) string {
+	if len(models) == 0 {
+		return "the models of an engine"
+	}
+	for _, model := range models {
+		if !slices.ContainsFunc(f.backends, func(b backend.Status) bool { return !isShutOut(&b) && slices.Contains(b.Models, model) }) {
+			return fmt.Sprintf("the model %q", model)
+		}
+	}
+	return ""
+}
+
+// guardedAdvice follows the text of guardedModel.
+const guardedAdvice = "list that backend on this node with its files, and set --learn-backends and --learn-settings"
