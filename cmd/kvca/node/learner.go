@@ -32,7 +32,7 @@ type learner struct {
 func newLearner(n *Node) *learner {
 	l := &learner{node: n, isOn: n.settings.LearnsSettings() && !n.settings.Cluster.AgentsOnly}
 	l.awaitsSettings.Store(l.isOn)
-	cfg := settingsync.Config{Node: n.settings.Proxy.Node, Boot: n.boot}
+	cfg := settingsync.Config{Node: n.settings.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret()}
 	if l.isOn {
 		cfg.Apply = l.apply
 	}
@@ -48,7 +48,9 @@ func (l *learner) offerSettings(s *config.Settings) {
 	if len(own.Values) > 0 || rank == settingsync.Configured {
 		text, _ = json.Marshal(own) // texts: can't fail
 	}
-	l.sync.SetOwn(settingsync.Settings, rank, text)
+	if err := l.sync.SetOwn(settingsync.Settings, rank, text); err != nil {
+		l.node.log.Error("cannot offer the settings to other nodes: give each node the file", "error", err)
+	}
 }
 
 // offerTenants offers the peers the tenants of this node's keys file, if it has one.
@@ -57,12 +59,9 @@ func (l *learner) offerTenants(s *config.Settings) {
 	if tenants == nil || s.Access.KeysFile == "" {
 		return
 	}
-	text := tenants.Export()
-	if len(text) > settingsync.MaxBytes {
-		l.node.log.Error("the tenants are too large to pass to other nodes: give each node the keys file", "bytes", len(text), "most", settingsync.MaxBytes)
-		return
+	if err := l.sync.SetOwn(settingsync.Tenants, l.rank(s), tenants.Export()); err != nil {
+		l.node.log.Error("cannot offer the tenants to other nodes: give each node the keys file", "error", err)
 	}
-	l.sync.SetOwn(settingsync.Tenants, l.rank(s), text)
 }
 
 func (l *learner) rank(s *config.Settings) settingsync.Rank {

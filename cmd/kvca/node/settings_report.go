@@ -187,7 +187,7 @@ func (r *settingsReporter) secretSettings() map[string]string {
 	}
 }
 
-// digestSecret keys the digests of secrets. It is the same on all nodes of a cluster.
+// digestSecret keys the digests of secrets, and the encryption of tenants. It is the same on all nodes of a cluster.
 func (r *settingsReporter) digestSecret() []byte {
 	key := r.node.settings.Proxy.Key
 	return fmt.Append(nil, "compare nodes ", key.K0, key.K1)

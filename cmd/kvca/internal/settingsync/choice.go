@@ -11,7 +11,7 @@ type Kind uint8
 const (
 	// Settings are the values of the options that a node may learn.
 	Settings Kind = iota
-	// Tenants are those of a keys file, with their salts and the hashes of their keys. They pass only over secure links.
+	// Tenants are those of a keys file, with their salts and the hashes of their keys. They pass only over secure links, and encrypted.
 	Tenants
 
 	kinds = 2

@@ -16,8 +16,8 @@ import (
 //	SettingsPart   kind (u8), digest, offset, up to partBytes of the document from there
 
 const (
-	// MaxBytes bounds a document. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
-	MaxBytes = 16 << 20
+	// maxBytes bounds a document. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
+	maxBytes = 16 << 20
 	// partBytes is what one frame carries. A receiver asks for the next part when it has one, so no lane fills.
 	partBytes = 256 << 10
 	// maxOfferBytes bounds an offer.
@@ -42,7 +42,7 @@ func readOffer(body []byte) *offer {
 		return nil
 	}
 	for kind := range Kind(kinds) {
-		if v := o.version(kind); v != nil && (v.Bytes <= 0 || v.Bytes > MaxBytes || len(v.Digest) != 2*sha256.Size || v.Source == "") {
+		if v := o.version(kind); v != nil && (v.Bytes <= 0 || v.Bytes > maxBytes || len(v.Digest) != 2*sha256.Size || v.Source == "") {
 			return nil
 		}
 	}
@@ -71,7 +71,7 @@ func readPosition(body []byte) (p position, rest []byte, ok bool) {
 	p.kind = Kind(r.U8())
 	p.digest = string(r.Bytes())
 	offset := r.Uvarint()
-	if r.Bad() || p.kind >= kinds || offset >= MaxBytes {
+	if r.Bad() || p.kind >= kinds || offset >= maxBytes {
 		return p, nil, false
 	}
 	p.offset = int(offset)

@@ -14,6 +14,7 @@ package settingsync
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,8 @@ type Config struct {
 	// Node is its name, and Boot its start in Unix nanoseconds.
 	Node string
 	Boot uint64
+	// Secret encrypts the tenants. It must be the same on all nodes, and unknown to event agents.
+	Secret []byte
 	// Apply puts a document in force. It is nil for a node that learns nothing. It is called on Run's goroutine, whenever the document or
 	// its source changes. An error shows in State, and the document is handed on all the same.
 	Apply func(kind Kind, source string, text []byte) error
@@ -40,6 +43,7 @@ type Config struct {
 // Service is safe for concurrent use.
 type Service struct {
 	cfg          Config
+	sealer       sealer
 	host         *cluster.Host
 	peerOf       func(*cluster.Peer) *peerState
 	wake         chan struct{}
@@ -85,7 +89,7 @@ type download struct {
 
 // New returns a service that offers nothing until SetOwn is called.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, wake: make(chan struct{}, 1), offer: []byte("{}")}
+	return &Service{cfg: cfg, sealer: newSealer(cfg.Secret), wake: make(chan struct{}, 1), offer: []byte("{}")}
 }
 
 // Register implements [cluster.Service].
@@ -98,11 +102,17 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	}
 }
 
-// SetOwn sets the document that this node has from its own flags and files, or nil for none. It keeps text, which must have at most
-// MaxBytes. It does nothing for tenants unless the links are secure.
-func (s *Service) SetOwn(kind Kind, rank Rank, text []byte) {
+// SetOwn sets the document that this node has from its own flags and files, or nil for none. It keeps text. It does nothing for tenants
+// unless the links are secure. It returns an error for a document of over 16 MiB.
+func (s *Service) SetOwn(kind Kind, rank Rank, text []byte) error {
 	if kind == Tenants && !s.host.HasSecureLinks() {
-		return
+		return nil
+	}
+	if kind == Tenants && text != nil {
+		text = s.sealer.seal(text)
+	}
+	if len(text) > maxBytes {
+		return fmt.Errorf("they have %d bytes, and at most %d pass between nodes", len(text), maxBytes)
 	}
 	var own *document
 	if text != nil {
@@ -122,6 +132,7 @@ func (s *Service) SetOwn(kind Kind, rank Rank, text []byte) {
 		s.updateOffer()
 	}
 	s.noteEvent()
+	return nil
 }
 
 // TellKeysRequired tells all peers, from here on, that this node's backends are for clients with API keys.
@@ -242,7 +253,7 @@ func (s *Service) follow(kind Kind) (isDone bool) {
 	if isNew {
 		d.isStale = false
 		s.mu.Unlock() // Apply may take half a second, and the links' readers must not wait for it
-		err := s.cfg.Apply(kind, next.Source, text)
+		err := s.apply(kind, next)
 		s.mu.Lock()
 		d.err = err
 	}
@@ -254,6 +265,16 @@ func (s *Service) follow(kind Kind) (isDone bool) {
 	}
 	s.updateOffer()
 	return true
+}
+
+func (s *Service) apply(kind Kind, d *document) (err error) {
+	text := d.text
+	if kind == Tenants {
+		if text, err = s.sealer.open(text); err != nil {
+			return err
+		}
+	}
+	return s.cfg.Apply(kind, d.Source, text)
 }
 
 // choose returns the best version of a kind, or nil if there is none. from is the peer that offers it, or nil for this node. s.mu is held.

@@ -93,6 +93,7 @@ func TestTenantsNeitherLeaveNorArriveOverOpenLinks(t *testing.T) {
 			t.Error("any host that asks would get the tenants")
 		}
 		// A host that poses as a node offers them all the same.
+		secret = source.service.sealer.seal(secret)
 		source.service.documents[Tenants].held = &document{version{Digest: digestOf(secret), Bytes: len(secret), Source: "n0", IsOriginal: true}, secret}
 		source.service.updateOffer()
 		source.service.mu.Unlock()
@@ -116,6 +117,23 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 		source.service.SetOwn(Settings, Configured, []byte("right"))
 		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("right")))
 	})
+}
+
+func TestTenantsAreOfNoUseWithoutTheSecret(t *testing.T) {
+	text, nodes, agent := []byte("the salts"), newSealer([]byte("hash key")), newSealer([]byte("a guess"))
+	sealed := nodes.seal(text)
+	if opened, err := nodes.open(sealed); err != nil || !bytes.Equal(opened, text) || !bytes.Equal(nodes.seal(text), sealed) || bytes.Contains(sealed, text) {
+		t.Errorf("sealed %q, opened %q, error %v", sealed, opened, err)
+	}
+	if _, err := agent.open(sealed); err == nil {
+		t.Error("another secret opens them")
+	}
+	learner := New(Config{Secret: []byte("hash key"), Apply: func(Kind, string, []byte) error { return nil }})
+	for _, forged := range [][]byte{agent.seal(text), text, nil} {
+		if learner.apply(Tenants, &document{text: forged}) == nil {
+			t.Errorf("%q is put in force", forged)
+		}
+	}
 }
 
 func TestVersionsAreOrderedByRankThenLifeThenAge(t *testing.T) {
@@ -150,10 +168,10 @@ func FuzzFrames(f *testing.F) {
 	f.Add(position{Tenants, "digest", 300}.encode())
 	f.Add([]byte(`{"settings":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0"},"keys_required":true}`))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= MaxBytes) {
+		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= maxBytes) {
 			t.Errorf("took %+v", at)
 		}
-		if o := readOffer(body); o != nil && o.Settings != nil && o.Settings.Bytes > MaxBytes {
+		if o := readOffer(body); o != nil && o.Settings != nil && o.Settings.Bytes > maxBytes {
 			t.Errorf("took %+v", o.Settings)
 		}
 	})
