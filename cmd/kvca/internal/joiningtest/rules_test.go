@@ -117,6 +117,19 @@ func TestNodeThatCannotGetTheKeysRefusesAtEveryDoor(t *testing.T) {
 	})
 }
 
+func TestBackendsHandedOnByAnOpenNodeStillNeedKeys(t *testing.T) {
+	inWorld(t, 11, func(w *world) {
+		a := w.startReady("a", settings{"backend": w.engines("e1"), "keys_file": w.keys("acme")})
+		w.startReady("b", settings{"learn_settings": false}).wantChat("", "m", 200)
+		time.Sleep(time.Second)
+		a.kill()
+		time.Sleep(10 * time.Second)
+		c := w.start("c", nil)
+		c.wantChat("", "m", 503)
+		c.wantBackends("beside the open node", "e1")
+	})
+}
+
 // withoutLinks is a host whose firewall blocks the link port in both directions.
 type withoutLinks struct{ simtest.NodeNetwork }
 
