@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -32,7 +34,7 @@ func (d *fillingDisk) Write(p []byte) (int, error) {
 }
 
 func TestStalledReaderCostsCountedLinesAndNoTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		reader, out := io.Pipe()
 		w := New(out, 3*len("line 0\n"))
 		w.OnRecovery(func(lost int64) { fmt.Fprintln(w, "lost", lost) })
@@ -56,7 +58,7 @@ func TestStalledReaderCostsCountedLinesAndNoTime(t *testing.T) {
 }
 
 func TestCloseWritesPendingLinesButGivesUpOnAStalledReader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var got bytes.Buffer
 		w := New(&got, 100)
 		fmt.Fprintln(w, "last")
@@ -76,7 +78,7 @@ func TestCloseWritesPendingLinesButGivesUpOnAStalledReader(t *testing.T) {
 }
 
 func TestRefusedLinesAreCountedAndLaterForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		w := New(&fillingDisk{io.Discard, len("one\ntw")}, 100)
 		defer w.Close(time.Second)
 		for _, want := range []int64{2, 3} {
