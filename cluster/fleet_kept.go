@@ -15,7 +15,7 @@ import (
 // Say gw-1 lists a and b, and gw-2 has learned them:
 //
 //   - gw-1 dies. gw-2 keeps its list, and marks a and b in its own roster as kept from gw-1. A new gw-3 learns them from there.
-//   - gw-1 starts again, and its discovery fails. That withdraws nothing: a and b stay.
+//   - gw-1 starts again, and its discovery fails, or none of the engines that it lists works. That withdraws nothing: a and b stay.
 //   - Any live node lists a and c. It describes the same fleet, so the kept list ends and b goes.
 //   - A live node lists only d. It may have other engines altogether, so a and b stay, and status says that they have no live source.
 //
@@ -28,6 +28,8 @@ type ListOrigin struct {
 	Source uint64 `json:"source,omitempty"`
 	// HeardAt is when the node was last heard, in Unix milliseconds.
 	HeardAt int64 `json:"heard_at"`
+	// IsUnproven says that the node was still starting, or that none of its engines had worked. Such a list replaces only its like.
+	IsUnproven bool `json:"unproven,omitempty"`
 }
 
 // backendList is what one node has from its settings, or from one discovery source.
@@ -69,10 +71,19 @@ func isListed(b *Backend, changes map[string]member.Fact) bool {
 	return !b.Learned && changes[b.ID].Text == ""
 }
 
-// listsAny reports whether a node has a listed backend, or a discovery source that has answered.
-func listsAny(backends []Backend, sources []state.SourceSummary, changes map[string]member.Fact) bool {
-	return slices.ContainsFunc(backends, func(b Backend) bool { return isListed(&b, changes) }) ||
-		slices.ContainsFunc(sources, func(s state.SourceSummary) bool { return s.Answered })
+// knowsItsBackends reports whether a node has a listed backend that is not down. A node that lists none knows that once a discovery
+// source has answered, as when the engines are scaled to zero.
+func knowsItsBackends(backends []Backend, sources []state.SourceSummary, changes map[string]member.Fact) bool {
+	listsAny := false
+	for i := range backends {
+		if b := &backends[i]; isListed(b, changes) {
+			if b.Health != "unhealthy" && b.Health != "starting" {
+				return true
+			}
+			listsAny = true
+		}
+	}
+	return !listsAny && slices.ContainsFunc(sources, func(s state.SourceSummary) bool { return s.Answered })
 }
 
 // groupBackends sorts backends into lists. It skips those for which originOf returns no node.
@@ -99,7 +110,7 @@ func (r *liveRoster) ownLists(changes map[string]member.Fact) []backendList {
 		if !isListed(b, changes) {
 			return ListOrigin{}
 		}
-		return ListOrigin{Node: r.node, Source: b.Source}
+		return ListOrigin{Node: r.node, Source: b.Source, IsUnproven: r.undecided}
 	})
 	for i := range lists {
 		lists[i].peer = r.peer
@@ -116,23 +127,25 @@ func (fs *fleetSync) updateLists(rosters []liveRoster) {
 		candidates = append(candidates, list)
 	}
 	changes := fs.facts.changes()
-	known := newKnownLists()
+	proven, unproven := newKnownLists(), newKnownLists()
 	fs.liveLists = nil
 	self := liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided}
 	for _, r := range append(slices.Clip(rosters), self) {
 		if r.peer != nil {
 			candidates = append(candidates, groupBackends(r.backends, func(b *Backend) ListOrigin { return b.KeptFrom })...)
 		}
-		if r.undecided {
-			continue
-		}
 		lists := r.ownLists(changes)
-		known.addNode(&r, lists, changes)
+		if !r.undecided {
+			proven.addNode(&r, lists, changes)
+		} else if len(lists) > 0 {
+			unproven.addNode(&r, lists, changes)
+		}
 		if r.peer != nil {
 			fs.liveLists = append(fs.liveLists, lists...)
 		}
 	}
-	kept := keepLists(candidates, known)
+	candidates = slices.DeleteFunc(candidates, func(list backendList) bool { return list.IsUnproven && unproven.replaces(&list) })
+	kept := keepLists(candidates, proven)
 	if !slices.EqualFunc(kept, fs.keptLists, func(a, b backendList) bool { return a.ListOrigin == b.ListOrigin }) {
 		state.Wake(fs.fleetChanged) // the roster tells of them
 	}
@@ -143,6 +156,12 @@ func (fs *fleetSync) updateLists(rosters []liveRoster) {
 func keepLists(candidates []backendList, known *knownLists) (kept []backendList) {
 	candidates = slices.DeleteFunc(candidates, func(list backendList) bool { return known.replaces(&list) })
 	slices.SortStableFunc(candidates, func(a, b backendList) int {
+		switch {
+		case a.IsUnproven && !b.IsUnproven:
+			return 1
+		case b.IsUnproven && !a.IsUnproven:
+			return -1
+		}
 		return cmp.Or(cmp.Compare(b.HeardAt, a.HeardAt), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Source, b.Source),
 			cmp.Compare(len(b.backends), len(a.backends)))
 	})

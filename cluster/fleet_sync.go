@@ -74,7 +74,7 @@ type fleetSync struct {
 	rosterReady     bool
 	rosterSyncing   bool
 	rosterUndecided bool
-	hasListed       bool // this run has had a backend of its own, or an answer from a discovery source
+	hasDecided      bool // knowsItsBackends has been true in this run
 	rosterSources   []state.SourceSummary
 	rosterSettings  map[string]string
 	rosterMore      map[string]string
@@ -138,8 +138,8 @@ func (fs *fleetSync) sendRoster() {
 	isStarting := fs.cfg.FleetKnown != nil && !isClosed(fs.cfg.FleetKnown)
 	list, sources := fs.sources.readBackends(fs.cfg.Fleet)
 	markKept(list, fs.keptLists)
-	fs.hasListed = fs.hasListed || listsAny(list, sources, fs.facts.changes())
-	undecided := isStarting || !fs.hasListed
+	fs.hasDecided = fs.hasDecided || knowsItsBackends(list, sources, fs.facts.changes())
+	undecided := isStarting || !fs.hasDecided
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
 	syncing := ready && !fs.readiness.synced.Load()
 	settings, more := fs.facts.localSettings()

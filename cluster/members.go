@@ -116,6 +116,7 @@ func (pm *peerManager) linkDown(l peerLink) {
 	p.announced.removeAll(pm.cfg.Map)
 	p.out.endLink()
 	p.calls.abandon()
+	state.Wake(pm.fleetChanged) // a peer that has left the members counted as live by this link
 	for _, s := range pm.services {
 		notify(s.LinkDown, p)
 	}

@@ -63,6 +63,48 @@ func TestSourceThatHasNotAnsweredWithdrawsNothing(t *testing.T) {
 	})
 }
 
+func TestRestartWithOnlyDeadEnginesWithdrawsNothingAndIsNotReady(t *testing.T) {
+	inWorld(t, 29, func(w *world) {
+		engines := w.engines("e1", "e2")
+		file := settings{"discover": []string{"file:" + w.write("found.yaml", engines[:1])}}
+		a := w.startReady("a", file)
+		b := w.startReady("b", nil)
+		a.kill()
+		w.write("found.yaml", []settings{{"id": "typo", "url": engines[1]["url"].(string) + ":81"}})
+		a = w.start("a", file)
+		for range 100 {
+			b.wantChat("", "m", 200)
+			time.Sleep(100 * time.Millisecond)
+		}
+		w.wantIn("the reason", a.status().NotReady, "none of its backends is healthy")
+		a.leave()
+		time.Sleep(5 * time.Second)
+		b.wantBackends("once that run is stopped", "e1")
+		w.write("found.yaml", engines[1:])
+		w.startReady("a", file)
+		time.Sleep(time.Second)
+		b.wantBackends("once the source has a working engine", "e2")
+	})
+}
+
+func TestEnginesThatHaveNeverWorkedOutliveTheirSourceToo(t *testing.T) {
+	inWorld(t, 30, func(w *world) {
+		loading := func(id string) settings {
+			return settings{"backend": []string{id + "=http://" + w.network.Host(id).IP().String()}}
+		}
+		a := w.startReady("a", loading("e1"))
+		b := w.startReady("b", nil)
+		w.configure("a", loading("e2"))
+		time.Sleep(editTime)
+		a.kill()
+		time.Sleep(10 * time.Second)
+		b.wantBackends("after the source is gone", "e2")
+		w.startReady("a", loading("e3"))
+		time.Sleep(time.Second)
+		b.wantBackends("after its restart", "e3")
+	})
+}
+
 func TestDepartedNodesListEndsOnlyBesideOneOfTheSameEngines(t *testing.T) {
 	inWorld(t, 22, func(w *world) {
 		engines := w.engines("e1", "e2", "e3", "e4")
@@ -220,6 +262,11 @@ func TestStatusNamesANodeThatHasNeverReachedItsJoin(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		w.wantIn("the summary", b.status().Summary.Text, "Warning: b has never reached", w.network.Host("a").IP().String()+":7946", "refused")
 		alone.wantWell()
+		w.seeds = []string{"nowhere"}
+		learner := w.startReady("c", settings{"backend": file["backend"], "learn_settings": true})
+		time.Sleep(30 * time.Second)
+		w.wantIn("the summary of a node that would learn keys", learner.status().Summary.Text, "serves every client without an API key")
+		w.seeds = []string{"a", "b"}
 
 		w.startReady("a", file).leave()
 		time.Sleep(time.Minute)
