@@ -207,7 +207,7 @@ var backendStates = []struct {
 func backendProblems(s *Status) []Problem {
 	p := problems{about: "backends"}
 	if len(s.Backends) == 0 && len(s.Discovery) == 0 {
-		p.add(Warning, "there is no backend yet: add one with --backend or kvca backend add")
+		p.add(Warning, "there is no backend yet: add one with --backend or kvca backend add, or on a joined node check --join")
 	}
 	if len(s.Unpaired) > 0 {
 		p.add(Fault, "%s without a pair of a prefill and a decode engine: %s", plural(len(s.Unpaired), "model"), someNames(s.Unpaired))
@@ -237,7 +237,8 @@ func pickerProblems(s *Status) []Problem {
 func findingProblems(s *Status) []Problem {
 	p := problems{about: "findings"}
 	var kinds []string
-	for _, f := range s.Findings {
+	unquoted := slices.DeleteFunc(slices.Clone(s.Findings), func(f finding.Finding) bool { return membershipLevels[f.Kind] != "" })
+	for _, f := range unquoted {
 		if !slices.Contains(kinds, f.Kind) {
 			kinds = append(kinds, f.Kind)
 		}
@@ -245,11 +246,11 @@ func findingProblems(s *Status) []Problem {
 	switch {
 	case len(kinds) == 0:
 	case slices.Contains(kinds, finding.InvalidCertificate):
-		p.add(Fault, "%s: %s", plural(len(s.Findings), "finding"), someNames(kinds))
+		p.add(Fault, "%s: %s", plural(len(unquoted), "finding"), someNames(kinds))
 	case len(kinds) == 1 && kinds[0] == finding.BetterGroup:
-		p.add(Note, "%s: %s", plural(len(s.Findings), "finding"), kinds[0])
+		p.add(Note, "%s: %s", plural(len(unquoted), "finding"), kinds[0])
 	default:
-		p.add(Warning, "%s: %s", plural(len(s.Findings), "finding"), someNames(kinds))
+		p.add(Warning, "%s: %s", plural(len(unquoted), "finding"), someNames(kinds))
 	}
 	return p.list
 }

@@ -262,7 +262,7 @@ var avoidAdvice = map[string]string{
 	"refusing":        "Compare its version and flags with those of the other engines, and read its log.",
 	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
 	"queue_full":      "Add engines, or set --max-active auto and give the backend its slots, so that requests wait in the gateway.",
-	"key_refused":     "Give all engines of the model the same API key.",
+	"key_refused":     "Correct the backend's api_key_file, or give all engines of the model the same API key.",
 	"missing_path":    "Run the same engine and version on all backends of the model.",
 	"model_failures":  "Read the server's log: the model's files or its command may be wrong, or it may not fit into memory.",
 	"skipped":         "Check that the proxy in front lists this backend and finds it healthy.",

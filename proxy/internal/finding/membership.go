@@ -18,6 +18,8 @@ type Membership struct {
 	OpenNodes []string
 	// JoinFailure is set if the node has long failed to reach --join, and has never had a peer.
 	JoinFailure state.JoinFailure
+	// AwaitsKeys says that the node serves backends of its own to every client, and would take its keys from a peer.
+	AwaitsKeys bool
 	// Orphans are what the node has learned from nodes that are gone.
 	Orphans []Orphan
 	// Refused are the cluster's settings and tenants that are not in force here.
@@ -60,11 +62,15 @@ func unjoinedNode(node string, m *Membership) []Finding {
 	if m.JoinFailure.Address == "" {
 		return nil
 	}
+	open := ""
+	if m.AwaitsKeys {
+		open = ", and serves every client without an API key"
+	}
 	return []Finding{{
 		Kind:    NotJoined,
-		Problem: fmt.Sprintf("%s has never reached a node of its --join. The last error, at %s: %s.", node, m.JoinFailure.Address, m.JoinFailure.Error),
+		Problem: fmt.Sprintf("%s has never reached a node of its --join%s. The last error, at %s: %s.", node, open, m.JoinFailure.Address, m.JoinFailure.Error),
 		Cost:    "It serves alone, with its own limits, queue and block map, and knows nothing of its cluster's drains and keys.",
-		Advice:  "Start the other nodes, correct the address, or let TCP and UDP through to their gossip port. The node keeps trying.",
+		Advice:  "Start the other nodes, check that the address has their gossip port, and let TCP and UDP through to it. The node keeps trying.",
 	}}
 }
 
@@ -111,7 +117,7 @@ func orphans(node string, m *Membership) (found []Finding) {
 			Kind:    NoLiveSource,
 			Problem: fmt.Sprintf("%s keeps %s that it has learned from %s, and no live node is their source.", node, strings.Join(bySource[source], " and "), source),
 			Cost:    "No edit of a file reaches them, and they are lost when the last node stops.",
-			Advice:  fmt.Sprintf("Start %s or another node with its files, and check its discovery. kvca backend remove ends a backend that is gone for good.", source),
+			Advice:  fmt.Sprintf("Start %s or another node with its files. If it runs, check its status, its discovery and its keys_file. kvca backend remove ends a backend that is gone for good.", source),
 		})
 	}
 	return found
