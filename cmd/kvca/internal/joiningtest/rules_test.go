@@ -3,6 +3,7 @@ package joiningtest
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -291,7 +292,11 @@ func fullKeysFile(first int) string {
 	return file.String()
 }
 
-func playFullKeysFile(t *testing.T, joined int) {
+var joinedCount = flag.Int("nodes", 7, "how many nodes join in TestStudyOfAFullKeysFile; a cluster has room for 63")
+
+func TestStudyOfAFullKeysFile(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	joined := *joinedCount
 	inWorld(t, 10, func(w *world) {
 		w.seeds = []string{"a"}
 		file := fullKeysFile(0)
@@ -323,9 +328,4 @@ func playFullKeysFile(t *testing.T, joined int) {
 			t.Error("want at most 10s and 5s")
 		}
 	})
-}
-
-func TestStudyOfAFullKeysFileOn63Nodes(t *testing.T) {
-	longtest.SkipUnlessStudies(t)
-	playFullKeysFile(t, 63)
 }

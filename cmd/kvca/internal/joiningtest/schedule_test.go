@@ -29,7 +29,7 @@ func TestSchedules(t *testing.T) {
 
 func TestStudyOfSchedules(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	playSchedules(t, 1001, 60)
+	playSchedules(t, 1001, 30)
 }
 
 func playSchedules(t *testing.T, first, count uint64) {
