@@ -42,22 +42,25 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 		}
 	}
 	dir, all := setUps(t)
-	shown := make(map[string]string)
+	shown := make(map[string]*setUp)
 	for _, s := range all {
-		shown[s.name] = strings.Join(s.commands, " &\n")
+		shown[s.name] = s
 	}
-	hosts := func(command string) string {
+	hosts := func(s *setUp) string {
 		var nodes []string
 		for i, address := range []string{nodeAddress, "10.0.0.3", "10.0.0.4"} {
-			own := strings.NewReplacer("gw-1", fmt.Sprintf("gw-%d", i+1), "0.0.0.0:", address+":", "127.0.0.1:8081", fmt.Sprintf("127.0.0.%d:8081", i+1),
-				"--admin "+nodeAddress, "--admin "+address, "--gossip "+nodeAddress, "--gossip "+address, "--link "+nodeAddress, "--link "+address,
+			command := s.joined
+			if i == 0 {
+				command = s.commands[0]
+			}
+			own := strings.NewReplacer("gw-2", fmt.Sprintf("gw-%d", i+1), "0.0.0.0:", address+":",
 				"--join 10.0.0.2", "--join 10.0.0.3", "--join 10.0.0.3", "--join 10.0.0.4")
-			nodes = append(nodes, own.Replace(command))
+			nodes = append(nodes, fmt.Sprintf("%s --admin 127.0.0.%d:8081", own.Replace(command), i+1))
 		}
 		return strings.Join(nodes, " &\n")
 	}
 	for name, command := range map[string]string{
-		"first cluster": hosts(shown["first cluster"]), "compose": shown["compose, for other containers"],
+		"first cluster": hosts(shown["first cluster"]), "compose": strings.Join(shown["compose, for other containers"].commands, " &\n"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer node.start(t, 3, dir, command+"\nwait")()

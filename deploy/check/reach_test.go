@@ -180,6 +180,8 @@ func (p place) ask(t *testing.T, method, url, host string) int {
 
 // setUp is one way of starting a node that the documentation shows.
 type setUp struct {
+	joined string // the command of a further node, if that is another
+
 	name     string
 	clients  string // scheme and port of the client API
 	commands []string
@@ -279,8 +281,8 @@ func fromManual(t *testing.T, dir string) (serve []string) {
 		}
 		serve = append(serve, block[at[0]:at[1]])
 	}
-	if len(serve) != 3 {
-		t.Fatalf("the manual starts nodes for the network in %d examples: want 3", len(serve))
+	if len(serve) != 4 {
+		t.Fatalf("the manual starts nodes for the network in %d examples: want 4", len(serve))
 	}
 	return serve
 }
@@ -335,8 +337,8 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	return work, []*setUp{
 		{name: "`kvca serve`", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}},
 		{name: "Install, one node", clients: "http:8080", commands: shown[:1]},
-		{name: "first cluster", clients: "http:8080", commands: shown[1:2]},
-		{name: "cluster with TLS and keys", clients: "https:8443", commands: shown[2:]},
+		{name: "first cluster", clients: "http:8080", commands: shown[1:2], joined: shown[2]},
+		{name: "cluster with TLS and keys", clients: "https:8443", commands: shown[3:]},
 		{name: "systemd unit", clients: "http:8080", commands: []string{"bin/kvca serve --config " + settings(t, string(read(t, "../kvca.yaml")), dir)}},
 		image, compose,
 		ofPod(t, "Kubernetes, where no network policy is enforced", dir, kustomized(t)),
