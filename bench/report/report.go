@@ -86,6 +86,11 @@ func (w *Writer) Goal(value, limit float64, format string, args ...any) {
 	w.Printf("* goal %s: %s\n", Distance(value, limit), fmt.Sprintf(format, args...))
 }
 
+// GoalAtLeast is Goal for a value whose goal is at least limit, which is above zero.
+func (w *Writer) GoalAtLeast(value, limit float64, format string, args ...any) {
+	w.Goal(2*limit-value, limit, format, args...) // as far above the limit as the value is below it
+}
+
 // Verdict is the word for a promise in a report.
 func Verdict(kept bool) string {
 	if kept {
@@ -94,7 +99,8 @@ func Verdict(kept bool) string {
 	return "BROKEN"
 }
 
-// Check reports whether a promise was kept.
+// Check reports whether a promise was kept, and sets Broken if not. It is for what chance and a slow machine can't cause: a failed
+// request, a wrong answer or a leak. A time or a rate is a Goal.
 func (w *Writer) Check(kept bool, format string, args ...any) {
 	w.Broken = w.Broken || !kept
 	w.Printf("* %s: %s\n", Verdict(kept), fmt.Sprintf(format, args...))

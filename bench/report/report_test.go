@@ -38,6 +38,17 @@ func TestFileHoldsWhatWasPrinted(t *testing.T) {
 	}
 }
 
+func TestMissedGoalsHaveTheirDistanceAndFailNothing(t *testing.T) {
+	var w Writer
+	w.Goal(1.1, 1, "a time")
+	w.GoalAtLeast(0.6, 0.8, "a rate")
+	w.GoalAtLeast(0.8, 0.8, "another")
+	want := "* goal missed by 10.0 %: a time\n* goal missed by 25.0 %: a rate\n* goal met: another\n"
+	if w.String() != want || w.Broken {
+		t.Errorf("broken is %v after:\n%s", w.Broken, &w)
+	}
+}
+
 func TestFileNameWithPathIsRefused(t *testing.T) {
 	if _, err := New(&bytes.Buffer{}, t.TempDir(), "../a", ""); err == nil {
 		t.Error("a path was accepted")

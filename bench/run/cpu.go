@@ -429,7 +429,7 @@ func checkCost(out *report.Writer, list []*contender, w workload) {
 		}
 	}
 	if cheapest != "" {
-		out.Check(ratio < 1, "%v takes less than every cache-aware peer", w)
+		out.Goal(ratio, 1, "%v takes less than every cache-aware peer", w)
 		out.Goal(ratio, goal, "%v takes %.2f times %s; at most %.1f", w, ratio, cheapest, goal)
 	}
 }

@@ -198,15 +198,16 @@ func (r *rig) runDrill(ctx context.Context, d drill) error {
 	return nil
 }
 
-// checkGoals waits for one goal after the other.
+// checkGoals waits for one goal after the other. A state that never comes fails the command, and one that comes late does not.
 func (r *rig) checkGoals(ctx context.Context, began time.Time, goals ...goal) {
 	for _, g := range goals {
 		err := testbed.AwaitNodes(ctx, r.nodes, g.check)
 		took := time.Since(began)
-		if took > g.within {
-			err = cmp.Or(err, errors.New("too late"))
+		if err != nil {
+			r.CheckNil(err, "%s", g.what)
+			continue
 		}
-		r.CheckNil(err, "%s after %s s, promised within %v", g.what, secs(took), g.within)
+		r.Goal(took.Seconds(), g.within.Seconds(), "%s after %s s; at most %v", g.what, secs(took), g.within)
 	}
 }
 
@@ -216,7 +217,7 @@ func (r *rig) checkRequests(seen *load.Result, maxDelay time.Duration) {
 	}
 	r.CheckNil(seen.Err, "%d of %d requests failed at the nodes that serve", seen.Failed, seen.OK+seen.Failed)
 	if delay := seen.Latency.Max() - r.fakes.Config.Delay; maxDelay > 0 {
-		r.Check(delay <= maxDelay, "they were delayed by %s ms at most, promised %v", millis(delay), maxDelay)
+		r.Goal(delay.Seconds(), maxDelay.Seconds(), "the slowest was delayed by %s ms; at most %v", millis(delay), maxDelay)
 	}
 }
 

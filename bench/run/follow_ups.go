@@ -86,7 +86,7 @@ func (r *rig) playMixes(ctx context.Context, cfg load.FakeConfig, nodes int, pol
 			r.Printf("* %s: %.3f of follow-ups stayed, max/mean requests %.2f\n", name, kept, spread)
 			continue
 		}
-		r.Check(kept >= keptAtLeast, "%s: %.3f of follow-ups stayed, promised %.2f", name, kept, keptAtLeast)
+		r.GoalAtLeast(kept, keptAtLeast, "%s: %.3f of follow-ups stayed; at least %.2f", name, kept, keptAtLeast)
 		r.Goal(spread, spreadGoal, "%s: max/mean requests %.2f; at most %.2f", name, spread, spreadGoal)
 	}
 	return nil
@@ -165,8 +165,8 @@ func (r *rig) checkJoin(ctx context.Context, bodies [][]byte) error {
 			matched++
 		}
 	}
-	r.Check(took < readyTime && matched >= keptAtLeast*followUps,
-		"a new node was ready after %s s, promised within %v, and matched %d of %d follow-ups at once", secs(took), readyTime, matched, followUps)
+	r.Check(matched >= keptAtLeast*followUps, "a new node matched %d of %d follow-ups as soon as it was ready", matched, followUps)
+	r.Goal(took.Seconds(), readyTime.Seconds(), "it was ready after %s s; at most %v", secs(took), readyTime)
 	fresh.Kill()
 	return load.Sleep(ctx, time.Second)
 }

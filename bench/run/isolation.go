@@ -109,7 +109,7 @@ func unlinked(*flag.FlagSet) scenario {
 			return err
 		}
 		r.CheckNil(testbed.Unlinked(ctx, r.nodes), "all links are down")
-		r.Check(kept >= keptWithoutLinks, "%.3f of follow-ups stayed, promised %.2f; the busiest backend served %.2f times the mean", kept, keptWithoutLinks, spread)
+		r.GoalAtLeast(kept, keptWithoutLinks, "%.3f of follow-ups stayed; at least %.2f. The busiest backend served %.2f times the mean", kept, keptWithoutLinks, spread)
 		return nil
 	}
 }

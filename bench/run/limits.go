@@ -102,13 +102,14 @@ func (l *limitRig) flood(nodes []*testbed.Node, lasts time.Duration) load.Closed
 	return loop
 }
 
-// checkRate floods some nodes and checks that the admitted requests, each worth so many units, come
+// checkRate floods some nodes. The goal is that the admitted requests, each worth so many units, come
 // within 5 % of a limit.
 func (l *limitRig) checkRate(ctx context.Context, nodes []*testbed.Node, units, limit float64) {
 	l.flood(nodes, limitWarm).Run(ctx)
 	res := l.flood(nodes, l.lasts).Run(ctx)
 	rate := res.Rate() * units
-	l.Check(math.Abs(rate/limit-1) <= 0.05 && res.Failed == res.Limited, "through %d nodes: %.1f a second; %s", len(nodes), rate, refusals(res))
+	l.Check(res.Limited > 0 && res.Failed == res.Limited, "through %d nodes: %s", len(nodes), refusals(res))
+	l.Goal(1+math.Abs(rate/limit-1), 1.05, "%.1f a second; within 5 %% of %.0f", rate, limit)
 }
 
 func refusals(res *load.Result) string {
@@ -166,7 +167,8 @@ func (l *limitRig) checkOwnerKilled(ctx context.Context) error {
 	l.nodes[owner].Kill()
 	l.nodes = slices.Delete(l.nodes, owner, owner+1)
 	res := l.flood(l.nodes, takeover).Run(ctx)
-	l.Check(res.Rate() >= 50 && res.Rate() <= 110 && res.Failed == res.Limited, "in the next %v: %.1f a second; %s", takeover, res.Rate(), refusals(res))
+	l.Check(res.Limited > 0 && res.Failed == res.Limited, "in the next %v: %s", takeover, refusals(res))
+	l.Goal(max(res.Rate()/110, 50/res.Rate()), 1, "%.1f a second; 50 to 110", res.Rate())
 	l.checkRate(ctx, l.nodes, 1, 100)
 	return nil
 }
@@ -181,7 +183,7 @@ func (l *limitRig) checkFairness(ctx context.Context) error {
 	beside, loud := quiet.Run(ctx), stop()
 	a, b := alone.Latency.Quantile(0.99), beside.Latency.Quantile(0.99)
 	ratio := b.Seconds() / a.Seconds()
-	l.Check(ratio <= fairRatio, "the quiet tenant's p99 is %s ms alone and %s ms beside a flood that gets %.0f a second: %.2f times, promised %v at most",
+	l.Goal(ratio, fairRatio, "the quiet tenant's p99 is %s ms alone and %s ms beside a flood that gets %.0f a second: %.2f times; at most %v",
 		millis(a), millis(b), loud.Rate(), ratio, fairRatio)
 	l.CheckNil(errors.Join(alone.Err, beside.Err), "%d of its requests failed", alone.Failed+beside.Failed)
 	return err

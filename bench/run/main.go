@@ -2,7 +2,8 @@
 // Without arguments it lists its commands, and -help after one lists its flags.
 //
 // Most commands need bin/kvca. Everything listens on 127.0.0.1 or in network namespaces that the
-// command makes, and ends with the program. The exit status is 1 if a promise is broken.
+// command makes, and ends with the program. The exit status is 1 if a check fails, such as
+// for a failed request or a leak. Times and rates are goals, which are printed with their distance and fail nothing.
 package main
 
 import (

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
@@ -65,7 +64,7 @@ func TestFailedCheckFailsTheCommand(t *testing.T) {
 	}
 }
 
-// The times are wider than promised, since other tests want the same cores.
+// Package cluster judges the times of recovery, in virtual time.
 func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := testRig(t)
@@ -73,10 +72,7 @@ func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, d := range []drill{killDrill, stopDrill} {
-		d.lasts, d.maxDelay, d.during = min(d.lasts, 3*time.Second), 5*time.Second, slices.Clone(d.during)
-		for i := range d.during {
-			d.during[i].within *= 4
-		}
+		d.lasts = min(d.lasts, 3*time.Second)
 		if err := r.runDrill(t.Context(), d); err != nil {
 			t.Fatal(err)
 		}
