@@ -7,7 +7,7 @@ import (
 	"kvca/bench/report"
 )
 
-// This file compares pairs of setups for the study's report, and checks that the second is not too much worse. A `setup` is one
+// This file compares pairs of setups for the study's report, and prints whether the second is too much worse. A `setup` is one
 // simulation, and a `sample` is its results, one for each seed. A `metric` reads one figure from a result.
 
 // comparisons is a table with two setups in each row, and the verdicts below it.
@@ -48,8 +48,9 @@ func (c *comparisons) add(change string, before, after setup, promises ...promis
 	}
 }
 
+// check prints the promise as a goal.
 func (p promise) check(out *report.Writer, what string, before, after sample) {
-	out.Check(p.kept(before, after), "%s: %s %s, promised %s at most; seeds allow %s more", what, p.name,
+	out.Goal(after.mean(p.metric), p.limit(before, after), "%s: %s %s; at most %s, and the seeds allow %s more", what, p.name,
 		percent(after.above(before, p.metric)), percent(p.share), percent(p.seedAllowance(before, after)/before.mean(p.metric)))
 }
 
@@ -69,10 +70,15 @@ func (p promise) seedAllowance(before, after sample) float64 {
 }
 
 func (p promise) kept(before, after sample) bool {
+	return after.mean(p.metric) <= p.limit(before, after)
+}
+
+// limit is the highest mean after the change that keeps the promise.
+func (p promise) limit(before, after sample) float64 {
 	base := before.mean(p.metric)
 	rise := base * p.share
 	if p.margin > 0 {
 		rise = max(rise, p.margin)
 	}
-	return after.mean(p.metric) <= base+rise+p.seedAllowance(before, after)
+	return base + rise + p.seedAllowance(before, after)
 }

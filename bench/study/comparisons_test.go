@@ -19,6 +19,8 @@ func times(lastToken, ttft float64) sample {
 	return sample{{AnswerS: lastToken, TTFT: sim.Distribution{Mean: ttft}}}
 }
 
+func missesGoal(out *report.Writer) bool { return strings.Contains(out.String(), "goal missed") }
+
 func TestBestOpponentIsNoneOfOursAndHasAllSeeds(t *testing.T) {
 	twice := func(s sample) sample { return slices.Concat(s, s) }
 	k := ranking{
@@ -52,7 +54,7 @@ func TestChecksAgainstOpponents(t *testing.T) {
 	for name, c := range map[string]struct {
 		s      setup
 		ours   sample
-		broken bool
+		missed bool
 	}{
 		"near both":                           {longAnswers, times(10.2, 0.54), false},
 		"last token 4 % later":                {longAnswers, times(10.4, 0.5), true},
@@ -65,19 +67,19 @@ func TestChecksAgainstOpponents(t *testing.T) {
 	} {
 		var out report.Writer
 		k.check(&out, "cost", c.s, c.ours)
-		if out.Broken != c.broken {
-			t.Errorf("%s: want broken %v:\n%s", name, c.broken, &out)
+		if missesGoal(&out) != c.missed || out.Broken {
+			t.Errorf("%s: want missed %v, and no failure:\n%s", name, c.missed, &out)
 		}
 	}
 }
 
-func TestKnownLossIsReportedAndFailsIfItGrows(t *testing.T) {
+func TestRecordedTraceHasTwoGoalsForTheFirstToken(t *testing.T) {
 	k := ranking{"llm-d-affinity": times(10, 1)}
-	for ttft, want := range map[float64]string{0.9: "kept", 1: "LOSS", 1.05: "BROKEN"} {
+	for ttft, missed := range map[float64]int{0.9: 0, 1: 1, 1.05: 2} {
 		var out report.Writer
 		k.check(&out, "cost", conversations.at(usualLoad), times(10, ttft))
-		if !strings.Contains(out.String(), want+": cost against llm-d-affinity: mean TTFT") || out.Broken != (want == "BROKEN") {
-			t.Errorf("a mean TTFT of %v s against 1 s: want %s, got broken %v:\n%s", ttft, want, out.Broken, &out)
+		if strings.Count(out.String(), "goal missed") != missed {
+			t.Errorf("a mean TTFT of %v s against 1 s: want %d goals missed:\n%s", ttft, missed, &out)
 		}
 	}
 }

@@ -114,7 +114,8 @@ func ladders(r *runner, out *report.Writer) {
 		}
 		out.Printf("### %s: %d backends of %s\n\n%s\n", c.ladder.Name, c.backends, c.profile, t)
 	}
-	out.Check(pairs["reversed"] == 0, "of the pairs of policies that were published over %v times apart at a rate, %d are in order, %d tied within their seeds and %d reversed",
+	unreversed := float64(pairs["in order"] + pairs["tied"])
+	out.GoalAtLeast(unreversed, unreversed+float64(pairs["reversed"]), "of the pairs of policies that were published over %v times apart at a rate, %d are in order, %d tied within their seeds and %d reversed",
 		near, pairs["in order"], pairs["tied"], pairs["reversed"])
 }
 

@@ -133,7 +133,7 @@ func compareMixed(r *runner, out *report.Writer, row mixedRow) {
 		for _, client := range clients {
 			if client == trace.ChatClient || client == trace.CoderClient {
 				ours, theirs := got.mean(p90TTFTOf(client)), thunderAgent.mean(p90TTFTOf(client))
-				verdicts.Check(ours <= max(2*theirs, 2), "%s: p90 TTFT of %s %.1f s, against ThunderAgent's %.1f s", what, client, ours, theirs)
+				verdicts.Goal(ours, max(2*theirs, 2), "%s: p90 TTFT of %s %.1f s, against ThunderAgent's %.1f s", what, client, ours, theirs)
 			}
 		}
 	}

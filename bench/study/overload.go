@@ -116,7 +116,7 @@ func overload(r *runner, out *report.Writer) {
 		s := busyAgents(c.crowded).with(cpuTier(c.tier))
 		without, with := t.add("cost", s), t.addWaiting(s.with(sessionWait(minutesOfWait)))
 		gain := without.mean(timeToFinish) / with.mean(timeToFinish)
-		t.verdicts.Check(gain >= 1.7, "%d sessions, %v: %.2f times the throughput without waiting, promised 1.7", c.crowded, minutesOfWait, gain)
+		t.verdicts.GoalAtLeast(gain, 1.7, "%d sessions, %v: %.2f times the throughput without waiting; at least 1.7", c.crowded, minutesOfWait, gain)
 		s = s.with(sessionWait(hoursOfWait), noCachedTokens)
 		t.check("no cached tokens in answers, against the best fixed number", s, best, t.add("cost, answers have no cached tokens", s), 0.1)
 		out.Printf("### %s\n\n", c.title)

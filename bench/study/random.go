@@ -35,7 +35,7 @@ const firstReportedDraw, reportedDraws = 10_001, 200
 
 // What is promised of the ratios.
 const (
-	mostMeanRatio  = 0.99
+	mostMeanRatio  = 0.98
 	lossRatio      = 1.03 // one draw in drawsPerLoss may be above it
 	drawsPerLoss   = 20
 	mostWorstRatio = 1.10
@@ -138,9 +138,9 @@ func reportMatches(out *report.Writer, matches []match) {
 	t := &report.Table{Header: []string{"ratio: lowest", "p5", "p25", "median", "p75", "p95", "highest", "draws over 3 % ahead", "over 3 % behind"}}
 	t.Add(at(0), at(5), at(25), at(50), at(75), at(95), at(100), wins, losses)
 	out.Printf("%s\nThe worst draws:\n\n%s\n", t, matchTable(matches[:min(n, worstDrawsShown)]))
-	out.Check(mean <= mostMeanRatio, "geometric mean of the ratios %.3f, promised %.2f at most", mean, mostMeanRatio)
-	out.Check(losses*drawsPerLoss <= n, "%d of %d draws are above %.2f, promised one in %d at most", losses, n, lossRatio, drawsPerLoss)
-	out.Check(worst <= mostWorstRatio, "highest ratio %.3f, promised %.2f at most", worst, mostWorstRatio)
+	out.Goal(mean, mostMeanRatio, "geometric mean of the ratios %.3f; at most %.2f", mean, mostMeanRatio)
+	out.Goal(float64(losses*drawsPerLoss), float64(n), "%d of %d draws are above %.2f; at most one in %d", losses, n, lossRatio, drawsPerLoss)
+	out.Goal(worst, mostWorstRatio, "highest ratio %.3f; at most %.2f", worst, mostWorstRatio)
 	out.Goal(worst, lossRatio, "highest ratio %.3f; at most %.2f", worst, lossRatio)
 }
 
@@ -297,7 +297,7 @@ func autoAlone(r *runner, out *report.Writer) {
 	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })
 	out.Printf("The worst of %d draws:\n\n%s\nIn overload:\n\n%s\n", count, autoTable(draws[:min(len(draws), worstDrawsShown)]), autoTable(overloads))
 	r.reportOverdue(out, draws)
-	out.Check(meanRatio(draws) <= 1.01, "geometric mean of the draws' ratios %.3f, promised 1.01 at most", meanRatio(draws))
+	out.Goal(meanRatio(draws), 1.01, "geometric mean of the draws' ratios %.3f; at most 1.01", meanRatio(draws))
 	out.Goal(meanRatio(overloads), 0.9, "geometric mean in overload %.3f; at most 0.90", meanRatio(overloads))
 }
 

@@ -21,14 +21,16 @@ func matchOf(ratios ...float64) (m match) {
 }
 
 func TestRandomDrawsAreCheckedByMeanLossesAndWorst(t *testing.T) {
-	for broken, c := range map[string]struct {
-		usual float64
-		worst []float64
+	for _, c := range []struct {
+		usual  float64
+		worst  []float64
+		missed []string
 	}{
-		"":                 {0.97, []float64{1.09, 1.04}},
-		"geometric mean":   {0.995, []float64{1, 1}},
-		"3 of 41 draws":    {0.97, []float64{1.04, 1.04, 1.04}},
-		"highest ratio 1.": {0.97, []float64{1.11}},
+		{0.97, []float64{1.02, 1.01}, nil},
+		{0.97, []float64{1.09, 1.04}, []string{"at most 1.03"}},
+		{0.985, []float64{1, 1}, []string{"geometric mean"}},
+		{0.97, []float64{1.04, 1.04, 1.04}, []string{"3 of 41 draws", "at most 1.03"}},
+		{0.97, []float64{1.11}, []string{"at most 1.10", "at most 1.03"}},
 	} {
 		matches := slices.Repeat([]match{matchOf(c.usual)}, 38)
 		for _, ratio := range c.worst {
@@ -36,9 +38,9 @@ func TestRandomDrawsAreCheckedByMeanLossesAndWorst(t *testing.T) {
 		}
 		var out report.Writer
 		reportMatches(&out, matches)
-		want := min(len(broken), 1)
-		if text := out.String(); strings.Count(text, "BROKEN") != want || strings.Count(text, "BROKEN: "+broken) != want {
-			t.Errorf("want only %q broken:\n%s", broken, text)
+		missed := slices.DeleteFunc(strings.Split(out.String(), "\n"), func(line string) bool { return !strings.Contains(line, "goal missed") })
+		if !slices.EqualFunc(missed, c.missed, strings.Contains) {
+			t.Errorf("want only %q missed:\n%s", c.missed, &out)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestReleaseIsSkippedForOtherTracesOrSeeds(t *testing.T) {
 func TestReleaseChecksBothTimes(t *testing.T) {
 	for _, c := range []struct {
 		lastToken, ttft float64 // as multiples of the release's
-		broken          bool
+		missed          bool
 	}{{0.955, 1.045, false}, {0.965, 1, true}, {0.9, 1.055, true}} {
 		var out report.Writer
 		compareWithRelease(&out, "agent", func(p place) sample {
@@ -51,7 +51,7 @@ func TestReleaseChecksBothTimes(t *testing.T) {
 			}
 			return s
 		})
-		if out.Broken != c.broken {
+		if missesGoal(&out) != c.missed {
 			t.Errorf("%+v:\n%s", c, &out)
 		}
 	}

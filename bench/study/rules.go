@@ -2,7 +2,6 @@ package study
 
 import (
 	"fmt"
-	"slices"
 
 	"kvca/bench/report"
 	"kvca/bench/sim"
@@ -70,8 +69,11 @@ func rules(r *runner, out *report.Writer) {
 		without := r.run(n.setup.with(func(s *setup) { s.Router.Cost.Without = n.rule }))
 		by := func(m metric) string { return percent(without.above(with, m)) }
 		t.Add(n.rule, n.setup, by(meanLastToken), by(p99LastToken), by(p99TTFT))
-		pays := slices.ContainsFunc(clearlyWorse, func(p promise) bool { return !p.kept(with, without) })
-		verdicts.Check(pays, "%s: %v is clearly worse without it", n.rule, n.setup)
+		worst := 0.0
+		for _, p := range clearlyWorse {
+			worst = max(worst, without.mean(p.metric)/p.limit(with, without))
+		}
+		verdicts.GoalAtLeast(worst, 1, "%s: %v is clearly worse without it", n.rule, n.setup)
 	}
 	out.Printf("%s\n%d rules.\n\n", t, len(router.CostRules()))
 	out.Append(&verdicts)

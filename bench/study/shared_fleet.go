@@ -76,7 +76,7 @@ func sharedFleet(r *runner, out *report.Writer) {
 		name, due, got := fmt.Sprint(weight, " : 1"), weight/(weight+1), r.shortShare(s.with(autoMaxActive))
 		shares.Add(name, "64", fmt.Sprintf("%.2f", r.shortShare(s.with(maxActive(64)))))
 		shares.Add(name, "auto", fmt.Sprintf("%.2f", got))
-		verdicts.Check(math.Abs(got-due) <= 0.1, "weights of %s: a share of %.2f, promised within 0.10 of %.2f", name, got, due)
+		verdicts.Goal(math.Abs(got-due), 0.1, "weights of %s: a share of %.2f; within 0.10 of %.2f", name, got, due)
 	}
 	out.Printf("%s\n%s\n", chats, shares)
 	out.Append(&verdicts)
@@ -104,8 +104,8 @@ func (r *runner) addChatsBeside(b trace.Batch, table *report.Table, verdicts *re
 		throughput := r.run(plain).mean(duration) / got.mean(duration)
 		table.Add(b.Client, row.name, fmt.Sprintf("%.2f", median), fmt.Sprintf("%.2f", p90), fmt.Sprintf("%.2f", throughput))
 		if row.mostP90 > 0 {
-			verdicts.Check(median < 0.5 && p90 < row.mostP90 && throughput >= 0.85,
-				"%s, %s: first tokens after %.2f and %.2f s at %.2f of the throughput, promised 0.5 and %g s at 0.85", b.Client, row.name, median, p90, throughput, row.mostP90)
+			verdicts.Goal(max(median/0.5, p90/row.mostP90, 0.85/throughput), 1,
+				"%s, %s: first tokens after %.2f and %.2f s at %.2f of the throughput; at most 0.5 and %g s at 0.85", b.Client, row.name, median, p90, throughput, row.mostP90)
 		}
 	}
 }

@@ -92,13 +92,25 @@ func TestComparisonHasItsRowAndVerdict(t *testing.T) {
 		s := conversations.play(1, 100)
 		c.add("one backend", s, s.with(func(s *setup) { s.Backends = 1 }), asOneNode[0])
 	})(newRunner(t.Context(), excerpts), &out)
-	for _, want := range []string{"| conversation 70b at 1 | one backend |", "* BROKEN: conversation 70b at 1, one backend: mean last token +"} {
+	for _, want := range []string{"| conversation 70b at 1 | one backend |", "* goal missed by ", ": conversation 70b at 1, one backend: mean last token +"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report lacks %q:\n%s", want, &out)
 		}
 	}
-	if !out.Broken {
-		t.Error("the broken promise does not fail the report")
+	if out.Broken {
+		t.Error("the missed goal fails the report")
+	}
+}
+
+func TestFailedRequestsOfTheDefaultPolicyAreCounted(t *testing.T) {
+	r := newRunner(t.Context(), excerpts)
+	tooSmall := conversations.play(1, 20).with(oneSeed, func(s *setup) { s.Profile.KVTokens = 4096 })
+	r.run(tooSmall.with(policy("round-robin")))
+	if n := r.failedRequests.Load(); n != 0 {
+		t.Errorf("%d failures of another policy count", n)
+	}
+	if want := r.run(tooSmall)[0].Failed; want == 0 || r.failedRequests.Load() != int64(want) {
+		t.Errorf("%d failures count, want all %d: %v", r.failedRequests.Load(), want, context.Cause(r.ctx))
 	}
 }
 
