@@ -6,7 +6,17 @@ from pathlib import Path
 from typing import Any
 
 from admission_setups import SETUPS
-from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
+from report import (
+    MOST_LAG_MS,
+    Goal,
+    Promises,
+    at_least,
+    at_most,
+    named,
+    read_runs,
+    table_head,
+    table_row,
+)
 
 # Without a queue a timed engine always has work, so it pauses only if it lacks CPU.
 LEAST_GPU_PERCENT = 90
@@ -90,7 +100,7 @@ class AdmissionResults:
                     f"{name}: clients or engines lacked CPU: repeat it on an idler machine",
                 )
             if run["queue"] == "auto":
-                yield from ((kept, f"{name}: {text}") for kept, text in check_auto(run))
+                yield from named(name, check_auto(run))
 
 
 def describe_setup(name: str) -> str:
@@ -115,7 +125,7 @@ def check_status(run: Run) -> Promises:
     measured = run.get("token_ms", math.inf)
     for row in ("tenant", "backend"):
         shown = run[f"{row}_token_ms"]
-        yield (
+        yield Goal(
             abs(shown / measured - 1) <= STATUS_TOLERANCE,
             f"status has {shown} ms a token for the {row}, want {measured} within {STATUS_TOLERANCE:.0%}",
         )
@@ -130,10 +140,8 @@ def check_tool_calls(run: Run) -> Promises:
     if "of_plain" not in run:
         yield False, "want a run with plain streams and without failures, to compare"
         return
-    yield (
-        run["of_plain"] >= LEAST_OF_PLAIN,
-        f"{run['of_plain']} of the throughput beside plain streams, want {LEAST_OF_PLAIN}",
-    )
+    text = f"{run['of_plain']} of the throughput beside plain streams"
+    yield at_least(run["of_plain"], LEAST_OF_PLAIN, text)
 
 
 def check_auto(run: Run) -> Promises:
@@ -147,17 +155,15 @@ def check_auto(run: Run) -> Promises:
             f"{run['answered']} of {requests} requests were answered",
         )
     if most := setup.most_median_seconds:
-        yield (
-            run["median"] < most,
-            f"the chats' median first token takes {run['median']} s, want under {most}",
-        )
+        text = f"the chats' median first token takes {run['median']} s"
+        yield at_most(run["median"], most, text)
     if most := setup.most_p90_seconds:
-        yield run["p90"] < most, f"its p90 is {run['p90']} s, want under {most}"
+        yield at_most(run["p90"], most, f"its p90 is {run['p90']} s")
     if setup.token_ms:
         low, high = setup.token_ms
         token_ms = run.get("token_ms", math.inf)
         text = f"the chats' median token takes {token_ms} ms, want {low} to {high}"
-        yield low <= token_ms <= high, text
+        yield Goal(low <= token_ms <= high, text)
         if run["unfinished"]:
             yield False, f"{run['unfinished']} chats did not end"
     if setup.checks_status:
@@ -166,10 +172,8 @@ def check_auto(run: Run) -> Promises:
         yield from check_tool_calls(run)
     if least := setup.least_throughput:
         if "ratio" in run:
-            yield (
-                run["ratio"] >= least,
-                f"{run['ratio']} of the throughput without a queue, want {least}",
-            )
+            text = f"{run['ratio']} of the throughput without a queue"
+            yield at_least(run["ratio"], least, text)
         else:
             yield (
                 False,

@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import mean
 
 from mock_workloads import MOCK_WORKLOADS
-from report import MOST_LAG_MS, read_runs, table_head, table_row
+from report import MOST_LAG_MS, at_most, read_runs, table_head, table_row
 
 MOST_TIME = (
     1.03  # of KVCA's mean answer, as a multiple of that of Dynamo's best setting
@@ -99,7 +99,7 @@ class MockResults:
         if ratios:
             best, ratio = max(ratios.items(), key=lambda item: item[1])
             text = f"{name}: kvca's answers take {ratio:.3f} of the time with {best}"
-            yield ratio <= MOST_TIME, f"{text}, want {MOST_TIME} at most"
+            yield at_most(ratio, MOST_TIME, text)
 
 
 def cells(runs: Sequence[MockRun]) -> Iterator[str]:

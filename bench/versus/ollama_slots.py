@@ -1,6 +1,6 @@
 """Checks that a real Ollama behind KVCA answers for one loaded model while the other is busy.
 
-`make versus-ollama` runs it in a network namespace. It judges the order of events, so a busy machine will do.
+`make versus RUN=ollama` runs it in a network namespace. It judges the order of events, so a busy machine will do.
 """
 
 import argparse

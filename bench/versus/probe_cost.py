@@ -1,6 +1,6 @@
 """Measures the CPU of a real vLLM's API process behind one node of KVCA and behind a cluster.
 
-`make versus-probes` runs it in a network namespace. The sides take turns on one engine, and count
+`make versus RUN=probes` runs it in a network namespace. The sides take turns on one engine, and count
 CPU seconds, so a busy machine will do.
 """
 

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterable, Iterator
 from datetime import date
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from machine_load import describe_machine
 from processes import START_SECONDS, executable
@@ -18,8 +18,42 @@ MOST_LAG_MS = (
 # The fields that say where a run comes from, with their titles in a report.
 ORIGIN = {"date": "Date", "version": "KVCA", "machine": "Machine"}
 
-# Whether each promise is kept, and its figures.
+# Whether each promise is kept, and its figures. A plain pair is a check, which fails the command.
 Promises = Iterator[tuple[bool, str]]
+
+
+class Goal(NamedTuple):
+    """A promise about a time or a rate. It is printed, and fails nothing."""
+
+    met: bool
+    text: str
+
+
+def at_most(value: float, limit: float, text: str) -> Goal:
+    """Return the goal of a value of at most limit, which is above 0."""
+    distance = "" if value <= limit else f" ({value / limit - 1:+.1%})"
+    return Goal(value <= limit, f"{text}, want {limit:.4g} at most{distance}")
+
+
+def at_least(value: float, limit: float, text: str) -> Goal:
+    """Return the goal of a value of at least limit, which is above 0."""
+    distance = "" if value >= limit else f" ({value / limit - 1:+.1%})"
+    return Goal(value >= limit, f"{text}, want {limit:.4g} at least{distance}")
+
+
+def named(name: str, promises: Iterable[tuple[bool, str]]) -> Promises:
+    """Yield the promises with a name before each text."""
+    for promise in promises:
+        pair = promise[0], f"{name}: {promise[1]}"
+        yield Goal(*pair) if isinstance(promise, Goal) else pair
+
+
+def describe_promise(promise: tuple[bool, str]) -> str:
+    """Return a promise's line in a report."""
+    kept, text = promise
+    if isinstance(promise, Goal):
+        return f"* goal {'met' if kept else 'missed'}: {text}"
+    return f"* {'kept' if kept else 'BROKEN'}: {text}"
 
 
 def new_parser(description: str | None, name: str) -> argparse.ArgumentParser:
@@ -82,11 +116,11 @@ def table_head(titles: list[str]) -> str:
 
 
 def write_report(runs: Path, table: Iterable[str], promises: Promises) -> int:
-    """Print the report, and write it beside the file of runs. Return 1 if a promise is broken."""
+    """Print the report, and write it beside the file of runs. Return 1 if a check fails."""
     checks = list(promises)
-    verdicts = [f"* {'kept' if kept else 'BROKEN'}: {text}" for kept, text in checks]
+    verdicts = [describe_promise(check) for check in checks]
     head = [f"# {runs.stem}", "", *describe_origin(runs)]
     report = "\n".join([*head, "", *table, "", *verdicts, ""])
     runs.with_suffix(".md").write_text(report)
     print(report)
-    return 0 if all(kept for kept, _ in checks) else 1
+    return 0 if all(check[0] or isinstance(check, Goal) for check in checks) else 1

@@ -6,7 +6,7 @@ from math import sqrt
 from pathlib import Path
 from statistics import mean, stdev
 
-from report import read_runs, table_row
+from report import Goal, at_most, read_runs, table_row
 from workloads import (
     EARLIER,
     FEW_AT_ONCE,
@@ -114,8 +114,8 @@ class Results:
                     yield from self.against_rival(name, rival)
             yield from self.against_earlier(name)
             if ratios := self.ratios(name, "kvca", "tokens", router="kvca:3"):
-                text = f"{name}: three nodes compute {mean(ratios):.3f} of one, want 1.05 at most"
-                yield mean(ratios) <= 1.05, text
+                text = f"{name}: three nodes compute {mean(ratios):.3f} of one"
+                yield at_most(mean(ratios), 1.05, text)
 
     def against_rival(self, name: str, rival: str) -> Iterator[tuple[bool, str]]:
         """Check one node's tokens. A TTFT that is lower by as much excuses more tokens."""
@@ -130,7 +130,7 @@ class Results:
         if ttft:
             kept = kept or 1 - mean(ttft) >= tokens - 1
             text += f" or as much less TTFT, which is {mean(ttft):.3f} of its"
-        yield kept, text
+        yield Goal(kept, text)
 
     def whole_answers(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that answers take about as long as with least-request, and beat the rivals'."""
@@ -139,20 +139,17 @@ class Results:
             if not ratios:
                 continue
             text = f"{name}: kvca's answers take {mean(ratios):.3f} of the time with {base}"
-            if base == LEAST_REQUEST:
-                yield mean(ratios) <= 1.1, f"{text}, want 1.10 at most"
-            else:
-                yield mean(ratios) < 1, f"{text}, want less than 1"
+            yield at_most(mean(ratios), 1.1 if base == LEAST_REQUEST else 1, text)
 
     def taking_turns(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that sessions which may wait compute little again, and end sooner."""
         for router in (SESSION_WAIT, f"{SESSION_WAIT}:3"):
             if tokens := self.ratios(name, FEW_AT_ONCE, "tokens", router):
                 text = f"{name}: {router} computes {mean(tokens):.2f} of {FEW_AT_ONCE}"
-                yield mean(tokens) <= 2, f"{text}, want 2 at most"
+                yield at_most(mean(tokens), 2, text)
             if times := self.ratios(name, "kvca", "seconds", router):
                 text = f"{name}: {router} is done in {mean(times):.2f} of kvca's time"
-                yield mean(times) < 1, f"{text}, want less than 1"
+                yield at_most(mean(times), 1, text)
 
     def against_chats(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that sessions without messages take turns as well as the same chats do."""
@@ -161,7 +158,7 @@ class Results:
         if texts and chats:
             ratio = mean(texts) / mean(chats)
             text = f"{name}: {SESSION_WAIT} computes {ratio:.2f} of {MANY_CHATS}"
-            yield ratio <= 1.2, f"{text}, want 1.2 at most"
+            yield at_most(ratio, 1.2, text)
 
     def against_earlier(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that tokens rise only where answers end sooner, both by more than the noise."""
@@ -171,7 +168,7 @@ class Results:
             return
         most = 1 + max(TOLERANCE, noise(tokens))
         sooner = 1 - noise(times)
-        yield (
+        yield Goal(
             mean(tokens) <= most or mean(times) < sooner,
             f"{name}: kvca computes {mean(tokens):.3f} of {EARLIER}, want {most:.3f} at most"
             f" or answers in less than {sooner:.3f} of its time; they take {mean(times):.3f}",

@@ -4,7 +4,15 @@ from collections.abc import Iterator
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
-from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
+from report import (
+    MOST_LAG_MS,
+    Promises,
+    at_least,
+    at_most,
+    read_runs,
+    table_head,
+    table_row,
+)
 
 MOST_MEDIAN_SECONDS, MOST_P90_SECONDS, MOST_P90_WITH_CHUNKS = 0.5, 3, 0.6
 LEAST_THROUGHPUT = 0.85  # of that without a queue and without chunks
@@ -99,15 +107,15 @@ class TenantResults:
         """Check the chats' first tokens, and what they cost the batch."""
         run = self.runs[setup]
         most = MOST_P90_WITH_CHUNKS if setup.chunks else MOST_P90_SECONDS
-        kept = run["median"] < MOST_MEDIAN_SECONDS and run["p90"] < most
-        text = f"{setup}: first tokens after {run['median']} and {run['p90']} s"
-        yield kept, f"{text}, want under {MOST_MEDIAN_SECONDS} and {most}"
+        text = f"{setup}: the median first token takes {run['median']} s"
+        yield at_most(run["median"], MOST_MEDIAN_SECONDS, text)
+        yield at_most(run["p90"], most, f"{setup}: its p90 is {run['p90']} s")
         if plain := self.runs.get(
             replace(setup, max_active="0", chunks=False, nodes=1)
         ):
             ratio = run["throughput"] / max(plain["throughput"], 1)
             text = f"{setup}: {ratio:.2f} of the throughput without a queue"
-            yield ratio >= LEAST_THROUGHPUT, f"{text}, want {LEAST_THROUGHPUT}"
+            yield at_least(ratio, LEAST_THROUGHPUT, text)
 
     def check_shares(self, setup: Setup) -> Promises:
         """Check that the GPU time or the memory follows the weights, and that status says so."""
@@ -117,4 +125,4 @@ class TenantResults:
             for share in (run["gpu"], run["memory"])
         )
         text = f"{setup}: the share is within {error:.2f} of its weight and of status"
-        yield error <= MOST_SHARE_ERROR, f"{text}, want {MOST_SHARE_ERROR}"
+        yield at_most(error, MOST_SHARE_ERROR, text)

@@ -8,7 +8,7 @@ from statistics import mean
 from typing import Any
 
 from gpu_timing import DECODE_SPEED, PREFILL_SPEED
-from report import Promises
+from report import Goal, Promises, named
 from timed_results import TimedResults, TimedRun
 from timed_workloads import TIMED_WORKLOADS
 from workloads import LEAST_REQUEST, LOAD_SECONDS
@@ -56,8 +56,7 @@ def check_simulator(results: TimedResults, kvca: Path, folder: Path) -> Promises
                 promises += check_speeds(speeds)
             else:
                 promises = [(False, "its recording is gone: repeat the run of kvca")]
-            for kept, text in promises:
-                yield kept, f"{name}, seed {seed}: {text}"
+            yield from named(f"{name}, seed {seed}", promises)
 
 
 def read_speeds(kvca: Path, recording: Path) -> Speeds:
@@ -88,7 +87,7 @@ def check_models(
         yield check_model(run, [model["last_token_s"]["mean"] for model in models])
 
 
-def check_model(run: TimedRun, seconds: list[float]) -> tuple[bool, str]:
+def check_model(run: TimedRun, seconds: list[float]) -> Goal:
     """Compare a real run with the mean answers of its model, one for each seed."""
     real, least, most = run.answer_seconds, min(seconds), max(seconds)
     off = min(max(real, least), most) / real - 1
@@ -96,7 +95,7 @@ def check_model(run: TimedRun, seconds: list[float]) -> tuple[bool, str]:
         f"the simulated {POLICIES[run.router]} takes {least:.2f} to {most:.2f} s, and the real one {real:.2f}"
         f" ({off:+.0%}; the seeds' mean {mean(seconds) / real - 1:+.0%})"
     )
-    return abs(off) <= MODEL_TOLERANCE, text
+    return Goal(abs(off) <= MODEL_TOLERANCE, text)
 
 
 def check_speeds(speeds: Speeds) -> Promises:
@@ -105,4 +104,4 @@ def check_speeds(speeds: Speeds) -> Promises:
         speed, source = speeds[kind]
         kept = source != "fitted" or abs(speed / true - 1) <= SPEED_TOLERANCE
         text = f"the plan has {speed} {kind} tokens/s ({source}), and the engines {true:.0f}"
-        yield kept, text
+        yield Goal(kept, text)

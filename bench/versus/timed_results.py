@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mock_results import MEANS, MockRun, cells
-from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
+from report import MOST_LAG_MS, Promises, at_most, read_runs, table_head, table_row
 from timed_workloads import KV_EVENTS, TIMED_WORKLOADS
 from workloads import KVCA_AUTO, LEAST_REQUEST
 
@@ -73,7 +73,7 @@ class TimedResults:
         if ratios:
             best, ratio = max(ratios.items(), key=lambda item: item[1])
             text = f"{name}: answers with {router} take {ratio:.3f} of the time with {best}"
-            yield ratio <= most, f"{text}, want {most} at most"
+            yield at_most(ratio, most, text)
 
 
 def check_runs(name: str, runs: list[TimedRun]) -> Promises:

@@ -1,7 +1,7 @@
 """Plays an unstreamed batch on each kind of real engine, without a queue and under --max-active auto.
 
-`make versus-admission` and `make versus-pace` run it in a network namespace. Each run has a new gateway, which has
-learned nothing. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
+`make versus RUN=admission` and `make versus RUN=pace` run it in a network namespace. Each run has a new gateway, which has
+learned nothing. The exit code is 1 if requests failed under auto, or if the machine was too busy.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """Compares KVCA with the router of NVIDIA Dynamo, before Dynamo's mock engines.
 
-`make versus-dynamo` runs it in a network namespace. The routers of a workload run side by side, each
+`make versus RUN=dynamo` runs it in a network namespace. The routers of a workload run side by side, each
 with four fresh engines, so that the machine's other load meets all alike. The exit code is 1 if
-KVCA breaks a promise, or if the machine was too busy for a run.
+a request failed behind KVCA, or if the machine was too busy for a run.
 """
 
 import argparse
@@ -70,7 +70,7 @@ def parse_arguments() -> argparse.Namespace:
     args = parser.parse_args()
     if [name for _, name in socket.if_nameindex()] != ["lo"]:
         # The mocker's event sockets listen on all interfaces.
-        parser.error("want a network with only loopback: run make versus-dynamo")
+        parser.error("want a network with only loopback: run make versus RUN=dynamo")
     return args
 
 

@@ -1,6 +1,6 @@
 """Measures a table of readme_table.py: KVCA and other routers at their best, in front of real vLLM with a GPU's timing.
 
-`make versus-readme` and `make versus-leads` run it in a network namespace. Each run has a new router and empty caches. The
+`make versus RUN=readme` and `make versus RUN=leads` run it in a network namespace. Each run has a new router and empty caches. The
 exit code is 1 if a request failed, or if the machine was too busy for a run.
 """
 

@@ -1,7 +1,7 @@
 """Plays chats beside batches, and batches with weights, on two real vLLM with a GPU's timing.
 
-`make versus-tenants` runs it in a network namespace. It compares --max-active auto with a number,
-with no queue and with other routers. The exit code is 1 if auto breaks a promise, or if the machine was too busy.
+`make versus RUN=tenants` runs it in a network namespace. It compares --max-active auto with a number,
+with no queue and with other routers. The exit code is 1 if a request failed, or if the machine was too busy.
 """
 
 import argparse

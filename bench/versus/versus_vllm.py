@@ -1,8 +1,8 @@
 """Compares KVCA with least-request, smg, vllm-router and llm-d, in front of real vLLM with a GPU's timing.
 
-`make versus-vllm` runs it in a network namespace. Each run has a new router and empty caches. The
-simulator then plays KVCA's recordings. The exit code is 1 if KVCA or a model of a router breaks a
-promise, or if the machine was too busy for a run.
+`make versus RUN=vllm` runs it in a network namespace. Each run has a new router and empty caches. The
+simulator then plays KVCA's recordings. The exit code is 1 if a request failed, if status had a
+false finding, or if the machine was too busy for a run.
 
 The simulator is told the speeds that a recording does not show.
 """
