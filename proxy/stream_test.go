@@ -281,6 +281,31 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 	}
 }
 
+func TestBackendIsCancelledWithin50msOfItsClient(t *testing.T) {
+	for _, scheme := range schemes {
+		for phase, sent := range map[string]string{"prefill": "", "stream": chunk} {
+			inVirtualFleet(t, scheme+" "+phase, func(f *virtualFleet) {
+				cancelled := make(chan time.Time, 1)
+				f.scheme = scheme
+				f.add("e", func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					if sent != "" {
+						sse([]string{sent}, nil)(w, r)
+					}
+					<-r.Context().Done()
+					cancelled <- time.Now()
+				})
+				f.http.Timeout = time.Second
+				left := time.Now().Add(f.http.Timeout)
+				f.ask(chatPath, streamed(chat("hi")))
+				if late := (<-cancelled).Sub(left); late < 0 || late > 50*time.Millisecond {
+					f.Errorf("the engine was told %v after the client had left", late)
+				}
+			})
+		}
+	}
+}
+
 func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 4)
