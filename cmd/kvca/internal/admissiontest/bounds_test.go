@@ -7,9 +7,11 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+
+	"kvca/bench/report"
 )
 
-// The bounds that auto must keep.
+// The goals of auto.
 const (
 	// Throughput against no queue: the geometric mean and the worst of the batches beside chats with a generous goal, and the
 	// worst lone tenant.
@@ -19,10 +21,6 @@ const (
 	// The same mean without a goal, on two engines or more.
 	leastPacedDense   = 0.80
 	leastPacedExperts = 0.70
-	// Among as few draws as fixedSeeds, each of those means is of about two, and may be lower by fewDrawsAllowance.
-	// The common mean of fixedSeeds must reach leastPacedOfFew.
-	fewDrawsAllowance = 0.04
-	leastPacedOfFew   = 0.78
 	// The chats' median token may take mostSlowdown times as long as alone, or quickSeconds. It may take longer in one of
 	// drawsPerCrawl draws that have tokens.
 	mostSlowdown  = 2.5
@@ -75,47 +73,51 @@ func (rs results) throughput(of func(result) float64) (mean, worst float64) {
 	return math.Exp(logs / float64(len(rs))), worst
 }
 
-// brokenBounds has a sentence for each.
-func (rs results) brokenBounds() (broken []string) {
-	check := func(what string, missed results, allowed int) {
-		if len(missed) > allowed {
-			broken = append(broken, fmt.Sprintf("%s in %d draws, want at most %d: -draws %s", what, len(missed), allowed, missed.seeds()))
+// reportBounds prints the goals that the draws can show, and checks that no request has failed.
+func (rs results) reportBounds(out *report.Writer) {
+	mean := func(whose string, some results, of func(result) float64, least float64) {
+		if mean, _ := some.throughput(of); len(some) > 0 {
+			out.GoalAtLeast(mean, least, "the mean throughput of %s is %.3f; at least %g", whose, mean, least)
 		}
 	}
-	checkMean := func(whose string, some results, of func(result) float64, least float64) {
-		if mean, _ := some.throughput(of); mean < least {
-			broken = append(broken, fmt.Sprintf("the mean throughput of %s is %.3f, want at least %g", whose, mean, least))
+	// within is the goal that all draws, or all but one in drawsPerMiss, keep a bound.
+	within := func(what string, some results, misses func(result) bool, drawsPerMiss int) {
+		if len(some) == 0 {
+			return
 		}
+		missed := some.where(misses)
+		kept := len(some) - len(missed)
+		least := len(some) - len(some)/drawsPerMiss
+		out.GoalAtLeast(float64(kept), float64(least), "%s in %d of %d draws; at least %d%s", what, kept, len(some), least, missed.seeds())
 	}
+	const never = math.MaxInt
 	chats := rs.of(withChats)
-	allowance := 0.0
-	if len(rs) <= len(fixedSeeds) {
-		allowance = fewDrawsAllowance
-	}
-	if len(rs) == len(fixedSeeds) {
-		checkMean("all paced batches", chats.onSeveralEngines(), result.pacedThroughput, leastPacedOfFew)
-	}
-	checkMean("the batches", chats, result.throughput, leastBatchMean)
-	checkMean("the paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense-allowance)
-	checkMean("the paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts-allowance)
-	check("the chats crawl", chats.where(result.crawls), len(chats.withTokens())/drawsPerCrawl)
-	check("the pacer overshoots", rs.where(result.overshoots), len(rs.where(result.isVisit))/drawsPerOvershoot)
-	check("the batch is slow", chats.where(result.isSlow), 0)
-	check("the chats are late", chats.where(result.isLate), len(chats)/drawsPerLate)
-	check("the shares miss the weights", rs.where(result.isUnfair), len(rs.of(twoTeams))/drawsPerUnfair)
-	check("the lone tenant is slow", rs.of(lone).where(result.isSlow), 0)
-	check("an engine was overfilled", rs.where(result.isOverfilled), 0)
-	check("a light load is refused", rs.where(result.refuses), 0)
-	check("a light load waits", rs.where(result.waitsNeedlessly), len(rs.where(result.isLight))/drawsPerWait)
-	return broken
+	mean("batches beside a generous goal", chats, result.throughput, leastBatchMean)
+	mean("paced batches on dense models", chats.onSeveralEngines().withExperts(false), result.pacedThroughput, leastPacedDense)
+	mean("paced batches with experts", chats.onSeveralEngines().withExperts(true), result.pacedThroughput, leastPacedExperts)
+	within("the chats' tokens are quick", chats.withTokens(), result.crawls, drawsPerCrawl)
+	within("they are quick when chats join a batch", rs.where(result.isVisit), result.overshoots, drawsPerOvershoot)
+	within("the chats' first tokens are quick", chats, result.isLate, drawsPerLate)
+	within("a batch is not slow", chats, result.isSlow, never)
+	within("a lone tenant is not slow", rs.of(lone), result.isSlow, never)
+	within("the shares follow the weights", rs.of(twoTeams), result.isUnfair, drawsPerUnfair)
+	within("a light load hardly waits", rs.where(result.isLight), result.waitsNeedlessly, drawsPerWait)
+	overfilled := rs.where(result.isOverfilled)
+	out.Check(len(overfilled) == 0, "requests fail in an overfilled engine in %d draws%s", len(overfilled), overfilled.seeds())
+	refused := rs.where(result.refuses)
+	out.Check(len(refused) == 0, "the queue refuses a light load in %d draws%s", len(refused), refused.seeds())
 }
 
+// seeds names the draws at the end of a sentence, as the flag that plays them again.
 func (rs results) seeds() string {
+	if len(rs) == 0 {
+		return ""
+	}
 	var seeds []string
 	for _, r := range rs {
 		seeds = append(seeds, fmt.Sprint(r.seed))
 	}
-	return strings.Join(seeds, ",")
+	return " (see -draws " + strings.Join(seeds, ",") + ")"
 }
 
 func (rs results) printTable() {

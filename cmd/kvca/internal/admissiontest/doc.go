@@ -7,9 +7,11 @@
 // Real nodes and simulated engines then run on an in-memory network in virtual time. A draw is
 // played without a queue, with its chats alone, and with auto. Each run is a process of its own.
 //
-// All figures come from clients and engines (measure_test.go), never from a node. bounds_test.go has what they must show.
+// All figures come from clients and engines (measure_test.go), never from a node. bounds_test.go has their goals, and
+// regression_test.go compares them with the last release.
 // Go's scheduler is random, so repeats of a seed vary a little.
 //
 //	make admission FROM=1000 SEEDS=100
 //	make admission ARGS='-draws 7 -timeline 2s'
+//	make regressions RUN=Admission
 package admissiontest

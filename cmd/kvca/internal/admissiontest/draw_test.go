@@ -39,7 +39,6 @@ type draw struct {
 	// chatsFrom is from when the chats count.
 	chatsFrom float64
 	isPlain   bool // see dropSilences
-	repeats   int  // further runs with auto, over which the batches' work is averaged
 }
 
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.

@@ -53,7 +53,7 @@ func TestStudyChatsGatherOnFewOfEightEngines(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for i := range max(*seedCount, 1) {
 		for chats := range uint64(tenfoldJump + 1) {
-			r, err := playDraw(t.Context(), eightEngines(firstFixedFleet+10*(i+1)+chats), baselines(*keptFile))
+			r, err := playDraw(t.Context(), eightEngines(firstFixedFleet+10*(i+1)+chats))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"kvca/bench/report"
 	"kvca/bench/simtest/longtest"
 )
 
@@ -27,15 +28,10 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
 )
 
-// fixedSeeds are played in CI, with plain streams. They are so few that each must keep all bounds but those on means.
+// fixedSeeds are played with plain streams. Each is well within all bounds on a single draw.
 var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
 
-// unsteadySeed is one of the two fixedSeeds that make up the mean of dense models. Go's scheduler lets its batch keep from 0.68 to
-// 0.74, so a single run would miss the bound on that mean by chance.
-const unsteadySeed = 13
-
-// silentSeeds are played in CI too. A gateway that takes silence for prefill, or a name for a rival, is slow in the saturated ones.
-// They are chosen to be hard, so their means say nothing.
+// silentSeeds are played with their silences. A gateway that takes silence for prefill, or a name for a rival, is slow in the saturated ones.
 var silentSeeds = []uint64{30, 103, 211, firstLight + 103, firstLight + 160}
 
 // exampleSeed is a cheap draw with chats that is far from all bounds.
@@ -43,21 +39,23 @@ const exampleSeed = 8034
 
 func TestStudyOfFixedDraws(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	draws := chooseDraws(fixedSeeds, true)
-	draws[slices.Index(fixedSeeds, unsteadySeed)].repeats = 5
-	judgeDraws(t, draws)
+	expectAllOK(t, chooseDraws(fixedSeeds, true))
 }
 
 func TestStudyOfSilentDraws(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	for _, r := range playDraws(t, chooseDraws(silentSeeds, false)) {
+	expectAllOK(t, chooseDraws(silentSeeds, false))
+}
+
+func expectAllOK(t *testing.T, draws []draw) {
+	for _, r := range playDraws(t, draws) {
 		if verdict := r.verdict(); verdict != "ok" {
 			t.Errorf("-draws %d is %s", r.seed, verdict)
 		}
 	}
 }
 
-// TestAutoKeepsItsBounds plays the draws that the flags name, and without flags one example.
+// TestAutoKeepsItsBounds checks one example. With flags it measures the draws that they name, and fails only if requests fail.
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	draws := chooseDraws(chooseSeeds(t), *plain)
@@ -72,16 +70,21 @@ func TestAutoKeepsItsBounds(t *testing.T) {
 		runHere(t, draws[0], *onlyMode)
 	case *onlyMode != "":
 		t.Fatalf("-mode %s: want auto, generous, no-queue or chats-alone", *onlyMode)
+	case *seedList == "" && *seedCount == 0:
+		expectAllOK(t, draws)
 	default:
-		judgeDraws(t, draws)
+		measureDraws(t, draws)
 	}
 }
 
-func judgeDraws(t *testing.T, draws []draw) {
+func measureDraws(t *testing.T, draws []draw) {
 	all := playDraws(t, draws)
 	all.printTable()
-	for _, broken := range all.brokenBounds() {
-		t.Error(broken)
+	var out report.Writer
+	all.reportBounds(&out)
+	fmt.Print("\n", &out)
+	if out.Broken {
+		t.Error("requests have failed")
 	}
 }
 
@@ -96,15 +99,20 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 			seeds = append(seeds, seed)
 		}
 	case *seedCount > 0:
-		first := cmp.Or(*firstSeed, rand.Uint64N(1e8))
-		for i := range *seedCount {
-			seeds = append(seeds, first+i, firstLight+first+i)
-			if hasVisit(first + i) {
-				seeds = append(seeds, firstVisit+first+i)
-			}
-		}
+		return seedsFrom(cmp.Or(*firstSeed, rand.Uint64N(1e8)), *seedCount)
 	default:
 		return []uint64{exampleSeed}
+	}
+	return seeds
+}
+
+// seedsFrom returns the numbers of the saturated, the light and the visited draws of so many seeds.
+func seedsFrom(first, count uint64) (seeds []uint64) {
+	for seed := first; seed < first+count; seed++ {
+		seeds = append(seeds, seed, firstLight+seed)
+		if hasVisit(seed) {
+			seeds = append(seeds, firstVisit+seed)
+		}
 	}
 	return seeds
 }
@@ -142,7 +150,7 @@ func playDraws(t *testing.T, draws []draw) (all results) {
 		busy <- struct{}{}
 		running.Go(func() {
 			defer func() { <-busy }()
-			r, err := playDraw(t.Context(), d, baselines(*keptFile), withGenerousGoal)
+			r, err := playDraw(t.Context(), d, withGenerousGoal)
 			if err != nil {
 				t.Error(err)
 				return

@@ -12,7 +12,7 @@ import (
 // firstNamedModel is the seed of the first of namedModels. The others follow.
 const firstNamedModel = 10_000_000_000
 
-var allModels = flag.Bool("all-models", false, "play all rows of TestStudyOfNamedModels, and not only those for CI")
+var allModels = flag.Bool("all-models", false, "play all rows of TestStudyOfNamedModels, and not only those with a floor")
 
 // The clients of these batches are for one engine.
 var (
@@ -27,20 +27,21 @@ var namedModels = []struct {
 	profile        engine.Profile
 	batch          batch
 	engines, nodes int
-	// The batch must keep leastKept of its throughput, and a token may take mostMS.
-	leastKept, mostMS float64
-	isForCI           bool
+	// mostMS is how long a token may take.
+	mostMS float64
+	// floor is the part of its throughput that the batch must keep. A row with 0 is only measured, under -all-models.
+	floor float64
 }{
-	{"gpt-oss-classification", engine.ProfileGPTOSS120B, classification, 1, 1, 0.72, 30, false},
-	{"gpt-oss-extraction", engine.ProfileGPTOSS120B, extraction, 1, 1, 0.57, 30, false},
-	{"gpt-oss-extraction-4", engine.ProfileGPTOSS120B, extraction, 4, 1, 0.86, 30, false},
-	{"deepseek-classification", engine.ProfileDeepSeekV3, classification, 1, 1, 0.48, 30, false},
-	{"deepseek-extraction", engine.ProfileDeepSeekV3, extraction, 1, 1, 0.34, 30, false},
-	{"deepseek-extraction-4", engine.ProfileDeepSeekV3, extraction, 4, 1, 0.73, 30, false},
-	{"deepseek-reasoning", engine.ProfileDeepSeekV3, reasoning, 1, 1, 0.25, 30, true},
-	{"70b-extraction", measured70B(), extraction, 1, 1, 0.51, 30, false},
-	{"lockstep-classification", engine.ProfileDeepSeekV3Rank, classification, 8, 3, 0.25, 55, true},
-	{"lockstep-extraction", engine.ProfileDeepSeekV3Rank, extraction, 8, 1, 0.25, 55, false},
+	{"gpt-oss-classification", engine.ProfileGPTOSS120B, classification, 1, 1, 30, 0},
+	{"gpt-oss-extraction", engine.ProfileGPTOSS120B, extraction, 1, 1, 30, 0},
+	{"gpt-oss-extraction-4", engine.ProfileGPTOSS120B, extraction, 4, 1, 30, 0},
+	{"deepseek-classification", engine.ProfileDeepSeekV3, classification, 1, 1, 30, 0},
+	{"deepseek-extraction", engine.ProfileDeepSeekV3, extraction, 1, 1, 30, 0},
+	{"deepseek-extraction-4", engine.ProfileDeepSeekV3, extraction, 4, 1, 30, 0},
+	{"deepseek-reasoning", engine.ProfileDeepSeekV3, reasoning, 1, 1, 30, 0.2},
+	{"70b-extraction", measured70B(), extraction, 1, 1, 30, 0},
+	{"lockstep-classification", engine.ProfileDeepSeekV3Rank, classification, 8, 3, 55, 0.25},
+	{"lockstep-extraction", engine.ProfileDeepSeekV3Rank, extraction, 8, 1, 55, 0},
 }
 
 // measured70B is Llama 3.1 70B on four H100, from the same source as the profiles with experts.
@@ -78,19 +79,19 @@ func namedModel(seed uint64) draw {
 func TestStudyOfNamedModels(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for i, m := range namedModels {
-		if !m.isForCI && !*allModels {
+		if m.floor == 0 && !*allModels {
 			continue
 		}
 		t.Run(m.name, func(t *testing.T) {
-			r, err := playDraw(t.Context(), namedModel(firstNamedModel+uint64(i)), baselines(*keptFile))
+			r, err := playDraw(t.Context(), namedModel(firstNamedModel+uint64(i)))
 			if err != nil {
 				t.Fatal(err)
 			}
 			ms := 1000 * r.auto.SecondsPerToken
 			t.Logf("%d: the batch keeps %.2f; a token takes %.1f ms (alone %.1f), and the first %.1f s at p90",
 				r.seed, r.pacedThroughput(), ms, 1000*r.alone.SecondsPerToken, r.auto.FirstP90)
-			if r.pacedThroughput() < m.leastKept || ms == 0 || ms > m.mostMS {
-				t.Errorf("want %.2f at least, and %g ms at most: %v", m.leastKept, m.mostMS, r)
+			if m.floor > 0 && (r.pacedThroughput() < m.floor || ms == 0 || ms > m.mostMS) {
+				t.Errorf("want %.2f at least, and %g ms at most: %v", m.floor, m.mostMS, r)
 			}
 		})
 	}

@@ -24,10 +24,10 @@ func oneTokenAnswers(seed uint64) draw {
 }
 
 // Each step ends a dozen requests, and leaves one prompt unfinished. The gauges show that one beside a queue, as if there were one slot.
-func TestAnswersOfOneTokenFillTheEngine(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyAnswersOfOneTokenFillTheEngine(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for i := range uint64(len(oneTokenKinds)) {
-		r, err := playDraw(t.Context(), oneTokenAnswers(firstOneToken+i), "")
+		r, err := playDraw(t.Context(), oneTokenAnswers(firstOneToken+i))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,40 +12,33 @@ import (
 // result is a draw with the figures of its runs.
 type result struct {
 	draw
-	noQueue, alone figures
+	noQueue, alone run
 	// generous is the same as auto in draws without chats.
 	auto, generous run
 }
 
-// playDraw plays withAuto in any case, and chats also withGenerousGoal if that is among the modes.
-func playDraw(ctx context.Context, d draw, kept baselines, modes ...string) (r result, err error) {
-	r.draw = d
-	if !d.isVisit() {
-		r.noQueue, err = kept.get(ctx, d, noQueue)
+// playDraw is playAuto with this version, and adds the runs without auto. The file of -baselines keeps those.
+func playDraw(ctx context.Context, d draw, modes ...string) (r result, err error) {
+	baselines := player{program: thisVersion.program, file: *keptFile}
+	r, err = thisVersion.playAuto(ctx, d, modes...)
+	if err == nil && !d.isVisit() {
+		r.noQueue, err = baselines.play(ctx, d, noQueue)
 	}
 	if err == nil && (d.saturates(withChats) || d.isVisit()) {
-		r.alone, err = kept.get(ctx, d, chatsAlone)
-	}
-	if err == nil {
-		r.auto, err = runAuto(ctx, d)
-	}
-	r.generous = r.auto
-	if err == nil && d.saturates(withChats) && slices.Contains(modes, withGenerousGoal) {
-		r.generous, err = runChild(ctx, d, withGenerousGoal)
+		r.alone, err = baselines.play(ctx, d, chatsAlone)
 	}
 	return r, err
 }
 
-// runAuto returns the first run withAuto, with the mean work of that run and the draw's repeats.
-func runAuto(ctx context.Context, d draw) (run, error) {
-	first, err := runChild(ctx, d, withAuto)
-	for i := 0; i < d.repeats && err == nil; i++ {
-		var next run
-		next, err = runChild(ctx, d, withAuto)
-		first.Work += next.Work
+// playAuto plays withAuto in any case, and chats also withGenerousGoal if that is among the modes.
+func (p player) playAuto(ctx context.Context, d draw, modes ...string) (r result, err error) {
+	r.draw = d
+	r.auto, err = p.play(ctx, d, withAuto)
+	r.generous = r.auto
+	if err == nil && d.saturates(withChats) && slices.Contains(modes, withGenerousGoal) {
+		r.generous, err = p.play(ctx, d, withGenerousGoal)
 	}
-	first.Work /= float64(1 + d.repeats)
-	return first, err
+	return r, err
 }
 
 // throughput is that under a generous goal, and pacedThroughput that without a setting.

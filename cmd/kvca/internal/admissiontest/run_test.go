@@ -3,7 +3,9 @@ package admissiontest
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -28,6 +30,8 @@ const (
 const (
 	// figuresPrefix begins the last line of a run's output.
 	figuresPrefix = "figures: "
+	// childTest selects the test that plays one run. The next release calls this one by it, with the flags of player.runChild.
+	childTest = "^TestAutoKeepsItsBounds$"
 	// runTimeout is in real time. It ends a run whose virtual time stands still.
 	runTimeout = 5 * time.Minute
 )
@@ -54,10 +58,49 @@ type run struct {
 	cpu    time.Duration
 }
 
-func runChild(ctx context.Context, d draw, mode string) (r run, err error) {
+// player plays runs with a test binary of this package.
+type player struct {
+	program string
+	// file keeps the figures for later, unless it is "". A line has a run's description, a tab, and JSON. Lines are only
+	// appended, so several processes may share the file.
+	file string
+}
+
+var thisVersion = player{program: os.Args[0]}
+
+// play returns a run's figures from the file, or plays the run and adds them.
+func (p player) play(ctx context.Context, d draw, mode string) (r run, err error) {
+	if p.file == "" {
+		return p.runChild(ctx, d, mode)
+	}
+	key := fmt.Sprintf("%s %d %v\t", mode, d.seed, d)
+	text, err := os.ReadFile(p.file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return r, err
+	}
+	if _, rest, found := strings.Cut(string(text), key); found {
+		err = json.NewDecoder(strings.NewReader(rest)).Decode(&r.figures)
+		return r, err
+	}
+	if r, err = p.runChild(ctx, d, mode); err != nil {
+		return r, err
+	}
+	return r, p.appendLine(key + asJSON(r.figures))
+}
+
+func (p player) appendLine(line string) error {
+	file, err := os.OpenFile(p.file, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteString(line + "\n")
+	return errors.Join(err, file.Close())
+}
+
+func (p player) runChild(ctx context.Context, d draw, mode string) (r run, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
-	child := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestAutoKeepsItsBounds$",
+	child := exec.CommandContext(ctx, p.program, "-test.run", childTest,
 		"-draws", fmt.Sprint(d.seed), "-mode", mode, fmt.Sprint("-plain=", d.isPlain), "-timeline", timeline.String())
 	child.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
 	text, err := child.CombinedOutput()

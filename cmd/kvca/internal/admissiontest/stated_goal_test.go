@@ -9,7 +9,7 @@ import (
 	"kvca/bench/simtest/longtest"
 )
 
-// The seeds from firstStatedGoal on are like the set-up "goal" of make versus-pace. The odd ones have three nodes.
+// The seeds from firstStatedGoal on are like the set-up "goal" of make versus RUN=pace. The odd ones have three nodes.
 const firstStatedGoal = 11_000_000_000
 
 func statedGoal(seed uint64) draw {
@@ -34,7 +34,7 @@ func TestStudyBatchGetsAllThatAStatedGoalLeaves(t *testing.T) {
 	mean := 0.0
 	for i := range seeds {
 		d := statedGoal(firstStatedGoal + i)
-		r, err := runChild(t.Context(), d, withAuto)
+		r, err := thisVersion.play(t.Context(), d, withAuto)
 		if err != nil {
 			t.Fatal(err)
 		}

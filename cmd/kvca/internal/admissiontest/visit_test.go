@@ -20,8 +20,8 @@ const (
 	leastVisitRate = 1.5
 )
 
-// visitsForCI are cheap draws, on one node and on three.
-var visitsForCI = []uint64{firstVisit + 30, firstVisit + 24}
+// fixedVisits are cheap draws, on one node and on three.
+var fixedVisits = []uint64{firstVisit + 30, firstVisit + 24}
 
 // hasVisit reports whether a seed has such a draw. An embedder has no tokens, and the four slots of llama.cpp carry too few chats.
 func hasVisit(seed uint64) bool {
@@ -79,7 +79,9 @@ func (w *world) measureSlices(f *figures) {
 	}
 }
 
-func (r result) overshoots() bool { return r.isVisit() && slices.Max(r.auto.Slices) > r.tokenBound() }
+func (r result) slowestSlice() float64 { return slices.Max(r.auto.Slices) }
+
+func (r result) overshoots() bool { return r.isVisit() && r.slowestSlice() > r.tokenBound() }
 
 // visitThroughput is the batch's part of a full fleet by estimateFull.
 func (r result) visitThroughput() float64 { return r.auto.Work }
@@ -93,9 +95,9 @@ func (r result) describeVisit() string {
 		ms[:len(ms)/2], ms[len(ms)/2:], 1000*r.alone.SecondsPerToken, 1000*r.tokenBound(), r.visitThroughput())
 }
 
-func TestChatsThatJoinARunningBatchAreQuickFromTheSixthSecond(t *testing.T) {
-	longtest.SkipIfShort(t)
-	for _, r := range playDraws(t, chooseDraws(visitsForCI, false)) {
+func TestStudyChatsThatJoinARunningBatchAreQuickFromTheSixthSecond(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	for _, r := range playDraws(t, chooseDraws(fixedVisits, false)) {
 		if r.overshoots() || r.visitThroughput() < 0.45 {
 			t.Errorf("-draws %d: want each slice within the bound, and 0.45 of the fleet for the batch: %s", r.seed, r.describeVisit())
 		}

@@ -1,4 +1,4 @@
-// Package scaletest judges large clusters and fleets. It has only tests.
+// Package scaletest measures large clusters and fleets. It has only tests.
 //
 // Real nodes and simulated engines run on an in-memory network in virtual time, each run in a process of its own. A scenario
 // (scenarios_test.go) names the fleet, the clients and the faults. A large run is compared with a small one of the same scenario.
@@ -12,5 +12,6 @@
 //	make scale
 //	make scale RUN=Queue ARGS='-engines 256'
 //
-// CI plays the studies, which count the scheduler's steps on smaller fleets and time nothing.
+// Times and rates are printed as goals. A run fails for a failed request, a lost link or too many probes.
+// make studies plays the studies, which count the scheduler's steps on smaller fleets and time nothing.
 package scaletest

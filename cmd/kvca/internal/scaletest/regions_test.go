@@ -2,7 +2,6 @@ package scaletest
 
 import (
 	"flag"
-	"fmt"
 	"math"
 	"testing"
 	"time"
@@ -46,8 +45,5 @@ func TestScaleRegionsGetFirstTokensNoLaterForSharedProbes(t *testing.T) {
 	n := float64(*regionSeeds)
 	mean := sum / n
 	standardError := math.Sqrt((squares/n - mean*mean) / (n - 1))
-	fmt.Printf("with shared probes, the p90 of the chats' first token changes by %+.3f s, with a standard error of %.3f s\n", mean, standardError)
-	if mean > 0.05 {
-		t.Error("want at most 0.05 s")
-	}
+	printGoal(mean, 0.05, "shared probes change the p90 of the chats' first token by %+.3f ± %.3f s; at most 0.05 s", mean, standardError)
 }

@@ -1,0 +1,109 @@
+package routingtest
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/sim"
+	"kvca/cmd/kvca/internal/regression"
+)
+
+var (
+	currentProgram = flag.String("kvca", "", "the path of this version's program")
+	releaseProgram = flag.String("release", "", "the path of the last release's program")
+	firstSeed      = flag.Uint64("seed", 1, "the first seed")
+)
+
+const (
+	// seedsPerRound is how many seeds a situation plays, unless a figure needs more.
+	seedsPerRound = 4
+	// runTimeout is in real time.
+	runTimeout = 10 * time.Minute
+)
+
+// situation is traffic on a fleet.
+type situation struct {
+	name string
+	// writeTrace returns the file to play with a seed. It is nil if the flags name a workload.
+	writeTrace func(t *testing.T, seed uint64) string
+	// flags are those of kvca simulate, which the last release must know.
+	flags string
+}
+
+var situations = []situation{
+	{"chats", nil, "--workload tenants"},
+	{"chats on eight nodes", nil, "--workload tenants --nodes 8"},
+	{"chats unstreamed on experts", nil, "--workload tenants --profile qwen3-30b --backends 4 --unstreamed --no-cached-tokens"},
+	{"chats under auto", nil, "--workload tenants --backends 2 --max-active auto"},
+	{"chats in slots", nil, "--workload tenants --slots 16"},
+	{"shared prefixes with KV events", nil, "--workload ladder73 --profile 32b --precise --limit 1500"},
+	{"burst on eight nodes", nil, "--workload burst --nodes 8"},
+	{"long answers", nil, "--workload long-answers"},
+	{"one document", nil, "--workload one-document"},
+	{"rollouts", nil, "--workload rollouts"},
+	{"added engines", nil, "--workload long-sessions --backends 4 --add-backends 2"},
+	{"conversations", writeConversations, "--profile 70b --speed 1.1"},
+	{"conversations with prefill engines", writeConversations, "--profile 70b --prefill-engines 3"},
+	{"agents", writeAgents, "--profile 70b --backends 4 --sessions 16 --max-think 1m"},
+	{"agents with a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2"},
+	{"agents under auto", writeAgents, "--profile 70b --backends 4 --sessions 24 --max-think 10s --max-active auto"},
+	{"agents that wait", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --session-wait 4m"},
+}
+
+func TestRegressionOfRouting(t *testing.T) {
+	if *releaseProgram == "" {
+		t.Skip("it needs the last release: make regressions runs it")
+	}
+	for _, s := range situations {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			regression.Judge(t, func(round uint64, figures *regression.Figures) {
+				for i := range uint64(seedsPerRound) {
+					s.compare(t, *firstSeed+round*seedsPerRound+i, figures)
+				}
+			})
+		})
+	}
+}
+
+// compare plays one seed with both programs.
+func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figures) {
+	args := strings.Fields(fmt.Sprintf("simulate --json --seed %d %s", seed, s.flags))
+	if s.writeTrace != nil {
+		args = append(args, "--trace", s.writeTrace(t, seed))
+	}
+	release := simulate(t, *releaseProgram, args)
+	current := simulate(t, *currentProgram, args)
+	if current.Requests != release.Requests || current.Failed > release.Failed {
+		t.Fatalf("%d of %d requests have failed, want the release's %d of %d: kvca %s",
+			current.Failed, current.Requests, release.Failed, release.Requests, strings.Join(args, " "))
+	}
+	// A client does not notice a first token that is a few milliseconds later.
+	const quickSeconds = 0.1
+	figures.AddCost(s.name+": the mean answer", release.AnswerS, current.AnswerS)
+	figures.AddCost(s.name+": the mean first token", max(release.TTFT.Mean, quickSeconds), max(current.TTFT.Mean, quickSeconds))
+	figures.AddCost(s.name+": the computed prompt tokens", 1-release.HitRate, 1-current.HitRate)
+}
+
+func simulate(t *testing.T, program string, args []string) (r sim.Result) {
+	ctx, cancel := context.WithTimeout(t.Context(), runTimeout)
+	defer cancel()
+	var stderr strings.Builder
+	child := exec.CommandContext(ctx, program, args...)
+	child.Env = []string{"GOGC=400", "GOMAXPROCS=1"}
+	child.Stderr = &stderr
+	output, err := child.Output()
+	if err == nil {
+		err = json.Unmarshal(output, &r)
+	}
+	if err != nil {
+		t.Fatalf("run %s %s: %v\n%.2000s", program, strings.Join(args, " "), err, &stderr)
+	}
+	return r
+}
