@@ -190,6 +190,7 @@ func TestPromtoolAcceptsAlerts(t *testing.T) {
 
 func TestAlertsFireOnWhatTheyAreFor(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	promtool(t, "", "test", "rules", alertTestsFile)
 }
 

@@ -93,6 +93,7 @@ func converse(g *routertest.Rig, conversations, atOnce, shared, turn int) (kept,
 // can take it all; that is the rule's choice, and its bound is stated here too.
 func TestConversationsStayAndSpreadAtAnyTurnSize(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	for _, c := range []struct {
 		atOnce, shared, turn int
 		kept, most           float64

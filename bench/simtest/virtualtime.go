@@ -7,7 +7,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
+
+// Raced reports whether the race detector is on.
+const Raced = longtest.Raced
 
 var (
 	mu       sync.Mutex

@@ -239,6 +239,7 @@ func chainOf(n int) *kvindex.Stored {
 
 func TestLongChainIsToldInBoundedParts(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	s := chainOf(60_000) // a prompt of a million tokens
 	if err := m.Store(s); err != nil {

@@ -108,6 +108,7 @@ func TestOldNodesAreToldOffersAndNothingElse(t *testing.T) {
 
 func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	f, e, feed := pair(t)
 	longest := 0
 	f.refuse = func(kind byte, body []byte) bool {

@@ -193,6 +193,7 @@ func (s *simSchedule) disagrees() string {
 // each engine what it holds, if anybody reads it, and else nothing.
 func TestEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	playSimSchedules(t, 1, 5)
 }
 

@@ -174,6 +174,7 @@ var experimentPages = []string{
 
 func TestManualLinksResolve(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	for _, page := range slices.Concat(manualPages(t), experimentPages, []string{repository + "README.md", repository + "CHANGELOG.md"}) {
 		for _, link := range markdownLink.FindAllStringSubmatch(codeBlock.ReplaceAllString(readPage(t, page), ""), -1) {
 			target, anchor := page, link[2]

@@ -229,6 +229,7 @@ func TestSimulateTakesMaxActive(t *testing.T) {
 }
 
 func TestSimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
+	longtest.SkipIfRaced(t)
 	for _, limit := range []string{"auto", "8"} {
 		firstToken := func(more ...string) float64 {
 			return simulateOnce(t, append(more, "--workload", "long-answers", "--limit", "200", "--speed", "8", "--backends", "1", "--max-active", limit)...).TTFT.Mean

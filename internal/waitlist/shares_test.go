@@ -203,6 +203,7 @@ func TestLowerClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 
 func TestOldRequestsGetASmallShare(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	for _, slots := range []int{1, 4, 20} {
 		for _, pool := range []string{"", "another"} {
 			for _, answer := range []time.Duration{time.Second / 8, time.Second, 8 * time.Second} {

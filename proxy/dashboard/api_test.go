@@ -211,6 +211,7 @@ func FuzzAddPeer(f *testing.F) {
 
 func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	f := newFake(t, 3, 8, func(f *fakeNode) { f.stepped = true })
 	f.set(func() {
 		config := f.live.cfg

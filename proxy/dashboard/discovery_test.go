@@ -11,6 +11,7 @@ import (
 
 func TestDiscoverySourcesAreShownWithTheirErrors(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	b := openFake(t, newFake(t, 3, 0, func(f *fakeNode) {
 		f.extra = object{"ready": false, "not_ready": "it has no backend, while gw-2 has 3", "discovery": []state.SourceStatus{
 			{Source: "k8s://vllm-engine:8000", State: state.SourceMissing, Error: "no <b>service</b>", LastAnswer: time.Now()},

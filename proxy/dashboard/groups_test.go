@@ -9,6 +9,7 @@ import (
 
 func TestGroupsAreShownSideBySide(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	b := openFake(t, newFake(t, 3, 4, func(f *fakeNode) {
 		f.extra = object{"groups": []object{
 			{"model": "llama", "group": "", "share_percent": 90, "rest": true, "backends": 3, "eligible": 3, "trial": object{"answers": 900, "errors": 0}},

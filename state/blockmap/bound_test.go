@@ -22,6 +22,7 @@ func heapAlloc() int64 {
 // One location a block is the dearest case, since further ones need no block.
 func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	const maxBytes = 32 << 20
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})
@@ -46,6 +47,7 @@ func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
 
 func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	const maxBytes, base = 4 << 20, 256 << 10
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})
@@ -88,6 +90,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 // What a peer tells is bounded as what clients send.
 func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	const maxBytes, base = 4 << 20, 256 << 10
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})

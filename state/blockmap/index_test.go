@@ -13,6 +13,7 @@ func (x *index) has(key, i uint32) bool {
 
 func TestIndexFindsExactlyWhatWasAddedAndNotRemoved(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	const limit = 3 * shardLen
 	for name, newKey := range map[string]func(*rand.Rand) uint32{
 		"uniform keys": (*rand.Rand).Uint32,

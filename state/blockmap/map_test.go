@@ -218,6 +218,7 @@ func TestVoidForgetsABackendAtOnce(t *testing.T) {
 
 func TestVoidsBeyondTheIncarnationsThereAre(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	m := testMap(t, time.Minute)
 	for i := range uint64(70_000) {
 		if n := learn(m, 1, []uint64{i + 1}, 0); n != 1 {

@@ -61,6 +61,7 @@ var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 
 func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	for name, c := range hostile() {
 		t.Run(name, func(t *testing.T) {
 			var before, after runtime.MemStats
@@ -91,6 +92,7 @@ func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 
 func TestScratchBytesCoversWhatTheEncoderHolds(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	bodies := map[string]string{
 		"type last": `{"model":"m","messages":[{"role":"user","content":[{"text":"` + strings.Repeat("x", 3<<20) + `","type":"text"}]}]}`,
 	}

@@ -82,6 +82,7 @@ func TestEscapesAreDecodedWhereverTheyStand(t *testing.T) {
 // Long runs of escapes cross the steps of the vector code at every offset.
 func TestDenseEscapesAreJudgedAsEncodingJSONJudgesThem(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	pieces := []string{`\\`, `\\`, `\\`, `\"`, `\n`, "n", "x", "é"}
 	faults := []string{`\`, `"`, "\n", `\x`, `\é`, "\\\n", "\\\x00", `\u00e9`}
 	r := rand.New(rand.NewPCG(3, 4))

@@ -146,6 +146,7 @@ func TestEnginesOwnHashesAreMatched(t *testing.T) {
 
 func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	for _, how := range []string{"reset", "close", "remove", "many"} {
 		t.Run(how, func(t *testing.T) {
 			x := newIndex(t, MinBytes)

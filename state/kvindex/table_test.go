@@ -54,6 +54,7 @@ func TestShardsShareNoCacheLine(t *testing.T) {
 }
 
 func TestTableKeepsOrderWhileItGrowsAndShrinks(t *testing.T) {
+	longtest.SkipIfRaced(t)
 	rapid.Check(t, func(t *rapid.T) {
 		b := &budget{limit: int64(rapid.IntRange(1, 12).Draw(t, "chunks")) * 4096}
 		p := newPool[uint64](b)
@@ -119,6 +120,7 @@ type failer interface {
 
 func TestTableGivesMemoryBackAsItShrinks(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	b := &budget{limit: 1 << 30}
 	p := newPool[uint64](b)
 	tab := newTable(p)

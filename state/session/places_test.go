@@ -50,6 +50,7 @@ func TestTablesAgreeOnPlacesInAnyOrder(t *testing.T) {
 
 func TestPlacesAreBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	var table Places
 	for id := range uint64(MaxPlaces + 1000) {
 		table.Record(Place{

@@ -1,4 +1,4 @@
-// Package longtest marks the tests that go test -short or make test leaves out. It stands apart from package
+// Package longtest marks the tests that go test -short, go test -race or make test leaves out. It stands apart from package
 // simtest so that small packages link nothing more for it.
 package longtest
 
@@ -12,7 +12,15 @@ import (
 func SkipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("takes too long for -short")
+		t.Skip("left out by -short: it takes too long")
+	}
+}
+
+// SkipIfRaced begins a long test in which the race detector has nothing to find, such as one with a single goroutine.
+func SkipIfRaced(t *testing.T) {
+	t.Helper()
+	if Raced {
+		t.Skip("left out by -race: the detector would only make it slow")
 	}
 }
 

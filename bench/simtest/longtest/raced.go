@@ -1,6 +1,6 @@
 //go:build race
 
-package simtest
+package longtest
 
 // Raced reports whether the race detector is on.
 const Raced = true

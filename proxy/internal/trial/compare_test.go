@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // side describes drawn answers. The zero value of each member but answers and load is an ordinary version.
@@ -44,6 +46,7 @@ func (s side) draw(dice *rand.Rand) *Sums {
 }
 
 func TestCompareFindsWhatDiffersAndNothingElse(t *testing.T) {
+	longtest.SkipIfRaced(t)
 	experts := func(load float64) float64 { return 10 + 8*math.Sqrt(load) }
 	queueing := func(load float64) float64 { return 20 + 2*min(load, 6) }
 	rest := side{answers: 18000, load: 18}

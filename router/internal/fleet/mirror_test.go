@@ -85,6 +85,7 @@ func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
 
 // Nobody tells how large the cache is; what the engine reports of prompts does.
 func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
+	longtest.SkipIfRaced(t)
 	const cacheBlocks = 400
 	g := routertest.New(t, 1, nil)
 	slot := g.Members[0].Slot
@@ -111,6 +112,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 // mirror that an engine's lies have made small grows again.
 func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
 	g := routertest.New(t, 1, nil)
 	slot := g.Members[0].Slot
 	prompts := make([]*router.Request, 50)

@@ -83,7 +83,7 @@ func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	}
 }
 
-// The file is a recording of make versus-vllm, whose engines compute 8,684 tokens a second. Only its batches slow the answers.
+// The file is a recording of make versus RUN=vllm, whose engines compute 8,684 tokens a second. Only its batches slow the answers.
 func TestEnginesThatHardlyPrefillShowNoSpeedByStalls(t *testing.T) {
 	r, err := recording.Open("testdata/rollouts.jsonl.gz", recording.Options{})
 	if err != nil {
@@ -109,7 +109,7 @@ func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T)
 	}
 }
 
-// The file is a recording of make versus-vllm. A tenth of its answers ran after the last prefills.
+// The file is a recording of make versus RUN=vllm. A tenth of its answers ran after the last prefills.
 func TestTheEndOfAnOverloadDoesNotDecideTheFit(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, err := recording.Open("testdata/too-many-agents.jsonl.gz", recording.Options{})

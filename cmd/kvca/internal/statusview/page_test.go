@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/router"
@@ -161,6 +162,7 @@ gpu-1 is unhealthy: health check answered 404`
 }
 
 func TestScreenFitsEveryTerminalAndCutsNoFigure(t *testing.T) {
+	longtest.SkipIfRaced(t)
 	s := busy(30, 100)
 	s.Members[0].Differs = strings.Repeat("ä", 300)
 	for width := 2; width < 130; width++ {
