@@ -16,30 +16,32 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT := mvdan.cc/gofumpt@v0.12.0
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
-# A target's description follows "##". A name in brackets before it puts the target into one of these groups.
-HELP_GROUPS := daily:Daily work|checks:Single checks|long:Long tests|measure:Measurements, which overwrite files in bench/results
-HELP_GROUPS := $(HELP_GROUPS)|versus:Comparisons on real engines; ARGS=--help shows how to run less|release:Releases|other:Other targets
+# A target's description follows "##", behind the name of its group in brackets. The first screen has only its own groups.
+FIRST_GROUPS := start:Start here|daily:Before a commit|sets:The slower sets|install:Install
+OTHER_GROUPS := checks:Single checks|long:Long tests|measure:Single measurements|release:Releases
+
+# $(call list_targets,GROUPS,COMMAND) prints the targets of these groups, each behind COMMAND.
+list_targets = awk -F':.*\#\# ' -v groups='$1' -v command='$2' ' \
+  /^[a-z0-9-]+:.*\#\# / { \
+    group = substr($$2, 2, index($$2, "]") - 2); sub(/^[^ ]+ /, "", $$2); sub(/^versus-/, "", $$1); \
+    lines[group] = lines[group] sprintf("  %s%-14s %s\n", command, $$1, $$2) } \
+  END { \
+    count = split(groups, words, /[:|]/); \
+    for (i = 1; i < count; i += 2) printf "%s%s:\n%s", (i > 1 ? "\n" : ""), words[i+1], lines[words[i]] }' $(MAKEFILE_LIST)
 
 .PHONY: help
 help:
-	@awk -F':.*## ' -v groups='$(HELP_GROUPS)' ' \
-	  /^[a-z0-9-]+:.*## / { \
-	    group = substr($$2, 2, index($$2, "]") - 2); \
-	    if (index("|" groups, "|" group ":")) sub(/^[^ ]+ /, "", $$2); else group = "other"; \
-	    lines[group] = lines[group] sprintf("  make %-17s %s\n", $$1, $$2) } \
-	  END { \
-	    count = split(groups, words, /[:|]/); \
-	    for (i = 1; i < count; i += 2) if (words[i] in lines) printf "%s%s:\n%s", (i > 1 ? "\n" : ""), words[i+1], lines[words[i]] }' $(MAKEFILE_LIST)
+	@$(call list_targets,$(FIRST_GROUPS),make )
 
 .PHONY: run
-run: build ## [daily] Start three nodes on eight simulated backends and show them at work; ARGS=--precise with KV cache events.
+run: build ## [start] Show three nodes on simulated engines, until Ctrl-C.
 	bin/kvca demo $(ARGS)
 
 .PHONY: build
-build: ## [daily] Build bin/kvca, one static binary.
+build: ## [start] Build bin/kvca, one static binary.
 	$(GO) build -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
 
-# make install writes below $(DESTDIR)$(PREFIX). A packager stages the files by DESTDIR.
+# make install writes the binary, its manual page and its completions below $(DESTDIR)$(PREFIX). A packager stages the files by DESTDIR.
 PREFIX ?= /usr/local
 INSTALLED_BINARY := bin/kvca
 INSTALLED_MANUAL := share/man/man1/kvca.1
@@ -56,7 +58,7 @@ bin/kvca:
 	$(MAKE) build
 
 .PHONY: install
-install: $(if $(shell command -v $(GO)),build,bin/kvca) ## [release] Install the binary, its manual page and its completions under PREFIX=/usr/local; honours DESTDIR.
+install: $(if $(shell command -v $(GO)),build,bin/kvca) ## [install] Install kvca under PREFIX=/usr/local.
 	umask 022; mkdir -p $(foreach folder,$(dir $(INSTALLED)),"$(DESTDIR)$(PREFIX)/$(folder)")
 	install -m 755 bin/kvca "$(DESTDIR)$(PREFIX)/$(INSTALLED_BINARY)"
 	$(call install_output,$(INSTALLED_MANUAL),man)
@@ -76,7 +78,7 @@ GOTEST ?= $(GO) test
 TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
 
 # The compiler, the linker and the tests collect less garbage with a higher GOGC.
-test studies race sdk-check deploy-check combinations: export GOGC ?= 400
+test studies race race-short sdk-check deploy-check combinations: export GOGC ?= 400
 
 # The compiler needs half the time with these flags. They are for code that runs little or never.
 UNOPTIMIZED := -N -l -dwarf=false -c=1
@@ -86,38 +88,54 @@ vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),
 
 # make vet has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
-test: ## [daily] Run the Go tests of the product; needs only Go.
+test: ## [start] Run the Go tests; needs only Go.
 	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m -skip '^TestStudy' ./...
 
+.PHONY: targets
+targets: ## [start] List the other targets.
+	@$(call list_targets,$(OTHER_GROUPS),make )
+
 .PHONY: studies
-studies: ## [daily] Run the tests that judge many seeds or long simulations.
+studies: ## [long] Run the tests that judge many seeds or long simulations.
 	KVCATEST_STUDIES=1 $(GOTEST) -vet=off -timeout 20m -run '^TestStudy' \
 	  $$(grep -rl --include '*_test.go' '^func TestStudy' ./bench ./cluster ./cmd ./internal ./proxy ./router ./state | xargs -n 1 dirname | sort -u)
 
 .PHONY: check
-check: format vet staticcheck lint deploy-check sdk-check race ## [daily] Run the linters, the checks of deployments and SDKs, and the race detector; needs a C compiler, Python and npm.
+check: format vet staticcheck lint interfaces deploy-check sdk-check race-short ## [daily] Run the linters and CI's other checks.
+
+# One command after the other, since the tests in real time need idle cores.
+.PHONY: slow
+slow: ## [sets] Check a release, or a change to routing or admission.
+	$(MAKE) regressions
+	$(MAKE) studies
+	$(MAKE) race
+	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
+	$(MAKE) mixed
+	$(MAKE) platforms
+
+.PHONY: measure
+measure: ## [sets] Measure speed, and print the goals; takes hours.
+	for target in bench bench-cluster operate admission scale sim; do $(MAKE) $$target || exit 1; done
 
 # Simulations and readers of recordings run one goroutine at a time, and bench/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
 UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest|scaletest|recording)
-# These long tests of other packages have a single goroutine too. make test runs them.
-UNRACED_TESTS := NothingIsTakenAtTheBound|IndexFindsExactlyWhatWasAdded|CraftedFilesAreRefused|CompareFindsWhatDiffers
-UNRACED_TESTS := $(UNRACED_TESTS)|ScreenFitsEveryTerminal|ASurveysMemory|SimulatedQueueTakesNodes|ManualLinksResolve
-UNRACED_TESTS := $(UNRACED_TESTS)|AlertsFireOnWhatTheyAreFor|OldRequestsGetASmallShare
-UNRACED_TESTS := $(UNRACED_TESTS)|HostileBodiesCostNoMore|ScratchBytesCovers|OlderProcessorsDecodeAlike
-UNRACED_TESTS := $(UNRACED_TESTS)|LocationTakesAtMost|FloodOf(DistinctPrompts|MergedRuns)|VoidsBeyondTheIncarnations
-UNRACED_TESTS := $(UNRACED_TESTS)|DenseEscapesAreJudged|TableGivesMemoryBack|PlacesAreBounded
-UNRACED_TESTS := $(UNRACED_TESTS)|ConversationsStayAndSpread|ALearnedMirrorSurvives|TheMirrorLearnsTheSize|TableKeepsOrderWhile
-UNRACED_TESTS := $(UNRACED_TESTS)|LongChainIsTold|BurstBeyondTheBound|EveryNodeKnowsWhatThePublisher
-# These judge what a browser shows of fake nodes.
-UNRACED_TESTS := $(UNRACED_TESTS)|DiscoverySourcesAreShownWith|GroupsAreShownSideBySide|PageNamesNodesThatItsChartsLack
+# The cluster and the queues have the most goroutines, so CI runs their long tests under the detector too.
+WHOLLY_RACED := kvca/cluster(/.*)?|kvca/internal/(admission|waitlist)|kvca/proxy/(internal/queue|tenant)
+RACE_TEST = CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^TestStudy'
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
+race race-short: export GORACE ?= atexit_sleep_ms=100
+
 .PHONY: race
-race: export GORACE ?= atexit_sleep_ms=100
-race: ## [daily] Run the Go tests under the race detector; needs a C compiler.
-	CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^Test(Study|$(UNRACED_TESTS))' $$($(GO) list ./... | grep -vxE '$(UNRACED)')
-	CGO_ENABLED=1 $(GOTEST) -vet=off -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
+race: ## [long] Run all Go tests under the race detector; needs a C compiler.
+	$(RACE_TEST) $$($(GO) list ./... | grep -vxE '$(UNRACED)')
+	$(RACE_TEST) -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
+
+.PHONY: race-short
+race-short: ## [checks] Run the quick tests under the race detector, and all tests of the cluster and the queues.
+	$(RACE_TEST) -short $$($(GO) list ./... | grep -vxE '$(UNRACED)|$(WHOLLY_RACED)')
+	$(RACE_TEST) $$($(GO) list ./... | grep -xE '$(WHOLLY_RACED)')
 
 SDK_TESTS := cmd/kvca/internal/clients
 
@@ -134,20 +152,20 @@ platforms: ## [checks] Compile kvca for the released platforms that make build d
 	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
-lint: ## [daily] Lint the Python, shell and JavaScript files; needs Python and npm.
+lint: ## [checks] Lint the Python, shell and JavaScript files; needs Python and npm.
 	.ci/lint
 
 .PHONY: docs
-docs: ## [daily] Regenerate the manual's tables of flags, metrics and error codes, and check its links.
+docs: ## [daily] Regenerate the manual's tables, and check its links.
 	$(GO) test ./cmd/kvca -run '^TestManual' -update
 
 .PHONY: format
-format: tools ## [daily] Check the formatting of the Go files; changes nothing.
+format: tools ## [checks] Check the formatting of the Go files; changes nothing.
 	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 
 .PHONY: vet
-vet: ## [daily] Run go vet on all modules.
+vet: ## [checks] Run go vet on all modules.
 	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
 
 .PHONY: staticcheck
@@ -216,13 +234,13 @@ bench-peers: build ## [measure] Install other routers, and compare their CPU per
 SEED ?= 1
 
 .PHONY: soak
-soak: build ## [measure] Two million distinct prompts, a network partition, and an hour of fault injection.
+soak: build ## [long] Two million distinct prompts, a network partition, and an hour of fault injection.
 	$(GO) run ./bench/run memory -count 2000000 -bytes 3072 -out soak.txt
 	$(GO) run ./bench/run partition -out cluster-partition.txt
 	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 
 .PHONY: soak-short
-soak-short: build ## [daily] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
+soak-short: build ## [checks] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
 	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
 
 .PHONY: operate
@@ -232,33 +250,57 @@ operate: build ## [measure] Test rolling restarts, rate limits over eight nodes,
 	$(GO) run ./bench/run saturate -out saturate.txt
 
 .PHONY: plans
-plans: build ## [measure] Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
+plans: build ## [long] Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
 	$(GO) run ./bench/run plans -out plans.txt
 
 REPEATS ?= 20
 
 .PHONY: restarts
-restarts: build ## [measure] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
+restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# The releases whose flags, routes, metrics and exported Go names are compared, and whose nodes run beside
-# those of this version: 0.10.0 and 0.9.0.
+# The releases that this version is compared with, the last one first: 0.10.0 and 0.9.0.
 EARLIER ?= b20b461 e6551c7
+# Each has a folder with its source and its programs. The name is its commit, so that a branch that moves gets a new one.
+EARLIER_TREES := $(foreach name,$(EARLIER),$(TOOLS)/releases/$(shell git rev-parse -q --short=8 $(name) 2>/dev/null || echo $(name)))
+LAST_TREE := $(firstword $(EARLIER_TREES))
 NODES ?= 8
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
 $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
+$(TOOLS)/releases/%/kvca:
+	@git cat-file -e '$*^{commit}' || { echo "want the commit $* of an earlier release: run git fetch --unshallow"; exit 1; }
+	rm -rf $(@D); mkdir -p $(@D)
+	set -o pipefail; git archive $* | tar -x -C $(@D)
+	$(GO) -C $(@D) build -ldflags "-s -w -X main.version=$*" -o kvca ./cmd/kvca
+
+$(TOOLS)/releases/%/admission.test: $(TOOLS)/releases/%/kvca
+	$(GO) -C $(@D) test -vet=off -c -o admission.test ./cmd/kvca/internal/admissiontest
+
+# $(call compare_names,TREE) fails if a name of that release is gone.
+compare_names = $(GO) run ./bench/internal/compat -release $1/kvca -release-tree $1 -apidiff $(TOOLS)/apidiff
+
+.PHONY: interfaces
+interfaces: build $(TOOLS)/apidiff $(LAST_TREE)/kvca ## [checks] Compare flags, routes, metrics and Go names with the last release.
+	$(call compare_names,$(LAST_TREE))
+
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## [long] Compare flags, routes, metrics and Go names with 0.10.0 and 0.9.0, or the commits of EARLIER, and run clusters with each.
-	set -eo pipefail; for commit in $(EARLIER); do \
-	  rm -rf bin/earlier; mkdir -p bin/earlier; \
-	  git archive $$commit | tar -x -C bin/earlier; \
-	  $(GO) -C bin/earlier build -ldflags "-s -w -X main.version=$$commit" -o ../kvca-earlier ./cmd/kvca; \
-	  $(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff; \
-	  rm -rf bin/earlier; \
+mixed: build $(TOOLS)/apidiff $(EARLIER_TREES:=/kvca) ## [long] Compare the names with each release of EARLIER, and run clusters with its nodes.
+	set -e; for tree in $(EARLIER_TREES); do \
+	  $(call compare_names,$$tree); \
+	  cp $$tree/kvca bin/kvca-earlier; \
 	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
+
+# Checks play the same seeds each time, unless FROM names others.
+FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)
+REGRESSION_TEST = $(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestRegression.*$(RUN)'
+
+.PHONY: regressions
+regressions: build $(LAST_TREE)/kvca $(LAST_TREE)/admission.test ## [long] Compare routing and admission with the last release. RUN=Routing or Admission selects a part.
+	$(REGRESSION_TEST) ./cmd/kvca/internal/routingtest -seed $(FIXED_FROM) -release $(LAST_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
+	$(REGRESSION_TEST) ./cmd/kvca/internal/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE)/admission.test -workers $$(getconf _NPROCESSORS_ONLN)
 
 .PHONY: surroundings
 surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing name servers, and with proxies before engines; takes 20 minutes, needs root.
@@ -282,22 +324,22 @@ properties: ## [long] Run each property test on CASES random cases, where make t
 	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
 
 TIME ?= 2m
-# The first seed of make combinations and make admission; 0 for a random one.
+# The first seed. With 0, make combinations and make admission choose a random one.
 FROM ?= 0
 
 .PHONY: combinations
-combinations: ## [daily] Test whole gateways with random features, traffic and faults, for TIME=2m.
+combinations: ## [long] Test whole gateways with random features, traffic and faults, for TIME=2m.
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 SEEDS ?= 100
 
 .PHONY: admission
-admission: ## [long] Judge --max-active auto on SEEDS=100 random fleets and workloads.
+admission: ## [measure] Measure --max-active auto on SEEDS=100 random fleets and workloads.
 	@echo "kvca $(VERSION)"
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 .PHONY: scale
-scale: build ## [long] Judge 1,000 engines and 64 nodes; takes an hour and 10 GB. RUN=Queue, Nodes, Regions or Real selects a part.
+scale: build ## [measure] Measure 1,000 engines and 64 nodes; takes an hour and 10 GB. RUN=Queue, Nodes, Regions or Real selects a part.
 	@echo "kvca $(VERSION)"
 	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestScale.*$(RUN)' ./cmd/kvca/internal/scaletest -large -kvca "$(CURDIR)/bin/kvca" $(ARGS)
 
@@ -310,13 +352,20 @@ fuzz: ## [long] Fuzz the decoders, each for FUZZTIME.
 	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime $(FUZZTIME) $$p || exit 1; done; done
 
 .PHONY: e2e
-e2e: ## [measure] Test with real clients, engines, routers and Envoy, where they can be installed.
+e2e: ## [long] Test with real clients, engines, routers and Envoy, where they can be installed.
 	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
+# Each RUN is a target versus-RUN. Without one, it is tiny.
 .PHONY: versus
-versus: build ## [versus] Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then versus-dynamo; takes 100 minutes.
+versus: ## [sets] Compare with other routers; RUN=list shows the choices.
+	@if grep -q '^versus-$(or $(RUN),tiny):' $(MAKEFILE_LIST); then $(MAKE) versus-$(or $(RUN),tiny); else \
+	  $(call list_targets,versus:Comparisons on real engines (ARGS=--help shows how to run less),make versus RUN=); \
+	  [ '$(RUN)' = list ] || { echo 'RUN=$(RUN): want one of these'; exit 2; }; fi
+
+.PHONY: versus-tiny
+versus-tiny: build ## [versus] Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then RUN=dynamo; takes 100 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
 	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
@@ -381,7 +430,7 @@ release: $(TOOLS)/cyclonedx-gomod ## [release] Make archives, Debian packages, b
 	$(RUN_RELEASE) -tools "$(TOOLS)"
 
 .PHONY: deb
-deb: ## [release] Make the Debian package for this machine in bin/release.
+deb: ## [install] Make a Debian package in bin/release.
 	$(RUN_RELEASE) -deb
 
 RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"

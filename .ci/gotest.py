@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Runs `go test` with the given arguments, and also fails if a test skips that .ci/skips does not list.
 
+A test may also skip because -short or -race leaves it out: make test runs it.
 It prints a line for each package, and all output of what failed.
 """
 
@@ -29,6 +30,11 @@ def read_allowed() -> list[str]:
     return patterns
 
 
+def is_left_out(output: str) -> bool:
+    """Reports whether package longtest has skipped a test for a flag of this command."""
+    return any(f"left out by {flag}:" in output for flag in sys.argv[1:])
+
+
 def report(lines: Iterable[str], allowed: list[str]) -> list[str]:
     """Prints the events of `go test -json`, and returns the skips that are not allowed."""
     output: dict[str, dict[str, str]] = defaultdict(lambda: defaultdict(str))
@@ -51,7 +57,8 @@ def report(lines: Iterable[str], allowed: list[str]) -> list[str]:
         elif action != "fail":
             text = output[package].pop(test, "")
             name = f"{package}.{test}"
-            if action == "skip" and not any(fnmatchcase(name, p) for p in allowed):
+            may_skip = is_left_out(text) or any(fnmatchcase(name, p) for p in allowed)
+            if action == "skip" and not may_skip:
                 unlisted.append(f"{name}\n{text}")
     return unlisted
 

@@ -326,7 +326,7 @@ func llmdLists(c *Config) retention {
 
 // llmdLateLists is llmdLists for requests that don't see each other within 10 ms: llm-d picks for several at once, and writes its
 // lists in the background. The real picker sent 128 requests behind one system prompt to one pod if they came 5 ms apart, and to
-// all four if they came 2 ms apart. It also spreads the rollouts of make versus-vllm, whose recordings have gaps of over 5 ms.
+// all four if they came 2 ms apart. It also spreads the rollouts of make versus RUN=vllm, whose recordings have gaps of over 5 ms.
 // That saves its scorers from herding. The affinity rules would only lose by it, and get their best case.
 func llmdLateLists(c *Config) retention {
 	keep := llmdLists(c)
