@@ -117,15 +117,3 @@ func TestSlotKeepsAPromptUntilAnotherOverwritesIt(t *testing.T) {
 		}
 	}
 }
-
-func TestLoadingFromTheTierTakesTime(t *testing.T) {
-	e := New(with(flat, func(p *Profile) { p.TokenBytes = 1 }))
-	e.Offload(100)
-	e.SetLoadRate(40)
-	firstToken(e, chainOf(1, 10))
-	firstToken(e, chainOf(2, 15))
-	cached, fromTier := firstToken(e, chainOf(1, 10))
-	if _, fromGPU := firstToken(e, chainOf(1, 10)); cached != 10 || fromTier-fromGPU != time.Second {
-		t.Errorf("%d blocks after %v from the tier, %v from the GPU", cached, fromTier, fromGPU)
-	}
-}

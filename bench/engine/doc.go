@@ -67,7 +67,7 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage.
 //
-// A server may have several data-parallel ranks (rank.go), which may step together (lockstep.go), and a CPU tier (pool.go).
+// A server may have several data-parallel ranks (rank.go), which may step together (lockstep.go), and a CPU tier (tier.go).
 // It can sleep, pause, and abort its
 // requests. Server.Stop ends it as vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like those of whole
 // answers: with ServerConfig.MarkEnds, IsWhole tells them apart by the text.
@@ -94,7 +94,7 @@
 //
 // # Files
 //
-// Of the engine: engine, schedule (steps), pool, checkpoints and slots (caches), changes (what they report), profile. Of the server:
+// Of the engine: engine, schedule (steps), pool, tier, checkpoints and slots (caches), changes (what they report), profile. Of the server:
 // server, driver (time), call and stream (HTTP), job (answers), tokens (tokenizer and template), a file per API with sampling for what
 // they share, script (orders in the text), events, faults, stop, metrics.
 package engine

@@ -34,9 +34,10 @@ type Engine struct {
 	logged  loggedGauges
 	stats   Stats
 
-	offloaded *offloadTier // nil: no CPU tier
-	loadRate  float64      // from that tier, in bytes a second; 0 takes no time
-	slots     *slotCache   // nil: requests share their blocks
+	offloaded *tier         // nil: no CPU tier
+	loadRate  float64       // from that tier, in bytes a second; 0 takes no time
+	linkFree  time.Duration // when the loads from it are over, with Profile.TierAsVLLM
+	slots     *slotCache    // nil: requests share their blocks
 
 	checkpoints   Checkpoints
 	sharesContext bool
@@ -81,7 +82,7 @@ func (e *Engine) UseSlots(slots, savedBlocks int) {
 func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
 	s := &seq{Request: r, target: r.PromptTokens, account: e.accountOf(r.Owner)}
-	s.ready = max(now, e.clock) + e.p.Overhead + e.loadTime(&r)
+	s.ready = max(now, e.clock) + e.p.Overhead + time.Duration(r.PromptTokens)*e.p.OverheadPerToken + e.loadOnArrival(&r)
 	if e.p.blocksFor(r.PromptTokens+r.OutputTokens)+e.checkpoints.mostStateBlocks() > e.pool.size {
 		e.refused = append(e.refused, s)
 		return
@@ -321,7 +322,7 @@ func (e *Engine) overflow(b *batch) {
 	}
 	e.running = nil
 	e.shown = gauges{}
-	*b = batch{budget: e.p.MaxBatchedTokens}
+	*b = batch{start: b.start, budget: e.p.MaxBatchedTokens}
 }
 
 func (e *Engine) failOverflowed(s *seq) {
@@ -357,13 +358,14 @@ type Request struct {
 type seq struct {
 	Request
 	account   *Account
-	ready     time.Duration // when the front end hands it to the scheduler
+	ready     time.Duration // when the front end hands it to the scheduler; once it runs, when its load from the CPU tier is over
 	held      []int32       // its blocks, in order of the prompt
 	target    int           // tokens to compute before the next one can be sampled
 	computed  int           // tokens whose keys and values are in the cache
 	generated int           // tokens sampled so far
 	reported  int           // of these, told in events
 	cached    int           // tokens of the prompt found in the cache when it was first admitted
+	loaded    int           // tokens that came from the CPU tier when it was last admitted
 	chunk     int           // tokens it computes in the current step
 	admitted  bool          // has run before: a preempted one is not counted as a new query
 	running   bool
@@ -441,6 +443,7 @@ type Event struct {
 	Kind         Kind
 	Tokens       int // sampled since the request's last event
 	CachedTokens int // of the prompt, found in the cache
+	LoadedTokens int // came from the CPU tier, when the request was last admitted
 }
 
 // Stats counts since New.

@@ -243,8 +243,9 @@ func checkPool(t interface{ Errorf(string, ...any) }, p *pool) {
 
 // script is a random workload.
 type script struct {
-	profile Profile
-	actions []action
+	profile    Profile
+	tierBlocks int // 0 for no CPU tier
+	actions    []action
 }
 
 type action struct {
@@ -262,7 +263,11 @@ func scripts(t *rapid.T) script {
 	p.Experts = time.Duration(rapid.IntRange(0, 1).Draw(t, "experts")) * 20 * time.Millisecond
 	p.ExpertsHalf = 3
 	p.Drafts = rapid.SampledFrom([]int{0, 0, 0, 1, 6}).Draw(t, "drafts")
-	s := script{profile: p}
+	p.OverheadPerToken = time.Duration(rapid.IntRange(0, 1).Draw(t, "front end")) * 100 * time.Microsecond
+	p.PerLoadedToken = time.Duration(rapid.IntRange(0, 1).Draw(t, "load")) * 100 * time.Microsecond
+	p.TokenBytes = 1
+	p.TierAsVLLM = rapid.Bool().Draw(t, "tier as vLLM")
+	s := script{profile: p, tierBlocks: rapid.SampledFrom([]int{0, 0, 8, 60}).Draw(t, "tier")}
 	at := time.Duration(0)
 	for id := range uint64(rapid.IntRange(1, 25).Draw(t, "requests")) {
 		at += time.Duration(rapid.SampledFrom([]int{0, 0, 1, 7, 20, 300}).Draw(t, "gap")) * time.Millisecond
@@ -283,6 +288,10 @@ func scripts(t *rapid.T) script {
 // play runs a script and returns the ends of all requests. each sees the engine after each action.
 func (s script) play(setup func(*Engine), each func(*Engine)) ([]Event, *Engine) {
 	e := New(s.profile)
+	if s.tierBlocks > 0 {
+		e.Offload(s.tierBlocks)
+		e.SetLoadRate(1000)
+	}
 	setup(e)
 	var events []Event
 	emit := func(ev Event) {

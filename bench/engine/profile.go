@@ -13,6 +13,7 @@ import (
 //	+ Experts * t/(t + ExpertsHalf), where t is the step's tokens less one
 //	+ PerSeq * decoding sequences and their drafts + PerKVToken * their contexts
 //	+ for each prompt chunk of n tokens after ctx: PerPromptToken*n + PairPicos*(n*ctx + n*n/2)
+//	+ PerLoadedToken * the tokens that its new requests load from a CPU tier
 //
 // Where llm-d's time between tokens is named as a source, remember that its load generator, inference-perf, took half of it: it counts
 // the empty line behind each server-sent event as a token of its own. Steps may be too short by as much; tokens a second come out
@@ -39,6 +40,17 @@ type Profile struct {
 	// Overhead passes between a request's arrival and its entry in the scheduler's queue: HTTP, templating, tokenizing, the hop to
 	// the engine process. It delays a request, it does not occupy the engine.
 	Overhead time.Duration
+	// OverheadPerToken is added to Overhead for each token of the prompt, cached or not: all of them are sent, parsed and tokenized.
+	OverheadPerToken time.Duration
+
+	// PerLoadedToken is what each token from a CPU tier adds to the step in which its load begins.
+	PerLoadedToken time.Duration
+	// TierBytesPerSecond is the speed of the link to a CPU tier, for callers of Engine.SetLoadRate. It is 0 if it is unknown.
+	TierBytesPerSecond float64
+	// TierAsVLLM gives a CPU tier the order of work of vLLM 0.28. It stores only prompts, and ages them from their request's start.
+	// A request loads only once it has its blocks on the GPU, and after the loads before it. Without this, the tier also stores answers,
+	// ages a prompt from its request's end, and each request loads on arrival.
+	TierAsVLLM bool
 
 	// KVTokens is the size of the cache. Too small to hold the longest request and that request is rejected.
 	KVTokens int
@@ -127,11 +139,11 @@ var Profile70B = Profile{
 }
 
 // ProfileNames lists the names of Profiles, for help texts and errors.
-const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b or deepseek-v3 (experts)"
+const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b, deepseek-v3 or qwen3-coder-480b (experts)"
 
 // Profiles returns the profiles that users can name, the dense ones first.
 func Profiles() []Profile {
-	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3}
+	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3, ProfileQwen3Coder480B}
 }
 
 // ProfileNamed returns the one of Profiles with that name, or an error that lists the names.
@@ -182,6 +194,31 @@ func (p Profile) TokensPerStep() float64 { return 1 + float64(p.Drafts)/2 }
 // decodeCost is a step, without its experts, that decodes so many tokens for sequences with kv tokens of context between them.
 func (p Profile) decodeCost(tokens, kv int) time.Duration {
 	return p.DecodeStep + time.Duration(tokens)*p.PerSeq + time.Duration(kv)*p.PerKVToken
+}
+
+// ProfileQwen3Coder480B is Qwen3-Coder-480B in vLLM 0.28 on eight B200. Its steps and sizes come from the llm-d project's calibration
+// of one such engine ("The KV Cache-Miss Tax", 2026-11-24). make gpu-fleet compares it with that project's runs of six.
+var ProfileQwen3Coder480B = Profile{
+	Name:           "qwen3-coder-480b",
+	PrefillStep:    7300 * time.Microsecond,
+	DecodeStep:     7300 * time.Microsecond,
+	Experts:        6900 * time.Microsecond,
+	ExpertsHalf:    13,
+	PerPromptToken: 24 * time.Microsecond,
+	PairPicos:      277, // a prompt of 131,072 tokens took 5.8 s
+	PerKVToken:     4 * time.Nanosecond,
+	Overhead:       overhead,
+	// Fitted to the median TTFT of the lightest run, 1.16 s. It includes the client's and the router's work.
+	OverheadPerToken: 7500 * time.Nanosecond,
+	// Estimated from the engines' time that the two heaviest runs leave unexplained. It did not carry over to a second fleet.
+	PerLoadedToken:     2500 * time.Nanosecond,
+	TierBytesPerSecond: 200e9, // assumed: 25 GB/s for each GPU
+	TierAsVLLM:         true,
+	TokenBytes:         253_952,
+	KVTokens:           3_403_712,
+	BlockTokens:        blockTokens,
+	MaxBatchedTokens:   maxBatchedTokens,
+	MaxSeqs:            64,
 }
 
 // The profiles below are fitted to tables of steps that NVIDIA's aiconfigurator-core 0.12.0 computes from kernels timed on
@@ -277,7 +314,7 @@ func (p Profile) ExpertsCost(tokens int) time.Duration {
 }
 
 // WithRandomExperts returns p with the timing of a random mixture of experts. Its cache and limits stay. Each cost comes from a
-// range a little wider than that of the three named mixtures, and a quarter of the results check 1 to 3 drafts.
+// range a little wider than that of gpt-oss-120b, qwen3-30b and deepseek-v3, and a quarter of the results check 1 to 3 drafts.
 func (p Profile) WithRandomExperts(chance *rand.Rand) Profile {
 	between := func(low, high float64) float64 { return low * math.Pow(high/low, chance.Float64()) }
 	times := func(d time.Duration, low, high float64) time.Duration {

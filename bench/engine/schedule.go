@@ -19,12 +19,14 @@ import (
 
 // batch sums up the step that is being put together.
 type batch struct {
+	start    time.Duration
 	budget   int // tokens left
 	decoding int // sequences that decode
 	checked  int // their tokens, with drafts
 	context  int // tokens they attend to
 	prompts  time.Duration
 	chunks   int
+	loading  int // sequences that wait for the CPU tier
 }
 
 // decode has the step check so many tokens of s, and write the accepted ones.
@@ -56,18 +58,27 @@ func (e *Engine) prefill(b *batch, s *seq) {
 	for i := s.computed / unit; i < (s.computed+s.chunk)/unit; i++ {
 		e.name(s, i)
 	}
+	if e.p.TierAsVLLM && s.computed+s.chunk == s.target {
+		e.offloadPrompt(s.Blocks)
+	}
 }
+
+// idleStep is how often an engine looks at its queue while all its requests wait for the CPU tier.
+const idleStep = time.Millisecond
 
 // plan puts together what begins at t: running requests first, in order, then the queue as far as budget and blocks go.
 func (e *Engine) plan(t time.Duration) {
 	e.arrive(t)
-	b := batch{budget: e.p.MaxBatchedTokens}
+	b := batch{start: t, budget: e.p.MaxBatchedTokens}
 	preempted := e.continueRunning(&b)
 	if !preempted {
 		e.admit(&b)
 	}
 	if b.decoding == 0 && b.chunks == 0 {
 		e.run = run{}
+		if b.loading > 0 {
+			e.run = run{start: t, steps: 1, first: max(b.prompts, idleStep)}
+		}
 		return
 	}
 	e.run = run{start: t, steps: 1, first: b.cost(e.p)}
@@ -92,6 +103,8 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 		s := e.running[i]
 		s.chunk = 0
 		switch {
+		case s.ready > b.start:
+			b.loading++
 		case b.budget == 0:
 		case !s.decoding():
 			e.prefill(b, s)
@@ -142,7 +155,9 @@ func (e *Engine) leave(s *seq) {
 	if e.slots != nil {
 		e.slots.release(s, e.p.BlockTokens)
 	}
-	e.touchOffloaded(s.Blocks)
+	if !e.p.TierAsVLLM {
+		e.touchOffloaded(s.Blocks)
+	}
 	e.releaseStates(s)
 	e.pool.release(s.held)
 	s.held, s.running = s.held[:0], false
@@ -155,6 +170,9 @@ func (e *Engine) admit(b *batch) {
 	n := 0
 	for n < len(e.waiting) && b.budget > 0 && len(e.running) < e.p.MaxSeqs && !e.stuck {
 		s := e.waiting[n]
+		if e.p.TierAsVLLM {
+			e.touchOffloaded(s.Blocks)
+		}
 		fits := e.reserve(s)
 		if !fits && !e.sharesContext {
 			e.stuck = true
@@ -167,7 +185,9 @@ func (e *Engine) admit(b *batch) {
 			continue
 		}
 		e.running = append(e.running, s)
-		e.prefill(b, s)
+		if waits := e.beginLoad(b, s); !waits {
+			e.prefill(b, s)
+		}
 	}
 	e.waiting = slices.Delete(e.waiting, 0, n)
 }
@@ -342,9 +362,9 @@ func (e *Engine) report(s *seq, at time.Duration, emit func(Event)) {
 	}
 	if s.reported == 0 {
 		s.reported = 1
-		emit(Event{At: at, ID: s.ID, Kind: FirstToken, Tokens: 1, CachedTokens: s.cached})
+		emit(Event{At: at, ID: s.ID, Kind: FirstToken, Tokens: 1, CachedTokens: s.cached, LoadedTokens: s.loaded})
 	}
-	ev := Event{At: at, ID: s.ID, Kind: Token, Tokens: s.generated - s.reported, CachedTokens: s.cached}
+	ev := Event{At: at, ID: s.ID, Kind: Token, Tokens: s.generated - s.reported, CachedTokens: s.cached, LoadedTokens: s.loaded}
 	switch {
 	case s.remaining() == 0:
 		ev.Kind = Done
@@ -434,5 +454,7 @@ func (e *Engine) name(s *seq, i int) {
 		e.journal.stored(s, i, s.PromptTokens/e.p.BlockTokens)
 	}
 	e.nameStates(s, i, h)
-	e.offload(h)
+	if !e.p.TierAsVLLM {
+		e.offload(h)
+	}
 }

@@ -1,0 +1,148 @@
+package engine
+
+import (
+	"slices"
+	"time"
+)
+
+// This file is the simulated engine's CPU tier: copies of blocks in host memory, from which a prompt loads what the GPU has evicted. A
+// block's "name" is its hash, which covers all blocks before it, and a "chain" is the names of one prompt. The "journal" collects changes
+// for KV events.
+
+// tier holds the names of the blocks in CPU memory, and evicts the least recently used. It keeps them as idle blocks of a pool.
+type tier struct {
+	*pool
+	// onEvict gets the name of each block that is dropped.
+	onEvict func(hash uint64)
+}
+
+func (t *tier) contains(hash uint64) bool {
+	_, ok := t.byHash.Get(hash)
+	return ok
+}
+
+// touch marks a block as used, and reports whether the tier has it.
+func (t *tier) touch(hash uint64) bool {
+	i, ok := t.byHash.Get(hash)
+	if ok {
+		t.unlink(i)
+		t.append(i)
+	}
+	return ok
+}
+
+// add enters a block that the tier lacks.
+func (t *tier) add(hash uint64) {
+	if t.lru == t.size {
+		t.onEvict(t.blocks[t.oldest].hash)
+	}
+	i := t.pick()
+	t.blocks[i].cached = false
+	t.register(i, hash)
+	t.append(i)
+}
+
+func (t *tier) purge() {
+	for i := t.oldest; i != none; i = t.blocks[i].next {
+		t.onEvict(t.blocks[i].hash)
+	}
+	t.clear()
+}
+
+// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is computed is copied there. A prompt loads
+// from it what the GPU has evicted; see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
+func (e *Engine) Offload(blocks int) {
+	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64) { e.journal.offloadChange(OffloadRemoved, hash) }}
+}
+
+// ShareOffload makes the engine use the tier of another engine, as with one KV store for a fleet. One goroutine must run both
+// engines, and only the other one reports the tier's changes. Call it before the first Submit.
+func (e *Engine) ShareOffload(other *Engine) { e.offloaded = other.offloaded }
+
+// SetLoadRate sets the bytes a second at which a request loads from the CPU tier; at 0, the default, it takes no time. As in vLLM,
+// the request waits for its blocks while the engine works on others.
+func (e *Engine) SetLoadRate(bytesPerSecond float64) { e.loadRate = bytesPerSecond }
+
+// CachedInTier is how many blocks at the head of a chain the CPU tier has, 0 without a tier. A prompt loads those that follow its
+// Cached blocks.
+func (e *Engine) CachedInTier(chain []uint64) int {
+	if e.offloaded == nil {
+		return 0
+	}
+	return e.offloaded.leading(chain)
+}
+
+// LoadTime is how long so many tokens take on their way from the CPU tier to the GPU.
+func (e *Engine) LoadTime(tokens int) time.Duration {
+	if e.loadRate <= 0 {
+		return 0
+	}
+	return time.Duration(float64(tokens*e.p.TokenBytes) / e.loadRate * float64(time.Second))
+}
+
+// loadOnArrival returns how long a request that arrives now waits for the CPU tier, before it joins the queue.
+func (e *Engine) loadOnArrival(r *Request) time.Duration {
+	if e.offloaded == nil || e.p.TierAsVLLM || r.Anew {
+		return 0
+	}
+	return e.LoadTime(e.CachedInTier(r.Blocks[e.pool.leading(r.Blocks):]) * e.p.BlockTokens)
+}
+
+// beginLoad charges a step for the tokens that s, which it has just admitted, gets from the CPU tier. It reports whether s has to wait
+// for them.
+func (e *Engine) beginLoad(b *batch, s *seq) (waits bool) {
+	b.prompts += time.Duration(s.loaded) * e.p.PerLoadedToken
+	took := e.LoadTime(s.loaded)
+	if !e.p.TierAsVLLM || took == 0 {
+		return false
+	}
+	e.linkFree = max(e.linkFree, b.start) + took
+	s.ready = e.linkFree
+	b.loading++
+	return true
+}
+
+// touchOffloaded marks a prompt as used in the CPU tier, so that its end is evicted before its head.
+func (e *Engine) touchOffloaded(chain []uint64) {
+	if e.offloaded == nil {
+		return
+	}
+	for _, hash := range slices.Backward(chain) {
+		e.offloaded.touch(hash)
+	}
+}
+
+// offloadPrompt copies to the CPU tier all that it lacks of a prompt, also what was a hit on the GPU.
+func (e *Engine) offloadPrompt(chain []uint64) {
+	for _, hash := range slices.Backward(chain) {
+		e.offload(hash)
+	}
+}
+
+// offload copies a block to the CPU tier, if there is one.
+func (e *Engine) offload(hash uint64) {
+	if e.offloaded != nil && !e.offloaded.touch(hash) {
+		e.offloaded.add(hash)
+		e.journal.offloadChange(OffloadStored, hash)
+	}
+}
+
+// loadOffloaded continues a hit of so many blocks from the CPU tier, up to limit blocks, and returns its new length. s is the request in
+// the engine. e.name enters each of its loaded blocks into the GPU's cache.
+func (e *Engine) loadOffloaded(s *seq, hits, limit int) int {
+	s.loaded = 0
+	for ; e.offloaded != nil && hits < limit; hits++ {
+		if hash, ok := s.hash(hits, s.PromptTokens/e.p.BlockTokens); !ok || !e.offloaded.contains(hash) {
+			break
+		}
+		e.name(s, hits)
+		s.loaded += e.p.BlockTokens
+	}
+	return hits
+}
+
+func (j *journal) offloadChange(kind ChangeKind, hash uint64) {
+	if j != nil {
+		j.changes, j.last = append(j.changes, Change{Kind: kind, Hashes: []uint64{hash}}), nil
+	}
+}
