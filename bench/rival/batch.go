@@ -14,6 +14,7 @@ import (
 // Its times are in seconds.
 type batch struct {
 	Internals
+	tier      TieredEngine // nil for an engine that can have none
 	sequences []*sequence
 }
 
@@ -41,6 +42,7 @@ func newBatches(cfg *Config) []batch {
 		if cfg.Internals != nil {
 			batches[i].Internals = cfg.Internals[i]
 		}
+		batches[i].tier, _ = cfg.Engines[i].(TieredEngine)
 	}
 	return batches
 }
@@ -74,6 +76,15 @@ func (s *sequence) progress(step uint64) (context, left int) {
 func (b *batch) prefillTime(prompt, novel int) float64 {
 	pairs := float64(novel) * (float64(prompt) - float64(novel)/2)
 	return float64(novel)*b.Profile.PerPromptToken.Seconds() + pairs*float64(b.Profile.PairPicos)/1e12
+}
+
+// loadTime is the time that loading so many tokens from the CPU tier adds to a new request and to the others.
+func (b *batch) loadTime(tokens int) float64 {
+	if tokens == 0 {
+		return 0
+	}
+	stall := float64(tokens) * b.Profile.PerLoadedToken.Seconds()
+	return b.tier.LoadTime(tokens).Seconds() + stall*float64(1+len(b.sequences))
 }
 
 // prefillsAhead is the time for the prompts of the requests without a first token.

@@ -21,6 +21,8 @@ type design struct {
 	// keeps makes its belief, nil for none, and counts says how a match is counted in it.
 	keeps  func(*Config) retention
 	counts counting
+	// tierDiscount is by what share a unit in a CPU tier counts less than one on the GPU, where KV events tell them apart.
+	tierDiscount float64
 	// tracks is how long the units of a request count as used.
 	tracks tracking
 	// streams is whether it sees the first token of an answer that the client wants in one piece.
@@ -50,7 +52,7 @@ const (
 	leading          // believed units without a gap
 	counted          // all believed units up to the first nobody has
 	deepest          // the place of the last believed one of these
-	truth            // what the engine has
+	truth            // what the engine has, on its GPU or in its CPU tier
 )
 
 type tracking int
@@ -71,14 +73,14 @@ var designs = []design{
 	{name: "smg-prefill-cost", rule: newPrefillCost, counts: truth, scrape: figuresEvery},
 	{name: "llm-d", rule: fixed(unsaturated{scorers{3, 2, 2, 0}}), keeps: llmdLateLists, counts: leading, scrape: figuresEvery},
 	{name: "llm-d-no-hit-lru", rule: fixed(unsaturated{scorers{3, 2, 2, 2}}), keeps: llmdLateLists, counts: leading, scrape: figuresEvery},
-	{name: "llm-d-affinity", rule: fixed(affinity{unsaturated{tokenLoad{}}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
-	{name: "llm-d-requests", rule: fixed(affinity{unsaturated{activeRequests{}}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
-	{name: "llm-d-precise", rule: fixed(affinity{unsaturated{tokenLoad{}}}), counts: truth, scrape: figuresEvery},
+	{name: "llm-d-affinity", rule: withAffinity(tokenLoad{}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-requests", rule: withAffinity(activeRequests{}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-precise", rule: withAffinity(tokenLoad{}), counts: truth, scrape: figuresEvery},
 	{name: "dynamo", rule: fixed(dynamoDefaults), keeps: dynamoTree, counts: leading, tracks: untilOver, streams: true},
-	{name: "dynamo-events", rule: fixed(dynamoDefaults), counts: truth, tracks: untilOver, streams: true},
-	{name: "dynamo-prefill-4", rule: fixed(dynamoPrefillWeight), counts: truth, tracks: untilOver, streams: true},
-	{name: "dynamo-requests", rule: fixed(dynamoRequestWeight), counts: truth, tracks: untilOver, streams: true},
-	{name: "dynamo-queue", rule: fixed(dynamoDefaults), counts: truth, tracks: untilOver, streams: true, queueTokens: dynamoQueueTokens},
+	{name: "dynamo-events", rule: fixed(dynamoDefaults), counts: truth, tierDiscount: dynamoTierDiscount, tracks: untilOver, streams: true},
+	{name: "dynamo-prefill-4", rule: fixed(dynamoPrefillWeight), counts: truth, tierDiscount: dynamoTierDiscount, tracks: untilOver, streams: true},
+	{name: "dynamo-requests", rule: fixed(dynamoRequestWeight), counts: truth, tierDiscount: dynamoTierDiscount, tracks: untilOver, streams: true},
+	{name: "dynamo-queue", rule: fixed(dynamoDefaults), counts: truth, tierDiscount: dynamoTierDiscount, tracks: untilOver, streams: true, queueTokens: dynamoQueueTokens},
 	{name: "dynamo-two-tier", rule: fixed(twoTier{.5, 32, 1.1}), counts: truth},
 	{name: "dynamo-sessions", rule: func(*Config) rule { return stickySessions{} }, keeps: dynamoTree, counts: leading, tracks: untilOver, streams: true},
 	{name: "aibrix", rule: fixed(deviation{8, 1}), keeps: aibrixTable, counts: deepest},

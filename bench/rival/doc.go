@@ -41,6 +41,8 @@
 // 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it shows what a
 // router could gain by knowing more.
 //
+// Rules with events see an engine's CPU tier. Dynamo's cost in blocks counts three quarters of a unit there, and the others a whole one.
+//
 // Smaller blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose
 // list has no order in the source (a hash map) breaks ties at random.
 package rival

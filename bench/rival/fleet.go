@@ -53,6 +53,15 @@ type Engine interface {
 	Cached(names []uint64) int
 }
 
+// TieredEngine is an Engine that may have a CPU tier. Its Cached is of the GPU alone.
+type TieredEngine interface {
+	Engine
+	// CachedInTier returns how many of the units at the beginning its tier holds. It is asked for those that follow the GPU's.
+	CachedInTier(names []uint64) int
+	// LoadTime is how long a request waits for so many tokens from the tier.
+	LoadTime(tokens int) time.Duration
+}
+
 // Sharing is what the gateways of a fleet tell each other.
 type Sharing int
 
@@ -76,6 +85,10 @@ type Config struct {
 	PrefillRate float64
 	// CacheTokens is how many tokens an engine caches, 0 if unknown.
 	CacheTokens int
+	// SharedTier says that all engines have the same tier, a KV store. Its content favours no engine, so only the oracle looks at it.
+	SharedTier bool
+	// AffinityTokens is by how many tokens to compute llm-d lets the pod that has a prompt fall behind the others, 0 for its guide's value.
+	AffinityTokens int
 	// Gateways is how many gateways route; 0 is 1.
 	Gateways int
 	Sharing  Sharing
@@ -141,7 +154,7 @@ func New(name string, cfg Config) (*Fleet, error) {
 		cfg: cfg, design: d, rule: d.rule(&cfg),
 		books: newBooks(cfg.Gateways, n, cfg.Sharing == MapAndLoads, cfg.Delay),
 		selection: selection{
-			unit: cfg.UnitTokens, down: make([]bool, n), match: make([]int, n), busy: make([]int, n),
+			unit: cfg.UnitTokens, down: make([]bool, n), match: make([]int, n), loaded: make([]int, n), busy: make([]int, n),
 			loads: make([]load, n), figures: make([]figure, n), rand: cfg.Rand,
 		},
 	}
@@ -249,9 +262,20 @@ func (f *Fleet) fillSelection(g *gateway, number int, r *Request, now time.Durat
 		g.belief.deepest(r.Names, q.match)
 	case truth:
 		for _, b := range q.live {
-			q.match[b] = f.cfg.Engines[b].Cached(r.Names)
+			onGPU := f.cfg.Engines[b].Cached(r.Names)
+			q.loaded[b] = f.cachedInTier(b, r.Names[onGPU:])
+			q.match[b] = onGPU + int(float64(q.loaded[b])*(1-f.design.tierDiscount))
 		}
 	}
+}
+
+// cachedInTier returns how many leading units the rival sees in a backend's CPU tier.
+func (f *Fleet) cachedInTier(backend int, names []uint64) int {
+	e, ok := f.cfg.Engines[backend].(TieredEngine)
+	if !ok || f.cfg.SharedTier && !f.design.exact {
+		return 0
+	}
+	return e.CachedInTier(names)
 }
 
 // noteColdRequest records which backend got a request that matched no backend.

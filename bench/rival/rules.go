@@ -20,18 +20,26 @@ import (
 // is the units that all its requests use, each counted once.
 
 // affinity is the filter of llm-d's guides. If some pods hold most of the prompt, only they compete, unless
-// the best of them has over affinityPenalty tokens more in flight than the best other pod. The rule
+// the best of them has over penalty tokens more in flight than the best other pod. The rule
 // chooses among those that compete.
 //
 // Source: llm-d/llm-d-router 1.0.0, pkg/epp/framework/plugins/scheduling/filter/prefixcacheaffinity and
 // .../requestcontrol/dataproducer/inflightload; llm-d/llm-d,
 // guides/optimized-baseline/router/optimized-baseline.values.yaml.
-type affinity struct{ rule }
+type affinity struct {
+	rule
+	penalty int
+}
 
 const (
 	affinityShare   = 0.8         // of the prompt's units
 	affinityPenalty = 18 * 15_928 // tokens: 18 s of prefill
 )
+
+// withAffinity puts llm-d's filters, for affinity and for saturation, in front of a rule.
+func withAffinity(r rule) func(*Config) rule {
+	return func(c *Config) rule { return affinity{unsaturated{r}, cmp.Or(c.AffinityTokens, affinityPenalty)} }
+}
 
 func (a affinity) choose(q *selection) int {
 	if a.stays(q) {
@@ -51,7 +59,7 @@ func (a affinity) stays(q *selection) bool {
 			other = min(other, q.loads[b].prefill)
 		}
 	}
-	return sticky != nobody && (other == nobody || sticky-other <= affinityPenalty)
+	return sticky != nobody && (other == nobody || sticky-other <= a.penalty)
 }
 
 func (a affinity) sticky(q *selection, b int) bool {
@@ -161,6 +169,9 @@ var (
 	dynamoPrefillWeight = blockCost{prefillScale: 4}
 	dynamoRequestWeight = blockCost{prefillScale: 1, requestTokens: 192 * 64}
 )
+
+// dynamoTierDiscount follows from the credit of 0.75 that Dynamo gives a block in host memory.
+const dynamoTierDiscount = 0.25
 
 // dynamoTTL is how long the approximate indexer believes in a block
 // (router-ttl-secs).
@@ -403,6 +414,7 @@ func (q *selection) coldScores() []float64 {
 //
 //	the wait for prefills ahead of it, and for room in the batch
 //	+ its own prefill x (reuse + the requests that this stalls)
+//	+ its load from a CPU tier, and the others' stall by that
 //	+ its own steps of decoding
 //	+ what it and each other request add to the steps that they share
 //
@@ -419,7 +431,7 @@ func (o oracle) choose(q *selection) int {
 		prefill := batch.prefillTime(q.request.PromptTokens, q.novel(b))
 		unshared := q.request.PromptTokens - q.busy[b]*q.unit
 		wait := batch.prefillsAhead() + batch.waitForRoom(q.loads[b].blocks*q.unit+unshared)
-		return wait + prefill*(o.reuse+float64(len(batch.sequences))) + batch.decodeTime(q.request)
+		return wait + prefill*(o.reuse+float64(len(batch.sequences))) + batch.loadTime(q.loaded[b]*q.unit) + batch.decodeTime(q.request)
 	})
 }
 

@@ -18,6 +18,8 @@ type selection struct {
 	// match is how many units at the beginning each backend is believed to have,
 	// in the way that the rule's router counts.
 	match []int
+	// loaded is how many units of the prompt each backend would load from its CPU tier. Only KV events show that.
+	loaded []int
 	// busy is how many units at the beginning requests at each backend use.
 	busy []int
 	// loads are in the gateway's books, figures the engines' own as of the last scrape.

@@ -126,9 +126,18 @@ func (c *clients) startNext() {
 func (c *clients) follow(s *session, i int) {
 	for k := i + 1; k < len(s.Requests); k++ {
 		if r := &s.Requests[k]; r.After == i {
-			c.sim.loop.after(r.Think, func() { c.send(&job{request: r, session: s, index: k}) })
+			c.sim.loop.after(r.Think, func() { c.sendDue(&job{request: r, session: s, index: k}) })
 		}
 	}
+}
+
+// sendDue sends a request whose pause is over, when Config.OnDue allows it.
+func (c *clients) sendDue(j *job) {
+	if onDue := c.sim.cfg.OnDue; onDue != nil {
+		onDue(j.request, func() { c.send(j) })
+		return
+	}
+	c.send(j)
 }
 
 func (c *clients) send(j *job) {

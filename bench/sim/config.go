@@ -46,6 +46,10 @@ type Config struct {
 	News time.Duration
 	// Sharing is what the nodes of a rival tell each other.
 	Sharing rival.Sharing
+	// RivalCacheTokens is the size of a cache that a rival is told, 0 for the true one with its CPU tier.
+	RivalCacheTokens int
+	// RivalAffinityTokens is rival.Config.AffinityTokens.
+	RivalAffinityTokens int
 	// Router holds the product's constants. Where its BlockSize is 0, they are
 	// router.DefaultConfig's. Policy, clock and randomness are the simulation's.
 	Router router.Config
@@ -89,6 +93,9 @@ type Config struct {
 	Unstreamed bool
 	// OnAnswer, unless it is nil, is called for each request that was answered.
 	OnAnswer func(Answer)
+	// OnDue, unless it is nil, gets each request whose pause is over, as a load generator with a limit would. It must call send once,
+	// at once or in a later call.
+	OnDue func(r *trace.Request, send func())
 }
 
 // Mirror is what nodes know of the sizes of their backends' caches.
@@ -147,6 +154,7 @@ func (c *Config) profileOf(number int) engine.Profile {
 		p.PrefillStep, p.DecodeStep = slower(p.PrefillStep, c.Slower), slower(p.DecodeStep, c.Slower)
 		p.PerPromptToken, p.PerSeq, p.PerKVToken = slower(p.PerPromptToken, c.Slower), slower(p.PerSeq, c.Slower), slower(p.PerKVToken, c.Slower)
 		p.Experts = slower(p.Experts, c.Slower)
+		p.PerLoadedToken = slower(p.PerLoadedToken, c.Slower)
 		p.PairPicos = int64(float64(p.PairPicos) * c.Slower)
 	}
 	return p
@@ -256,7 +264,7 @@ const (
 	MaxSlots   = 256
 )
 
-// tierBytesPerSecond is the speed at which an engine loads from CPU memory: one PCIe 5 link.
+// tierBytesPerSecond is the speed at which an engine loads from CPU memory, unless its profile has one: one PCIe 5 link.
 const tierBytesPerSecond = 50e9
 
 // newEngine returns the engine of that number with an empty cache of the configured kind.
@@ -279,7 +287,7 @@ func (s *simulation) newEngine(number int) *engine.Engine {
 		e.SetLoadRate(c.SharedTierRate)
 	case tierBlocks > 0:
 		e.Offload(tierBlocks)
-		e.SetLoadRate(tierBytesPerSecond)
+		e.SetLoadRate(cmp.Or(c.Profile.TierBytesPerSecond, tierBytesPerSecond))
 	}
 	return e
 }

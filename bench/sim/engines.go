@@ -133,6 +133,7 @@ func (v *server) handleEvent(ev engine.Event) {
 		v.served++
 		if j.prefilling || !j.split {
 			j.cached = ev.CachedTokens
+			j.loaded = ev.LoadedTokens
 		}
 		if !j.prefilling {
 			v.of.sim.firstToken(j)
@@ -152,7 +153,7 @@ func (v *server) handleEvent(ev engine.Event) {
 	}
 }
 
-// Cached is how many of a prompt's leading units the engine need not compute.
+// Cached is how many of a prompt's leading units the engine has on its GPU.
 func (v *server) Cached(units []uint64) int {
 	layout := v.of.sim.cfg.layout()
 	return v.Engine.Cached(layout.blockNames(units)) * layout.blockUnits

@@ -128,6 +128,8 @@ func (s *simulation) result() *Result {
 type Answer struct {
 	Arrived, TTFT, Duration                  time.Duration
 	PromptTokens, CachedTokens, OutputTokens int
+	// LoadedTokens of the prompt came from a CPU tier.
+	LoadedTokens int
 	// Waited says that its client sent it only after an earlier answer.
 	Waited bool
 	// Backend is the number of the engine that answered.

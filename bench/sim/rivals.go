@@ -23,6 +23,9 @@ type rivals struct {
 	fleet *rival.Fleet
 }
 
+// Engines with a CPU tier have full attention, so their blocks are the units that rivals ask for.
+var _ rival.TieredEngine = (*server)(nil)
+
 // scrape is how often a rival may look at engines and deliver what its nodes share.
 const scrape = 50 * time.Millisecond
 
@@ -38,6 +41,7 @@ func newRivals(s *simulation) (*rivals, error) {
 		Engines: list, Internals: internals, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
 		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.newRand(chanceRivals).Uint64,
 		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()), CacheTokens: s.cfg.rivalCacheTokens(),
+		SharedTier: s.cfg.SharedTierRate > 0, AffinityTokens: s.cfg.RivalAffinityTokens,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make rival: %w", err)
@@ -55,7 +59,7 @@ func (c *Config) rivalCacheTokens() int {
 	if c.Slots > 0 {
 		return 0
 	}
-	return int(float64(c.Profile.KVTokens) * max(c.CPUTier, 1))
+	return cmp.Or(c.RivalCacheTokens, int(float64(c.Profile.KVTokens)*max(c.CPUTier, 1)))
 }
 
 func (r *rivals) route(j *job, decided decided) {

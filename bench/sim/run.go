@@ -155,6 +155,7 @@ type job struct {
 	tokens     int           // that the engine has reported after the first
 	cached     int           // prompt tokens that the engine had
 	reported   int           // the same as its answer says, -1 if that does not
+	loaded     int           // prompt tokens that came from a CPU tier
 }
 
 // hop is the time between client and gateway, and between gateway and engine, one
@@ -257,7 +258,7 @@ func (s *simulation) done(j *job) {
 			s.cfg.OnAnswer(Answer{
 				Arrived: j.arrived, TTFT: j.ttft, Duration: s.loop.now - j.arrived,
 				PromptTokens: j.request.PromptTokens, CachedTokens: j.cached, OutputTokens: j.request.OutputTokens,
-				Waited: j.request.After >= 0, Backend: j.backend, Request: j.request,
+				Waited: j.request.After >= 0, Backend: j.backend, Request: j.request, LoadedTokens: j.loaded,
 			})
 		}
 		j.reported = j.cached

@@ -20,3 +20,13 @@ func TestSharedTierGivesEveryRouterItsHitsAtTheTiersSpeed(t *testing.T) {
 		t.Errorf("hit rates: %.2f apart, %.2f shared; mean TTFT: %.2f s at 50 GB/s, %.2f s at 5", apart.HitRate, fast.HitRate, fast.TTFT.Mean, slow.TTFT.Mean)
 	}
 }
+
+func TestRivalWithEventsKeepsAgentsWhereTheirTierHasThem(t *testing.T) {
+	const pause = 30 * time.Second
+	profile := engine.Profile70B
+	profile.KVTokens = 12_000 // one agent
+	_, r := play(t, Config{Policy: "llm-d-precise", Backends: 2, Profile: profile, CPUTier: 20}, pausingAgents(12, 8000, pause, pause, pause))
+	if r.Kept < 1 {
+		t.Errorf("%.2f of the turns stayed on their engine", r.Kept)
+	}
+}
