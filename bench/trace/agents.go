@@ -22,6 +22,9 @@ type agents struct {
 	units    int                 // names in them and in open
 	seen     map[string]struct{} // names of sessions
 
+	// leftOut is of the sessions that were kept, and leftOutSoFar also of the one that is being read.
+	leftOut, leftOutSoFar LeftOut
+
 	name   string // of the session that is being read
 	open   []Request
 	chains map[string]*chain
@@ -93,6 +96,8 @@ func (a *agents) request(l *agentLine) error {
 			After: c.after, Think: think, PromptTokens: *l.Input, OutputTokens: max(*l.Output, 1),
 			Names: l.names(), FollowUp: c.records > 0, Agent: l.keyOf(l.Chain), Parent: l.keyOf(l.parent()),
 		})
+	} else {
+		a.leftOutSoFar.add(*l.Input, *l.Output)
 	}
 	c.step(l, place, think)
 	return nil
@@ -115,8 +120,10 @@ func (a *agents) chain(l *agentLine) *chain {
 func (a *agents) close() bool {
 	if a.options.Limit > 0 && a.kept+len(a.open) > a.options.Limit {
 		a.open = nil
+		a.leftOutSoFar = a.leftOut
 		return false
 	}
+	a.leftOut = a.leftOutSoFar
 	if len(a.open) > 0 {
 		a.sessions = append(a.sessions, Session{Requests: a.open})
 		a.kept += len(a.open)
@@ -127,10 +134,20 @@ func (a *agents) close() bool {
 
 func (a *agents) end() (*Trace, error) {
 	a.close()
-	if len(a.sessions) == 0 {
-		return nil, errNothing
+	a.leftOut.Limit = a.options.MaxTokens
+	switch {
+	case len(a.sessions) > 0:
+		return &Trace{Sessions: a.sessions, Lanes: a.options.Lanes, LeftOut: a.leftOut}, nil
+	case a.leftOut.Requests > 0:
+		return nil, fmt.Errorf("%w: all have over %d tokens, and up to %d: want a cache that holds them", errNothing, a.leftOut.Limit, a.leftOut.Longest)
 	}
-	return &Trace{Sessions: a.sessions, Lanes: a.options.Lanes}, nil
+	return nil, errNothing
+}
+
+func (l *LeftOut) add(promptTokens, outputTokens int) {
+	l.Requests++
+	l.PromptTokens += promptTokens
+	l.Longest = max(l.Longest, promptTokens+outputTokens)
 }
 
 const (

@@ -110,3 +110,14 @@ func common(a, b []uint64) int {
 	}
 	return n
 }
+
+func TestLeftOutCountsOnlyTheSessionsWithinTheLimit(t *testing.T) {
+	short, long := "[[1,2]]", "[[1,4]]"
+	got := read(t, Options{MaxTokens: 2*agentBlock + 10, Limit: 1},
+		agent("a", 0, "1", "5", 2, "x", short), agent("a", 8, "1", "5", 4, "x", long),
+		agent("b", 0, "1", "5", 2, "x", short), agent("b", 8, "1", "5", 4, "x", long),
+	).LeftOut
+	if want := (LeftOut{Requests: 1, PromptTokens: 256, Longest: 266, Limit: 138}); got != want {
+		t.Errorf("left out %+v, want %+v", got, want)
+	}
+}

@@ -32,6 +32,7 @@
 //     sessions is therefore understated.
 //
 // Requests longer than Options.MaxTokens are left out, and what waited for one waits for its predecessor, with the thinks added.
+// Trace.LeftOut counts them.
 //
 // # Generated workloads
 //
@@ -39,6 +40,7 @@
 // prefix. In three more, decoding takes most of the time: LongAnswers is single questions behind a few shared prompts, LongSessions is
 // agents with long contexts that all run from the start, and Rollouts is a batch with several samples of each prompt.
 // RolloutSteps is several such batches, one after the other, whose samples may be episodes of many turns.
+// LongAgents is the traffic of published runs on GPUs.
 // Mixed puts several kinds of client on one fleet, and says of each request which kind has sent it (Request.Client).
 // Applications does so for clients that DrawApplications has drawn at random.
 //

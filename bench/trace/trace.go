@@ -21,6 +21,15 @@ type Trace struct {
 	// is over and Pause has passed; its sessions' Starts, ascending within it, count from then on. Nil: one stage.
 	Stages []int
 	Pause  time.Duration
+	// LeftOut counts the requests of a file of agent sessions that were longer than Options.MaxTokens.
+	LeftOut LeftOut
+}
+
+// LeftOut counts requests that a trace lacks.
+type LeftOut struct {
+	Requests, PromptTokens int
+	// Longest is the tokens of the longest prompt with its answer, and Limit those of the longest that was allowed.
+	Longest, Limit int
 }
 
 const (
