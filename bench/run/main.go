@@ -57,6 +57,7 @@ var commands = []command{
 	onRig("world", "one workload in the simulator and through real processes", world),
 	onRig("plans", "the fleets that kvca plan names, behind a real node", plans),
 	{"study", "policies, workloads and cluster sizes in the simulator", runStudy},
+	{"gpu-fleet", "published runs on 48 B200, beside their simulations", runGPUFleet},
 	{"engine", "serves one simulated engine", runEngine},
 	{"scripted", "serves simulated engines that call agents' tools", runScripted},
 	{"fake", "serves fake backends", runFake},
@@ -205,6 +206,28 @@ func runStudy(ctx context.Context, args []string) error {
 	if err := study.Run(ctx, o, out); err != nil {
 		return err
 	}
+	return closeReport(out)
+}
+
+// runGPUFleet replays published runs in virtual time. It returns errBroken if the simulator is too far from them.
+func runGPUFleet(ctx context.Context, args []string) error {
+	f := flag.NewFlagSet("gpu-fleet", flag.ContinueOnError)
+	file := f.String("out", "", "file below bench/results that the report is also written to")
+	if err := f.Parse(args); err != nil {
+		return err
+	}
+	out, err := report.New(os.Stdout, "bench/results", *file, "go run ./bench/run gpu-fleet "+strings.Join(args, " "))
+	if err != nil {
+		return err
+	}
+	if err := study.ReplayGPUFleet(ctx, out); err != nil {
+		return err
+	}
+	return closeReport(out)
+}
+
+// closeReport writes the report's file, and returns errBroken if one of its checks has failed.
+func closeReport(out *report.Writer) error {
 	if out.Broken {
 		return errors.Join(out.Close(), errBroken)
 	}

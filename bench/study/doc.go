@@ -9,4 +9,6 @@
 // does not show:
 //
 //	go run ./bench/run study -only random -first-draw 1 -draws 100
+//
+// ReplayGPUFleet compares the simulator with published runs on GPUs (gpu_fleet.go).
 package study

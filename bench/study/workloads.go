@@ -34,6 +34,8 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return chats(k.seed, 20), nil
 	case randomWorkload:
 		return randomTrace(k), nil
+	case longAgentsWorkload:
+		return longAgents(k), nil
 	case "burst":
 		return burst(k.seed), nil
 	case "agent":
