@@ -218,6 +218,8 @@ func (s *simulateSettings) config(policy string) sim.Config {
 type matchedResult struct {
 	*sim.Result
 	Match string `json:"match"`
+	// LeftOut is how many turns of a file of agent sessions did not fit a cache.
+	LeftOut int `json:"left_out,omitempty"`
 }
 
 // simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
@@ -237,7 +239,7 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 		case err != nil:
 			return fmt.Errorf("simulate: %w", err)
 		case c.Bool("json"):
-			if err := json.NewEncoder(c.App.Writer).Encode(matchedResult{r, s.match}); err != nil {
+			if err := json.NewEncoder(c.App.Writer).Encode(matchedResult{r, s.match, t.LeftOut.Requests}); err != nil {
 				return fmt.Errorf("write the result: %w", err)
 			}
 		}

@@ -153,6 +153,25 @@ func TestPlanAndSimulateSayWhatTheyAssume(t *testing.T) {
 	}
 }
 
+func TestLongTurnsPlayWhereTheCacheHoldsThem(t *testing.T) {
+	var lines strings.Builder
+	for _, tokens := range []int{6400, 192_000, 640_000} {
+		fmt.Fprintf(&lines, `{"s":"a","t":0,"in":%d,"out":10,"m":"m","h":[[1,%d]]}`+"\n", tokens, tokens/64)
+	}
+	file := simtest.WriteFile(t, "agents.jsonl", lines.String())
+	if r := simulateOnce(t, "--trace", file, "--cache-tokens", "640266"); r.Requests != 3 || r.Failed != 0 {
+		t.Errorf("a cache that holds all turns plays %d, of which %d fail", r.Requests, r.Failed)
+	}
+	for _, command := range [][]string{{"plan", file, "--backends", "1", "--json"}, {"simulate", "--trace", file, "--json"}} {
+		out, errs, _ := kvca(t, "", command...)
+		for _, words := range []string{`"requests":2,`, "1 of 3 requests, with 76 % of the prompt tokens, are left out", "--cache-tokens, which must be 640266 or more"} {
+			if !strings.Contains(out+errs, words) {
+				t.Errorf("%s does not say %q:\n%s%s", command[0], words, out, errs)
+			}
+		}
+	}
+}
+
 func TestPlanAndSimulateTakeBatchSpeeds(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	for _, command := range [][]string{{"plan", file, "--backends", "1"}, {"simulate", "--trace", file}} {

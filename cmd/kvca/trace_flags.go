@@ -23,7 +23,7 @@ const (
 	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
 		"Mooncake trace, the CSV of Azure or BurstGPT, JSON lines of request bodies as LiteLLM logs them, or agent sessions."
 	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four. The mixtures of\n" +
-		"experts are qwen3-30b on one H100, gpt-oss-120b on two, and deepseek-v3 on eight H200."
+		"experts are qwen3-30b on one H100, gpt-oss-120b on two, deepseek-v3 on eight H200, and qwen3-coder-480b on eight B200."
 	rivalsHelp = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
 		"events. docs/plan.md describes these and the tuned variants."
@@ -85,6 +85,9 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 	s.engines.BatchSpeeds, s.batchSpeedsErr = plan.ParseBatchSpeeds(c.String("batch-speeds"))
 	if c.IsSet("profile") {
 		s.engines.Profile = c.String("profile")
+	}
+	if defaultProfile != "" { // kvca bench has real engines
+		s.file.MaxTokens = s.engines.MaxTurnTokens()
 	}
 	return s
 }

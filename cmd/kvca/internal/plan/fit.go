@@ -29,6 +29,8 @@ const (
 	// maxCacheBatches times the recorded batch is more.
 	maxCacheRequests = 256
 	maxCacheBatches  = 4
+	// roundingTokens is what a request may need in a cache beyond its tokens, since its prompt and its answer are rounded to units.
+	roundingTokens = 2 * trace.UnitTokens
 )
 
 // Where a figure of the simulated engines comes from.
@@ -59,6 +61,26 @@ type Engines struct {
 	MaxRequests int
 	// Goal is the time to the first token that they are to meet. A miss that is tiny against it makes no match poor.
 	Goal time.Duration
+}
+
+// MaxTurnTokens is the longest turn of a file of agent sessions that the engines' cache holds. Such a file shows no size of a cache.
+func (e Engines) MaxTurnTokens() int {
+	start, _ := e.startProfile(0, 0) // NewFit reports an unknown profile
+	return max(cmp.Or(e.CacheTokens, start.KVTokens)-roundingTokens, 1)
+}
+
+// startProfile returns the profile that a fit starts from. A file has shown these seconds for one token, 0 for none.
+func (e Engines) startProfile(promptToken, outputToken float64) (engine.Profile, error) {
+	if e.PrefillSpeed > 0 {
+		promptToken = 1 / e.PrefillSpeed
+	}
+	if e.DecodeSpeed > 0 {
+		outputToken = 1 / e.DecodeSpeed
+	}
+	if e.Profile != "" || promptToken+outputToken == 0 {
+		return engine.ProfileNamed(cmp.Or(e.Profile, e.DefaultProfile))
+	}
+	return nearestProfile(promptToken, outputToken), nil
 }
 
 // Sources say where the engines' figures come from: given, reported, fitted, assumed or unknown.
@@ -114,7 +136,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	lines, fleet := r.Steady()
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
 	lines = slices.DeleteFunc(slices.Clone(lines), func(l *recording.Line) bool { return l.Unanswered != "" })
-	f := &Fit{Match: "unknown", longest: r.LongestRequest() + 2*trace.UnitTokens}
+	f := &Fit{Match: "unknown", longest: r.LongestRequest() + roundingTokens}
 	// Only such a recording can be replayed. For any other, f.recorded stays nil, and nothing is fitted.
 	if len(lines) > 0 && fleet.Engines > 0 && r.HasCachedTokens && !e.Unfitted {
 		lines = recording.Densest(recording.Peak(lines), maxRequests(fleet.Engines))
@@ -170,26 +192,17 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 		f.Sources.Decode = fitted
 		outputToken = max(decoded.quantile(fasterShare, tpot)/maxCorrection, leastTime) // load has slowed them
 	}
+	if f.start, err = e.startProfile(promptToken, outputToken); err != nil {
+		return err
+	}
+	p := f.start
 	if e.PrefillSpeed > 0 {
 		f.Sources.Prefill = given
-		promptToken = 1 / e.PrefillSpeed
+		scalePrefill(&p, 1/e.PrefillSpeed/p.PerPromptToken.Seconds())
 	}
 	if e.DecodeSpeed > 0 {
 		f.Sources.Decode = given
-		outputToken = 1 / e.DecodeSpeed
-	}
-	f.start = nearestProfile(promptToken, outputToken)
-	if e.Profile != "" || promptToken+outputToken == 0 {
-		if f.start, err = engine.ProfileNamed(cmp.Or(e.Profile, e.DefaultProfile)); err != nil {
-			return err
-		}
-	}
-	p := f.start
-	if f.Sources.Prefill == given {
-		scalePrefill(&p, promptToken/p.PerPromptToken.Seconds())
-	}
-	if f.Sources.Decode == given {
-		scaleDecode(&p, outputToken/p.DecodeStep.Seconds())
+		scaleDecode(&p, 1/e.DecodeSpeed/p.DecodeStep.Seconds())
 	}
 	f.Config.Profile = p
 	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
@@ -412,6 +425,9 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		"the engines computed at least %.0f prompt tokens a second, and the plan's guess may be too fast; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
 	f.note(f.Sources.Decode == unknown, "the file does not show how fast a lone request is: the faster answers had %.0f tokens a second, and an idle "+
 		"engine's speed is a guess; set --decode-speed", 1/f.recorded.fasterStep())
+	if r.Sessions != nil && r.Sessions.LeftOut.Requests > 0 {
+		f.note(true, "to play all turns, give your engines' --cache-tokens, which must be %d or more", r.Sessions.LeftOut.Longest+roundingTokens)
+	}
 	f.noteMissedBatchSpeeds()
 	f.note(f.Sources.Growth == assumed && e.Profile == "" && !e.Unfitted, "the model is taken to be dense, and a mixture of experts "+
 		"may need twice the engines: name the closest --profile, or set --decode-speed and --batch-speeds as kvca bench prints them")

@@ -86,9 +86,12 @@ func (r *Recording) checkCachedTokens(entries []*entry) {
 			100*cached, 100*repeated)
 		return
 	}
-	guessFromCachedTokens(entries)
+	for _, e := range entries {
+		e.hashed = false
+	}
+	guessFromCachedTokens(joinSessions(entries, true))
 	r.warn(true, "the engines had %.0f %% of the prompt tokens cached, but only %.0f %% of the logged texts repeat, as if they were cut: "+
-		"which prompts begin alike is guessed from their cached tokens, %s", 100*cached, 100*repeated, upperBound)
+		"which prompts begin alike is guessed from their cached tokens and sessions, %s", 100*cached, 100*repeated, upperBound)
 	r.caveat(true, CaveatUpperBound)
 }
 

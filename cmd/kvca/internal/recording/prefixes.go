@@ -7,7 +7,7 @@ import (
 	"kvca/state/ring"
 )
 
-// This file guesses which requests begin alike in a traffic file that has no prompts: from their sessions, or from their cached tokens. An
+// This file guesses which requests begin alike in a traffic file that has no prompts: from their sessions (sessions.go), or from their cached tokens. An
 // "entry" is one request while its file is read. A "unit" is 128 tokens, and its "name" is an id that equal prefixes share. A Run is a
 // range of consecutive ids. An entry's group is its session in a table, and its backend in an access log. nameAfter gives an entry's first
 // tokens the names of a prefix, and the rest names of its own.
@@ -21,49 +21,22 @@ const (
 	maxSharedRuns = 256
 )
 
-// nameBySessions is joinSessions with its warnings.
-func (r *Recording) nameBySessions(entries []*entry) {
-	alone := joinSessions(entries)
-	if !slices.ContainsFunc(entries, func(e *entry) bool { return e.FollowUp }) { // each request has a session of its own
-		alone = len(entries)
+// nameWithoutPrompts names the units of the entries that are not hashed, and says what it has assumed. It goes by their sessions. Of a
+// request without one, only the cached tokens can tell anything.
+func (r *Recording) nameWithoutPrompts(entries []*entry) {
+	alone := joinSessions(entries, r.HasCachedTokens)
+	if slices.ContainsFunc(entries, func(e *entry) bool { return e.FollowUp && !e.hashed }) {
+		r.warn(!r.HasCachedTokens, "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
+		r.warn(r.HasCachedTokens, "each turn of a session is assumed to begin with the turn before it, and sessions to share what their first turns found cached")
 	}
-	r.warn(alone < len(entries), "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
-	r.warnOfNoPrefixes(alone)
-}
-
-// joinSessions names the units of requests of which only the session is known, if any. A turn begins with the one
-// before it, and with its answer, as far as it is long enough. It returns how many have no session.
-func joinSessions(entries []*entry) (alone int) {
-	latest := make(map[string]*entry)
-	for _, e := range entries {
-		before := latest[e.group]
-		switch {
-		case e.group == "":
-			alone++
-			e.shareNothing()
-			continue
-		case before == nil:
-			e.nameAfter(nil, 0)
-		default:
-			e.FollowUp = true
-			e.After = before.ID
-			e.Repeated = repeatedTokens(before, e)
-			e.nameAfter(before.Units, e.Repeated)
-		}
-		latest[e.group] = e
+	if r.HasCachedTokens && len(alone) > 0 {
+		r.nameByCachedTokens(alone)
+		return
 	}
-	return alone
-}
-
-// repeatedTokens is 0 for a turn that is shorter than the one before: its client has dropped the oldest messages.
-func repeatedTokens(before, next *entry) int {
-	switch {
-	case before.Unanswered == "" && next.Input >= before.Input+before.Output:
-		return before.Input + before.Output
-	case next.Input >= before.Input:
-		return before.Input
+	for _, e := range alone {
+		e.shareNothing()
 	}
-	return 0
+	r.warnOfNoPrefixes(len(alone))
 }
 
 // nameByCachedTokens is guessFromCachedTokens with its warning, for those of the entries that lack a prompt.
@@ -106,8 +79,7 @@ func guessPrefixes(entries []*entry) {
 			e.After = turns[i].ID
 			e.nameAfter(turns[i].Units, e.Cached)
 		} else {
-			// The made-up prefix is named by its length alone, so all requests with that many cached tokens share it.
-			e.nameAfter([]Run{{ring.Mix(^uint64(e.Cached)), uint64(Units(e.Cached))}}, e.Cached)
+			e.nameAfterSystemPrompt(e.Cached)
 		}
 		for _, tokens := range []int{e.Input, e.Input + e.Output} {
 			for _, at := range slices.Compact([]end{{e.group, tokens / trace.UnitTokens}, {e.group, (tokens - engineBlockTokens) / trace.UnitTokens}}) {
@@ -115,4 +87,10 @@ func guessPrefixes(entries []*entry) {
 			}
 		}
 	}
+}
+
+// nameAfterSystemPrompt begins an entry with a made-up prefix of so many tokens. That is named by its length alone, so all requests with
+// that many cached tokens share it.
+func (e *entry) nameAfterSystemPrompt(tokens int) {
+	e.nameAfter([]Run{{ring.Mix(^uint64(tokens)), uint64(Units(tokens))}}, tokens)
 }

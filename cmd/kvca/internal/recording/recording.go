@@ -31,7 +31,8 @@ type Recording struct {
 	FileRequests int
 	// Partial says that Lines has only the peak of the wanted requests, since memory would not hold them all.
 	Partial bool
-	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival times.
+	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival times. It lacks the turns above
+	// Options.MaxTokens.
 	Sessions *trace.Trace
 	// HasCachedTokens says that the lines' Cached are known.
 	HasCachedTokens bool
@@ -207,7 +208,27 @@ func readAgentSessions(in io.Reader, o Options) (*Recording, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Recording{Format: "agent sessions", Sessions: sessions}, nil
+	r := &Recording{Format: "agent sessions", Sessions: sessions}
+	r.warnOfLongTurns()
+	return r, nil
+}
+
+// warnOfLongTurns counts the turns of agent sessions that were left out for their length.
+func (r *Recording) warnOfLongTurns() {
+	left := r.Sessions.LeftOut
+	if left.Requests == 0 {
+		return
+	}
+	tokens := left.PromptTokens
+	for _, s := range r.Sessions.Sessions {
+		for _, q := range s.Requests {
+			tokens += q.PromptTokens
+		}
+	}
+	share := float64(left.PromptTokens) / float64(tokens)
+	r.warn(true, "%d of %d requests, with %.0f %% of the prompt tokens, are left out: they are longer than the %d tokens that an engine is taken to hold, "+
+		"and have up to %d", left.Requests, left.Requests+r.Sessions.Requests(), 100*share, left.Limit, left.Longest)
+	r.caveat(share > maxMissingShare, CaveatMissing)
 }
 
 // namedLines is how many lines a remark names.

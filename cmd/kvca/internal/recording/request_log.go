@@ -165,7 +165,7 @@ func (f *requestLog) readUsage(line object, e *entry) error {
 
 func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	withoutOutput := assumeOutputs(entries)
-	var withPrompt, withoutInput, withCached int
+	var withoutInput, withCached int
 	for _, e := range entries {
 		if e.Cached >= 0 {
 			withCached++
@@ -173,52 +173,33 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 		if e.Input == 0 {
 			withoutInput++
 		}
-		if e.prompt != nil {
-			withPrompt++
-			continue
+		if e.prompt == nil {
+			e.Cached = min(max(e.Cached, 0), e.Input)
 		}
-		e.Cached = min(max(e.Cached, 0), e.Input)
 	}
 	r.Format = "log of requests, " + f.clock.form
 	r.HasCachedTokens = 2*withCached > len(entries)
 	r.warn(withoutInput > 0, "%d requests lack prompt_tokens, so a token is assumed to have 4 bytes", withoutInput)
 	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each answer is assumed to have %d tokens", assumedOutput)
 	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their answers are assumed to be as long as the others'", withoutOutput)
-	switch {
-	case withPrompt > 0:
-		r.nameByPrompts(entries)
-	case r.HasCachedTokens:
-		r.nameByCachedTokens(entries)
-	default:
-		r.nameBySessions(entries)
-	}
+	nameByPrompts(entries)
+	r.nameWithoutPrompts(entries)
 	f.clock.checkGivenUnit(r)
 	f.groups.warnOfOthers(r)
 	return nil
 }
 
-// nameByPrompts names the units of requests by their hashes. Of the others it takes the cached tokens, if the log has any.
-func (r *Recording) nameByPrompts(entries []*entry) {
+// nameByPrompts names the units of those requests that have a prompt, by its hashes.
+func nameByPrompts(entries []*entry) {
 	var ids renumberer
 	for _, e := range entries { // requests without a prompt have the number of their line as their id
 		ids.lastRequest = max(ids.lastRequest, uint64(e.number))
 	}
-	var others []*entry
 	for _, e := range entries {
-		if e.prompt == nil {
-			others = append(others, e)
-			continue
+		if e.prompt != nil {
+			e.renumber(&ids)
 		}
-		e.renumber(&ids)
 	}
-	if len(others) > 0 && r.HasCachedTokens {
-		r.nameByCachedTokens(others)
-		return
-	}
-	for _, e := range others {
-		e.shareNothing()
-	}
-	r.warnOfNoPrefixes(len(others))
 }
 
 // renumber turns the entry's hashes into ids, as a recording would have.

@@ -71,10 +71,10 @@ func TestSpendLogWithoutPromptsHasTimesAndCachedTokens(t *testing.T) {
 			if want := "chat, 700+10 (0 cached) in 250 and 1000 ms, 1200+20 (640 cached) in 0 and 2000 ms"; got != want || !r.HasCachedTokens {
 				t.Errorf("got %s, want %s; HasCachedTokens is %v", got, want, r.HasCachedTokens)
 			}
-			if first, second := r.Lines[0], r.Lines[1]; sharedTokens(first, second) != 640 || first.FollowUp || !second.FollowUp {
-				t.Errorf("want the second turn to continue the first for its cached tokens: %+v, %+v", first, second)
+			if first, second := r.Lines[0], r.Lines[1]; sharedTokens(first, second) < 640 || first.FollowUp || !second.FollowUp {
+				t.Errorf("want the second turn to continue the first: %+v, %+v", first, second)
 			}
-			wantWarnings(t, r, "guessed from their cached tokens", "is skipped: failed, and of unknown size, so the real demand was higher", "are skipped: no engine was asked")
+			wantWarnings(t, r, "each turn of a session is assumed", "is skipped: failed, and of unknown size, so the real demand was higher", "are skipped: no engine was asked")
 		})
 	}
 }

@@ -231,7 +231,7 @@ func (f *table) finish(entries []*entry, r *Recording) error {
 	}
 	assumeOutputs(entries)
 	r.Format = "CSV table, " + f.clock.form
-	r.nameBySessions(entries)
+	r.nameWithoutPrompts(entries)
 	f.clock.checkGivenUnit(r)
 	return nil
 }
