@@ -225,6 +225,10 @@ sim: build ## [measure] Play traces in virtual time against other routers' rules
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/run world -out world.txt
 
+.PHONY: gpu-fleet
+gpu-fleet: ## [measure] Replay nine published runs on 48 B200 in the simulator, and compare the figures; takes half a minute.
+	$(GO) run ./bench/run gpu-fleet -out gpu-fleet.txt
+
 .PHONY: bench-peers
 bench-peers: build ## [measure] Install other routers, and compare their CPU per request with KVCA's.
 	$(GO) run ./bench/run peers-install
