@@ -159,7 +159,7 @@ paths:
         - { name: min_duration, in: query, schema: { type: string }, description: Such as 5s. }
         - { name: since, in: query, schema: { type: string }, description: "RFC 3339, or how long ago, such as 10m." }
         - { name: until, in: query, schema: { type: string }, description: As since. The last request's time gives the next page. }
-        - { name: order, in: query, schema: { type: string }, description: "newest, the default, or slowest." }
+        - { name: order, in: query, schema: { type: string }, description: "newest, the default; or the longest first: slowest (duration_ms), first_token or delay." }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1000, by default 50." }
       responses:
         "200": { description: The matches., content: { application/json: { schema: { $ref: "#/components/schemas/RequestList" } } } }
@@ -1269,7 +1269,10 @@ components:
         code: { type: string }
         streamed: { type: boolean }
         duration_ms: { type: number }
-        main_delay: { type: string, description: The longest stage. }
+        first_token_ms: { type: number, description: "Of a stream that has had output, waits included." }
+        delay_ms: { type: number, description: The duration without the time for writing the answer at the model's usual pace. }
+        main_delay: { type: string, description: The stage with most of the delay. }
+        backlog: { type: integer, description: "Requests that waited inside the engine when this one did, which may include it." }
         timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         backend: { type: string }
         prefill_backend: { type: string }
@@ -1299,7 +1302,7 @@ components:
       type: object
       required: [stage, ms]
       properties:
-        stage: { type: string, description: "gateway, queue, retry, load, prefill, decode or engine." }
+        stage: { type: string, description: "gateway, queue, retry, load, backlog, prefill, decode or engine." }
         ms: { type: number }
     WorkerList:
       type: object

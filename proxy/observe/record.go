@@ -60,6 +60,11 @@ type Record struct {
 	Sent time.Duration
 	// LoadsModel says that the backend of that attempt had yet to load the model, as far as this node knew.
 	LoadsModel bool
+	// Backlog is how many requests waited inside that backend's engine when this one was sent, or else at the end of its wait for
+	// output. It may include this one, and is 0 if the engine does not tell.
+	Backlog int64
+	// Usual is what the request's tokens take at its model's usual pace.
+	Usual UsualTimes
 	// Split is how the last attempt with a prefill/decode pair ended, one of a closed set; "" if there was none.
 	Split string
 	// Prefill is how long a successful prefill leg took, 0 without one.
@@ -87,6 +92,14 @@ type Record struct {
 	Chunks int64
 	// Prompt is nil unless prompts were asked for, and engines cache this one.
 	Prompt *Prompt
+}
+
+// UsualTimes are the times that a request's tokens take without any wait. Each is 0 without such tokens, and while the model's pace is unknown.
+type UsualTimes struct {
+	// Prefill is for the part of the prompt that was not cached.
+	Prefill time.Duration
+	// Hidden is for what was written before a stream's first output, such as hidden reasoning. Writing is for the rest of the answer.
+	Hidden, Writing time.Duration
 }
 
 // FailedAttempt is an attempt that has led to a retry. It never changes, so observers may keep it.

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,7 +71,11 @@ func (e *slowOllama) complete(w http.ResponseWriter, r *http.Request) {
 
 // serveOllama serves one slowOllama at each host, and returns the setting that makes them backends.
 func (v virtualCluster) serveOllama(t *testing.T, hosts ...string) string {
-	e, setting := &slowOllama{loaded: make(chan struct{})}, "max_index_bytes: 8MiB\nbackend:\n"
+	return v.serveEngine(t, &slowOllama{loaded: make(chan struct{})}, hosts...)
+}
+
+func (v virtualCluster) serveEngine(t *testing.T, e http.Handler, hosts ...string) string {
+	setting := "max_index_bytes: 8MiB\nbackend:\n"
 	for _, host := range hosts {
 		listener, err := v.network.Host(host).Listen(80)
 		if err != nil {
@@ -160,7 +165,7 @@ func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
 		// The stream starts the load. The second request comes during it, the third before the node has read the engine's models again,
 		// and the last one later, while the stream still runs.
 		v.completeInTurn(t, "cold", "streams", "second", "third", "long", "long")
-		for id, want := range map[string]string{"streams": "decode", "second": "load", "third": "engine", "long": "engine"} {
+		for id, want := range map[string]string{"streams": "load", "second": "load", "third": "engine", "long": "engine"} {
 			if r := requestsAt(t, a, "id="+id).Requests[0]; r.MainDelay != want || r.User != "" {
 				t.Errorf("want the main delay %s and no user, got %+v", want, r)
 			}
@@ -181,6 +186,59 @@ func TestRequestBehindAPeersSwapNamesTheLoad(t *testing.T) {
 		time.Sleep(time.Second)
 		v.complete(t, "b", "warm", "long")
 		if r := requestsAt(t, b, "id=long").Requests[0]; r.MainDelay != "load" {
+			t.Errorf("got %+v", r)
+		}
+	})
+}
+
+// oneAtATime is a vLLM that writes one answer at a time, each of 100 tokens in 2 s, and reports the others as its backlog.
+type oneAtATime struct {
+	slot    chan struct{}
+	waiting atomic.Int64
+}
+
+func (e *oneAtATime) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch r.URL.Path {
+	case "/v1/models":
+		io.WriteString(w, `{"data":[{"id":"m","owned_by":"vllm"}]}`)
+	case "/metrics":
+		fmt.Fprintf(w, "vllm:num_requests_running %d\nvllm:num_requests_waiting %d\n", len(e.slot), e.waiting.Load())
+	case "/v1/completions":
+		e.waiting.Add(1)
+		e.slot <- struct{}{}
+		e.waiting.Add(-1)
+		w.Header().Set("Content-Type", "text/event-stream")
+		for range 100 {
+			time.Sleep(20 * time.Millisecond)
+			io.WriteString(w, "data: {\"choices\":[{\"text\":\"word\"}]}\n\n")
+			w.(http.Flusher).Flush()
+		}
+		io.WriteString(w, "data: {\"choices\":[],\"usage\":{\"prompt_tokens\":3,\"completion_tokens\":100}}\n\ndata: [DONE]\n\n")
+		<-e.slot
+	}
+}
+
+// The burst comes between two of the engine's reports, and the prompts are too short to show a speed of prefill.
+func TestWaitInsideAnEngineIsNamedAsItsBacklog(t *testing.T) {
+	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+		a := v.run(t, "a", v.serveEngine(t, &oneAtATime{slot: make(chan struct{}, 1)}, "engine"))
+		time.Sleep(time.Second)
+		send := func(id string) {
+			r := httptest.NewRequest(http.MethodPost, "/v1/completions", strings.NewReader(`{"model":"m","prompt":"hello","stream":true}`))
+			r.Header.Set("X-Request-Id", id)
+			a.proxy.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		send("shows-the-pace")
+		var burst sync.WaitGroup
+		for _, id := range []string{"first", "second"} {
+			burst.Go(func() { send(id) })
+			time.Sleep(time.Millisecond)
+		}
+		burst.Wait()
+		if r := requestsAt(t, a, "id=first").Requests[0]; r.MainDelay != "prefill" || r.Delay > 100 {
+			t.Errorf("got %+v", r)
+		}
+		if r := requestsAt(t, a, "order=first_token").Requests[0]; r.RequestID != "second" || r.MainDelay != "backlog" || r.Backlog != 1 || r.FirstToken < 2000 {
 			t.Errorf("got %+v", r)
 		}
 	})

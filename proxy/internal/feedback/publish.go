@@ -37,6 +37,7 @@ func NewService(e *setup.Env, stats *backendstats.Tracker) *Service {
 // span may be nil.
 func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	s.loads.leave(r)
+	r.Usual = usualTimes(r)
 	public := new(r.Record) // a copy, since observers may keep it
 	s.env.Metrics.CountRequest(public)
 	s.env.Metrics.CountUsage(public)

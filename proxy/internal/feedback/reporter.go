@@ -59,6 +59,9 @@ func (f *Reporter) NoteSent(at time.Time) {
 	r.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 1)
 	r.Sent = max(at.Sub(r.Began), 1) // 0 would mean that it was not sent
 	r.LoadsModel = f.service.loads.join(r, f.Reservation.Ticket)
+	r.Pace = router.UsualPace(f.Reservation.Ticket)
+	r.Choices = f.Prompt.Parsed.Choices
+	r.Backlog = router.Backlog(f.Reservation.Ticket)
 	f.meter.NoteSent(at.Sub(r.Began))
 	r.Attempts++
 	if r.Attempts == 1 {
@@ -78,6 +81,7 @@ func (f *Reporter) NoteRetry(o *attempt.Outcome) {
 	r.Retried = failed
 	r.Sent = 0
 	r.LoadsModel = false
+	r.Backlog = 0
 }
 
 // HasUnknownSource reports whether a data plane has sent the request to a backend that the gateway does not know. The answer
@@ -147,6 +151,7 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	}
 	f.Call.Record.HadOutput = true
 	f.Call.Record.FirstByte = time.Since(f.Call.Record.Began)
+	f.noteBacklog()
 	f.Reservation.Ticket.Begin()
 	f.service.loads.finish(&f.Call.Record)
 	if o.Answer.Events {
@@ -157,6 +162,14 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	}
 	if b := f.servingBackend(); b != nil {
 		f.noteServed(b)
+	}
+}
+
+// noteBacklog reads the engine's backlog again at the end of the request's wait. The engine reports once a second, so the reading at
+// sending has missed a burst.
+func (f *Reporter) noteBacklog() {
+	if r := &f.Call.Record; r.Backlog == 0 && !f.HasUnknownSource() {
+		r.Backlog = router.Backlog(f.Reservation.Ticket)
 	}
 }
 
@@ -442,6 +455,9 @@ func (f *Reporter) EstimatePrompt() {
 	if r := &f.Call.Record; f.Prompt.Request.Work != router.WorkNone {
 		r.PromptTokens, r.PromptEstimated = f.Prompt.EstimateTokens(), true
 		r.Uncacheable = f.isUncacheable()
+		if !r.HadOutput { // its client has left while it waited
+			f.noteBacklog()
+		}
 	}
 }
 

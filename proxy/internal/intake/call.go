@@ -221,6 +221,9 @@ type Record struct {
 	WritingSince trial.LoadReading
 	// Later gives a stream's time per token.
 	Later tokentime.Later
+	// Pace is the model's when the last attempt was sent. Choices is how many answers the engine writes side by side.
+	Pace    router.Pace
+	Choices int64
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool
 	// IsFlex is as in Caller, for a request that was accepted.

@@ -59,7 +59,8 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 		if e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[queue] > 0) { // others may name any model
 			delays.add(e.field(modelField), 1, &e.timeline)
 		}
-		if last != nil && q.compare(&Request{Time: time.Unix(0, e.began), Duration: milliseconds(took)}, last) >= 0 {
+		times := Request{Time: time.Unix(0, e.began), Duration: milliseconds(took), FirstToken: milliseconds(e.firstToken), Delay: milliseconds(e.delay)}
+		if last != nil && q.compare(&times, last) >= 0 {
 			return
 		}
 		list.Requests = append(list.Requests, e.request(node, withUser))
@@ -75,10 +76,20 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 
 // compare orders two requests as the query wants them.
 func (q *Query) compare(a, b *Request) int {
-	if q.slowestFirst && a.Duration != b.Duration {
-		return cmp.Compare(b.Duration, a.Duration)
+	return cmp.Or(cmp.Compare(q.sortTime(b), q.sortTime(a)), b.Time.Compare(a.Time))
+}
+
+// sortTime is the time by which the query puts the longest first, or 0 for the newest first.
+func (q *Query) sortTime(r *Request) float64 {
+	switch q.order {
+	case "slowest":
+		return r.Duration
+	case "first_token":
+		return r.FirstToken
+	case "delay":
+		return r.Delay
 	}
-	return b.Time.Compare(a.Time)
+	return 0
 }
 
 // keepFirst sorts the requests, and drops all but n.

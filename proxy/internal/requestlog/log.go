@@ -114,7 +114,7 @@ type archived struct {
 // a round: a request that waited 8 s leaves together with one that waits 2 s and comes 20,000 requests later. So no
 // threshold has to fit the traffic, and every request leaves at some time.
 func rankOf(e *entry) float64 {
-	rank := float64(e.number)/keptRecent + math.Log2(max(e.timeline.delay(), minSlow/10).Seconds())
+	rank := float64(e.number)/keptRecent + math.Log2(max(e.delay, minSlow/10).Seconds())
 	if e.result == accounting.Failed {
 		rank += failureRounds
 	}

@@ -71,9 +71,88 @@ func TestTimelineAddsUpAndNamesTheMainDelay(t *testing.T) {
 		"gateway: [{gateway 5000} {engine 1000}]":                      {Gateway: 5 * s, Attempts: 1, Sent: 5 * s, Duration: 6 * s},
 		"gateway: [{gateway 1}]":                                       {Duration: ms},
 	} {
-		line := timelineOf(&r)
-		if got := fmt.Sprint(stageNames[line.mainDelay()], ": ", line.spans()); got != want {
+		if got := describeTimes(&r); got != want {
 			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+// describeTimes returns a request's main delay and its stages.
+func describeTimes(r *observe.Record) string {
+	var e entry
+	e.fill(r, 1, false)
+	return fmt.Sprint(stageNames[e.mainDelay], ": ", e.timeline.spans())
+}
+
+// stream has waited in the queue, then for its first output, and was then written. Its prompt usually takes 100 ms, and its answer 6 s.
+func stream(id string, queued, untilOutput, writing time.Duration) *observe.Record {
+	return changed(answered(id, 0, queued+untilOutput+writing), func(r *observe.Record) {
+		r.Streamed, r.OutputTokens, r.Usual = true, 300, observe.UsualTimes{Prefill: 100 * time.Millisecond, Writing: 6 * time.Second}
+		r.Queued, r.Sent, r.FirstByte = queued, max(queued, 1), queued+untilOutput+1
+		r.Duration++
+	})
+}
+
+func TestWritingAtTheUsualPaceIsNoDelay(t *testing.T) {
+	const s = time.Second
+	unstreamed := func(r *observe.Record) { r.Streamed = false }
+	for i, c := range []struct {
+		want string
+		*observe.Record
+	}{
+		{"queue", stream("", 4*s, s/10, 6*s)},
+		{"queue", stream("", s/2, s/10, 8*s)},
+		{"decode", stream("", 4*s, s/10, 20*s)},
+		{"prefill", stream("", s/100, s/20, 6*s)},
+		{"queue", changed(stream("", 4*s, 9*s, 6*s), func(r *observe.Record) { r.Usual.Hidden = 8 * s })},
+		{"queue", changed(stream("", 4*s, s/10, 20*s), func(r *observe.Record) { r.Usual = observe.UsualTimes{} })},
+		{"queue", changed(stream("", 4*s, s/10, 6*s), unstreamed)},
+		{"engine", changed(stream("", s/100, s/10, 6*s), unstreamed)},
+		{"engine", changed(stream("", 4*s, s/10, 20*s), unstreamed)},
+	} {
+		if got := describeTimes(c.Record); !strings.HasPrefix(got, c.want+":") {
+			t.Errorf("case %d: got %s, want the main delay %s", i, got, c.want)
+		}
+	}
+}
+
+func TestTimeBeyondTheUsualIsAWaitOnlyBehindABacklog(t *testing.T) {
+	const s = time.Second
+	for want, change := range map[string]func(*observe.Record){
+		"backlog: [{queue 1000} {backlog 11850} {prefill 150} {decode 6000}]":   func(*observe.Record) {},
+		"backlog: [{queue 1000} {backlog 8850} {prefill 3150} {decode 6000}]":   func(r *observe.Record) { r.Usual.Hidden = 2 * s },
+		"backlog: [{queue 1000} {backlog 8850} {engine 9150}]":                  func(r *observe.Record) { r.Streamed = false },
+		"backlog: [{queue 1000} {backlog 17850} {prefill 150}]":                 func(r *observe.Record) { r.FirstByte = 0 },
+		"prefill: [{queue 1000} {prefill 12000} {decode 6000}]":                 func(r *observe.Record) { r.Backlog = 0 },
+		"prefill: [{queue 1000} {prefill 12000} {decode 6000}] (a long prompt)": func(r *observe.Record) { r.Usual.Prefill = 10 * s },
+		"prefill: [{queue 1000} {prefill 12000} {decode 6000}] (no speed)":      func(r *observe.Record) { r.Usual.Prefill = 0 },
+		"engine: [{queue 1000} {engine 18000}] (no pace)":                       func(r *observe.Record) { r.Streamed, r.Usual.Writing = false, 0 },
+		"load: [{queue 1000} {load 12000} {decode 6000}]":                       func(r *observe.Record) { r.LoadsModel = true },
+	} {
+		r := stream("", s, 12*s, 6*s)
+		r.Backlog = 8
+		if got := describeTimes(changed(r, change)); !strings.HasPrefix(want, got) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestListIsSortedByDurationFirstTokenOrDelay(t *testing.T) {
+	const s = time.Second
+	var own, peer Log
+	own.Add(changed(stream("long", 0, s/10, 60*s), func(r *observe.Record) { r.Usual.Writing = 60 * s }))
+	own.Add(stream("crawls", 0, s, 30*s))
+	own.Add(answered("unstreamed", 0, 2*s))
+	peer.Add(stream("waits", 4*s, s/10, 6*s))
+	for query, want := range map[string]string{
+		"order=slowest": "long crawls waits unstreamed", "order=first_token": "waits crawls long unstreamed", "order=delay": "crawls waits unstreamed long",
+		"order=first_token&limit=1&node=gw-1": "crawls",
+	} {
+		q := parse(t, query)
+		list := own.Find(q, "gw-1", noon)
+		list.AddPeers(q, map[string][]byte{"gw-2": peer.Report(q.Encode(), "gw-2", noon)})
+		if got := ids(list); got != want {
+			t.Errorf("%q finds %q, want %q", query, got, want)
 		}
 	}
 }
@@ -153,7 +232,7 @@ func TestSlowAndFailedRequestsOutlastTheOthers(t *testing.T) {
 		t.Errorf("the 10,000th request from the end is %q", got)
 	}
 	// Long answers and wrong keys fill both archives many times over.
-	flood := []*observe.Record{answered("long", 0, 30*time.Second), {ID: "stranger", Status: 401}}
+	flood := []*observe.Record{changed(answered("long", 0, 30*time.Second), func(r *observe.Record) { r.OutputTokens = 1500 }), {ID: "stranger", Status: 401}}
 	addRounds(2, flood...)
 	if got := ids(find(t, &l, "id=waited")) + ids(find(t, &l, "id=failed")) + ids(find(t, &l, "id=fast")); got != "waitedfailed" {
 		t.Errorf("after 30,000 requests the log has %q", got)

@@ -42,7 +42,7 @@ type Query struct {
 	status            int
 	minDuration       time.Duration
 	since, until      time.Time
-	slowestFirst      bool
+	order             string
 	limit             int
 }
 
@@ -89,7 +89,7 @@ func (q *Query) readers(now time.Time) map[string]reader {
 		"result":       choiceReader(results, func(text string) { q.result = text }),
 		"main_delay":   choiceReader(stageNames[:], func(text string) { q.mainDelay = text }),
 		"miss_cause":   choiceReader(missCauses, func(text string) { q.missCause = text }),
-		"order":        choiceReader([]string{"newest", "slowest"}, func(text string) { q.slowestFirst = text == "slowest" }),
+		"order":        choiceReader([]string{"newest", "slowest", "first_token", "delay"}, func(text string) { q.order = text }),
 		"status":       numberReader(&q.status, 100, 599),
 		"limit":        numberReader(&q.limit, 1, maxLimit),
 		"min_duration": durationReader(&q.minDuration),
@@ -189,7 +189,7 @@ func (q *Query) matchesTimes(e *entry) bool {
 	case q.minDuration > 0 && e.timeline.total() < q.minDuration:
 		return false
 	}
-	return q.mainDelay == "" || q.mainDelay == stageNames[e.timeline.mainDelay()]
+	return q.mainDelay == "" || q.mainDelay == stageNames[e.mainDelay]
 }
 
 func (q *Query) matchesResult(e *entry) bool {

@@ -32,10 +32,15 @@ type Request struct {
 	Code     string `json:"code,omitempty"`
 	Streamed bool   `json:"streamed"`
 
-	// Duration is in milliseconds. The Timeline adds up to it, and MainDelay is its longest stage.
-	Duration  float64 `json:"duration_ms"`
+	// Times are in milliseconds. The Timeline adds up to Duration. FirstToken includes all waits, and is 0 unless a stream has had output.
+	Duration   float64 `json:"duration_ms"`
+	FirstToken float64 `json:"first_token_ms,omitempty"`
+	Timeline   []Span  `json:"timeline"`
+	// Delay is Duration without the time for writing the answer at the model's usual pace. MainDelay is the stage that has most of it.
+	Delay     float64 `json:"delay_ms,omitempty"`
 	MainDelay string  `json:"main_delay"`
-	Timeline  []Span  `json:"timeline"`
+	// Backlog is how many requests waited inside the engine when this one did, which may include it.
+	Backlog int `json:"backlog,omitempty"`
 
 	// Backend got the last attempt, and is "" without one. PrefillBackend computed the prompt of a split request.
 	Backend        string `json:"backend"`
@@ -114,6 +119,8 @@ type entry struct {
 	number   uint64 // counts the log's requests from 1
 	began    int64  // in Unix nanoseconds
 	timeline timeline
+	// These are as in Request.
+	firstToken, delay time.Duration
 
 	text []byte         // the fields, one after the other
 	ends [fields]uint16 // of each field in text
@@ -127,7 +134,9 @@ type entry struct {
 	prompt, cached, output     int32 // tokens, -1 if unknown
 	missed, changed            int32 // tokens
 	matchedBlocks, chainBlocks int32
+	backlog                    int32
 	status, attempts           uint16
+	mainDelay                  stage
 	streamed, estimated        bool
 }
 
@@ -139,6 +148,13 @@ func (e *entry) fill(r *observe.Record, number uint64, withUser bool) {
 		prompt: narrow(r.PromptTokens), cached: narrow(r.CachedTokens), output: narrow(r.OutputTokens),
 		missCause: r.Account.Cause(), missed: narrow(r.Account.Missed()), changed: narrow(r.Account.Changed),
 		status: uint16(r.Status), attempts: uint16(r.Attempts), streamed: r.Streamed, estimated: r.PromptEstimated || r.OutputEstimated,
+	}
+	delays := e.timeline.delays(r)
+	e.delay = delays.total()
+	e.mainDelay = e.timeline.mainDelay(&delays)
+	e.backlog = narrow(r.Backlog)
+	if r.Streamed {
+		e.firstToken = r.FirstByte
 	}
 	if d := r.Decision; d != nil {
 		e.backend = d.Backend
@@ -210,7 +226,8 @@ func (e *entry) request(node string, withUser bool) Request {
 		RequestID: string(e.field(idField)), Node: node, Time: time.Unix(0, e.began).UTC(), Trace: string(e.field(traceField)), Endpoint: e.endpoint,
 		Model: string(e.field(modelField)), Alias: string(e.field(aliasField)), Tenant: string(e.field(tenantField)),
 		Result: resultNames[e.result], Status: int(e.status), Code: e.code, Streamed: e.streamed,
-		Duration: milliseconds(e.timeline.total()), MainDelay: stageNames[e.timeline.mainDelay()], Timeline: e.timeline.spans(),
+		Duration: milliseconds(e.timeline.total()), FirstToken: milliseconds(e.firstToken), Timeline: e.timeline.spans(),
+		Delay: milliseconds(e.delay), MainDelay: stageNames[e.mainDelay], Backlog: int(e.backlog),
 		Backend: e.backend, PrefillBackend: e.prefillBackend, Attempts: int(e.attempts), FailedAttempts: e.failedAttempts,
 		Reason: e.reason, MatchedBlocks: int(e.matchedBlocks), ChainBlocks: int(e.chainBlocks),
 		PromptTokens: known(e.prompt), CachedTokens: known(e.cached), OutputTokens: known(e.output), Estimated: e.estimated,

@@ -8,9 +8,12 @@ import (
 )
 
 // This file divides a finished request's time into stages, such as queue, prefill and decode, to show why it was slow.
+//
+// A delay is time that the client did not ask for. Say a stream waits 4 s in the queue, and is then written for 6 s, which is usual for
+// its 300 tokens. Its longest stage is decode, but its delay is 4 s, and its main delay the queue.
 
 // stage is a part of a request's time.
-type stage int
+type stage uint8
 
 // The stages, in the order in which a request meets them.
 const (
@@ -22,7 +25,9 @@ const (
 	retry
 	// load replaces prefill or engine where the backend had to load the model. No answer shows where loading ends.
 	load
-	// prefill runs to a stream's first output. It includes the wait in the engine's own queue.
+	// backlog is the wait in the engine's own queue. It is an estimate: the time beyond the usual, if the engine had a backlog.
+	backlog
+	// prefill runs to a stream's first output.
 	prefill
 	// decode is the rest of the answer.
 	decode
@@ -31,14 +36,16 @@ const (
 	stages
 )
 
-var stageNames = [stages]string{"gateway", "queue", "retry", "load", "prefill", "decode", "engine"}
+var stageNames = [stages]string{"gateway", "queue", "retry", "load", "backlog", "prefill", "decode", "engine"}
 
 const (
-	// minGatewayDelay is the time from which the gateway can be the main delay of a request that has met other stages.
-	minGatewayDelay = 100 * time.Millisecond
+	// minDelay is the least delay that counts as one. Shorter ones are overheads, or errors of an estimate.
+	minDelay = 100 * time.Millisecond
 	// minLoad is the least time that loading a model takes. A faster engine had the model, and the node did not know that yet.
 	minLoad = 200 * time.Millisecond
-	// writingDiscount is by how much less a second of an answer counts as a delay than a second of waiting for it.
+	// usualPercent is how much of the model's mean time still counts as usual, since times vary with contexts and batches.
+	usualPercent = 150
+	// writingDiscount is by how much less the time of an answer counts as a delay while the model's pace is unknown.
 	writingDiscount = 10
 )
 
@@ -47,7 +54,7 @@ type timeline [stages]time.Duration
 
 // Span is one stage of a request. Its JSON form is part of /requests.
 type Span struct {
-	// Stage is gateway, queue, retry, load, prefill, decode or engine.
+	// Stage is gateway, queue, retry, load, backlog, prefill, decode or engine.
 	Stage string  `json:"stage"`
 	MS    float64 `json:"ms"`
 }
@@ -91,9 +98,33 @@ func (t *timeline) addLastAttempt(r *observe.Record, took time.Duration) {
 	if r.LoadsModel && untilOutput >= minLoad {
 		first = load
 	}
-	t[first] = untilOutput
+	if first != load {
+		t[backlog] = waitInEngine(r, untilOutput)
+	}
+	t[first] = untilOutput - t[backlog]
 	t[decode] = took - untilOutput
 }
+
+// waitInEngine returns the part of the time until the first output that the request has spent in the engine's backlog. It is 0 if
+// the usual times are unknown, and for a split request, whose first output has waited in two engines.
+func waitInEngine(r *observe.Record, untilOutput time.Duration) time.Duration {
+	if r.Backlog == 0 || r.Usual.Prefill == 0 || !r.Streamed && lacksPace(r) || r.Prefill > 0 {
+		return 0
+	}
+	work := r.Usual.Prefill + r.Usual.Hidden
+	if !r.Streamed {
+		work += r.Usual.Writing
+	}
+	if wait := untilOutput - upperUsual(work); wait >= minDelay {
+		return wait
+	}
+	return 0
+}
+
+// lacksPace reports whether a request has an answer whose usual time is unknown.
+func lacksPace(r *observe.Record) bool { return r.OutputTokens > 0 && r.Usual.Writing == 0 }
+
+func upperUsual(mean time.Duration) time.Duration { return mean / 100 * usualPercent }
 
 func (t *timeline) total() (sum time.Duration) {
 	for _, d := range t {
@@ -102,24 +133,37 @@ func (t *timeline) total() (sum time.Duration) {
 	return sum
 }
 
-// delay is how slow the request felt. A long answer is no fault, so its time counts less.
-func (t *timeline) delay() time.Duration {
-	writing := t[decode] + t[engine]
-	return t.total() - writing + writing/writingDiscount
+// delays returns the request's timeline without the time for writing its answer at the usual pace.
+func (t *timeline) delays(r *observe.Record) timeline {
+	d := *t
+	d[prefill] = max(t[prefill]-upperUsual(r.Usual.Hidden), 0)
+	for _, s := range [...]stage{decode, engine} {
+		d[s] = max(t[s]-upperUsual(r.Usual.Writing), 0)
+		if lacksPace(r) {
+			d[s] /= writingDiscount
+		}
+	}
+	return d
 }
 
-// mainDelay is the longest stage.
-func (t *timeline) mainDelay() stage {
-	longest := queue
-	for s := retry; s < stages; s++ {
-		if t[s] > t[longest] {
+// mainDelay is the stage with the longest of these delays. Without any, it is the stage in which the engine began its work, or else the
+// last that the request reached.
+func (t *timeline) mainDelay(delays *timeline) stage {
+	longest := gateway
+	for s := range stages {
+		if delays[s] > delays[longest] {
 			longest = s
 		}
 	}
-	if t[longest] == 0 || t[gateway] > max(t[longest], minGatewayDelay) {
-		return gateway
+	if delays[longest] >= minDelay {
+		return longest
 	}
-	return longest
+	for _, s := range [...]stage{prefill, engine, decode, retry, queue} {
+		if t[s] > 0 {
+			return s
+		}
+	}
+	return gateway
 }
 
 // spans lists the stages that took time, in their order.

@@ -42,6 +42,7 @@ func (b *Backend) ApplyScrape(s Scrape) {
 	b.SetUsage(s.KVUsage, s.Running)
 	b.SetBypass(s.Bypass)
 	reading := checkScrape(b, &s)
+	b.queue.waiting.Store(reading.Waiting)
 	switch {
 	case !booksRoom(b):
 		learnSlots(b, &reading)
