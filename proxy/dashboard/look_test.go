@@ -59,6 +59,53 @@ func TestALargeClusterIsShown(t *testing.T) {
 	b.clean()
 }
 
+// withTwoDown gives a fake 20 models with advice and six findings, and takes down two backends beyond the table's first page.
+func withTwoDown(f *fakeNode) {
+	backends, findings := f.backendList(), []object{}
+	for i, b := range backends {
+		b["models"] = []string{fmt.Sprint("model-", i%20)}
+	}
+	for _, b := range []object{backends[76], backends[212]} {
+		b["health"], b["last_error"] = "unhealthy", "dial tcp 10.1.0.77:8000: connect: connection refused"
+	}
+	for i := range 20 {
+		f.accounts = append(f.accounts, f.account(fmt.Sprint("model-", i), []int{110, 40, 20, 30}, object{"cause": "evicted", "text": "Raise --ttl, or set --session-wait."}))
+	}
+	for i := range 6 {
+		findings = append(findings, object{"kind": "slow_engine", "backend": backendName(100 + i), "problem": "It is slow.", "cost": "That costs.", "advice": "Drain it."})
+	}
+	f.extra = object{"backends": backends, "findings": findings}
+}
+
+func TestFirstScreenOf300BackendsHasTheDeadOnesAndTheTiles(t *testing.T) {
+	longtest.SkipIfShort(t)
+	f := newFake(t, 3, 300)
+	f.set(func() { withTwoDown(f) })
+	b := openFake(t, f, view{width: 1300, height: 700})
+	b.await(isLive + ` && document.querySelectorAll('#tiles canvas').length === 6`)
+	b.js(`window.all = (s) => [...document.querySelectorAll(s)];
+		window.onScreen = (s) => all(s).filter((e) => { const r = e.getBoundingClientRect(); return r.height && r.bottom <= innerHeight && r.right <= innerWidth; })`, nil)
+	b.expect("1300 px", map[string]string{
+		`onScreen('#down a').map((e) => e.innerText)`:                              "gpu-077,gpu-213",
+		`onScreen('.tile').length`:                                                 "6",
+		`all('#backend-list tbody th button').slice(0, 3).map((e) => e.innerText)`: "gpu-077,gpu-213,gpu-101",
+		`all('.remedies .flag').slice(0, 2).map((e) => e.innerText)`:               "--ttl,--session-wait",
+	})
+	b.shot("300-backends-1300-px", false)
+	b.shot("300-backends-1300-px-whole", true)
+	b.look(view{width: 390, height: 800})
+	b.await(`all('.uplot').every((e) => e.getBoundingClientRect().right < 390)`)
+	b.expect("390 px", map[string]string{
+		`onScreen('#down a').length`:            "2",
+		`onScreen('.tile').length >= 2`:         "true",
+		`document.scrollingElement.scrollWidth`: "390",
+	})
+	b.shot("300-backends-390-px", false)
+	b.js(`all('#down a')[1].click()`, nil)
+	b.await(`String(all('#backend-list tbody th button').map((e) => e.innerText)) === 'gpu-213'`)
+	b.clean()
+}
+
 func TestOneNodeAndManyNodesFitTheMap(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, c := range []struct{ nodes, backends int }{{1, 4}, {1, 1000}, {3, 8}, {64, 1000}} {
@@ -87,7 +134,10 @@ func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
 	b.awaitLive()
 	rows := `[...document.querySelectorAll('#backend-list tbody tr')]`
 	first := rows + `[0].querySelector('button').textContent`
-	b.js(`document.querySelector('#pager button:last-child').click()`, nil)
+	if got := b.text(rows + `[0].querySelector('.state').textContent`); got != "unhealthy" {
+		t.Errorf("at first, the first is %s", got)
+	}
+	b.js(`document.querySelector('#backend-list .sort').click(); document.querySelector('#pager button:last-child').click()`, nil)
 	if got := b.text(first); got != "gpu-026" {
 		t.Errorf("the second page begins with %s", got)
 	}

@@ -30,6 +30,9 @@ func withSlowRequest(f *fakeNode) {
 	}
 	f.extra = object{"backends": backends}
 	f.live.KeepUsers(true)
+	wide := f.request() // the phone's list must fit a long status too
+	wide.Began, wide.Status, wide.Code = f.clock.Add(time.Hour), 503, "no_backend_available"
+	f.live.Ended(wide)
 	f.live.Ended(&observe.Record{
 		ID: "ticket-4711", Endpoint: "/v1/chat/completions", Model: "qwen", Tenant: strings.Repeat("W", 300), User: clientMarkup, Alias: clientMarkup,
 		Began: f.clock.Add(-time.Minute), Status: 200, Streamed: true, Attempts: 2, LoadsModel: true,
@@ -61,12 +64,12 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 		`$('.model .figure').innerText + '\n' + $('.model .figure + .note').innerText`: "70 % | of prompt tokens cached | The traffic allows 87 %.",
 		`[...$('.picture .parts').children].map((e) => e.children[1].innerText + ' ' + e.lastChild.innerText)`: "New 10 %,Changed prompt 3.0 %," +
 			"On a lost engine 2.0 %,On a busier engine 4.0 %,Evicted 11 %,Cached 70 %",
-		`$('.remedies').innerText`:                          "Evicted: 11 % of tokens. The caches are too small. Show the requests",
-		`$('.model + .model > div').innerText`:              "qwen | Loaded on gpu-001 | 90 % | of follow-ups kept | on their engine, which reports no cached tokens.",
-		`$('.model + .model .remedies strong').innerText`:   "Model load: 74 % of the time.",
-		`$('#backend-list tbody tr').cells[12].innerText`:   "qwen loaded | phi not loaded",
-		`$('#requests-lack').innerText`:                     "No answer from gw-2. The release on gw-3 can’t list requests.",
-		`$('#caches').getBoundingClientRect().bottom < 900`: "true",
+		`$('.remedies').innerText`:                         "Evicted: 11 % of tokens. The caches are too small. Show the requests",
+		`$('.model + .model > div').innerText`:             "qwen | Loaded on gpu-001 | 90 % | of follow-ups kept | on their engine, which reports no cached tokens.",
+		`$('.model + .model .remedies strong').innerText`:  "Model load: 74 % of the time.",
+		`$('#backend-list tbody tr').cells[12].innerText`:  "qwen loaded | phi not loaded",
+		`$('#requests-lack').innerText`:                    "No answer from gw-2. The release on gw-3 can’t list requests.",
+		`$('.model').getBoundingClientRect().bottom < 900`: "true",
 	})
 	for _, v := range []view{{width: 1300, height: 900}, {width: 390, height: 800, dark: true}} {
 		b.look(v)
@@ -81,7 +84,7 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 // checkPicture measures the drawn layer of evicted tokens, which are 22 % of the later half, and points at that half.
 func (b *tab) checkPicture(when string) {
 	b.Helper()
-	b.js(`scrollTo(0, 0); window.plot = $('.history svg').getBoundingClientRect(); window.layer = $('.history [data-shade=evicted]').getBoundingClientRect()`, nil)
+	b.js(`$('#caches').scrollIntoView(); window.plot = $('.history svg').getBoundingClientRect(); window.layer = $('.history [data-shade=evicted]').getBoundingClientRect()`, nil)
 	b.shot("caches-"+when, false)
 	b.js(`$('.history svg').dispatchEvent(new PointerEvent('pointermove', { clientX: plot.right - 20 }))`, nil)
 	b.expect(when, map[string]string{

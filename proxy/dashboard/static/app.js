@@ -1,7 +1,7 @@
 // The page: asks the node once a second and shows what it says.
 
 import { ask, askIfThere, setToken, token } from './api.js';
-import { showAttention } from './attention.js';
+import { showAttention, showDown } from './attention.js';
 import { Backends } from './backends.js';
 import { Caches } from './caches.js';
 import { Discovery } from './discovery.js';
@@ -64,6 +64,7 @@ function showStatus(said) {
   setText($('where'), `${said.cluster}, ${said.ready ? 'ready' : 'not ready'}`);
   setText($('version'), `KVCA ${said.version}`);
   showAttention(said);
+  showDown(said, (words) => backends.find(words));
   caches.update(said);
   usage.update(said);
   nodes.update(said);

@@ -35,7 +35,7 @@ const loadedText = (b, most) => (tellsLoaded(b) ? `${names(modelsThat(b, true), 
 // A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
-  { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding ? 0.5 : 0) },
+  { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding || b.breaker !== 'closed' ? 0.5 : 0) },
   { id: 'room', title: 'Limited by', class: 'room', value: (b) => `${b.room?.full ? 0 : 1} ${b.room?.limit}`, text: limitedBy },
   figure('answers', 'Answers', count, { minor: true }),
   figure('errors', 'Errors', count, { minor: true }),
@@ -52,11 +52,11 @@ const placeOf = (id) => columns.findIndex((c) => c.id === id);
 
 const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { numeric: true }) : a - b);
 
-// matches is whether a backend has every word; owner:NAME and group:NAME are exact.
+// matches is whether a backend has every word; owner:NAME, group:NAME and health:STATE are exact.
 function matches(b, words) {
   const text = [b.id, b.url, b.owner, b.health, b.breaker, b.role, b.group, ...(b.models ?? [])].join('\n').toLowerCase();
   return words.every((w) => {
-    const [, member, name] = /^(owner|group):(.*)$/.exec(w) ?? [];
+    const [, member, name] = /^(owner|group|health):(.*)$/.exec(w) ?? [];
     return member ? (b[member] ?? '').toLowerCase() === name : text.includes(w);
   });
 }
@@ -67,7 +67,7 @@ export class Backends {
     this.changed = changed;
     this.list = [];
     this.most = 1;
-    this.sort = { column: columns[0], down: false };
+    this.sort = { column: columns[placeOf('health')], down: false };
     this.at = 0;
     $('health-filter').append(h('option', { value: '' }, 'all'), ...Object.keys(bad).map((health) => h('option', null, health)));
     for (const control of ['find', 'health-filter']) $(control).addEventListener('input', () => this.restart());

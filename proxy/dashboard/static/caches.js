@@ -1,7 +1,7 @@
 // For each model: what the caches save, where the other prompt tokens go, and where the requests' time goes.
 
 import { askIfThere } from './api.js';
-import { $, h, keyed, setAttr, setHidden, setText } from './dom.js';
+import { $, h, keyed, setAttr, setHidden, setProse, setText } from './dom.js';
 import { millis, names, none, plural, share, short, timeOf } from './format.js';
 import { ShareHistory } from './history.js';
 import { setLegend, setStack, stack, sumOf, swatch } from './parts.js';
@@ -26,6 +26,7 @@ const largeMeanMS = 200;
 
 const stageRemedies = {
   queue: 'Requests wait in the gateway because the engines are full. Add engines. If they have room, raise --max-active or the backends’ slots.',
+  backlog: 'Requests wait inside the engines, which are full. Add engines. With --max-active auto they wait in KVCA, where priorities count.',
   load: 'Requests wait while an engine loads this model. Keep the model in memory, or give it an engine of its own.',
   retry: 'Requests lose time on attempts that fail. Look for the backends with errors.',
 };
@@ -167,7 +168,7 @@ class ModelCard {
     keyed(this.remedies, remedies, (remedy) => remedy.key,
       (remedy) => h('li', null, swatch(remedy.key), h('p', null, h('strong'), ' ', h('span'), ' ',
         h('a', { href: '#requests', on: { click: () => this.findRequests(remedy.filter) } }, 'Show the requests'))),
-      (row, remedy) => [remedy.title, remedy.text].forEach((text, i) => setText(row.lastElementChild.children[i], text)));
+      (row, remedy) => [remedy.title, remedy.text].forEach((text, i) => setProse(row.lastElementChild.children[i], text)));
   }
 }
 

@@ -27,6 +27,12 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** setProse is setText for sentences. It keeps each flag, such as --ttl, on one line. */
+export function setProse(element, text) {
+  if (element.textContent === text) return;
+  element.replaceChildren(...text.split(/(--[a-z][a-z-]*)/).map((part, i) => (i % 2 ? h('code', { class: 'flag' }, part) : part)));
+}
+
 export function setAttr(element, name, value) {
   if (value === null || value === undefined || value === false) {
     if (element.hasAttribute(name)) element.removeAttribute(name);

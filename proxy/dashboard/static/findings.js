@@ -1,6 +1,6 @@
 // The node's findings: the list of kvca status and the log.
 
-import { $, h, keyed, setHidden, setText } from './dom.js';
+import { $, h, keyed, setHidden, setProse, setText } from './dom.js';
 import { plural } from './format.js';
 
 const shown = 6;
@@ -15,7 +15,7 @@ export function showFindings(status, showBackend) {
   const rows = all.slice(0, shown).map((f, i) => ({ ...f, key: `${i} ${f.kind} ${f.backend}` }));
   keyed($('findings'), rows, (f) => f.key,
     (f) => h('li', null, h('strong'), h('span'), h('span'), f.backend && h('a', { href: '#backends', on: { click: () => showBackend(f.backend) } }, `Show ${f.backend}`)),
-    (row, f) => [f.problem, f.cost, `What to do: ${f.advice}`].forEach((text, i) => setText(row.children[i], text)));
+    (row, f) => [f.problem, f.cost, `What to do: ${f.advice}`].forEach((text, i) => setProse(row.children[i], text)));
   setHidden($('findings'), all.length === 0);
   setHidden($('more-findings'), all.length <= shown);
   setText($('more-findings'), `${plural(all.length - shown, 'more finding')}: kvca status lists all.`);

@@ -10,7 +10,7 @@ import { setStack, stack } from './parts.js';
  * A request of /requests, with the members that are read in several places.
  * @typedef {{stage: string, ms: number}} Span
  * @typedef {{request_id: string, node: string, time: string, model: string, tenant?: string, backend: string, result: string, status: number,
- *   code?: string, duration_ms: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
+ *   code?: string, duration_ms: number, first_token_ms?: number, backlog?: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
  *   miss_cause?: string}} Request
  */
 
@@ -20,6 +20,7 @@ export const stages = {
   queue: ['Queue', 'waiting in the gateway for room on an engine'],
   retry: ['Retry', 'on attempts that failed'],
   load: ['Model load', 'until the first output of an engine that had to load the model'],
+  backlog: ['Backlog', 'waiting inside the engine'],
   prefill: ['Prefill', 'at the engine, until the first token'],
   decode: ['Decode', 'writing the answer'],
   engine: ['Engine', 'at the engine, for an answer that was not streamed'],
@@ -79,7 +80,7 @@ function timeline(r) {
 
 /** @param {{backend: string, status: number, failure?: string, duration_ms: number}} attempt */
 function failure(attempt) {
-  const how = [attempt.status && `status ${attempt.status}`, attempt.failure].filter(Boolean).join(', ') || 'no answer';
+  const how = [attempt.status && `status ${attempt.status}`, attempt.failure !== 'status' && attempt.failure].filter(Boolean).join(', ') || 'no answer';
   return `${attempt.backend} after ${millis(attempt.duration_ms)}: ${how}`;
 }
 
@@ -94,6 +95,7 @@ function factsOf(r) {
     ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user],
     ['Backend', r.backend], ['Prompt computed by', r.prefill_backend], ['Routed by', r.reason && reasonTitle(r)],
     ['Attempts', count(r.attempts)], ...(r.failed_attempts ?? []).map((attempt, i) => [`Failed attempt ${i + 1}`, failure(attempt)]),
+    ['Engine’s backlog', r.backlog && `${count(r.backlog)} waiting`], ['First token', r.first_token_ms && millis(r.first_token_ms)],
     ['Prompt tokens', tokens(r.prompt_tokens)], ['Of them cached', tokens(r.cached_tokens, true)], ['Output tokens', tokens(r.output_tokens)],
     ['Cache miss', r.miss_cause && causeTitle(r.miss_cause)], ['Trace', r.trace],
   ].filter(([, value]) => value);

@@ -41,10 +41,11 @@ const columns = [
   { title: 'Model', cell: (r) => clipped(r.model || r.alias || '') },
   { title: 'Tenant', minor: true, class: 'tenant', cell: (r) => clipped(r.tenant) },
   { title: 'Backend', minor: true, cell: (r) => clipped(r.backend) },
-  { title: 'Status', cell: statusOf },
+  { title: 'Status', class: 'status', cell: statusOf },
   { title: 'Prompt', num: true, minor: true, cell: (r) => short(r.prompt_tokens) },
   { title: 'Cached', num: true, minor: true, cell: (r) => (r.cached_tokens === null ? none : share(r.cached_tokens / r.prompt_tokens)) },
   { title: 'Cache miss', minor: true, cell: (r) => (r.miss_cause ? labelled(r.miss_cause, causeTitle(r.miss_cause)) : '') },
+  { title: 'First token', num: true, minor: true, cell: (r) => millis(r.first_token_ms) },
   { title: 'Took', num: true, cell: tookCell },
   { title: 'Main delay', cell: (r) => labelled(r.main_delay, stageTitle(r.main_delay)) },
 ];

@@ -131,7 +131,7 @@ export class Tiles {
     }
   }
 
-  // total is that of `usage` in /cluster/status, so that the tiles agree with the tables above them.
+  // total is that of `usage` in /cluster/status, so that the tiles agree with the tables.
   update(total) {
     const state = { series: this.series, total };
     this.tiles.forEach((tile) => tile.update(state));
