@@ -15,6 +15,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/cmd/kvca/internal/statusview"
 	"kvca/proxy/dashboard"
 )
 
@@ -30,10 +31,11 @@ func requestsCommand() *cli.Command {
 		Description: examples(
 			"kvca requests",
 			"kvca requests ticket-4711",
-			"kvca requests --tenant acme --since 10m --order slowest",
+			"kvca requests --tenant acme --since 10m --order first_token",
 		) + "\n\n" +
 			"ID is a request's X-Request-Id. With it, the command prints that request's timeline, and\n" +
-			"fails if no node has the request.",
+			"fails if no node has the request. TTFT is the time to a stream's first token. A delay is any time\n" +
+			"but that of writing the answer at the model's usual pace.",
 		Flags:  append(flags, &cli.IntFlag{Name: "limit", Value: 20, Usage: "list at most `N` requests, up to 1000"}),
 		Action: findRequests,
 	}
@@ -49,20 +51,16 @@ var requestFilters = []struct{ name, usage string }{
 	{"backend", "only this backend `ID`"},
 	{"result", "only this `RESULT`: answered, unanswered, failed, refused, invalid or abandoned"},
 	{"status", "only this HTTP status `CODE`"},
-	{"main-delay", "longest `STAGE`: queue, retry, load, prefill, decode, engine or gateway"},
+	{"main-delay", "most delayed in this `STAGE`: queue, retry, load, backlog, prefill, decode, engine or gateway"},
 	{"miss-cause", "cache miss by `CAUSE`: evicted, elsewhere, lost or changed"},
 	{"min-duration", "took at least this `DURATION`"},
 	{"since", "came since `TIME`, such as 10m or 2030-01-31T14:00:00Z"},
 	{"until", "came before `TIME`"},
-	{"order", "`ORDER`: newest or slowest first"},
+	{"order", "`ORDER`: newest first, or the longest by slowest (the whole time), first_token or delay"},
 }
 
-const (
-	// maxCellRunes bounds a name in the list of requests. A request's details have the whole name.
-	maxCellRunes = 36
-	// timelineWidth is the length of the bar for a request's whole duration.
-	timelineWidth = 30
-)
+// timelineWidth is the length of the bar for a request's whole duration.
+const timelineWidth = 30
 
 func findRequests(c *cli.Context) error {
 	query, err := requestsQuery(c)
@@ -84,7 +82,7 @@ func findRequests(c *cli.Context) error {
 	case query.Has("id"):
 		err = writeRequestDetails(c.App.Writer, &list)
 	default:
-		err = writeRequestList(c.App.Writer, &list)
+		err = writeRequestList(c.App.Writer, &list, outputWidth(c.App.Writer))
 	}
 	if err == nil && query.Has("id") && list.Matched == 0 {
 		return notFoundError(query)
@@ -134,38 +132,38 @@ func writeMissingNodes(w io.Writer, list *dashboard.RequestList) {
 	}
 }
 
-func writeRequestList(out io.Writer, list *dashboard.RequestList) error {
+// requestColumns are those of the list. A narrow terminal keeps the ID whole for as long as it can, since that leads to the details.
+var requestColumns = []statusview.RankedColumn[dashboard.Request]{
+	{Title: "TIME", Rank: 2, Cell: func(r *dashboard.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
+	{Title: "ID", Cell: func(r *dashboard.Request) string { return r.RequestID }},
+	{Title: "NODE", Rank: 9, Cell: func(r *dashboard.Request) string { return r.Node }},
+	{Title: "MODEL", Rank: 3, Cell: func(r *dashboard.Request) string { return cmp.Or(r.Model, r.Alias) }},
+	{Title: "TENANT", Rank: 6, Cell: func(r *dashboard.Request) string { return r.Tenant }},
+	{Title: "BACKEND", Rank: 4, Cell: func(r *dashboard.Request) string { return r.Backend }},
+	{Title: "STATUS", Cell: statusText},
+	{Title: "PROMPT", Rank: 7, Cell: func(r *dashboard.Request) string { return tokenCount(r.PromptTokens) }},
+	{Title: "CACHED", Rank: 8, Cell: func(r *dashboard.Request) string { return tokenCount(r.CachedTokens) }},
+	{Title: "MISS", Rank: 5, Cell: func(r *dashboard.Request) string { return string(r.MissCause) }},
+	{Title: "TTFT", Rank: 1, Cell: firstTokenText},
+	{Title: "TOOK", Cell: func(r *dashboard.Request) string { return durationText(r.Duration) }},
+	{Title: "MAIN DELAY", Cell: func(r *dashboard.Request) string { return r.MainDelay }},
+}
+
+// writeRequestList prints a line for each request. The width 0 is unlimited.
+func writeRequestList(w io.Writer, list *dashboard.RequestList, width int) error {
 	if len(list.Requests) == 0 {
-		_, err := fmt.Fprintln(out, "No recent request matches.")
+		_, err := fmt.Fprintln(w, "No recent request matches.")
 		return err
 	}
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TIME\tID\tNODE\tMODEL\tTENANT\tBACKEND\tSTATUS\tPROMPT\tCACHED\tMISS\tTOOK\tMAIN DELAY")
-	for _, r := range list.Requests {
-		cells := []string{
-			r.Time.Local().Format(time.TimeOnly), r.RequestID, r.Node, cmp.Or(r.Model, r.Alias), r.Tenant, r.Backend, statusText(&r),
-			tokenCount(r.PromptTokens), tokenCount(r.CachedTokens), string(r.MissCause), durationText(r.Duration), r.MainDelay,
-		}
-		for i, cell := range cells {
-			cells[i] = shortCell(cell)
-		}
-		fmt.Fprintln(w, strings.Join(cells, "\t"))
-	}
+	err := statusview.WriteRanked(w, list.Requests, requestColumns, width)
 	writeLeftOut(w, list)
-	return w.Flush()
+	return err
 }
 
 func writeLeftOut(w io.Writer, list *dashboard.RequestList) {
 	if list.Matched > len(list.Requests) {
 		fmt.Fprintf(w, "\nThese are %d of %d requests. --limit N shows more.\n", len(list.Requests), list.Matched)
 	}
-}
-
-func shortCell(text string) string {
-	if runes := []rune(text); len(runes) > maxCellRunes {
-		return string(runes[:maxCellRunes-1]) + "…"
-	}
-	return cmp.Or(text, "-")
 }
 
 // statusText adds what a status does not tell: the gateway's error code, or that an answer did not end well.
@@ -181,7 +179,7 @@ func statusText(r *dashboard.Request) string {
 
 func tokenCount(n *int64) string {
 	if n == nil {
-		return "-"
+		return ""
 	}
 	return strconv.FormatInt(*n, 10)
 }
@@ -233,13 +231,39 @@ func requestFacts(r *dashboard.Request) [][2]string {
 		{"attempts", strconv.Itoa(r.Attempts)},
 	}
 	for _, a := range r.FailedAttempts {
-		how := cmp.Or(a.Failure, "no answer")
-		if a.Status != 0 {
-			how = strings.TrimSpace(fmt.Sprintf("status %d %s", a.Status, a.Failure))
-		}
+		how := failureText(a.Status, a.Failure)
 		facts = append(facts, [2]string{"failed at", fmt.Sprintf("%s after %s: %s", a.Backend, durationText(a.Duration), how)})
 	}
-	return append(facts, [2]string{"tokens", tokensText(r)}, [2]string{"cache miss", missText(r)})
+	return append(facts, [][2]string{
+		{"tokens", tokensText(r)}, {"cache miss", missText(r)}, {"backlog", backlogText(r)}, {"first token", firstTokenText(r)},
+	}...)
+}
+
+// failureText says how an attempt has failed. Its status is 0 without a response.
+func failureText(status int, failure string) string {
+	switch {
+	case status == 0:
+		return cmp.Or(failure, "no answer")
+	case failure == "", failure == "status":
+		return fmt.Sprintf("status %d", status)
+	}
+	return fmt.Sprintf("status %d, %s", status, failure)
+}
+
+// backlogText is "" if the engine had no backlog.
+func backlogText(r *dashboard.Request) string {
+	if r.Backlog == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d waiting inside the engine", r.Backlog)
+}
+
+// firstTokenText is "" unless a stream has had output.
+func firstTokenText(r *dashboard.Request) string {
+	if r.FirstToken == 0 {
+		return ""
+	}
+	return durationText(r.FirstToken)
 }
 
 func tokensText(r *dashboard.Request) string {
@@ -265,7 +289,7 @@ func missText(r *dashboard.Request) string {
 
 // writeTimeline draws each stage as a bar that begins where the one before has ended.
 func writeTimeline(w io.Writer, r *dashboard.Request) {
-	fmt.Fprintf(w, "took\t%s, mainly for %s\n", durationText(r.Duration), r.MainDelay)
+	fmt.Fprintf(w, "took\t%s, main delay: %s\n", durationText(r.Duration), r.MainDelay)
 	column := func(ms float64) int {
 		return min(max(int(ms/max(r.Duration, 0.001)*timelineWidth+0.5), 0), timelineWidth)
 	}

@@ -4,30 +4,56 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
+
+	"kvca/proxy/dashboard"
 )
 
 const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"outdated_nodes":["gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",
-	"model":"llama","result":"answered","status":200,"backend":"gpu-1","attempts":2,"failed_attempts":[{"backend":"gpu-2","status":503,"duration_ms":12}],
-	"prompt_tokens":900,"cached_tokens":0,"output_tokens":null,"miss_cause":"evicted","missed_tokens":800,"duration_ms":9000,"main_delay":"queue",
+	"model":"llama","result":"answered","status":200,"backend":"gpu-1","attempts":2,"failed_attempts":[{"backend":"gpu-2","status":503,"failure":"status","duration_ms":12}],
+	"prompt_tokens":900,"cached_tokens":0,"output_tokens":null,"miss_cause":"evicted","missed_tokens":800,"duration_ms":9000,"first_token_ms":6600,"backlog":3,"main_delay":"queue",
 	"timeline":[{"stage":"queue","ms":6000},{"stage":"prefill","ms":600},{"stage":"decode","ms":2400}]}]}`
 
 func TestRequestsPrintsTheTimelineAndNamesMissingNodes(t *testing.T) {
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, aSlowRequest) }))
 	defer node.Close()
-	const want = `attempts    2
-failed at   gpu-2 after 12 ms: status 503
-tokens      900 prompt, 0 cached
-cache miss  evicted: 800 tokens computed again
-took        9.0 s, mainly for queue
-  queue     ####################..........    6.0 s
-  prefill   ....................##........   600 ms
-  decode    ......................########    2.4 s
+	const want = `attempts     2
+failed at    gpu-2 after 12 ms: status 503
+tokens       900 prompt, 0 cached
+cache miss   evicted: 800 tokens computed again
+backlog      3 waiting inside the engine
+first token  6.6 s
+took         9.0 s, main delay: queue
+  queue      ####################..........    6.0 s
+  prefill    ....................##........   600 ms
+  decode     ......................########    2.4 s
 `
 	const missing = "The requests of gw-2 are missing: it did not answer.\nThe requests of gw-3 are missing: it runs a release that can't list them.\n"
 	if out, errs, _ := kvca(t, "", "requests", "ticket-4711", "--admin", node.URL); !strings.HasSuffix(out, want) || errs != missing {
 		t.Errorf("printed:\n%s%s", out, errs)
+	}
+}
+
+func TestRequestListFitsTheTerminalAndKeepsTheMainDelay(t *testing.T) {
+	id := strings.Repeat("f", 32)
+	list := &dashboard.RequestList{Requests: []dashboard.Request{{
+		RequestID: id, Node: "kvca-7d9f8b6c5d-x2x7q", Model: "meta-llama/Llama-3.1-8B-Instruct", Tenant: "research", Backend: "10.0.12.17:8000",
+		Result: "answered", Status: 200, PromptTokens: new(int64(900)), MissCause: "evicted", Duration: 19_000, FirstToken: 6600, MainDelay: "backlog",
+	}}}
+	for width := 40; width < 200; width++ {
+		var out strings.Builder
+		if err := writeRequestList(&out, list, width); err != nil {
+			t.Fatal(err)
+		}
+		text := out.String()
+		tooWide := slices.ContainsFunc(strings.Split(text, "\n"), func(line string) bool { return utf8.RuneCountInString(line) > width })
+		lacksAt80 := width >= 80 && (!strings.Contains(text, id) || !strings.Contains(text, " 6.6 s "))
+		if tooWide || lacksAt80 || !strings.Contains(text, " 19.0 s  backlog\n") || !strings.Contains(text, "NODE") {
+			t.Fatalf("at %d columns:\n%s", width, text)
+		}
 	}
 }
 

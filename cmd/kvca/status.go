@@ -33,11 +33,14 @@ func statusCommand() *cli.Command {
 		) + "\n\n" +
 			"Asks one node's admin API for the last minute of the whole cluster. CACHED is the share of prompt tokens that\n" +
 			"came from a cache, and SHARE a tenant's part of the engines' use. TTFT is the time to the first token, and TPOT\n" +
-			"that per output token. Each finding says what is wrong, what that costs and what to do.",
+			"that per output token. Each finding says what is wrong, what that costs and what to do.\n\n" +
+			"A fleet of over 20 backends is summed up by model, to fit the screen. There CACHED is of the last ten minutes,\n" +
+			"and ALLOWS is what an endless cache would have held.",
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true},
 			&cli.StringFlag{Name: "fail-on", Usage: "exit with 1 if the summary has this `LEVEL` or a worse one: fault or warning"},
-			&cli.BoolFlag{Name: "details", Usage: "list all tenants and models, and add further figures, addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
+			&cli.BoolFlag{Name: "all", Usage: "list all backends, tenants and models, however many there are", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "details", Usage: "list all, and add further figures, addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			switch level := c.String("fail-on"); {
 			case c.IsSet("fail-on") && failingLevels[level] == nil:
@@ -63,7 +66,9 @@ func showStatus(c *cli.Context) error {
 	if c.Bool("json") {
 		err = writeRaw(c.App.Writer, raw)
 	} else {
-		err = statusview.Write(c.App.Writer, status, statusview.Options{Width: outputWidth(c.App.Writer), Details: c.Bool("details")})
+		err = statusview.Write(c.App.Writer, status, statusview.Options{
+			Width: outputWidth(c.App.Writer), Height: outputHeight(c.App.Writer), All: c.Bool("all"), Details: c.Bool("details"),
+		})
 	}
 	if summary := cmp.Or(status.Summary, proxy.Summarize(status)); err == nil && slices.Contains(failingLevels[c.String("fail-on")], summary.Level) {
 		return fmt.Errorf("status: %s", summary.Text)
@@ -91,6 +96,13 @@ func outputWidth(w io.Writer) int {
 	}
 	width, _ := strconv.Atoi(os.Getenv("COLUMNS"))
 	return width
+}
+
+// outputHeight returns the terminal's height, or 0 for a pipe.
+func outputHeight(w io.Writer) int {
+	file, _ := w.(*os.File)
+	_, height, _ := terminalSize(file)
+	return height
 }
 
 // watchInterval is the refresh interval of `status --watch`.

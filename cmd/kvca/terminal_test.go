@@ -84,7 +84,7 @@ func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
 		}
 	}
 	for _, url := range []string{good, bad} {
-		p := statusview.Screen{At: time.Now(), Options: statusview.Options{Width: 500}, Height: 50}
+		p := statusview.Screen{At: time.Now(), Options: statusview.Options{Width: 500, Height: 50}}
 		p.Status, _, p.Fault = fetchStatus(t.Context(), adminClient{base: url})
 		var screen bytes.Buffer
 		if err := draw(&screen, p.Lines()); err != nil {

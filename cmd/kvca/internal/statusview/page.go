@@ -1,5 +1,5 @@
-// Package statusview lays out a node's status for a terminal: once in full ([Write]), or as a frame of
-// kvca status --watch ([Screen]). It prints texts as they are, so the caller must have escaped them.
+// Package statusview lays out a node's status for a terminal: once ([Write]), or as a frame of kvca status --watch ([Screen]).
+// [WriteRanked] fits other lists to a terminal. It prints texts as they are, so the caller must have escaped them.
 package statusview
 
 import (
@@ -40,6 +40,11 @@ func newPage(width int) *page {
 		width = math.MaxInt32
 	}
 	return &page{width: width, maxRows: math.MaxInt}
+}
+
+func (p *page) write(out io.Writer) error {
+	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
+	return err
 }
 
 // paragraph ends what came before with an empty line.
@@ -140,7 +145,7 @@ func sumWithGaps(widths []int) (sum int) {
 // limitedTable is table for the first most rows. It counts the others, with a noun such as "tenants, less busy".
 func (p *page) limitedTable(titles string, rows []string, most int, noun string) {
 	most = min(most, p.maxRows)
-	if len(rows) <= most+1 { // the count would take a line too
+	if len(rows)-1 <= most { // the count would take a line too
 		p.table(titles, rows)
 		return
 	}
@@ -166,15 +171,22 @@ const maxUsageRows = 20
 type Options struct {
 	// Width is the terminal's, in characters. 0 is unlimited.
 	Width int
-	// Details adds further columns and the router's internals, and lists every tenant and model.
+	// Height is the terminal's, in lines. For Write, 0 stands for 40.
+	Height int
+	// All lists every backend, tenant and model. Otherwise a fleet of over 20 backends is summed up to fit Height.
+	All bool
+	// Details adds further columns and the router's internals, and implies All.
 	Details bool
 }
 
-// Write prints the summary, the tenants, and then the findings and the fleet.
+// Write prints the summary, the tenants, and then the findings and the fleet. A large fleet has its faults first.
 func Write(out io.Writer, s *proxy.Status, o Options) error {
 	p, usageRows := newPage(o.Width), maxUsageRows
-	if o.Details {
+	switch {
+	case o.All, o.Details:
 		usageRows = math.MaxInt - 1
+	case len(s.Backends) > maxListedBackends:
+		return largePage(s, o).write(out)
 	}
 	p.summary(s)
 	p.usage(s.Usage, usageRows, o.Details)
@@ -190,8 +202,7 @@ func Write(out io.Writer, s *proxy.Status, o Options) error {
 	if o.Details {
 		p.details(s)
 	}
-	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
-	return err
+	return p.write(out)
 }
 
 // WriteBackends prints each backend with its address and all of its models, and says why any gets no requests.
@@ -204,8 +215,7 @@ func WriteBackends(out io.Writer, s *proxy.Status, width int) error {
 		return strings.Join([]string{b.ID, b.Health, shortCount(b.Active), b.URL, cmp.Or(strings.Join(b.Models, ", "), unknown)}, "\t")
 	}))
 	p.notes(backendProblems(s))
-	_, err := io.WriteString(out, strings.Join(p.lines, "\n")+"\n")
-	return err
+	return p.write(out)
 }
 
 // summary adds the line that the dashboard has too, the further problems, and the node's name.
@@ -272,7 +282,6 @@ type Screen struct {
 	Fault error
 	At    time.Time
 	Options
-	Height int
 }
 
 // Lines renders the frame. It shortens all tables alike until they fit, and leaves out columns from the right.
@@ -316,15 +325,20 @@ func (s *Screen) fill(p *page, backendTitles string, backends, notes []string) {
 // worstFirst sorts backends: those that something is wrong with first, then by load.
 func worstFirst(backends []proxy.BackendStatus) []proxy.BackendStatus {
 	order := func(b *proxy.BackendStatus) int {
-		if b.Health != "healthy" || b.Standing == "broken" {
+		switch {
+		case b.Health == "unhealthy":
 			return 0
+		case !isInService(b):
+			return 1
 		}
-		return 1
+		return 2
 	}
 	return slices.SortedFunc(slices.Values(backends), func(a, b proxy.BackendStatus) int {
 		return cmp.Or(cmp.Compare(order(&a), order(&b)), cmp.Compare(b.Active, a.Active), cmp.Compare(b.NovelBlocks, a.NovelBlocks), cmp.Compare(a.ID, b.ID))
 	})
 }
+
+func isInService(b *proxy.BackendStatus) bool { return b.Health == "healthy" && b.Standing != "broken" }
 
 // crop shortens a line whose last word is too wide, and marks that. It drops digits at the cut, which could pass for a figure.
 func crop(line string, width int) string {

@@ -128,7 +128,7 @@ func busy(tenants, backends int) *proxy.Status {
 }
 
 func TestScreenShortensAllTablesAndShowsFirstWhatIsWrong(t *testing.T) {
-	screen := Screen{Status: busy(30, 40), At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Options: Options{Width: 80}, Height: 24}
+	screen := Screen{Status: busy(30, 40), At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Options: Options{Width: 80, Height: 24}}
 	const want = `kvca status  03:04:05  (q or ctrl-C ends)
 Fault: 1 backend unhealthy: gpu-1
 Node gw-1 of cluster kvca, version 1.2.3, is ready.
@@ -167,7 +167,7 @@ func TestScreenFitsEveryTerminalAndCutsNoFigure(t *testing.T) {
 	s.Members[0].Differs = strings.Repeat("ä", 300)
 	for width := 2; width < 130; width++ {
 		for _, height := range []int{0, 3, 24} {
-			lines := (&Screen{Status: s, Options: Options{Width: width, Details: width%2 == 0}, Height: height}).Lines()
+			lines := (&Screen{Status: s, Options: Options{Width: width, Details: width%2 == 0, Height: height}}).Lines()
 			if len(lines) > height || slices.ContainsFunc(lines, func(line string) bool { return utf8.RuneCountInString(line) >= width }) {
 				t.Fatalf("this does not fit %d x %d:\n%s", width, height, strings.Join(lines, "\n"))
 			}

@@ -104,13 +104,17 @@ func engineNotes(s *proxy.Status) (lines []string) {
 		}
 	}
 	for _, note := range slices.Sorted(maps.Keys(backends)) {
-		which := backends[note][0]
-		if more := len(backends[note]) - 1; more > 0 {
-			which += fmt.Sprintf(" and %d more", more)
-		}
-		lines = append(lines, "Note on "+which+": "+note)
+		lines = append(lines, "Note on "+firstAndCount(backends[note])+": "+note)
 	}
 	return lines
+}
+
+// firstAndCount stands for a list of at least one name, as in "gpu-1 and 3 more".
+func firstAndCount(names []string) string {
+	if len(names) == 1 {
+		return names[0]
+	}
+	return fmt.Sprintf("%s and %d more", names[0], len(names)-1)
 }
 
 // backendProblems says why backends get no requests, and where peers disagree about their health.
@@ -322,16 +326,24 @@ func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
 	if u == nil {
 		return
 	}
-	p.paragraph()
-	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
-	p.lackingNodes(u.Lacks)
-	if u.HasTenants() {
-		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
-		p.limitedTable(titles, rows, most, "tenants, less busy")
-	}
+	p.requests(u)
+	p.tenants(u, most)
 	if details || !u.HasTenants() {
 		titles, rows := tabulate(u.Models, usageColumns("MODEL"), false)
 		p.limitedTable(titles, rows, most, "models, less busy")
+	}
+}
+
+func (p *page) requests(u *proxy.UsageOverview) {
+	p.paragraph()
+	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
+	p.lackingNodes(u.Lacks)
+}
+
+func (p *page) tenants(u *proxy.UsageOverview, most int) {
+	if u.HasTenants() {
+		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
+		p.limitedTable(titles, rows, most, "tenants, less busy")
 	}
 }
 
@@ -347,10 +359,10 @@ func (p *page) sessions(s *proxy.SessionsStatus) {
 		return
 	}
 	seconds := func(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
-	p.table("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *proxy.ModelSessions) string {
+	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *proxy.ModelSessions) string {
 		return fmt.Sprintf("%s\t%d\t%d\t%v\t%v\t%.0f%%",
 			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), seconds(s.WaitS), 100*m.Recomputed)
-	}))
+	}), p.maxRows, "models")
 }
 
 // details adds the router's internals.
