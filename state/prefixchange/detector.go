@@ -5,9 +5,12 @@
 // The block map can't tell such a turn from a new conversation. So the detector finds the
 // last turn by the conversation's first message, and keeps recent tools and system texts
 // in memory to name the place. It keeps only hashes of messages.
+//
+// A single question has no last turn. Its system text is compared with the last one that ended alike.
 package prefixchange
 
 import (
+	"bytes"
 	"hash/maphash"
 	"sync"
 
@@ -20,6 +23,10 @@ const (
 	maxConversations = 1 << 13
 	// tailBytes is how much of the end of a turn's messages identifies them.
 	tailBytes = 256
+	// maxEndings bounds the remembered ends of system texts, to 128 KiB.
+	maxEndings = 1 << 12
+	// minRepeatedBytes is how much two conversations must have in common behind a difference, for that to be a change.
+	minRepeatedBytes = 1 << 10
 	// maxPeeks bounds how often Peek compares with one turn. Each answer tells how far a
 	// guess matches a stored text, so unlimited ones would spell it out.
 	maxPeeks = 8
@@ -29,8 +36,10 @@ const (
 type Change struct {
 	// Where is the place in words, as [cbr.Part.Locate] gives it.
 	Where string
-	// LostBytes is how much of the last turn's encoded prompt lies behind that place, media aside.
+	// LostBytes is how much of the last turn's encoded prompt is repeated behind that place, media aside.
 	LostBytes int
+	// ReplacedBytes is how much of the system text behind that place is new, such as other documents.
+	ReplacedBytes int
 }
 
 // turn is what is remembered of a request.
@@ -41,21 +50,30 @@ type turn struct {
 	peeks  int
 }
 
-// shape identifies a request within its conversation. Its head is the three parts before the conversation, as in cbr.Outline: the tools,
-// the system text and the leading system messages.
+// shape identifies a request within its conversation.
 type shape struct {
-	head      [3]uint64 // hashes of the parts
-	headBytes [3]int
-	messages  int    // their length in bytes
-	tail      uint64 // hash of their end
+	head     head
+	messages int    // their length in bytes
+	tail     uint64 // hash of their end
+}
+
+// head has the hashes of the three parts before the conversation, as in cbr.Outline: the tools, the system text and the leading system
+// messages.
+type head [3]uint64
+
+// ending is the latest head that has ended in a certain way.
+type ending struct {
+	key  uint64 // of the scope and the last bytes
+	head head
 }
 
 // Detector compares each turn with the one before. It is safe for concurrent use.
 type Detector struct {
-	seed  maphash.Seed
-	mu    sync.Mutex
-	turns [maxConversations]turn
-	texts textRing
+	seed    maphash.Seed
+	mu      sync.Mutex
+	turns   [maxConversations]turn
+	endings [maxEndings]ending
+	texts   textRing
 }
 
 // New returns an empty detector. It grows to 5 MiB.
@@ -64,18 +82,29 @@ func New() *Detector { return &Detector{seed: maphash.MakeSeed()} }
 // Observe compares a request with its conversation's last turn and remembers it as the
 // last one. A request that is sent again is no change.
 func (d *Detector) Observe(key uint64, o *cbr.Outline) Change {
+	change, _ := d.ObserveInScope(key, key, o)
+	return change
+}
+
+// ObserveInScope is Observe, but compares a request without a known last turn with the other conversations of a scope, such as a tenant's.
+// isNew says that no remembered request had its tools or its system text.
+func (d *Detector) ObserveInScope(scope, key uint64, o *cbr.Outline) (change Change, isNew bool) {
 	s := d.shapeOf(o)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	last := &d.turns[key%maxConversations]
 	if last.key == key && last.shape == s {
-		return Change{}
+		return Change{}, false
 	}
 	*last = turn{shape: s, key: key, change: d.compare(last, key, &s, o)}
+	isNew = d.isNew(&s.head, o)
+	if isNew {
+		d.compareByEnding(last, scope, o)
+	}
 	for i, part := range o.Head {
 		d.texts.put(s.head[i], compared(part))
 	}
-	return last.change
+	return last.change, isNew
 }
 
 // Peek returns what Observe would find, or has found for this very request.
@@ -96,7 +125,7 @@ func (d *Detector) Peek(key uint64, o *cbr.Outline) Change {
 func (d *Detector) shapeOf(o *cbr.Outline) shape {
 	s := shape{messages: len(o.Messages), tail: d.tailOf(o.Messages)}
 	for i, part := range o.Head {
-		s.head[i], s.headBytes[i] = maphash.Bytes(d.seed, compared(part)), len(part.Encoded)
+		s.head[i] = maphash.Bytes(d.seed, compared(part))
 	}
 	return s
 }
@@ -112,24 +141,122 @@ func (d *Detector) compare(last *turn, key uint64, s *shape, o *cbr.Outline) Cha
 	if last.key != key || last.messages >= s.messages || last.tail != d.tailOf(o.Messages[:last.messages]) {
 		return Change{} // not the next turn of that conversation
 	}
-	behind := last.messages + last.headBytes[0] + last.headBytes[1] + last.headBytes[2]
+	return d.compareHeads(&last.head, &s.head, o, last.messages, 0)
+}
+
+// isNew reports whether a part of a head is in no remembered request.
+func (d *Detector) isNew(h *head, o *cbr.Outline) bool {
 	for i, part := range o.Head {
-		if s.head[i] == last.head[i] {
-			behind -= last.headBytes[i]
+		if len(part.Encoded) > 0 && d.texts.get(h[i]) == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// compareByEnding compares a turn that has a new head with the scope's last head that ended alike, unless its change is known already.
+// It remembers the new one in its place.
+func (d *Detector) compareByEnding(t *turn, scope uint64, o *cbr.Outline) {
+	key := scope
+	for _, part := range o.Head {
+		if len(part.Encoded) >= tailBytes {
+			key = scope ^ d.tailOf(part.Encoded)
+		}
+	}
+	if key == scope {
+		return
+	}
+	last := &d.endings[key%maxEndings]
+	if last.key == key && t.change.Where == "" {
+		t.change = d.compareHeads(&last.head, &t.head, o, 0, minRepeatedBytes)
+	}
+	*last = ending{key, t.head}
+}
+
+// compareHeads returns how the head of o differs from an earlier one, with which it shares messages of so many bytes. It returns no change
+// if fewer than least bytes are repeated.
+func (d *Detector) compareHeads(last, next *head, o *cbr.Outline, messages, least int) Change {
+	c, first, place := Change{LostBytes: messages}, -1, 0
+	for i, part := range o.Head {
+		if last[i] == next[i] {
+			if first >= 0 {
+				c.LostBytes += len(part.Encoded)
+			}
 			continue
 		}
-		before, after := d.texts.get(last.head[i]), compared(part)
-		// A text that was seen before belongs to another conversation that opens alike.
-		if len(before) == 0 || len(after) == 0 || d.texts.get(s.head[i]) != nil {
-			break
+		before, after := d.texts.get(last[i]), compared(part)
+		same := commonStart(before, after)
+		behind := len(part.Encoded)
+		if first < 0 {
+			// A text that was seen before belongs to another conversation that opens alike.
+			if len(before) == 0 || len(after) == 0 || d.texts.get(next[i]) != nil {
+				return Change{}
+			}
+			first = i
+			place = same
+			behind -= same
 		}
-		same := 0
-		for same < min(len(before), len(after)) && before[same] == after[same] {
-			same++
+		replaced := 0
+		if !part.Tools { // they mostly change their order
+			replaced = replacedBytes(before[same:], after[same:])
 		}
-		return Change{Where: part.Locate(same), LostBytes: behind - same}
+		c.ReplacedBytes += replaced
+		c.LostBytes += behind - replaced
 	}
-	return Change{}
+	if first < 0 || c.LostBytes < least {
+		return Change{}
+	}
+	c.Where = o.Head[first].Locate(place)
+	return c
+}
+
+// compareStep is how many bytes are compared at once.
+const compareStep = 64
+
+func commonStart(a, b []byte) (n int) {
+	most := min(len(a), len(b))
+	for n+compareStep <= most && bytes.Equal(a[n:n+compareStep], b[n:n+compareStep]) {
+		n += compareStep
+	}
+	for n < most && a[n] == b[n] {
+		n++
+	}
+	return n
+}
+
+func commonEnd(a, b []byte) (n int) {
+	most := min(len(a), len(b))
+	for n+compareStep <= most && bytes.Equal(a[len(a)-n-compareStep:len(a)-n], b[len(b)-n-compareStep:len(b)-n]) {
+		n += compareStep
+	}
+	for n < most && a[len(a)-n-1] == b[len(b)-n-1] {
+		n++
+	}
+	return n
+}
+
+const (
+	// probes is at how many places replacedBytes looks for old text.
+	probes = 8
+	// probeReach is how far that text may have moved, in bytes.
+	probeReach = 256
+)
+
+// replacedBytes estimates how much of after is not in before. Their common end is in both. So is the text between two time stamps,
+// which is found near its old place.
+func replacedBytes(before, after []byte) (replaced int) {
+	middle := len(after) - commonEnd(before, after)
+	if middle < probes*compareStep {
+		return middle
+	}
+	for i := range probes {
+		at := middle*i/probes + (middle/probes-compareStep)/2
+		near := before[min(max(at-probeReach, 0), len(before)):min(at+compareStep+probeReach, len(before))]
+		if !bytes.Contains(near, after[at:at+compareStep]) {
+			replaced += middle / probes
+		}
+	}
+	return replaced
 }
 
 const (

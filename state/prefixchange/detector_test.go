@@ -65,6 +65,61 @@ func TestOtherRequestsAreNoChange(t *testing.T) {
 	}
 }
 
+// randomText returns so many letters that only this seed gives.
+func randomText(seed uint64, n int) string {
+	r, text := rand.New(rand.NewPCG(seed, 1)), make([]byte, n)
+	for i := range text {
+		text[i] = byte('a' + r.IntN(26))
+	}
+	return string(text)
+}
+
+const systemForm = `"messages":[{"role":"system","content":"%s"},%s]`
+
+func TestOnlyRepeatedTextIsLost(t *testing.T) {
+	rules, documents, others := randomText(1, 4000), randomText(2, 8000), randomText(3, 9000)
+	for name, c := range map[string]struct {
+		before, after  string
+		lost, replaced int
+	}{
+		"a time stamp":                     {"9:59" + rules, "10:00" + rules, 4000, 0},
+		"a time stamp at each end":         {"9:59" + rules + "9:59", "10:00" + rules + "10:00", 4000, 0},
+		"other documents behind the rules": {rules + documents, rules + others, 0, 9000},
+		"other documents before the rules": {documents + rules, others + rules, 4000, 9000},
+	} {
+		d := New()
+		d.Observe(1, outline(t, cbr.Chat, systemForm, c.before, firstTurn))
+		got := d.Observe(1, outline(t, cbr.Chat, systemForm, c.after, secondTurn))
+		isNear := func(got, want int) bool { return max(got-want, want-got) < 150 }
+		if got.Where == "" || !isNear(got.LostBytes, c.lost) || !isNear(got.ReplacedBytes, c.replaced) {
+			t.Errorf("%s: found %+v, want about %d bytes lost and %d replaced", name, got, c.lost, c.replaced)
+		}
+	}
+}
+
+func TestSingleQuestionsAreComparedWithinTheirScope(t *testing.T) {
+	rules, closing := randomText(1, 4000), randomText(2, 300)
+	for name, c := range map[string]struct {
+		systems []string
+		scope   uint64 // of the last question
+		want    string
+	}{
+		"a time stamp":        {[]string{"9:01" + rules, "9:02" + rules}, 7, "byte 3 of the system text"},
+		"another tenant":      {[]string{"9:01" + rules, "9:02" + rules}, 8, ""},
+		"a text seen before":  {[]string{"Ann" + rules, "Bob" + rules, "Ann" + rules}, 7, ""},
+		"a short common end":  {[]string{rules + closing, randomText(3, 4000) + closing}, 7, ""},
+		"a change at the end": {[]string{rules + "9:01", rules + "9:02"}, 7, ""},
+	} {
+		d, last := New(), len(c.systems)-1
+		for i, system := range c.systems[:last] {
+			d.ObserveInScope(7, uint64(100+i), outline(t, cbr.Chat, systemForm, system, firstTurn))
+		}
+		if got, _ := d.ObserveInScope(c.scope, 1, outline(t, cbr.Chat, systemForm, c.systems[last], firstTurn)); got.Where != c.want {
+			t.Errorf("%s: found %+v, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestPeekingCannotSpellOutAText(t *testing.T) {
 	d, answers := New(), 0
 	d.Observe(1, outline(t, cbr.Chat, chatForm, "secret", firstTurn))
