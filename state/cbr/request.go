@@ -48,6 +48,8 @@ type Request struct {
 	// PartialPrompt says that the engine counts tokens whose text the body lacks: those of a stored
 	// response, item, prompt or session, Ollama's context, or embeddings in place of text.
 	PartialPrompt bool
+	// StoredHistory says that the engine has that text from earlier requests.
+	StoredHistory bool
 	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
 	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
 	EndsToolLoop bool
@@ -126,10 +128,12 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			}
 		default:
 			e.describeOutput(req, e.keyOf(m), value)
-			req.PartialPrompt = req.PartialPrompt || e.addsText(e.keyOf(m), value)
+			req.StoredHistory = req.StoredHistory || e.namesStoredText(e.keyOf(m), value)
+			req.PartialPrompt = req.PartialPrompt || isEmbeddedPrompt(e.keyOf(m), value)
 		}
 	}
-	req.PartialPrompt = req.PartialPrompt || req.PreviousResponseID != "" || e.references
+	req.StoredHistory = req.StoredHistory || req.PreviousResponseID != "" || e.references
+	req.PartialPrompt = req.PartialPrompt || req.StoredHistory
 	if e.endpoint == Other {
 		e.measureMedia(req, f)
 	}
@@ -154,8 +158,13 @@ func idOf(value []byte) string {
 	return ""
 }
 
-// addsText reports whether a top-level member stands for tokens whose text the body lacks.
-func (e *Encoder) addsText(name, value []byte) bool {
+// isEmbeddedPrompt reports whether a top-level member has embeddings in place of a text.
+func isEmbeddedPrompt(name, value []byte) bool {
+	return len(value) > 2 && (string(name) == "prompt_embeds" || string(name) == "input_embeds")
+}
+
+// namesStoredText reports whether a top-level member stands for the tokens of earlier requests.
+func (e *Encoder) namesStoredText(name, value []byte) bool {
 	if len(value) <= 2 { // a literal, or something empty
 		return false
 	}
@@ -164,7 +173,7 @@ func (e *Encoder) addsText(name, value []byte) bool {
 		return e.endpoint == Responses
 	case "context":
 		return e.endpoint == OllamaGenerate
-	case "session_params", "prompt_embeds", "input_embeds":
+	case "session_params":
 		return true
 	}
 	return false

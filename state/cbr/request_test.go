@@ -327,8 +327,8 @@ func TestPromptIsPartialWhereTheEngineAddsText(t *testing.T) {
 		{Completions, `"prompt_embeds":"AAAA"`, true},
 		{Chat, `"conversation":"c","context":[1]`, false},
 	} {
-		if _, req := encoded(t, c.ep, `{"model":"m",`+c.members+`}`, nil); req.PartialPrompt != c.want {
-			t.Errorf("%v %s: partial is %v", c.ep, c.members, req.PartialPrompt)
+		if _, req := encoded(t, c.ep, `{"model":"m",`+c.members+`}`, nil); req.PartialPrompt != c.want || req.StoredHistory != (c.want && c.ep != Completions) {
+			t.Errorf("%v %s: partial is %v, and stored %v", c.ep, c.members, req.PartialPrompt, req.StoredHistory)
 		}
 	}
 }

@@ -57,6 +57,7 @@ func (r *reader) identifyConversation() {
 	if r.conversation = 0; n > 0 {
 		r.conversation = scope.with(opening[:n]).with(opening[len(opening)-n:]).K0
 	}
+	r.scope = scope.K0
 	r.hasTools = r.parser.outline.HasTools
 	r.Request.Conversation = session.Key(r.conversation)
 	r.Request.Session = r.identifySession(scope)

@@ -40,15 +40,17 @@ func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *PrefixChange
 	}
 }
 
-// observe compares an admitted request with its conversation's last turn.
+// observe compares an admitted request with its conversation's last turn, or with another request of its tenant and model.
 func (p *PrefixChanges) observe(r *reader) {
 	if r.conversation == 0 {
 		return
 	}
-	change := p.detector.Observe(r.conversation, &r.parser.outline)
+	change, isNew := p.detector.ObserveInScope(r.scope, r.conversation, &r.parser.outline)
+	r.Request.HasNewHead = isNew
 	if change.Where == "" {
 		return
 	}
+	r.Request.ReplacedBytes = int64(change.ReplacedBytes)
 	p.add(r.Prompt, clusterstatus.PrefixChange{Where: change.Where, LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes))})
 }
 

@@ -51,6 +51,7 @@ type reader struct {
 	blockSize    int
 	parser       *bodyParser // nil unless a JSON body was parsed
 	conversation uint64      // hash of tenant, model and first message; 0 without messages
+	scope        uint64      // hash of tenant and model, if there is a conversation
 }
 
 func (p *Prompt) newReader(s *Service, c *intake.Call) reader {
@@ -275,6 +276,9 @@ func (r *reader) identifyBody() error {
 		q.Bytes, q.SkipsCache = parsed.Bytes, parsed.SkipsCache
 		if parsed.AddsSystemText {
 			q.SystemTextEnd = headBytes(&r.parser.outline)
+		}
+		if parsed.StoredHistory {
+			q.AddedBytes = max(parsed.Bytes-headBytes(&r.parser.outline), 1)
 		}
 		r.identifyConversation()
 	}

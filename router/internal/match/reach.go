@@ -23,20 +23,34 @@ import (
 type Reach struct {
 	// Here is on the chosen backend, and Eligible on any that could take the request. With OnSlots, Eligible leaves the chosen one out.
 	Here, Eligible int64
+	// Mapped is the part of Eligible that the decision knew of. The map had dropped the rest.
+	Mapped int64
 	// Gone is on a backend that has restarted, or could not take the request.
 	Gone int64
 	// Seen is in any earlier request.
 	Seen int64
 	// Answer is the length of the previous turn's answer, which follows Seen. Engines cache it, but no node has hashed it.
 	Answer int64
+	// Beyond is how far a shared prefix probably goes on behind Seen, which ends with a block.
+	Beyond int64
 	// History is a follow-up without its last message.
 	History int64
+	// Replaced and Added are the request's ReplacedBytes and AddedBytes.
+	Replaced, Added int64
+	// Shared is as in Match.
+	Shared int64
+	// FirstHash names the first block. Seen is either the previous turn, which TurnHash names, or a prefix of other prompts, which
+	// PrefixHash names. A stored turn has a TurnHash too. Each is 0 for none.
+	FirstHash, TurnHash, PrefixHash uint64
 
 	// FollowUp says that the conversation's previous turn is known, and Kept that it went to the chosen backend.
 	FollowUp, Kept bool
-	// ShowsAnswer says that the backend has the previous turn far from its eviction. The engine's count then shows how much
-	// of the answer it has cached.
-	ShowsAnswer bool
+	// IsFresh says that the backend has all of Seen, far from its eviction. IsArriving says that it has yet to compute some of Here.
+	IsFresh, IsArriving bool
+	// IsExpiredHere and IsEvictedHere say that the map had dropped the end of Seen from the chosen backend, and why.
+	IsExpiredHere, IsEvictedHere bool
+	// HasNewHead is as in the request.
+	HasNewHead bool
 	// OnSlots says that the chosen backend has a cache of slots. Here is then a guess, since any request may overwrite a slot.
 	OnSlots bool
 }
@@ -53,13 +67,25 @@ func (m *Match) ReachOn(i int) Reach {
 		r.OnSlots = true
 		r.Eligible = m.longestBeside(i)
 	}
+	r.Mapped = r.Eligible
+	r.IsArriving = m.Walk.Expected(own) > m.Walk.Matched(own)
+	if r.Here >= r.Seen && !m.SlotView.Lost {
+		age, isFull := m.tables.Locations.Age(own, m.req.Now)
+		r.IsFresh = !isFull || m.Walk.Idle < age/2
+	}
 	r.Kept = max(m.HeldBy(own), m.Held[i]) >= r.Seen
 	if m.tables.Recaller != nil {
 		m.recallBlocks(&r, i)
 		m.recallMarks(&r, i)
 	}
 	if m.req.Phase == cbr.FollowUp {
-		m.findPreviousTurn(&r, own)
+		m.findPreviousTurn(&r)
+	}
+	m.findPrefix(&r)
+	r.Replaced = m.req.ReplacedBytes
+	r.HasNewHead = m.req.HasNewHead
+	if r.Added = m.req.AddedBytes; r.Added > 0 {
+		r.TurnHash = uint64(m.req.PreviousResponse)
 	}
 	r.Kept = r.Kept && r.FollowUp
 	return r
@@ -121,14 +147,24 @@ func (m *Match) addGhosts(r *Reach, i int, ghosts *blockmap.Ghosts, bytesOf func
 			continue
 		}
 		bytes, holder := bytesOf(g.Blocks), m.set.IndexOf(g.Backend)
+		fate := blockmap.Fate(fate)
+		if fate == blockmap.Evicted && holder >= 0 && !m.set.Facts[holder].Mirrored { // without a mirror, blocks only expire
+			fate = blockmap.Unused
+		}
+		isHeld := fate == blockmap.Unused && holder >= 0 && m.keepsUnused(holder)
 		if bytes > r.Seen {
 			r.Seen = bytes
 			r.Kept = holder == i
+			r.IsFresh = false
+			r.IsExpiredHere = r.Kept && isHeld
+			r.IsEvictedHere = r.Kept && !isHeld && fate != blockmap.Lost
 		}
-		switch isUnused := blockmap.Fate(fate) == blockmap.Unused; {
-		case blockmap.Fate(fate) == blockmap.Lost, isUnused && holder < 0 && !m.req.PrefillLeg:
+		switch {
+		case fate == blockmap.Lost, fate == blockmap.Unused && holder < 0 && !m.req.PrefillLeg:
 			r.Gone = max(r.Gone, bytes)
-		case isUnused && holder >= 0 && m.keepsUnused(holder):
+		case isHeld && holder == i:
+			r.Here = max(r.Here, bytes)
+		case isHeld:
 			r.Eligible = max(r.Eligible, bytes)
 		}
 	}
@@ -141,20 +177,49 @@ func (m *Match) addGhosts(r *Reach, i int, ghosts *blockmap.Ghosts, bytesOf func
 // overwritten long before, and the KV index knows better.
 func (m *Match) keepsUnused(i int) bool { return !m.set.Facts[i].Slotted && !m.Indexed(i) }
 
-// findPreviousTurn sets the members of a reach that only a follow-up has. own is its backend.
-func (m *Match) findPreviousTurn(r *Reach, own state.BackendNumber) {
+// findPreviousTurn sets the members of a reach that only a follow-up has.
+func (m *Match) findPreviousTurn(r *Reach) {
 	marks, size := m.req.Marks, int64(m.tables.BlockSize)
 	r.FollowUp = r.Seen > m.Shared
 	if len(marks) >= 2 {
 		r.History = marks[len(marks)-2].Bytes
 	}
-	for k := len(marks) - 3; k >= 0 && r.Answer == 0; k-- { // an answer has a new message behind it
+	for k := len(marks) - 3; k >= 0; k-- { // an answer has a new message behind it
 		if end := marks[k].Bytes; end == r.Seen || end/size*size == r.Seen && r.FollowUp {
-			r.Answer = marks[k+1].Bytes - r.Seen
+			r.extend(end)
+			r.Answer = marks[k+1].Bytes - end
+			r.TurnHash = marks[k].Hash
+			return
 		}
 	}
-	if r.Answer > 0 && r.Here >= r.Seen && !m.SlotView.Lost {
-		age, isFull := m.tables.Locations.Age(own, m.req.Now)
-		r.ShowsAnswer = !isFull || m.Walk.Idle < age/2
+}
+
+// extend moves the end of all places that reach as far as Seen.
+func (r *Reach) extend(bytes int64) {
+	seen := r.Seen
+	for _, place := range [...]*int64{&r.Here, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
+		if *place >= seen {
+			*place = bytes
+		}
+	}
+}
+
+// findPrefix sets the members of a reach that describe what other conversations begin with.
+func (m *Match) findPrefix(r *Reach) {
+	size := int64(m.tables.BlockSize)
+	r.Shared = m.Shared
+	if len(m.req.Chain) > 0 {
+		r.FirstHash = m.req.Chain[0]
+	}
+	blocks := int(r.Seen / size)
+	if r.TurnHash != 0 || r.Seen%size != 0 || blocks == 0 || blocks > len(m.req.Chain) {
+		return
+	}
+	r.PrefixHash = m.req.Chain[blocks-1]
+	r.Beyond = min(size, m.req.Bytes-r.Seen) / 2
+	for _, mark := range m.req.Marks { // a shared prefix mostly ends with a message
+		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < size && mark.Bytes < m.req.Bytes {
+			r.Beyond = beyond
+		}
 	}
 }

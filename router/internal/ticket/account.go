@@ -1,10 +1,6 @@
 package ticket
 
-import (
-	"kvca/router/internal/estimate"
-	"kvca/router/internal/fleet"
-	"kvca/router/internal/match"
-)
+import "kvca/router/internal/fleet"
 
 // Every token of a prompt is cached, new, or missed for a cause. The engine counts the cached ones. The rest is divided by how
 // far the prompt was known in each place at the decision: see match.Reach.
@@ -12,15 +8,12 @@ import (
 // A prompt has 10,000 tokens. Its engine reports 2,000 as cached, another engine holds 5,000, and the previous turn with its
 // answer had 8,000. So 2,000 are cached, 3,000 elsewhere, 3,000 evicted and 2,000 new.
 //
-// A node finds a changed prompt only if it has seen an earlier turn, and takes what was evicted before its start for new.
+// A miss on the chosen backend is an eviction only if its cache may have filled. An engine that has room and lacks a prompt has lost it.
+//
+// A node finds a changed prompt only if it has seen an earlier one, and takes what was evicted before its start for new.
 // A node knows only the prompts that it has put into slots itself. In a cluster, whether a shared prefix was in another
 // backend's idle slot is therefore an estimate, which is right in the sum and not for each request.
 //
-// A Ticket is one request's booking on a backend. Its reach has lengths in leading bytes of CBR, the canonical byte representation of the
-// prompt: what the chosen backend held (Here), any that could take the request (Eligible), one that has restarted or could not take it
-// (Gone), and any earlier request (Seen). History is a follow-up without its last message. OnSlots says that the engine keeps one whole
-// prompt in each slot. The map is the router's record of the blocks in all caches, and a mirror is one backend's part of it.
-
 // Account says what became of a prompt's tokens. Cached, New, Evicted, Elsewhere and Lost add up to the prompt.
 type Account struct {
 	// Cached is the engine's count, and New were in no earlier request.
@@ -29,9 +22,12 @@ type Account struct {
 	Evicted int64
 	// Elsewhere were on another backend that could have taken the request.
 	Elsewhere int64
-	// Lost were on a backend that has restarted, was flushed, or could not take the request.
+	// Busy is the part of Elsewhere that the router has knowingly left, because its backends were at work. Forgotten is the part that the
+	// block map had dropped, mostly for its TTL. The rest was left for another reason, such as a policy or a zone.
+	Busy, Forgotten int64
+	// Lost were on a backend that has restarted, was flushed, could not take the request, or lacked them although its cache had room.
 	Lost int64
-	// Changed is the part of New that repeats the conversation behind a changed beginning. An endless cache misses it too.
+	// Changed is the part of New that repeats an earlier prompt behind a changed beginning. An endless cache misses it too.
 	Changed int64
 	// Counted says that the engine has reported the cached tokens. Without that, all numbers are 0.
 	Counted bool
@@ -50,17 +46,8 @@ const (
 	MissChanged   MissCause = "changed"
 )
 
-const (
-	// minMissTokens is the least miss that has a cause. Partial blocks explain a smaller one.
-	minMissTokens = 256
-	// lengthTolerance is by how much a count may differ from an expected length, and still mean that length. Bytes tell
-	// tokens only roughly, since code, prose and a template's markup differ in their tokens per byte.
-	lengthTolerance = 0.1
-)
-
-// cachedAnswer is the kind of fleet.Model.CachedAnswer. Single samples lie far outside 0 to 1, since a short answer is small
-// against the error of a long prompt's length. Those errors must cancel out.
-var cachedAnswer = estimate.Kind{Memory: 500, Min: -100, Max: 100}
+// minMissTokens is the least miss that has a cause. Partial blocks explain a smaller one.
+const minMissTokens = 256
 
 // Missed returns the tokens that an endless cache would have held, and the engine has computed.
 func (a *Account) Missed() int64 { return a.Evicted + a.Elsewhere + a.Lost }
@@ -105,79 +92,95 @@ func (t *Ticket) Account(prompt, cached, changed int64) Account {
 	}
 	a.Counted = true
 	a.Cached = min(cached, prompt)
-	whole := t.promptBytes(prompt)
-	hit := int64(float64(a.Cached) / float64(prompt) * float64(whole))
-	t.learnCachedAnswer(hit)
-	r := withAnswer(t.reach, t.model.CachedAnswer.Or(1))
-	rest := newComputedPart(prompt-a.Cached, nearestLength(hit, r.Here, r.Seen), whole)
-	if !r.OnSlots {
-		a.Evicted = rest.takeUpTo(r.Here) // the engine has evicted it earlier than its mirror did
+	hit := t.newHitReader(prompt, a.Cached)
+	known := hit.read()
+	rest := computedPart{at: a.Cached, end: prompt, backend: t.Backend}
+	switch r := &t.reach; {
+	case hit.isRewritten():
+		a.Changed = rest.takeUpTo(known.here)
+	case r.OnSlots: // Here is only a guess
+	case t.mayHaveFilled() && !t.mayLackCheckpoint():
+		a.Evicted = rest.takeUpTo(known.here)
+	case r.IsArriving: // an endless cache lacks it too
+		rest.takeUpTo(known.here)
+	default:
+		a.Lost = rest.takeUpTo(known.here)
 	}
-	a.Elsewhere = rest.takeUpTo(r.Eligible)
-	a.Lost = rest.takeUpTo(r.Gone)
-	a.Evicted += rest.takeUpTo(r.Seen)
-	// The map knows the client's prompt, which is the same where only the chat template has changed the engine's.
-	a.Changed = min(t.Rewrite.LostTokens, a.Evicted)
-	a.Evicted -= a.Changed
+	mapped, expired := rest.takeUpTo(known.mapped), rest.takeUpTo(known.eligible)
+	a.Lost += rest.takeUpTo(known.gone)
+	t.addOtherBackends(&a, mapped, expired, rest.takeUpTo(known.seen))
+	t.learnLacked(a.Evicted, known.tested)
 	a.New = prompt - a.Cached - a.Missed()
 	if changed > 0 && t.Rewrite.LostTokens == 0 {
-		a.Changed = min(max(changed, rest.takeUpTo(r.History)), a.New) // the node may not have seen the latest turns
+		a.Changed = min(max(a.Changed, changed, rest.takeUpTo(known.history)), a.New) // the node may not have seen the latest turns
 	}
+	hit.remember()
+	t.missedNothing.Store(a.Missed() == 0)
 	return a
 }
 
-// promptBytes returns the length in bytes of CBR that stands for so many tokens of the engine. It is at least 1.
-func (t *Ticket) promptBytes(tokens int64) int64 {
-	if t.partial {
-		return max(t.bytes, int64(float64(tokens)*t.model.BytesPerToken()), 1)
+// addOtherBackends adds the missed tokens that the chosen backend was not believed to hold. The block map had some of them on another
+// backend, some had expired there, and some it had evicted. A mirror errs where text is unusually dense, so each part is divided as the
+// answers of chosen backends have shown.
+func (t *Ticket) addOtherBackends(a *Account, mapped, expired, evicted int64) {
+	lacked := &t.model.Lacked
+	held := func(tokens int64, lacked float64) int64 { return int64(float64(tokens) * (1 - lacked)) }
+	known := held(mapped, lacked.Held.Or(0))
+	if t.leftBusy {
+		a.Busy = known
 	}
-	return max(t.bytes, 1)
+	a.Forgotten = held(expired, lacked.Expired.Or(0))
+	a.Elsewhere = known + a.Forgotten
+	if !t.reach.IsEvictedHere && !t.reach.OnSlots {
+		a.Elsewhere += held(evicted, lacked.Evicted.Or(1))
+	}
+	a.Evicted += mapped + expired + evicted - a.Elsewhere
 }
 
-// learnCachedAnswer learns from a hit of so many bytes of CBR how much of the previous answer the engine had. A template that
-// drops the reasoning leaves none of it.
-func (t *Ticket) learnCachedAnswer(hit int64) {
-	if r := &t.reach; r.ShowsAnswer && t.knowsLength() && float64(hit) >= fleet.MinHitShare*float64(r.Here) {
-		t.model.CachedAnswer.AddRatio(cachedAnswer, float64(hit-r.Here), float64(r.Answer), 1)
+// learnLacked learns from a prompt that has returned to its backend, which had evicted so many of the tested tokens.
+func (t *Ticket) learnLacked(evicted, tested int64) {
+	share := &t.model.Lacked.Held
+	switch r := &t.reach; {
+	case tested < minMissTokens, r.OnSlots:
+		return
+	case r.IsEvictedHere:
+		share = &t.model.Lacked.Evicted
+	case r.IsExpiredHere:
+		share = &t.model.Lacked.Expired
+	case r.Here < r.Seen:
+		return
 	}
+	share.Add(float64(min(evicted, tested)), float64(tested))
 }
 
-// withAnswer adds a share of the previous answer to the places that have the whole previous turn.
-func withAnswer(r match.Reach, share float64) match.Reach {
-	turn, answer := r.Seen, int64(min(max(share, 0), 1)*float64(r.Answer))
-	for _, place := range [...]*int64{&r.Here, &r.Eligible, &r.Gone, &r.Seen} {
-		if *place >= turn {
-			*place += answer
+// mayLackCheckpoint reports whether a miss on the ticket's backend is better explained by a missing checkpoint than by an eviction. A model
+// with linear attention or a sliding window resumes only where it has kept its state, and keeps none where two prompts will part.
+func (t *Ticket) mayLackCheckpoint() bool {
+	return fleet.Described(t.Backend).Layout.Checkpoints && t.reach.IsFresh && t.reach.TurnHash == 0 && t.reach.Added == 0
+}
+
+// leavesBusyHolders reports whether the request goes to the eligible backend i, because all that hold more of its prompt have requests.
+func (r *planReader) leavesBusyHolders(i int) bool {
+	if r.Match.Held[i] >= r.Match.Longest || !r.Offer.Priced() {
+		return false
+	}
+	for j, held := range r.Match.Held {
+		if held == r.Match.Longest && r.Offer.Input.Candidates[j].Active == 0 {
+			return false
 		}
 	}
-	return r
+	return true
 }
 
-// nearestLength returns the one of two expected lengths that a hit means, or the hit itself if it is near neither.
-func nearestLength(hit, shorter, longer int64) int64 {
-	nearest := shorter
-	if 2*hit > shorter+longer {
-		nearest = longer
-	}
-	if float64(max(hit-nearest, nearest-hit)) > lengthTolerance*float64(nearest) {
-		return hit
-	}
-	return nearest
-}
-
-// computedPart hands out the tokens that an engine has computed, by the bytes of CBR behind its hit.
+// computedPart hands out the tokens that a backend has computed, from the end of its hit on.
 type computedPart struct {
-	at, end       int64
-	tokensPerByte float64
+	at, end int64
+	backend *fleet.Backend
 }
 
-func newComputedPart(tokens, from, to int64) computedPart {
-	return computedPart{at: min(from, to), end: to, tokensPerByte: float64(tokens) / float64(max(to-from, 1))}
-}
-
-// takeUpTo returns the tokens before a byte that no earlier call has taken.
-func (p *computedPart) takeUpTo(bytes int64) int64 {
+// takeUpTo returns the tokens that a hit on a prefix of that length would have saved, and no earlier call has taken.
+func (p *computedPart) takeUpTo(tokens int64) int64 {
 	from := p.at
-	p.at = min(max(from, bytes), p.end)
-	return int64(float64(p.at-from) * p.tokensPerByte)
+	p.at = min(max(from, fleet.LongestHit(p.backend, tokens)), p.end)
+	return p.at - from
 }

@@ -17,8 +17,8 @@ type auditedChat struct {
 
 // newAuditedChat returns a chat whose first turn has gone to the first of two backends, which cache 20,000 tokens.
 func newAuditedChat(t *testing.T) *auditedChat {
-	c := &auditedChat{Rig: routertest.New(t, 2, nil)}
-	c.DescribeAll(router.Capacity{Tokens: router.Count(20_000, router.FromConfig)})
+	c := &auditedChat{Rig: routertest.New(t, 2, func(c *router.Config) { c.Cost.CrossZone = 1e6 })}
+	c.DescribeAll(router.Capacity{Tokens: router.Count(20_000, router.FromConfig), Layout: router.Layout{BlockTokens: 1}})
 	c.begin(1)
 	return c
 }
@@ -39,11 +39,20 @@ func (c *auditedChat) followUp() *router.Request {
 func (c *auditedChat) account(req *router.Request, backend int, cached int64) router.Account {
 	c.Clock += time.Second
 	req.Pin = c.Members[backend]
-	ticket := c.MustRoute(req)
+	return answer(c.MustRoute(req), req.Bytes/4, cached)
+}
+
+// answer ends a request for which the engine reports those tokens.
+func answer(ticket *router.Ticket, prompt, cached int64) router.Account {
 	defer ticket.Close()
 	ticket.Begin()
-	ticket.Observe(req.Bytes/4, cached)
-	return ticket.Account(req.Bytes/4, cached, 0)
+	ticket.Observe(prompt, cached)
+	return ticket.Account(prompt, cached, 0)
+}
+
+// fill lets the first backend compute over half of its cache, so that it may have evicted something.
+func (c *auditedChat) fill() {
+	c.account(routertest.Request(cbr.Bootstrap, routertest.Text(int(c.Clock), 44_000)), 0, 0)
 }
 
 func (c *auditedChat) pass(d time.Duration) {
@@ -66,21 +75,65 @@ func TestAccountNamesWhereThePreviousTurnWas(t *testing.T) {
 	}{
 		"a hit":                        {nothing, 0, 5100, router.Account{Cached: 5100, New: 500, Kept: true}, ""},
 		"another backend":              {nothing, 1, 0, router.Account{Elsewhere: 5100, New: 500}, router.MissElsewhere},
-		"an unexpected miss":           {nothing, 0, 1000, router.Account{Cached: 1000, Evicted: 4100, New: 500, Kept: true}, router.MissEvicted},
+		"a miss in a cache with room":  {nothing, 0, 1000, router.Account{Cached: 1000, Lost: 4100, New: 500, Kept: true}, router.MissLost},
+		"an early eviction":            {(*auditedChat).fill, 0, 1000, router.Account{Cached: 1000, Evicted: 4100, New: 500, Kept: true}, router.MissEvicted},
 		"an eviction":                  {flood, 0, 0, router.Account{Evicted: 5100, New: 500, Kept: true}, router.MissEvicted},
 		"an eviction, and a move":      {flood, 1, 0, router.Account{Evicted: 5100, New: 500}, router.MissEvicted},
 		"a hit in an unknown tier":     {flood, 0, 5100, router.Account{Cached: 5100, New: 500, Kept: true}, ""},
-		"a count that is 6 % short":    {flood, 0, 4800, router.Account{Cached: 4800, New: 800, Kept: true}, ""},
+		"a count that is 4 % short":    {flood, 0, 4900, router.Account{Cached: 4900, New: 700, Kept: true}, ""},
 		"a restart":                    {restart, 1, 0, router.Account{Lost: 5100, New: 500}, router.MissLost},
 		"a drain":                      {drain, 1, 0, router.Account{Lost: 5100, New: 500}, router.MissLost},
-		"a move after the TTL":         {pause, 1, 0, router.Account{Elsewhere: 5100, New: 500}, router.MissElsewhere},
-		"a miss at home after the TTL": {pause, 0, 0, router.Account{Evicted: 5100, New: 500, Kept: true}, router.MissEvicted},
+		"a move after the TTL":         {pause, 1, 0, router.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, router.MissElsewhere},
+		"a miss at home after the TTL": {func(c *auditedChat) { c.fill(); pause(c) }, 0, 0, router.Account{Evicted: 5100, New: 500, Kept: true}, router.MissEvicted},
+		"a move after the TTL, with caches of unknown size": {
+			func(c *auditedChat) { c.DescribeAll(router.Capacity{}); pause(c) }, 1, 0, router.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, router.MissElsewhere,
+		},
 	} {
 		chat := newAuditedChat(t)
 		c.happen(chat)
 		c.want.Counted, c.want.FollowUp = true, true
 		if got := chat.account(chat.followUp(), c.backend, c.cached); got != c.want || got.Cause() != c.cause {
 			t.Errorf("%s: got %+v (%q), want %+v (%q)", name, got, got.Cause(), c.want, c.cause)
+		}
+	}
+}
+
+func TestElsewhereIsBusyOnlyIfTheHolderHadRequests(t *testing.T) {
+	computeMuch := func(c *auditedChat) {
+		req := routertest.Request(cbr.Bootstrap, routertest.Text(7, 1<<20))
+		req.Pin = c.Members[0]
+		c.Cleanup(c.MustRoute(req).Close)
+	}
+	moveAway := func(c *auditedChat) { c.Members[0].SetRemote(true) }
+	for busy, happen := range map[int64]func(*auditedChat){5100: computeMuch, 0: moveAway} {
+		c := newAuditedChat(t)
+		happen(c)
+		if got := answer(c.MustRoute(c.followUp()), 5600, 0); got.Elsewhere != 5100 || got.Busy != busy {
+			t.Errorf("got %+v, want %d tokens as busy", got, busy)
+		}
+	}
+}
+
+// A mirror is too small for tiny images, and too large for big ones. The turns that stay on their backend show that.
+func TestMissOnAnotherBackendGoesByWhatTheMirrorHasShown(t *testing.T) {
+	flood := func(c *auditedChat) {
+		c.account(routertest.Request(cbr.Bootstrap, routertest.Text(int(c.Clock), 200_000)), 0, 0)
+	}
+	for name, c := range map[string]struct {
+		happen       func(*auditedChat)
+		cachedAtHome int64
+		want         router.MissCause
+	}{
+		"the engine keeps what the mirror drops": {flood, 5100, router.MissElsewhere},
+		"the engine drops what the mirror keeps": {(*auditedChat).fill, 0, router.MissEvicted},
+	} {
+		chat := newAuditedChat(t)
+		c.happen(chat)
+		chat.account(chat.followUp(), 0, c.cachedAtHome)
+		chat.begin(2)
+		c.happen(chat)
+		if got := chat.account(chat.followUp(), 1, 0); got.Tokens(c.want) != 5100 || got.Missed() != 5100 {
+			t.Errorf("%s: got %+v, want 5100 tokens as %s", name, got, c.want)
 		}
 	}
 }
@@ -122,7 +175,7 @@ func TestChangedPromptsAreNewAndNoMiss(t *testing.T) {
 
 // Each case prepares the first of two backends, which have two slots each. A new user's chat then misses on the second one.
 func TestSharedPrefixIsElsewhereOnlyInAnIdleSlot(t *testing.T) {
-	system := routertest.Text(0, 8192)
+	system := routertest.Text(0, 8200)
 	serve := func(c *auditedChat, backend int) { c.account(routertest.NewChat(1, system).Next(), backend, 0) }
 	serveOther := func(c *auditedChat) { c.account(routertest.NewChat(2, routertest.Text(9, 8192)).Next(), 0, 0) }
 	runForeign := func(c *auditedChat) { c.Members[0].SetBypass(1) }
@@ -142,8 +195,8 @@ func TestSharedPrefixIsElsewhereOnlyInAnIdleSlot(t *testing.T) {
 		chat := &auditedChat{Rig: routertest.New(t, 2, nil)}
 		chat.DescribeAll(routertest.SlotCache(2))
 		c.happen(chat)
-		if got := chat.account(routertest.NewChat(3, system).Next(), 1, 0); got.Tokens(c.want) != 2048 || got.Missed() != 2048 || got.FollowUp {
-			t.Errorf("%s: got %+v, want 2048 tokens as %s", name, got, c.want)
+		if got := chat.account(routertest.NewChat(3, system).Next(), 1, 0); got.Tokens(c.want) != 2050 || got.Missed() != 2050 || got.FollowUp {
+			t.Errorf("%s: got %+v, want 2050 tokens as %s", name, got, c.want)
 		}
 	}
 }

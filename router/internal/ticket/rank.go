@@ -255,9 +255,10 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 	return cost + requestShare*c.bytes*requests + min(placedWeight*fuller, maxFillCost*c.bytes)
 }
 
-// NameResponse remembers the ticket's rank under the key of the response that its engine stores. A request that
-// goes on from that response gives the key as Request.PreviousResponse. It does nothing without a rank.
+// NameResponse remembers the ticket's rank and length under the key of the response that its engine stores. A request that
+// goes on from that response gives the key as Request.PreviousResponse. Call it on the goroutine that will call Account.
 func (t *Ticket) NameResponse(key session.Key) {
+	t.response = key
 	if rank, ok := t.Rank(); ok {
 		rankPrefixesOf(t.issuer.tables, t.Backend).recordPrefixes(rank.Local, uint64(key))
 	}
