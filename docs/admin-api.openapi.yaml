@@ -822,6 +822,7 @@ components:
       properties:
         window_s: { type: number }
         step_s: { type: number }
+        covered_s: { type: number, description: Less than window_s while all nodes are younger than that. Prompts from before their start count as new. }
         saved_tokens: { type: integer, description: Cached tokens since each running node's start. It falls when a node stops. }
         models: { type: array, items: { $ref: "#/components/schemas/ModelCache" }, description: "The busiest first. At most 100: the last, (others), has the rest." }
         lacks: { type: array, items: { type: string }, description: Peers that gave no report. }
@@ -835,6 +836,8 @@ components:
         new_tokens: { type: [integer, "null"] }
         missed_tokens: { $ref: "#/components/schemas/MissedTokens" }
         changed_tokens: { type: [integer, "null"], description: A part of new_tokens. }
+        busy_tokens: { type: integer, description: "The part of elsewhere whose engines were busy. Left out if 0." }
+        forgotten_tokens: { type: integer, description: "The part of elsewhere that the block map had dropped, mostly after --ttl. Left out if 0." }
         unreported_tokens: { type: integer, description: Of answers without a count of cached tokens. }
         follow_ups: { type: integer }
         follow_ups_kept: { type: integer }
@@ -858,6 +861,8 @@ components:
         new_tokens: { type: [integer, "null"] }
         missed_tokens: { $ref: "#/components/schemas/MissedTokens" }
         changed_tokens: { type: [integer, "null"] }
+        busy_tokens: { type: integer }
+        forgotten_tokens: { type: integer }
         unreported_tokens: { type: integer }
         follow_ups: { type: integer }
         follow_ups_kept: { type: integer }

@@ -24,6 +24,9 @@ func cachesNothing(details string) http.HandlerFunc {
 
 const noneCached = `,"prompt_tokens_details":{"cached_tokens":0}`
 
+// cacheWindow is the age from which a node is not called young.
+const cacheWindow = 10 * time.Minute
+
 // cacheOverview returns the answer of GET /cache.
 func (f *virtualFleet) cacheOverview() (o CacheOverview) {
 	time.Sleep(time.Second) // a request is counted after its answer
@@ -50,6 +53,7 @@ func (f *virtualFleet) wantCacheLine(text string, cause router.MissCause, remedy
 func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 	opening, question := long(1, 20_000), long(2, 10_000)
 	turns := func(f *virtualFleet, between func()) {
+		time.Sleep(cacheWindow)
 		f.want(f.ask(chatPath, chat(opening)), 200)
 		between()
 		f.want(f.ask(chatPath, chat(opening, "fine", question)), 200)
@@ -73,14 +77,21 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 			f.add("b", cachesNothing(noneCached))
 			f.must(f.pool.Drain("a"))
 		})
-		f.wantCacheLine(allows+"Missed: 40 % on a lost engine.", router.MissLost, "restarted")
+		f.wantCacheLine(allows+"Missed: 40 % lost by an engine.", router.MissLost, "restarted")
 	})
 	inVirtualFleet(t, "elsewhere", func(f *virtualFleet) {
 		f.must(f.router.SetPolicies("round-robin", nil))
 		f.add("a", cachesNothing(noneCached))
 		f.add("b", cachesNothing(noneCached))
 		turns(f, func() {})
-		f.wantCacheLine(allows+"Missed: 40 % on a busier engine.", router.MissElsewhere, "--policy cost")
+		f.wantCacheLine(allows+"Missed: 40 % on another engine.", router.MissElsewhere, "--policy cost")
+	})
+	inVirtualFleet(t, "forgotten", func(f *virtualFleet) {
+		f.must(f.router.SetPolicies("round-robin", nil))
+		f.add("a", cachesNothing(noneCached))
+		f.add("b", cachesNothing(noneCached))
+		turns(f, func() { f.blocks.RemoveExpired(48*time.Hour, 1<<20) })
+		f.wantCacheLine(allows+"Missed: 40 % on another engine.", router.MissElsewhere, "longer --ttl")
 	})
 	inVirtualFleet(t, "no counts", func(f *virtualFleet) {
 		f.add("a", cachesNothing(""))
@@ -89,10 +100,22 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 	})
 	inVirtualFleet(t, "changed", func(f *virtualFleet) {
 		f.add("a", cachesNothing(noneCached))
+		time.Sleep(cacheWindow)
 		for minute, body := range []string{chat(opening), chat(opening, "fine", question)} {
 			f.want(f.ask(chatPath, strings.Replace(body, `[`, fmt.Sprintf(`[{"role":"system","content":"It is 12:0%d."},`, minute), 1)), 200)
 		}
-		f.wantCacheLine("0 % of prompt tokens cached, of 0 % that the traffic allows. Changed prompts cost another 40 %.", router.MissChanged, "--drop-system-line")
+		f.wantCacheLine("Too few prompts begin like an earlier one to judge the caches: 0 of 12565 prompt tokens cached. Changed prompts cost another 40 %.", router.MissChanged, "--drop-system-line")
+	})
+}
+
+func TestYoungNodeSaysThatEarlierPromptsCountAsNew(t *testing.T) {
+	inVirtualFleet(t, "a long prompt", func(f *virtualFleet) {
+		f.add("a", cachesNothing(noneCached))
+		time.Sleep(2 * time.Minute)
+		f.want(f.ask(chatPath, chat(long(1, 20_000))), 200)
+		if text := f.cacheOverview().Models[0].Text; !strings.Contains(text, "KVCA started 2m") {
+			f.Errorf("got %q", text)
+		}
 	})
 }
 
@@ -104,7 +127,7 @@ func TestUncacheableRequestsCountInNoHitRate(t *testing.T) {
 		f.want(f.ask("/v1/embeddings", `{"model":"m","input":"`+long(1, 4000)+`"}`), 200)
 		f.want(f.ask("/v1/rerank", `{"model":"m","query":"q","documents":["`+long(2, 4000)+`"]}`), 200)
 		f.want(f.ask(chatPath, chatWith(`"prompt_logprobs":1,`)), 200)
-		f.wantCacheLine("60 % of prompt tokens cached, of 60 % that the traffic allows.", "", "")
+		f.wantCacheLine("Too little traffic to judge: 60 of 100 prompt tokens cached.", "", "")
 		minute, _ := f.proxy.backendStats.LastMinute()
 		for name, share := range map[string]*float64{"total": f.proxy.env.Accounts.Overview(nil).Total.CachedShare, "backend": new(minute["a"]).Figures().CachedShare} {
 			if share == nil || *share != 0.6 {

@@ -63,7 +63,7 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 	b.expect("at first", map[string]string{
 		`$('.model .figure').innerText + '\n' + $('.model .figure + .note').innerText`: "70 % | of prompt tokens cached | The traffic allows 87 %.",
 		`[...$('.picture .parts').children].map((e) => e.children[1].innerText + ' ' + e.lastChild.innerText)`: "New 10 %,Changed prompt 3.0 %," +
-			"On a lost engine 2.0 %,On a busier engine 4.0 %,Evicted 11 %,Cached 70 %",
+			"Lost by an engine 2.0 %,On another engine 4.0 %,Evicted 11 %,Cached 70 %",
 		`$('.remedies').innerText`:                         "Evicted: 11 % of tokens. The caches are too small. Show the requests",
 		`$('.model + .model > div').innerText`:             "qwen | Loaded on gpu-001 | 90 % | of follow-ups kept | on their engine, which reports no cached tokens.",
 		`$('.model + .model .remedies strong').innerText`:  "Model load: 74 % of the time.",

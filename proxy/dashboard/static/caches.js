@@ -64,7 +64,8 @@ function headline(a) {
   if (!a) return [none, '', 'No answer with a prompt that can be cached.'];
   if (a.cached_tokens === null) return [share(a.follow_ups_kept / a.follow_ups), 'of follow-ups kept', 'on their engine, which reports no cached tokens.'];
   const unreported = a.unreported_tokens ? ` ${short(a.unreported_tokens)} tokens had no report.` : '';
-  return [share(a.cached_tokens / a.prompt_tokens), 'of prompt tokens cached', `The traffic allows ${share(1 - a.new_tokens / a.prompt_tokens)}.${unreported}`];
+  const allows = a.new_tokens < a.prompt_tokens ? `The traffic allows ${share(1 - a.new_tokens / a.prompt_tokens)}.` : 'No prompt has begun like an earlier one.';
+  return [share(a.cached_tokens / a.prompt_tokens), 'of prompt tokens cached', allows + unreported];
 }
 
 /**
@@ -212,7 +213,7 @@ export class Caches {
   render() {
     setHidden($('caches'), !this.cache);
     if (!this.cache) return;
-    const { saved_tokens: saved, window_s: windowS, lacks = [] } = this.cache;
+    const { saved_tokens: saved, window_s: windowS, covered_s: coveredS, lacks = [] } = this.cache;
     const models = this.models();
     const first = Math.min(Math.max(models.filter(hasRemedy).length, shown), 2 * shown);
     // By name, the cards stay where they are.
@@ -222,7 +223,8 @@ export class Caches {
       return Object.assign(card.element, { card });
     }, ({ card }, m) => card.update({ ...m, loaded: whereLoaded(m.name, this.backends) }));
     const covers = `The last ${plural(Math.round(windowS / 60), 'minute')}${lacks.length ? `, without the requests of ${names(lacks)}` : ' on all nodes'}.`;
-    setText($('caches-note'), models.length ? covers : `${covers} No prompt was answered.`);
+    const young = coveredS < windowS ? ' KVCA started within that time, and takes earlier prompts for new.' : '';
+    setText($('caches-note'), models.length ? covers + young : `${covers} No prompt was answered.`);
     setAttr($('caches-note'), 'class', lacks.length ? 'note warn' : 'note');
     setHidden($('saved'), !saved);
     setText($('saved').firstElementChild, `${short(saved)} tokens`);

@@ -29,8 +29,8 @@ export const stages = {
 /** Each cause of a cache miss: its title, and what became of the tokens. */
 export const causes = {
   evicted: ['Evicted', 'had left the cache'],
-  elsewhere: ['On a busier engine', 'were cached on a busier engine'],
-  lost: ['On a lost engine', 'were on an engine that restarted or could not take the request'],
+  elsewhere: ['On another engine', 'were cached on another engine'],
+  lost: ['Lost by an engine', 'were on an engine that restarted, was flushed or could not take the request'],
   changed: ['Changed prompt', 'followed a change in the tools or the system prompt'],
 };
 

@@ -22,7 +22,8 @@ import (
 const (
 	cacheStep = 10 * time.Second
 	// cacheSteps are ten minutes, and the step under way.
-	cacheSteps = 61
+	cacheSteps  = 61
+	cacheWindow = (cacheSteps - 1) * cacheStep
 	// maxCacheModels bounds the accounts of a node to 1.2 MB. Further models count as Others.
 	maxCacheModels = 250
 	// maxListedModels bounds a CacheOverview, and keeps a report with all steps within a link's frame.
@@ -40,6 +41,8 @@ const (
 	unreportedTokens // of prompts whose engine has not said what was cached
 	followUps
 	keptFollowUps
+	busyTokens      // a part of elsewhereTokens
+	forgottenTokens // another one
 
 	cacheCounters
 )
@@ -59,6 +62,8 @@ func (r Request) cacheCounts() (c cacheCounts) {
 	c[newTokens] = a.New
 	c[evictedTokens] = a.Evicted
 	c[elsewhereTokens] = a.Elsewhere
+	c[busyTokens] = a.Busy
+	c[forgottenTokens] = a.Forgotten
 	c[lostTokens] = a.Lost
 	c[changedTokens] = a.Changed
 	if !a.Counted {
@@ -141,6 +146,8 @@ type cacheReport struct {
 	// Saved counts the cached tokens since the start.
 	Saved  int64                   `json:"saved"`
 	Models map[string]cacheHistory `json:"models"`
+	// Unseen is for how many seconds of the ten minutes none of the nodes was running. Releases up to 0.10.0 lack it.
+	Unseen int64 `json:"unseen,omitempty"`
 }
 
 // isValid reports whether a peer's report is there, and within all bounds.
@@ -159,6 +166,7 @@ func (r *cacheReport) isValid() bool {
 
 func (r *cacheReport) add(other *cacheReport) {
 	r.Saved += other.Saved
+	r.Unseen = max(min(r.Unseen, other.Unseen), 0)
 	for model, h := range other.Models {
 		r.Models[model] = r.Models[model].plus(h)
 	}
@@ -224,6 +232,7 @@ func (b *Book) ownCache(inSteps bool) *cacheReport {
 	b.mu.Lock()
 	r, models := &cacheReport{Saved: b.savedTokens, Models: make(map[string]cacheHistory)}, maps.Clone(b.caches)
 	b.mu.Unlock()
+	r.Unseen = int64(max(cacheWindow-time.Since(b.started), 0).Seconds())
 	for model, m := range models {
 		b.mu.Lock()
 		h := m.history(step)
@@ -262,6 +271,8 @@ func (b *Book) CacheReport() []byte {
 type CacheOverview struct {
 	WindowS float64 `json:"window_s"`
 	StepS   float64 `json:"step_s"`
+	// CoveredS is less than WindowS while all nodes are younger than that. Prompts from before their start count as new.
+	CoveredS float64 `json:"covered_s"`
 	// SavedTokens counts the cached tokens since each running node's start. It falls when a node stops.
 	SavedTokens int64 `json:"saved_tokens"`
 	// Models has those with the most prompt tokens first. Requests that can't be cached count nowhere.
@@ -303,6 +314,9 @@ type CacheSums struct {
 	MissedTokens *MissedTokens `json:"missed_tokens"`
 	// ChangedTokens is a part of NewTokens.
 	ChangedTokens *int64 `json:"changed_tokens"`
+	// BusyTokens and ForgottenTokens are parts of MissedTokens.Elsewhere.
+	BusyTokens      int64 `json:"busy_tokens,omitempty"`
+	ForgottenTokens int64 `json:"forgotten_tokens,omitempty"`
 	// UnreportedTokens are the prompts whose engine has not said what was cached. They may be estimates.
 	UnreportedTokens int64 `json:"unreported_tokens"`
 	FollowUps        int64 `json:"follow_ups"`
@@ -323,7 +337,8 @@ func (s *CacheSums) Account() router.Account {
 	}
 	m := s.MissedTokens
 	return router.Account{
-		Cached: *s.CachedTokens, New: *s.NewTokens, Evicted: m.Evicted, Elsewhere: m.Elsewhere, Lost: m.Lost, Changed: *s.ChangedTokens, Counted: true,
+		Cached: *s.CachedTokens, New: *s.NewTokens, Evicted: m.Evicted, Elsewhere: m.Elsewhere, Lost: m.Lost, Changed: *s.ChangedTokens,
+		Busy: s.BusyTokens, Forgotten: s.ForgottenTokens, Counted: true,
 	}
 }
 
@@ -335,6 +350,8 @@ func sumsOf(c cacheCounts) CacheSums {
 		s.NewTokens = &c[newTokens]
 		s.MissedTokens = &MissedTokens{Evicted: c[evictedTokens], Elsewhere: c[elsewhereTokens], Lost: c[lostTokens]}
 		s.ChangedTokens = &c[changedTokens]
+		s.BusyTokens = c[busyTokens]
+		s.ForgottenTokens = c[forgottenTokens]
 	}
 	return s
 }
@@ -342,7 +359,7 @@ func sumsOf(c cacheCounts) CacheSums {
 // CacheOverview adds the peers' reports, by their names, to this node's last ten minutes. withSeries needs reports from
 // CacheReport; without it, those from Report will do. A report that is nil, malformed or of an earlier version is missing.
 func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheOverview {
-	o := &CacheOverview{WindowS: (cacheSteps - 1) * cacheStep.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
+	o := &CacheOverview{WindowS: cacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
 	step, sum := b.stepAt(time.Now()), b.ownCache(withSeries)
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
 		var m cacheMessage
@@ -354,6 +371,7 @@ func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheO
 	}
 	sum.keepBusiest(maxListedModels)
 	o.SavedTokens = sum.Saved
+	o.CoveredS = o.WindowS - float64(sum.Unseen)
 	for _, model := range sum.busiestFirst() {
 		row := ModelCache{Model: model, CacheSums: sumsOf(sum.Models[model].sum()), Remedies: []Remedy{}}
 		if withSeries {

@@ -92,6 +92,22 @@ func TestCacheSeriesHasTenMinutesOfAllNodes(t *testing.T) {
 	})
 }
 
+func TestCacheOverviewCoversTheTimeOfItsOldestNode(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		peer := NewBook()
+		time.Sleep(3 * time.Minute)
+		own := NewBook()
+		time.Sleep(time.Minute)
+		for want, reports := range map[float64]map[string][]byte{
+			60: nil, 240: {"peer": peer.Report()}, 600: {"earlier release": []byte(`{"cache":{"saved":0,"models":{}}}`)},
+		} {
+			if got := own.CacheOverview(reports, false).CoveredS; got != want {
+				t.Errorf("got %v s, want %v", got, want)
+			}
+		}
+	})
+}
+
 func TestCacheOverviewNamesPeersWithoutUsableReport(t *testing.T) {
 	reports := map[string][]byte{
 		"silent":   nil,

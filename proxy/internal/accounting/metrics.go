@@ -155,7 +155,7 @@ func (b *Book) cacheCollector(expected Expected) prometheus.Collector {
 	}
 	table := collect.Rows(read, func(r row) []string { return []string{r.key} }, "model")
 	table.CounterVec("kvca_cache_prompt_tokens_total",
-		"Prompt tokens of the hit rate, by account: cached, new, or missed as evicted, elsewhere (on a busier engine) or lost (on one that restarted or was away).", "account",
+		"Prompt tokens of the hit rate, by account: cached, new, or missed as evicted, elsewhere (on another engine) or lost (on one that restarted or was away).", "account",
 		func(r row, emit collect.Emit) {
 			for i, name := range accountNames {
 				emit(name, float64(r.value[i]))

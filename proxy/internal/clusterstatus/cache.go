@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"kvca/proxy/internal/accounting"
 	"kvca/router"
@@ -14,9 +15,10 @@ import (
 // a model's prompt tokens into cached, new and missed ones.
 
 const (
-	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on, if those are at least minRemedyTokens.
-	minRemedyShare  = 0.05
-	minRemedyTokens = 2000
+	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on.
+	minRemedyShare = 0.05
+	// minJudgedTokens is the least number of tokens that gets a remedy, and the least traffic that gets shares.
+	minJudgedTokens = 2000
 	// minShownShare is the least share that rounds to 1 %.
 	minShownShare = 0.005
 )
@@ -25,7 +27,7 @@ const (
 var missWords = [...]struct {
 	cause router.MissCause
 	words string
-}{{router.MissEvicted, "evicted"}, {router.MissElsewhere, "on a busier engine"}, {router.MissLost, "on a lost engine"}}
+}{{router.MissEvicted, "evicted"}, {router.MissElsewhere, "on another engine"}, {router.MissLost, "lost by an engine"}}
 
 // DescribeCache puts each model's sums into words, and adds the remedies.
 func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
@@ -33,8 +35,14 @@ func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
 		m := &o.Models[i]
 		m.Text = describeSums(&m.CacheSums)
 		account := m.Account()
-		for _, cause := range largeCauses(&account, m.PromptTokens) {
-			m.Remedies = append(m.Remedies, accounting.Remedy{Cause: cause, Text: s.remedy(m.Model, cause, &account)})
+		least := max(int64(minRemedyShare*float64(m.PromptTokens)), minJudgedTokens)
+		if o.CoveredS < o.WindowS && account.New >= least {
+			m.Text += fmt.Sprintf(" KVCA started %v ago, and takes earlier prompts for new.", time.Duration(o.CoveredS)*time.Second)
+		}
+		for _, cause := range largeCauses(&account, least) {
+			if text := s.remedy(m.Model, cause, &account); text != "" {
+				m.Remedies = append(m.Remedies, accounting.Remedy{Cause: cause, Text: text})
+			}
 		}
 	}
 }
@@ -49,8 +57,14 @@ func describeSums(s *accounting.CacheSums) string {
 		}
 		return fmt.Sprintf("%d of %d follow-ups went to the engine of their last turn. %s", s.FollowUpsKept, s.FollowUps, unreported)
 	}
+	if s.PromptTokens < minJudgedTokens && s.UnreportedTokens < minJudgedTokens {
+		return fmt.Sprintf("Too little traffic to judge: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
+	}
 	share := func(tokens int64) float64 { return float64(tokens) / float64(s.PromptTokens) }
 	text := fmt.Sprintf("%.0f %% of prompt tokens cached, of %.0f %% that the traffic allows.", 100*share(a.Cached), 100*share(a.Cached+a.Missed()))
+	if share(a.Cached+a.Missed()) <= minShownShare {
+		text = fmt.Sprintf("Too few prompts begin like an earlier one to judge the caches: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
+	}
 	var missed []string
 	for _, m := range missWords {
 		if part := share(a.Tokens(m.cause)); part > minShownShare {
@@ -69,49 +83,62 @@ func describeSums(s *accounting.CacheSums) string {
 	return text
 }
 
-// largeCauses returns the causes that deserve a remedy, the largest first.
-func largeCauses(a *router.Account, promptTokens int64) []router.MissCause {
+// largeCauses returns the causes with at least so many tokens, the largest first.
+func largeCauses(a *router.Account, least int64) []router.MissCause {
 	causes := []router.MissCause{router.MissEvicted, router.MissElsewhere, router.MissLost, router.MissChanged}
 	slices.SortStableFunc(causes, func(x, y router.MissCause) int { return cmp.Compare(a.Tokens(y), a.Tokens(x)) })
-	least := max(int64(minRemedyShare*float64(promptTokens)), minRemedyTokens)
 	return slices.DeleteFunc(causes, func(c router.MissCause) bool { return a.Tokens(c) < least })
 }
 
-// remedy says what to do about one cause of a model's account.
-func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account) string {
+// remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
+func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account) (text string) {
+	members, _ := s.Pool.Model(model)
 	switch policy := s.Router.PolicyOf(model); {
 	case cause == router.MissChanged:
-		return "Tools, system text or reasoning change between the turns of a conversation. Keep them the same, or remove a line such as a time stamp with --drop-system-line."
+		return "Tools, system text or reasoning change from one request to the next. Remove a line such as a time stamp with --drop-system-line, or move what changes into the last message."
+	case cause == router.MissLost && s.hasCache(model, members, router.CacheCheckpoints):
+		text = "This model resumes a prompt only at checkpoints, so it misses some with any cache size. Engines that restarted or were flushed count here too."
 	case cause == router.MissLost:
-		return "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
-	case policy != "cost":
+		text = "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
+	case cause == router.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
+		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl, or with a larger --max-index-bytes if it reports block_map_full."
+	case policy != "cost" && len(members) > 1:
 		return fmt.Sprintf("The policy %s does not weigh a cached prompt against load. Use --policy cost.", policy)
-	case cause == router.MissElsewhere:
-		return "The engines that held these prompts were too busy to wait for. Add engines, or let them share a KV store. If users pause for longer than --ttl, raise it."
-	}
-	return s.evictionRemedy(model, a)
-}
-
-// evictionRemedy is remedy for evicted tokens under the policy cost.
-func (s *Sources) evictionRemedy(model string, a *router.Account) string {
-	members, _ := s.Pool.Model(model)
-	hasKind := func(kind router.CacheKind) bool {
-		return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
-	}
-	text := "The caches are too small for this traffic. Give the engines a CPU tier, or add engines."
-	switch {
-	case hasKind(router.CacheSlots):
-		text = "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
-	case hasKind(router.CacheTiers):
-		text = "The caches are too small for this traffic. Make the engines' CPU tier larger, or add engines."
-	case hasKind(router.CacheCheckpoints):
-		text = "The caches are too small for this traffic, so add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
-	}
-	if s.SessionWait == 0 && !hasKind(router.CacheSlots) {
-		text += " For agents, set --session-wait so that sessions take turns."
+	case cause == router.MissElsewhere && 2*a.Busy > a.Elsewhere:
+		return "The engines that held these prompts were busy, so computing them again was quicker. To save that work, let the engines share a KV store."
+	case cause == router.MissElsewhere: // such as a zone, or the first copies of a shared prompt
+		return ""
+	default:
+		text = s.evictionRemedy(model, members, a)
 	}
 	if a.Cached == 0 {
 		text = "No answer had a cached token, so first check that the engines cache prefixes and report it. " + text
 	}
 	return text
+}
+
+// hasCache reports whether one of a model's backends has that kind of cache.
+func (s *Sources) hasCache(model string, members []*router.Backend, kind router.CacheKind) bool {
+	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
+}
+
+// evictionRemedy is remedy for evicted tokens. members are the model's backends.
+func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *router.Account) string {
+	orEngines := ", or add engines."
+	if 2*a.Elsewhere > a.Evicted { // more engines would scatter the prompts further
+		orEngines = "."
+	}
+	step := "Give the engines a CPU tier" + orEngines
+	switch {
+	case s.hasCache(model, members, router.CacheSlots):
+		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
+	case s.hasCache(model, members, router.CacheTiers):
+		step = "Make the engines' CPU tier larger" + orEngines
+	case s.hasCache(model, members, router.CacheCheckpoints):
+		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
+	}
+	if o := s.Router.Overload(model); s.SessionWait == 0 && o.Overloaded && o.HoldingPays {
+		step = "First set --session-wait, so that agents take turns. " + step
+	}
+	return "The caches are too small for this traffic. " + step
 }

@@ -124,7 +124,7 @@ func (c *Change) describe() (problem, advice string) {
 		return fmt.Sprintf("Conversations for %s miss the cache when the user speaks after tool calls. The chat template probably drops the reasoning of those steps.", whose),
 			`If the template can keep reasoning, have clients send "chat_template_kwargs": {"preserve_thinking": true}, or restart the engines with that default.`
 	}
-	return fmt.Sprintf("The start of prompts for %s changes between the turns of a conversation, most recently at %s.", whose, c.Where),
+	return fmt.Sprintf("The start of prompts for %s changes from one request to the next, most recently at %s.", whose, c.Where),
 		"Move what changes, such as a time stamp, into the last message, or remove its line with --drop-system-line."
 }
 
