@@ -16,6 +16,8 @@ type pool struct {
 	newest int32
 	held   int // blocks with refs > 0
 	lru    int // idle cached blocks
+	// neighbours are those of the block that lookup found last, in the order of eviction.
+	neighbours [2]int32
 
 	plain   bool               // copies and journal are both nil, so eviction takes a fast path
 	copies  map[uint64][]int32 // further blocks of the same content, oldest first; nil: they have no name
@@ -36,16 +38,33 @@ type block struct {
 }
 
 func newPool(size int) *pool {
-	return &pool{size: size, spare: none, oldest: none, newest: none, plain: true}
+	return &pool{size: size, spare: none, oldest: none, newest: none, neighbours: [2]int32{none, none}, plain: true}
 }
 
 // free is how many blocks can be taken now, evicting whatever is idle.
 func (p *pool) free() int { return p.size - p.held }
 
+// lookup returns the block of that name. The blocks of a prompt are released together, so the next one of a chain mostly lies beside the
+// last. Trying that first spares long prompts most reads of the table, which miss the processor's cache.
+func (p *pool) lookup(hash uint64) (i int32, ok bool) {
+	for _, i = range p.neighbours {
+		if ok = i != none && p.blocks[i].hash == hash && p.blocks[i].cached && p.copies == nil; ok {
+			break
+		}
+	}
+	if !ok {
+		if i, ok = p.byHash.Get(hash); !ok {
+			return none, false
+		}
+	}
+	p.neighbours = [2]int32{p.blocks[i].prev, p.blocks[i].next}
+	return i, true
+}
+
 // leading counts the blocks at the head of the chain that are in the cache.
 func (p *pool) leading(chain []uint64) int {
 	for i, h := range chain {
-		if _, ok := p.byHash.Get(h); !ok {
+		if _, ok := p.lookup(h); !ok {
 			return i
 		}
 	}
@@ -56,7 +75,7 @@ func (p *pool) leading(chain []uint64) int {
 // up free blocks too.
 func (p *pool) find(list []int32, chain []uint64, limit int) (found []int32, idle int) {
 	for _, h := range chain[:min(limit, len(chain))] {
-		i, ok := p.byHash.Get(h)
+		i, ok := p.lookup(h)
 		if !ok {
 			break
 		}
@@ -86,6 +105,18 @@ func (p *pool) take() int32 {
 	b.refs, b.cached, b.group = 1, false, 0
 	p.held++
 	return i
+}
+
+// prefetch prepares the table for evicting as many blocks as a chain has, and for naming them by it.
+func (p *pool) prefetch(chain []uint64) {
+	oldest := p.oldest
+	for _, hash := range chain {
+		p.byHash.prefetch(hash)
+		if oldest != none {
+			p.byHash.prefetch(p.blocks[oldest].hash)
+			oldest = p.blocks[oldest].next
+		}
+	}
 }
 
 func (p *pool) pick() int32 {

@@ -215,6 +215,7 @@ func (e *Engine) reserve(s *seq) bool {
 		e.pool.pin(i)
 	}
 	e.takeStates(s)
+	e.pool.prefetch(chain[len(found):])
 	for s.held = found; len(s.held) < blocks; {
 		s.held = append(s.held, e.pool.take())
 	}

@@ -8,6 +8,7 @@ type HashTable struct {
 	cells []cell
 	count int
 	shift int // a hash's home is in its product's upper bits
+	fetched int32 // keeps the compiler from dropping the reads of prefetch
 }
 
 // cell holds a block's number plus one, so that a new cell is free.
@@ -40,6 +41,13 @@ func (t *HashTable) Get(hash uint64) (block int32, ok bool) {
 	}
 	block = t.cells[t.at(hash)].block - 1
 	return block, block != none
+}
+
+// prefetch brings the place of a hash into the processor's cache. Such reads overlap, where lookups wait for memory one after the other.
+func (t *HashTable) prefetch(hash uint64) {
+	if t.count > 0 {
+		t.fetched += t.cells[t.home(hash)].block
+	}
 }
 
 // Put adds a hash that is not there.

@@ -17,13 +17,13 @@ type tier struct {
 }
 
 func (t *tier) contains(hash uint64) bool {
-	_, ok := t.byHash.Get(hash)
+	_, ok := t.lookup(hash)
 	return ok
 }
 
 // touch marks a block as used, and reports whether the tier has it.
 func (t *tier) touch(hash uint64) bool {
-	i, ok := t.byHash.Get(hash)
+	i, ok := t.lookup(hash)
 	if ok {
 		t.unlink(i)
 		t.append(i)
