@@ -41,6 +41,7 @@ func planCommand() *cli.Command {
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object", DisableDefaultText: true},
 			&cli.IntFlag{Name: "backends", Usage: "`N` engines served this traffic", DefaultText: "from a recording"},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` for what the file and the flags don't say of the engines: " + engine.ProfileNames, DefaultText: "the closest in speed, or " + planProfile},
+			&cli.Float64Flag{Name: "cpu-tier", Usage: "each engine has `X` times its GPU cache in CPU memory", DefaultText: "from a recording, or none"},
 		}, traceFlags()...),
 		Action: func(c *cli.Context) error {
 			p, err := makePlan(c)
@@ -72,6 +73,7 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 	}
 	s := traceSettingsOf(c, planProfile)
 	s.engines.Count = c.Int("backends")
+	s.engines.CPUTier = c.Float64("cpu-tier")
 	o := plan.Options{
 		Engines: s.engines, TTFT: c.Duration("ttft-p90"), TPOT: c.Duration("tpot-p90"), Throughput: c.Float64("min-throughput"),
 		Compare: c.StringSlice("compare"), SessionWait: c.Duration("session-wait"),
@@ -107,6 +109,7 @@ func checkPlanOptions(o *plan.Options) (wrong config.Faults) {
 	wrong.Want(o.Throughput >= 0 && o.Throughput <= 1, "min-throughput", "%v: want a share from 0 to 1, such as 0.9", o.Throughput)
 	wrong.Want(o.SessionWait >= 0 && o.SessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", o.SessionWait, proxy.MaxSessionWait)
 	wrong.Want(o.Engines.Count >= 0 && o.Engines.Count <= sim.MaxBackends, "backends", "%d: want 1 to %d", o.Engines.Count, sim.MaxBackends)
+	wrong.Want(o.Engines.CPUTier >= 0 && o.Engines.CPUTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d, as a multiple of the GPU's cache", o.Engines.CPUTier, sim.MaxCPUTier)
 	for _, name := range o.Compare {
 		wrong.Want(slices.Contains(sim.Policies(), name), "compare", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
 	}

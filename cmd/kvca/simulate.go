@@ -278,6 +278,10 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 			e.KeepGrowth = e.PrefillSpeed > 0 && e.DecodeSpeed > 0
 		}
 		fit, err = plan.NewFit(c.Context, r, e, progress)
+		if err == nil && fit.LacksTier && s.cpuTier > 0 { // the flag is no change to try: the recorded engines had that tier
+			e.CPUTier = s.cpuTier
+			fit, err = plan.NewFit(c.Context, r, e, progress)
+		}
 	}
 	stop()
 	if err != nil {

@@ -25,6 +25,8 @@ const (
 	// requestsPerEngine bounds the part of a recording that is simulated, in a fleet of minEngines or more.
 	requestsPerEngine = 2500
 	minEngines        = 8
+	// tokensPerEngine bounds its prompt tokens likewise.
+	tokensPerEngine = 100_000_000
 	// settleAnswers is for how many answers' time a fleet must run to show its lasting load. It fills up
 	// slowly, since each further request slows the others down.
 	settleAnswers = 20
@@ -38,7 +40,14 @@ const (
 	warmingFactor = 1.3
 )
 
-func maxRequests(engines int) int { return requestsPerEngine * max(engines, minEngines) }
+// maxRequests is how many of some lines a plan plays for a fleet.
+func maxRequests(lines []*recording.Line, engines int) int {
+	tokens := 1
+	for _, l := range lines {
+		tokens += l.Input
+	}
+	return max(min(requestsPerEngine, tokensPerEngine*len(lines)/tokens), recording.MinRequests) * max(engines, minEngines)
+}
 
 // newExcerpt takes the peak of a recording. If that is all there is, and it is short, it is repeated.
 func newExcerpt(r *recording.Recording, engines int, profile engine.Profile) excerpt {
@@ -46,7 +55,7 @@ func newExcerpt(r *recording.Recording, engines int, profile engine.Profile) exc
 	e := excerpt{settle: settleTime(peak, profile), rounds: 1}
 	toSettle := float64(len(peak)) * e.settle.Seconds() / max(span(peak), minRepeated).Seconds()
 	requests := int(min(toSettle, maxSettleRequests))
-	e.lines = recording.Densest(peak, max(requests, maxRequests(engines)))
+	e.lines = recording.Densest(peak, max(requests, maxRequests(peak, engines)))
 	e.whole = len(e.lines) == len(r.Lines) && !r.Partial
 	if e.whole && span(e.lines) >= minRepeated {
 		var bytes int64

@@ -18,6 +18,8 @@ type Figures struct {
 	// HitRate is the cached share of the prompt tokens, and ComputedTokens the rest.
 	HitRate        float64 `json:"hit_rate"`
 	ComputedTokens int     `json:"computed_tokens"`
+	// TierHitRate is the share of the prompt tokens that came from a CPU tier. Only a simulation knows it.
+	TierHitRate float64 `json:"tier_hit_rate,omitempty"`
 	// Times to the first token, and per output token after it, are 0 if nothing was streamed.
 	TTFTMean float64 `json:"ttft_mean_s"`
 	TTFTP90  float64 `json:"ttft_p90_s"`
@@ -68,6 +70,8 @@ type simulator struct {
 	ctx      context.Context
 	progress *Progress
 	err      error
+	// promptTokens counts those of all its runs, whose time depends mostly on that.
+	promptTokens int
 }
 
 func (s *simulator) run(cfg sim.Config, w workload) answers { return afterWarmUp(s.runWhole(cfg, w)) }
@@ -81,6 +85,7 @@ func (s *simulator) runWhole(cfg sim.Config, w workload) []sim.Answer {
 	all := make([]sim.Answer, 0, t.Requests())
 	cfg.OnAnswer = func(a sim.Answer) {
 		all = append(all, a)
+		s.promptTokens += a.PromptTokens
 		s.progress.Requests.Add(1)
 	}
 	var result *sim.Result
@@ -144,5 +149,6 @@ func (all answers) figures() Figures {
 		f.ComputedTokens += int(computed(a))
 	}
 	f.HitRate = float64(cached) / float64(max(cached+f.ComputedTokens, 1))
+	f.TierHitRate = all.mean(loadedTokens) / max(all.mean(promptTokens), 1)
 	return f
 }

@@ -24,11 +24,6 @@ const (
 	speedRounds = 3
 	// maxCorrection bounds the factor of one round. Queues amplify a change, so larger steps oscillate.
 	maxCorrection = 1.5
-	cacheRounds   = 6
-	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request, unless
-	// maxCacheBatches times the recorded batch is more.
-	maxCacheRequests = 256
-	maxCacheBatches  = 4
 	// roundingTokens is what a request may need in a cache beyond its tokens, since its prompt and its answer are rounded to units.
 	roundingTokens = 2 * trace.UnitTokens
 )
@@ -51,6 +46,8 @@ type Engines struct {
 	// Unfitted keeps the profile, whatever the recording shows.
 	Unfitted    bool
 	CacheTokens int
+	// CPUTier is the size of the tier of each engine, as a multiple of its GPU cache.
+	CPUTier float64
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
 	PrefillSpeed, DecodeSpeed float64
 	// BatchSpeeds show how a step grows with its requests. They need DecodeSpeed.
@@ -92,6 +89,10 @@ type Sources struct {
 	Growth string `json:"batch_speeds"`
 	// MaxRequests is "" if it is the profile's.
 	MaxRequests string `json:"max_num_seqs,omitempty"`
+	// So are attention's share of a prefill, the front end's time for each prompt token, and the cost of a token from a CPU tier.
+	Attention string `json:"attention,omitempty"`
+	FrontEnd  string `json:"front_end,omitempty"`
+	TierLoad  string `json:"tier_load,omitempty"`
 }
 
 // Fit is a simulated fleet that behaves like a recorded one, as far as the recording shows that.
@@ -104,6 +105,8 @@ type Fit struct {
 	Recorded, Simulated Figures
 	// Notes say what is assumed, and what can't be trusted.
 	Notes []string
+	// LacksTier says that the engines have no CPU tier, and that the recording has more hits than their cache explains.
+	LacksTier bool
 
 	// start is the profile before any fitting. played is the part of the recording that is replayed. The method speeds of recorded and
 	// simulated returns the times per token that these answers show, and that of a prompt token only if its argument is true.
@@ -116,6 +119,8 @@ type Fit struct {
 	recorded, simulated answers
 	// overloaded says that most recorded requests waited. The batches were then full, and show little of other loads.
 	overloaded bool
+	// needsCosts says that the prompts are long, or that the engines have a CPU tier. Their speeds then come from fitCosts.
+	needsCosts bool
 	// fittedToStalls says that the prefill speed comes from fitOverloaded.
 	fittedToStalls bool
 	// routerIsGuessed says that choosePolicy chose it, for several engines.
@@ -139,7 +144,8 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	f := &Fit{Match: "unknown", longest: r.LongestRequest() + roundingTokens}
 	// Only such a recording can be replayed. For any other, f.recorded stays nil, and nothing is fitted.
 	if len(lines) > 0 && fleet.Engines > 0 && r.HasCachedTokens && !e.Unfitted {
-		lines = recording.Densest(recording.Peak(lines), maxRequests(fleet.Engines))
+		lines = recording.Peak(lines)
+		lines = recording.Densest(lines, maxRequests(lines, fleet.Engines))
 		f.played = workloadOf(lines, 1)
 		f.least = leastSpeeds(lines, fleet.Engines)
 		f.batch = batchOf(answersOf(lines), fleet.Engines)
@@ -149,7 +155,10 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	if e.Unfitted {
 		fleet = recording.Fleet{Engines: fleet.Engines}
 	}
+	fleet.CPUTier = fleet.CPUTier || e.CPUTier > 0
 	f.describeFleet(fleet, lines)
+	f.Config.CPUTier = e.CPUTier
+	f.needsCosts = f.timed() && (fleet.CPUTier && fleet.Slots == 0 || recording.HasLongPrompts(lines))
 	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
 	}
@@ -157,7 +166,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	f.chooseMaxRequests(e)
 	s := &simulator{ctx: ctx, progress: progress}
 	if f.recorded != nil && fleet.Policy == "" {
-		f.choosePolicy(s)
+		f.choosePolicy(s, e)
 	}
 	f.chooseCache(s, e, fleet)
 	if f.recorded != nil {
@@ -205,6 +214,10 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 		scaleDecode(&p, 1/e.DecodeSpeed/p.DecodeStep.Seconds())
 	}
 	f.Config.Profile = p
+	if f.needsCosts {
+		f.guessCosts(e)
+		return nil
+	}
 	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
 	f.correctSpeeds(speeds{p.Overhead.Seconds(), maxCorrection * p.PerPromptToken.Seconds(), maxCorrection * p.DecodeStep.Seconds()}, math.Inf(1))
 	f.keepPlausible()
@@ -238,42 +251,6 @@ func correction(want, shown, limit float64) float64 {
 	return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
 }
 
-// choosePolicy is for a file that does not name its router. That is taken to be round-robin, unless more was
-// cached than round-robin finds in the largest caches.
-func (f *Fit) choosePolicy(s *simulator) {
-	f.routerIsGuessed = f.Config.Backends > 1
-	if f.hitRateWith(s, maxCacheRequests*f.longest) < f.recorded.figures().HitRate-hitTolerance {
-		f.Config.Policy = "cost"
-	}
-}
-
-// chooseCache sets the sizes of the GPU cache and of a CPU tier.
-func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
-	cfg := &f.Config
-	tokens := cmp.Or(e.CacheTokens, fleet.GPUTokens, f.start.KVTokens)
-	switch {
-	case e.CacheTokens > 0:
-		f.Sources.Cache = given
-	case fleet.GPUTokens > 0, fleet.Slots > 0:
-		f.Sources.Cache = reported
-		tokens = fleet.GPUTokens
-	case f.recorded == nil:
-		f.Sources.Cache = assumed
-	case e.Profile != "" && tokens >= f.batch.tokens && !f.batch.fillsCache && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
-		f.Sources.Cache = assumed
-	default:
-		f.Sources.Cache = fitted
-		least := float64(f.leastCache(s))
-		f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { cfg.Profile.KVTokens = int(size * least) })
-		return
-	}
-	cfg.Profile.KVTokens = max(tokens, f.longest*max(cfg.Slots, 1))
-	f.note(cfg.Slots == 0 && tokens < f.longest, "the longest request does not fit a cache of %d tokens, so the simulated one is larger", tokens)
-	if fleet.CPUTier && f.recorded != nil {
-		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
-	}
-}
-
 // chooseMaxRequests sets how many requests an engine runs at once.
 func (f *Fit) chooseMaxRequests(e Engines) {
 	cfg := &f.Config
@@ -288,59 +265,19 @@ func (f *Fit) chooseMaxRequests(e Engines) {
 	}
 }
 
-// leastCache returns the smallest size, in tokens, that holds the recorded batch. If no request waited for memory, the
-// simulated ones must not either, so it adds headroom, unless that would give more hits than were recorded.
-func (f *Fit) leastCache(s *simulator) int {
-	const headroom = 1.5
-	least, roomy := max(f.longest, f.batch.tokens), int(headroom*float64(f.batch.tokens))
-	if roomy <= least || f.batch.fillsCache || f.hitRateWith(s, roomy) > f.recorded.figures().HitRate+hitTolerance {
-		return least
-	}
-	return roomy
-}
-
-// hitRateWith returns the hit rate of engines with a cache of that size.
-func (f *Fit) hitRateWith(s *simulator, tokens int) float64 {
-	cfg := f.Config
-	cfg.Profile.KVTokens = tokens
-	return s.run(cfg, f.played).figures().HitRate
-}
-
-// fitCache sets the smallest size from 1 to most at which engines compute about as little as recorded. A size is a factor, and set says of
-// what: of the least GPU cache, or of the GPU cache for both tiers together.
-func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
-	computedAt := func(size float64) int {
-		set(size)
-		return s.run(f.Config, f.played).figures().ComputedTokens
-	}
-	enough := max(f.recorded.figures().ComputedTokens, computedAt(most)) * 102 / 100
-	_, size := bisect(1, most, cacheRounds, func(size float64) bool { return computedAt(size) <= enough })
-	set(size)
-	f.note(true, "the cache size is fitted to the recorded hit rate and batches, and the real one may be larger")
-}
-
-// bisect narrows the range in which a condition turns true, on a logarithmic scale.
-func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, float64) {
-	for range rounds {
-		if middle := math.Sqrt(low * high); holds(middle) {
-			high = middle
-		} else {
-			low = middle
-		}
-	}
-	return low, high
-}
-
 // replay fits the speeds, and judges how well the simulation then matches the recording.
 func (f *Fit) replay(s *simulator, e Engines) {
 	f.simulate(s)
-	for round := 0; f.timed() && round < speedRounds; round++ {
+	if f.needsCosts {
+		f.fitCosts(s, e)
+	}
+	for round := 0; f.timed() && !f.needsCosts && round < speedRounds; round++ {
 		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
 		f.simulate(s)
 	}
 	f.judgeMatch()
 	f.overloaded = f.timed() && f.looksOverloaded()
-	if f.overloaded && f.Sources.Prefill != given && f.Sources.Decode != assumed {
+	if f.overloaded && f.Sources.Prefill != given && f.Sources.Decode != assumed && (!f.needsCosts || f.Match == "poor") {
 		f.fitOverloaded(s)
 	}
 	if f.Sources.Decode != assumed && !e.KeepGrowth {
@@ -413,6 +350,7 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 func (f *Fit) explain(r *recording.Recording, e Engines) {
 	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: %s; try a longer recording, or another --profile",
 		strings.Join(f.misses(), ", and "))
+	f.suggestTier(e)
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
 	p := &f.Config.Profile
 	f.note(f.Sources.Prefill == given && f.least.promptToken > 0 && p.PerPromptToken.Seconds() > f.least.promptToken,
@@ -523,9 +461,9 @@ func (f *Fit) String() string {
 	if c.CPUTier > 0 {
 		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
 	}
-	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s; otherwise as profile %s, %s",
+	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s%s; otherwise as profile %s, %s",
 		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode,
-		describeGrowth(p), f.Sources.Growth, cache, p.Name, hardware[p.Name])
+		describeGrowth(p), f.Sources.Growth, cache, f.describeCosts(), p.Name, hardware[p.Name])
 }
 
 // Bounds of a fit, in seconds. Without them, a queue would pass for a fixed delay, and an engine that is unlike the
@@ -581,16 +519,20 @@ func (f *Fit) markUnknownSpeeds() {
 
 // showsPrefillSpeed reports whether what the prefill speed was fitted to determines it: first tokens, or stalls.
 func (f *Fit) showsPrefillSpeed() bool {
-	if !f.fittedToStalls {
-		return !f.recorded.largePrefillsQueued(f.Config.Backends)
+	if !f.fittedToStalls && (!f.needsCosts || f.recorded.firstTokens().all.isSharp()) && !f.recorded.largePrefillsQueued(f.Config.Backends) {
+		return true
 	}
 	stalled := f.Recorded.TPOTP90 > minStall*f.recorded.fasterStep() && f.prefillTimeShare() > minPrefillTimeShare
-	return stalled && f.Match != "poor" && f.missesTPOT() == nil
+	return (f.fittedToStalls || f.needsCosts) && stalled && f.Match != "poor" && f.missesTPOT() == nil
 }
 
 // prefillTimeShare returns the part of the recorded time in which the fitted engines compute prompts.
 func (f *Fit) prefillTimeShare() float64 {
-	prefill := float64(f.Recorded.ComputedTokens) * f.Config.Profile.PerPromptToken.Seconds()
+	p := &f.Config.Profile
+	prefill := float64(f.Recorded.ComputedTokens) * p.PerPromptToken.Seconds()
+	if f.needsCosts {
+		prefill = float64(len(f.recorded)) * f.recorded.mean(func(a sim.Answer) float64 { return computed(a) * prefillTimeAt(p, depth(a)) })
+	}
 	return prefill / float64(f.Config.Backends) / (f.recorded.quantile(1, end) - f.recorded.quantile(0, arrival))
 }
 

@@ -226,6 +226,8 @@ const (
 	stepTolerance = 0.02
 	// maxSteps bounds a search in one direction.
 	maxSteps = 10
+	// maxFitTokens ends the searches once a fit has played so many prompt tokens for each engine, in a fleet of minEngines or more.
+	maxFitTokens = 1e9
 )
 
 // searchSteps are the factors of the searches, coarse to fine.
@@ -236,7 +238,10 @@ var searchSteps = []float64{1.5, 1.25, 1.12}
 func (f *Fit) looksOverloaded() bool {
 	streamed := f.recorded.streamed()
 	fastest := min(streamed.quantile(luckyShare, ttft), maxOverhead)
-	late := streamed.quantile(0.5, func(a sim.Answer) float64 { return ttft(a) / (fastest + f.least.promptToken*computed(a)) })
+	frontEnd := f.Config.Profile.OverheadPerToken.Seconds()
+	late := streamed.quantile(0.5, func(a sim.Answer) float64 {
+		return ttft(a) / (fastest + frontEnd*promptTokens(a) + f.least.promptToken*computed(a))
+	})
 	prefillShare := f.Config.Profile.PerPromptToken.Seconds() / (float64(f.Config.Backends) * f.recorded.fleetPromptToken())
 	return late > waitFactor || f.Match == "poor" && (f.Sources.Prefill == assumed || prefillShare > 0.5)
 }
@@ -277,7 +282,7 @@ func (f *Fit) isWorseThan(other *Fit) bool {
 func (f *Fit) descend(s *simulator, step float64, scale func(*engine.Profile, float64)) {
 	for _, factor := range []float64{1 / step, step} {
 		steps := 0
-		for ; steps < maxSteps; steps++ {
+		for ; steps < maxSteps && s.promptTokens < maxFitTokens*max(f.Config.Backends, minEngines); steps++ {
 			before := *f
 			f.try(s, func(p *engine.Profile) { scale(p, factor) })
 			if f.mismatch() >= before.mismatch() {

@@ -288,7 +288,8 @@ func (f *Fit) fitGrowth(s *simulator) {
 		f.keepAlternatives(c, found)
 		f.judgeMatch()
 		// The speeds of an overloaded fleet rest on its queues, so a growth must explain those too.
-		if present < least && (!f.overloaded || !f.isWorseThan(&best)) {
+		spoilsMatch := f.needsCosts && f.Match == "poor" && best.Match != "poor"
+		if present < least && !spoilsMatch && (!f.overloaded || !f.isWorseThan(&best)) {
 			best, least = *f, present
 		}
 		if round == growthRounds || present < found[0].penalty+settledPenalty {
@@ -296,7 +297,7 @@ func (f *Fit) fitGrowth(s *simulator) {
 		}
 		shown := f.simulated.speeds(f.Sources.Prefill == fitted)
 		f.Config.Profile = c.profileWith(found[0].growth)
-		if !f.fittedToStalls {
+		if !f.fittedToStalls && !f.needsCosts {
 			f.correctFirstTokens(shown, maxCorrection)
 		}
 		f.keepPlausible()

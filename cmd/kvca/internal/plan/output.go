@@ -119,6 +119,7 @@ func (p *Plan) neededSection() section {
 	if p.Range != nil {
 		s.Text = append(s.Text, p.Range.sentence())
 	}
+	s.Text = append(s.Text, p.reserveSentences()...)
 	if slices.ContainsFunc(p.Setups, func(u Setup) bool { return u.Useful > 0 && u.targets != *t }) {
 		s.Text = append(s.Text, "\"none\": no number of engines is enough. The row is for the fleet beyond which more engines gain little.")
 	}
@@ -147,7 +148,7 @@ func (u *Setup) neededRow(t Targets, doubt string) []string {
 	}
 	misses := "-"
 	if limit != nil {
-		misses = strings.Join(t.misses(*limit), ", ")
+		misses = cmp.Or(strings.Join(t.misses(*limit), ", "), "nearly full CPU tier")
 	}
 	return append(append([]string{u.Name, needed + doubt, rate(at.Rate)}, at.timeCells()...), misses)
 }

@@ -2,12 +2,12 @@
 // then searches the number of engines and of users that meet the targets. Equal input gives equal results.
 //
 // A plan plays the peak of a recording: about 2,500 requests for each engine, and 20,000 for a small fleet, or
-// more if answers take long. What the recorded caches held is put into the simulated ones first, and the first
+// more if answers take long. With prompts of over 40,000 tokens it plays fewer. What the recorded caches held is put into the simulated ones first, and the first
 // tenth of the requests is not counted. Searches end at eight times today's engines, or 512 if today's are
 // unknown, and at eight times the users.
 //
 // The peak is the hour with the most uncached prompt tokens and output tokens, or 15 or 5 minutes that have over one and a
-// half times as many a second. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
+// half times as many a second. With long prompts it is never 5 minutes. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
 // engines have filled up, or has prompts that repeat ever more toward its end.
 //
 // A fleet of another size runs at another load, so a plan depends on how a step grows with the load. One request of DeepSeek V3 takes
@@ -15,6 +15,8 @@
 // it shows how times per token spread, and how they follow the whole fleet's load (token_times.go). The fit searches dense models
 // and mixtures of experts for the growths that give the same pattern (growth.go). The plan sizes KVCA's fleet for the best of
 // those, the fastest and the slowest, and goes on with the one that needs most engines.
+//
+// Long prompts and a CPU tier have costs of their own, which fit_costs.go fits.
 //
 // A fitted or assumed speed is never below what the recording proves. A speed is marked as unknown if it ends at the bound of
 // what is plausible, or if even the faster answers were much slower than the lone request that the fit arrives at. In an overloaded fleet all requests wait, so the
@@ -263,6 +265,7 @@ func (p *Plan) searchAll(ctx context.Context, w *sizing, progress *Progress) err
 			if i > 0 || p.Engines > 0 {
 				u.size(p.ComparedOn, s, w)
 			}
+			u.nameReserve()
 			u.Today = u.on(p.ComparedOn, s, w)
 			if i == 0 && p.Engines > 0 && !p.refusedUnexplained && p.Reachable == nil {
 				p.Traffic = p.traffic(s, w)

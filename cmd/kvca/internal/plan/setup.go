@@ -28,6 +28,8 @@ type Setup struct {
 	Needed int `json:"engines_needed"`
 	// Useful is, if Needed is 0, the fleet beyond which more engines gain little. It is 0 if there is none.
 	Useful int `json:"engines_useful,omitempty"`
+	// Reserve is how many engines to add to either, if that fleet relies on a busy CPU tier.
+	Reserve int `json:"engines_reserve,omitempty"`
 	// Curve has the runs of the search, by ascending engines.
 	Curve []Point `json:"curve"`
 
@@ -44,6 +46,9 @@ type Point struct {
 	Rate       float64 `json:"requests_per_s"`
 	// Misses lists the targets that it misses: throughput, TTFT or TPOT.
 	Misses []string `json:"misses,omitempty"`
+
+	// withLessTier is the same run with a slightly smaller CPU tier. It is nil unless a search has needed it.
+	withLessTier *Point
 }
 
 // What the set-ups try: a CPU tier in GPU caches, and a prompt's tokens in one step.
@@ -121,6 +126,24 @@ func (u *Setup) on(engines int, s *simulator, w *sizing) Point {
 	return p
 }
 
+// tierMargin is the share of a busy CPU tier that a fleet must be able to spare. An engine whose sessions outgrow its tier computes them
+// again and again, and chance decides how evenly sessions spread. So one run on nearly full tiers promises little.
+const tierMargin = 0.1
+
+// meets reports whether so many engines meet some targets, and still do without tierMargin of a busy tier.
+func (u *Setup) meets(engines int, t Targets, s *simulator, w *sizing) bool {
+	if at := u.on(engines, s, w); !t.metBy(at) || at.TierHitRate < busyTierShare {
+		return t.metBy(at)
+	}
+	at := u.find(engines)
+	if at.withLessTier == nil {
+		smaller := Setup{config: u.config}
+		smaller.config.CPUTier *= 1 - tierMargin
+		at.withLessTier = new(smaller.on(engines, s, w))
+	}
+	return t.metBy(*at.withLessTier)
+}
+
 // size sets Needed, or else Useful. Its searches begin with start.
 func (u *Setup) size(start int, s *simulator, w *sizing) {
 	defer s.progress.SetupsDone.Add(1)
@@ -152,7 +175,7 @@ func (u *Setup) reachable(s *simulator, w *sizing) *Targets {
 // fewest returns the least number of engines that meets some targets, 0 if none does.
 func (u *Setup) fewest(start int, t Targets, s *simulator, w *sizing) int {
 	u.targets = t
-	meets := func(engines int) bool { return t.metBy(u.on(engines, s, w)) }
+	meets := func(engines int) bool { return u.meets(engines, t, s, w) }
 	tooFew, enough := w.least-1, start
 	for !meets(enough) {
 		if enough >= w.most {
@@ -167,7 +190,7 @@ func (u *Setup) fewest(start int, t Targets, s *simulator, w *sizing) int {
 // fewestNear is fewest for a guess that is likely right or one engine off, which takes fewer runs.
 func (u *Setup) fewestNear(guess int, t Targets, s *simulator, w *sizing) int {
 	u.targets = t
-	meets := func(engines int) bool { return engines >= w.least && t.metBy(u.on(engines, s, w)) }
+	meets := func(engines int) bool { return engines >= w.least && u.meets(engines, t, s, w) }
 	switch {
 	case !meets(guess):
 		if guess < w.most && meets(guess+1) {

@@ -205,3 +205,19 @@ func TestCraftedFilesAreRefusedByTheirStart(t *testing.T) {
 		t.Errorf("with a model for each request: %v", err)
 	}
 }
+
+func TestPeakOfLongPromptsLastsAQuarterOfAnHour(t *testing.T) {
+	for input, want := range map[int]int{3000: 300, 130_000: 900} {
+		var lines []*Line
+		for second := range 1800 {
+			l := &Line{Timestamp: 1000 * int64(second), Input: input, Output: 1}
+			if second >= 300 {
+				l.Cached = input - 100
+			}
+			lines = append(lines, l)
+		}
+		if got := len(Peak(lines)); got != want {
+			t.Errorf("the peak of prompts of %d tokens lasts %d s, want %d", input, got, want)
+		}
+	}
+}

@@ -17,6 +17,8 @@ const (
 	// contextPerToken is the context whose reading, for one output token, costs an engine about as much as
 	// a prompt token. The profiles have 400 to 1,600.
 	contextPerToken = 1000
+	// longPromptTokens is about the length from which a cached prompt costs more than its new tokens.
+	longPromptTokens = 32_000
 	// MaxPartBytes bounds the memory of the part of a file that a plan plays, as Line.Bytes counts it.
 	MaxPartBytes = 128 << 20
 )
@@ -66,8 +68,24 @@ func demandsOf(lines []*Line) []demand {
 // Peak returns the hour of the lines that has the most work, or a shorter time that stands out from it.
 // The lines ascend by time, and there is at least one.
 func Peak(lines []*Line) []*Line {
-	from, to := peak(demandsOf(lines))
+	lengths := peakLengths
+	// In five minutes, long agents hardly fill the caches. The most work is where they start, and the most load much later.
+	if HasLongPrompts(lines) {
+		lengths = lengths[:len(lengths)-1]
+	}
+	from, to := peak(demandsOf(lines), lengths)
 	return lines[from:to]
+}
+
+// HasLongPrompts reports whether over a tenth of the lines have longPromptTokens or more.
+func HasLongPrompts(lines []*Line) bool {
+	long := 0
+	for _, l := range lines {
+		if l.Input >= longPromptTokens {
+			long++
+		}
+	}
+	return 10*long > len(lines)
 }
 
 // Densest returns the consecutive lines with the most work a second, at most so many and MaxPartBytes.
@@ -77,9 +95,9 @@ func Densest(lines []*Line, maxRequests int) []*Line {
 }
 
 // peak returns the range of Peak. It has MinRequests if there are so many.
-func peak(all []demand) (from, to int) {
+func peak(all []demand, lengths []time.Duration) (from, to int) {
 	whole, rate := all[len(all)-1].at-all[0].at+1, -1.0
-	for _, length := range peakLengths {
+	for _, length := range lengths {
 		ms := min(float64(length.Milliseconds()), whole)
 		if i, j, work := mostWork(all, ms); work/ms > peakFactor*rate {
 			from, to = i, j

@@ -148,7 +148,7 @@ func (s *survey) choosePart(model string, from, to float64, maxBytes int64) *par
 	p.partial = sum.bytes > maxBytes
 	if p.partial {
 		p.maxBytes = min(maxBytes, MaxPartBytes)
-		first, end := peak(all)
+		first, end := peak(all, peakLengths)
 		i, j := densest(all[first:end], math.MaxInt, p.maxBytes)
 		buckets = buckets[first+i : first+j]
 		p.from = max(from, buckets[0].at)
