@@ -5,9 +5,9 @@ import "math/bits"
 // HashTable finds the number of a block by its hash: open addressing with linear probing, at most half full. A long
 // simulation does little else than ask it, and the runtime's map takes more than twice as long for that.
 type HashTable struct {
-	cells []cell
-	count int
-	shift int // a hash's home is in its product's upper bits
+	cells   []cell
+	count   int
+	shift   int   // a hash's home is in its product's upper bits
 	fetched int32 // keeps the compiler from dropping the reads of prefetch
 }
 
