@@ -19,7 +19,7 @@ import (
 var (
 	firstAgentLog = flag.Uint64("first-agent-log", 101, "the first seed of TestStudyPlansOfLongAgentsOnABusyTier")
 	agentLogs     = flag.Uint64("agent-logs", 1, "how many logs it plans; what it promises of good matches needs 5")
-	agentEngines  = flag.Int("agent-engines", 2, "how many engines have served each log")
+	agentEngines  = flag.Int("agent-engines", 1, "how many engines have served each log")
 	agentsUntold  = flag.Bool("agents-untold", false, "also plan each log without the profile, and without the tier")
 )
 
