@@ -172,6 +172,15 @@ func TestLongTurnsPlayWhereTheCacheHoldsThem(t *testing.T) {
 	}
 }
 
+func TestPlanTakesACPUTier(t *testing.T) {
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
+	for tier, want := range map[string]string{"1.5": "150000 tokens in host memory", "6190000": "--cpu-tier: 6.19e+06: want 0 to 64, as a multiple", "-1": "want 0 to 64"} {
+		if out, errs, _ := kvca(t, "", "plan", file, "--backends", "1", "--cache-tokens", "100000", "--cpu-tier", tier); !strings.Contains(out+errs, want) {
+			t.Errorf("--cpu-tier %s does not say %q:\n%s%s", tier, want, out, errs)
+		}
+	}
+}
+
 func TestPlanAndSimulateTakeBatchSpeeds(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	for _, command := range [][]string{{"plan", file, "--backends", "1"}, {"simulate", "--trace", file}} {

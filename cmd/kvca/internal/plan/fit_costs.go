@@ -138,7 +138,7 @@ func (all answers) readFirstTokens() (f firstTokens) {
 		each := func(a sim.Answer) float64 { return (behindFrontEnd(a) - f.fixed.seconds) / (computed(a) - smallTokens) }
 		return prefillTime{estimate{seconds: group.quantile(unqueuedShare, each)}, group.quantile(0.5, depth)}
 	}
-	largeTokens := max(2*smallTokens, all.quantile(0.75, computed))
+	largeTokens := max(minSpread*smallTokens, all.quantile(0.75, computed))
 	large := all.where(func(a sim.Answer) bool { return computed(a) >= largeTokens })
 	if len(large) >= minStreamed/2 {
 		shallow, deep := large.extremes(depth)
@@ -229,7 +229,7 @@ func (f *Fit) chooseRouter(s *simulator) {
 	}
 }
 
-// explainsMoreThan compares two fits whose matches have been judged. It is false for fits that are about as good.
+// explainsMoreThan compares two fits whose matches have been judged. It is false if the other's mismatch is within about a fifth of its own.
 func (f *Fit) explainsMoreThan(other *Fit) bool {
 	if f.Match != other.Match {
 		return f.Match == "good"
@@ -320,7 +320,7 @@ func (f *Fit) correctSteps(limit float64, fitsLoads bool) {
 	lacking := step/simulated.mean(tpot) - slower*step/recorded.mean(tpot)
 	engineTime := float64(f.Config.Backends) * (f.simulated.quantile(1, arrival) - f.simulated.quantile(0, arrival))
 	loaded := f.simulated.mean(loadedTokens) * float64(len(f.simulated))
-	damping := 1 - 1/limit + 0.25
+	damping := 1.25 - 1/limit // 0.75 in the first round, and a third in the last
 	p.PerLoadedToken = within(p.PerLoadedToken.Seconds()+damping*lacking*engineTime/loaded, maxLoadShare*p.PerPromptToken.Seconds())
 }
 

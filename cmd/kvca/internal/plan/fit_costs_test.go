@@ -71,6 +71,24 @@ func TestFrontEndAndAttentionAreFittedToPromptsOfDifferentLengths(t *testing.T) 
 	}
 }
 
+func TestPrefillSpeedIsFittedToLongDocumentsThatNeverRepeat(t *testing.T) {
+	longtest.SkipIfShort(t)
+	truth, traffic := engine.Profile8B, new(trace.Trace)
+	scalePrefill(&truth, 0.6)
+	for i := range 100 {
+		r := trace.Request{After: -1, PromptTokens: 40_000 + 7919*i%30_000, OutputTokens: 100}
+		traffic.Sessions = append(traffic.Sessions, trace.Session{Start: time.Duration(i) * 7013 * time.Millisecond, Requests: []trace.Request{r}})
+	}
+	r, _ := logOn(t, sim.Config{Policy: "cost", Backends: 1, Profile: truth}, traffic)
+	for _, profile := range []string{"", "32b"} {
+		f := mustFit(t, r, Engines{Count: 1, Profile: profile, CacheTokens: truth.KVTokens})
+		wantNear(t, "a token's time", prefillTimeAt(&f.Config.Profile, 27_000), prefillTimeAt(&truth, 27_000), 0.15)
+		if f.Match != "good" {
+			t.Errorf("the match of %v is %s", f, f.Match)
+		}
+	}
+}
+
 // onBusyTier logs agents whose prompts are three times what the GPU holds.
 func onBusyTier(t *testing.T, perLoadedToken time.Duration) (*recording.Recording, Engines) {
 	truth := engine.ProfileGPTOSS120B
@@ -99,6 +117,34 @@ func TestHitsThatTheCacheDoesNotExplainSuggestATier(t *testing.T) {
 		e.CacheTokens = tokens
 		if notes := fmt.Sprint(mustFit(t, r, e).Notes); strings.Contains(notes, "--cpu-tier") != want {
 			t.Errorf("with a cache of %d tokens: %s", tokens, notes)
+		}
+	}
+}
+
+func TestFleetOnNearlyFullTiersIsNotEnough(t *testing.T) {
+	const agents, units = 20, 40
+	traffic := new(trace.Trace)
+	for agent := range agents { // they take turns, so a tier that lacks room for one has none of them
+		s := trace.Session{Start: time.Duration(agent) * time.Second}
+		r := trace.Request{PromptTokens: units*trace.UnitTokens + 1, OutputTokens: 1}
+		for unit := range units {
+			r.Names = append(r.Names, scramble(uint64(1+agent*units+unit)))
+		}
+		for turn := range 12 {
+			r.After = turn - 1
+			s.Requests = append(s.Requests, r)
+			r.Think = agents * time.Second
+		}
+		traffic.Sessions = append(traffic.Sessions, s)
+	}
+	profile := engine.Profile70B
+	profile.KVTokens = 2 * units * trace.UnitTokens
+	w := &sizing{played: workload{Trace: traffic}, clients: clientsOf(traffic), targets: Targets{TTFT: 0.3}, least: 1, most: 4}
+	for tier, tight := range map[float64]bool{10.2: true, 12: false} {
+		u := Setup{config: sim.Config{Policy: "cost", Profile: profile, CPUTier: tier}}
+		u.size(1, &simulator{ctx: t.Context(), progress: new(Progress)}, w)
+		if row := fmt.Sprint(u.neededRow(w.targets, "")); u.Needed > 1 != tight || strings.Contains(row, "nearly full CPU tier") != tight {
+			t.Errorf("with a tier of %v: %s", tier, row)
 		}
 	}
 }
