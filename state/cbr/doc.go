@@ -15,6 +15,9 @@
 // max_tokens and max_completion_tokens are included when truncate_prompt_tokens is negative,
 // because the prompt is then cut to leave room for them.
 //
+// An answer's format and the choice of tools are in that digest too, unless the model is known to
+// render them (answer_format.go).
+//
 // Some nested members are left out because no engine renders them: a content part's cache_control
 // and prompt_cache_breakpoint, which clients move to the newest message on each turn; the status of
 // a responses item, and its id unless that is how the item is referenced; a system text's first

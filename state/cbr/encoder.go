@@ -30,11 +30,7 @@ type Encoder struct {
 	moved   []member
 	runs    []run
 
-	// ordered caches the order that was last derived from a model's name.
-	ordered struct {
-		model string
-		order Order
-	}
+	template knownTemplate // of the last model that needed it
 
 	endpoint   Endpoint
 	modelSpan  [2]int
@@ -158,8 +154,8 @@ func (e *Encoder) release() {
 	if len(e.lastModel) > maxKeptModel {
 		e.lastModel = ""
 	}
-	if len(e.ordered.model) > maxKeptModel {
-		e.ordered.model, e.ordered.order = "", DefaultOrder
+	if len(e.template.model) > maxKeptModel {
+		e.template = knownTemplate{}
 	}
 }
 

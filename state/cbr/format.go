@@ -21,11 +21,12 @@ const (
 )
 
 // Version is the version of the CBR. It changes with every change of the bytes that
-// a request gives: nodes that encode differently must not share locations. It is a
-// digit, the first byte of each CBR.
-const Version = 2
+// a request gives: nodes that encode differently must not share locations.
+const Version = 3
 
-const formatVersion = '0' + Version
+// formatVersion is the first byte of each CBR, and changes only with the grammar. So a request
+// keeps its hashes across a Version that moves none of its members.
+const formatVersion = '2'
 
 // isText reports whether an encoded value is the given string.
 func isText(value []byte, text string) bool {

@@ -387,7 +387,7 @@ func TestUnknownFieldsStandBehindTheLastMessage(t *testing.T) {
 }
 
 func TestRenderedFieldsStandBeforeTheMessages(t *testing.T) {
-	for _, name := range strings.Fields(`tools tool_choice parallel_tool_calls response_format functions function_call documents
+	for _, name := range strings.Fields(`tools functions function_call documents
 		chat_template chat_template_kwargs reasoning_effort reasoning add_generation_prompt continue_final_message add_special_tokens
 		truncate_prompt_tokens truncation_side media_io_kwargs mm_processor_kwargs cache_salt extra_key lora_path input_ids verbosity
 		modalities thinking output_config text truncation prompt previous_response_id`) {

@@ -38,9 +38,9 @@ var builtinOut = namesOf([]string{
 
 // rendered names the top-level members that engines are known to render, or to render
 // by: they can change a prompt from its start. The prompt itself, the tools and the
-// system text have places of their own (write.go).
+// system text have places of their own (write.go), and so have answers' formats (answer_format.go).
 var rendered = namesOf([]string{
-	"model", "messages", "input", "prompt", "tools", "tool_choice", "parallel_tool_calls", "response_format", "functions", "function_call",
+	"model", "messages", "input", "prompt", "tools", "functions", "function_call",
 	"documents", "chat_template", "chat_template_kwargs", "reasoning_effort", "reasoning", "thinking", "task", "tool_prompt",
 	"add_generation_prompt", "continue_final_message", "add_special_tokens", "truncate_prompt_tokens", "truncation_side",
 	"media_io_kwargs", "mm_processor_kwargs", "cache_salt", "extra_key", "lora_path", "input_ids", "input_embeds", "prompt_embeds",
@@ -80,7 +80,7 @@ type Options struct {
 	// messages makes different prompts look alike, as with Out.
 	Behind []string
 	// In are members to take in before the messages: unknown ones that the engine
-	// renders, or some of the built-in list. Each distinct value of such a member
+	// renders, an answer's format, or some of the built-in list. Each distinct value of such a member
 	// starts a chain of its own.
 	In []string
 	// Order is in which order the model's template prints tools and system text.
@@ -140,7 +140,7 @@ func checkIn(name string, options *Options) error {
 	if slices.Contains(options.Out, name) || slices.Contains(options.Behind, name) {
 		return fmt.Errorf("take in %q: it is to be left out or put behind the messages too; keep one of them", name)
 	}
-	if rendered.has([]byte(name)) {
+	if rendered.has([]byte(name)) && !hasNestedFormat([]byte(name)) {
 		return fmt.Errorf("take in %q: it is not left out, so it is in already", name)
 	}
 	return nil
@@ -153,6 +153,9 @@ const (
 	outside place = iota // nowhere: it can't change the prompt
 	before               // before the messages
 	behind               // behind them
+	// These two are before the messages if the model renders answers' formats.
+	answerFormat // else behind them
+	nestedFormat // else its member "format" is behind them, and the others are before
 )
 
 // placeOf returns a member's position by its name alone. Encoder.placeOf adds the exceptions that
@@ -171,6 +174,10 @@ func (r *Rules) placeOf(name []byte, ep Endpoint) place {
 	switch {
 	case builtinOut.has(name):
 		return outside
+	case answerFormats.has(name):
+		return answerFormat
+	case hasNestedFormat(name):
+		return nestedFormat
 	case rendered.has(name) || string(name) == endpoints[ep].system:
 		return before
 	case endpoints[ep].out.has(name):

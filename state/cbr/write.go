@@ -56,18 +56,35 @@ type layout struct {
 	hasUnknown            bool
 }
 
+func (l *layout) addUnknown(encoded []byte) {
+	l.unknown = siphash.Hash(digestK0^l.unknown, digestK1, encoded)
+	l.hasUnknown = true
+}
+
 // The key of digests. It need not be secret: the chain's key is, which hashes them again.
 const digestK0, digestK1 = 0x6b766361_63627232, 0x64696765_73747321
 
-// orderOf is Rules.OrderOf, which is worked out once for requests to the same model.
+// orderOf is Rules.OrderOf.
 func (e *Encoder) orderOf(model string, rules *Rules) Order {
 	if rules != nil && rules.order != DefaultOrder {
 		return rules.order
 	}
-	if e.ordered.order == DefaultOrder || e.ordered.model != model {
-		e.ordered.model, e.ordered.order = model, orderByName(model)
+	return e.templateOf(model).order
+}
+
+// knownTemplate is what a model's name says of its chat template.
+type knownTemplate struct {
+	model          string
+	order          Order // DefaultOrder in the zero value only
+	rendersFormats bool
+}
+
+// templateOf works that out once for requests to the same model.
+func (e *Encoder) templateOf(model string) *knownTemplate {
+	if e.template.order == DefaultOrder || e.template.model != model {
+		e.template = knownTemplate{model, orderByName(model), formatRenderingModels.MatchString(model)}
 	}
-	return e.ordered.order
+	return &e.template
 }
 
 // toolsOffset returns the offset in the prompt at which the tools go under SystemFirst: after the
@@ -94,7 +111,7 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schema
 			out.writePlain(e.swap)
 			continue
 		}
-		switch e.placeOf(rules, name, value) {
+		switch e.placeOf(rules, model, name, value) {
 		case before:
 			switch string(name) {
 			case "tools":
@@ -105,15 +122,20 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schema
 				out.write(encoded)
 			}
 		case behind:
-			l.unknown, l.hasUnknown = siphash.Hash(digestK0^l.unknown, digestK1, encoded), true
+			l.addUnknown(encoded)
+		case nestedFormat:
+			if format := e.writeWithoutFormat(out, name, value); format != nil {
+				l.addUnknown(name)
+				l.addUnknown(format)
+			}
 		}
 	}
 	return l
 }
 
 // placeOf returns a member's position. Some members that are normally left out are included when
-// they do change the prompt.
-func (e *Encoder) placeOf(rules *Rules, name, value []byte) place {
+// they do change the prompt. It never returns answerFormat, and nestedFormat only for an object.
+func (e *Encoder) placeOf(rules *Rules, model string, name, value []byte) place {
 	changes := false
 	switch string(name) {
 	case "max_tokens", "max_completion_tokens":
@@ -124,7 +146,15 @@ func (e *Encoder) placeOf(rules *Rules, name, value []byte) place {
 	if changes && !rules.forcesOut(name) {
 		return before
 	}
-	return rules.placeOf(name, e.endpoint)
+	switch at := rules.placeOf(name, e.endpoint); {
+	case at != answerFormat && at != nestedFormat:
+		return at
+	case at == nestedFormat && value[0] != tagObject, e.templateOf(model).rendersFormats: // SGLang's /generate has its prompt in text
+		return before
+	case at == answerFormat:
+		return behind
+	}
+	return nestedFormat
 }
 
 // writePrompt writes the prompt, and tells a Marker where its messages end. The tools, if any, are

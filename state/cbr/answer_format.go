@@ -1,0 +1,47 @@
+package cbr
+
+import (
+	"regexp"
+	"strings"
+)
+
+// This file places an answer's format and the choice of tools. Most engines make a grammar of them and leave the prompt alone, so five
+// questions about one document share its cache, whatever their JSON schemas. These members therefore stand behind the messages, except
+// for the models that are known to render them.
+
+// answerFormats are the top-level members that hold nothing else.
+var answerFormats = namesOf([]string{"response_format", "tool_choice", "parallel_tool_calls"})
+
+// hasNestedFormat reports whether a top-level member has an answer's format as its member "format". Its other members are rendered,
+// such as the reasoning effort.
+func hasNestedFormat(name []byte) bool {
+	return string(name) == "text" || string(name) == "output_config"
+}
+
+// formatRenderingModels matches the names of the models whose prompts have the format or the choice of tools, by the renderers of
+// vLLM 0.36 and SGLang 1.0. vLLM passes the format to every Mistral tokenizer, whichever of them print it.
+var formatRenderingModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
+	`c4ai`, `cohere`, `command-?[ar]([^a-z]|$)`, `deepseek-?v4`, `ernie-?5\.5`, `inkling-?2`, `kimi-?k3`, `(mi|mini|magi|dev)stral`,
+}, "|"))
+
+// writeWithoutFormat writes an object and its name, but for its member "format", which it returns. It writes nothing if that leaves
+// the object empty.
+func (e *Encoder) writeWithoutFormat(out *paddingWriter, name, object []byte) (format []byte) {
+	e.swap = append(append(e.swap[:0], name...), tagObject)
+	empty := len(e.swap)
+	for rest := object[1:]; rest[0] != tagEnd; {
+		key := keyLen(rest)
+		end := key + valueLen(rest[key:])
+		if string(rest[:key]) == "format" {
+			format = rest[:end]
+		} else {
+			e.swap = append(e.swap, rest[:end]...)
+		}
+		rest = rest[end:]
+	}
+	if len(e.swap) > empty {
+		e.swap = append(e.swap, tagEnd)
+		out.write(e.swap)
+	}
+	return format
+}
