@@ -55,7 +55,8 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 		c.GPUTokens = cache.gpuTokens
 		c.Tokens = dialect.FromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
 	}
-	if cache.offloads || cache.hostTokens > 0 {
+	// A tier that is known to be no larger than the GPU's cache adds nothing, and must not pass for one of unknown size.
+	if cache.hostTokens > cache.gpuTokens || cache.offloads && cache.hostTokens == 0 {
 		c.Kind = dialect.FromEngine(router.CacheTiers)
 	}
 	if config.Slots > 0 {

@@ -64,6 +64,8 @@ func TestCapacityIsReadFromEachKindOfEngine(t *testing.T) {
 		{withMetrics(gpu + `vllm:prompt_tokens_cached_by_source_total{source="host"} 32`), Config{}, tiers},
 		{withMetrics(`vllm:cache_config_info{kv_cache_size_tokens="1600",kv_offloading_size="64.0"} 1`), Config{}, tiers},
 		{withMetrics("sglang:max_total_num_tokens 800\nsglang:hicache_host_total_tokens 1600\n"), Config{}, tiers},
+		{withMetrics(gpu + `vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="4000"} 1`), Config{}, "{tiers engine} {4000 engine} {0 } {0 } {[] } false"},
+		{withMetrics(gpu + `vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="800"} 1`), Config{}, "{blocks engine} {1600 engine} {0 } {0 } {[] } false"},
 		{withMetrics("sglang:max_total_num_tokens 800\nsglang:mamba_available_tokens 8\n"), Config{}, "{checkpoints engine} {800 engine} {0 } {0 } {[] } false"},
 		{llamaPages(4, false), Config{}, "{slots engine} {4096 assumed} {4 engine} {4096 assumed} {[] } false"},
 		{llamaPages(4, false), Config{CacheTokens: 16384}, "{slots engine} {16384 configured} {4 engine} {16384 configured} {[] } false"},

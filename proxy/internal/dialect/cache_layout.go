@@ -31,6 +31,16 @@ type vllmPool struct {
 	linear      bool // some layers keep their state at checkpoints only
 	windows     bool // all layers have a sliding window; if only some have, vLLM does not say so
 	draftTokens int  // that speculative decoding proposes in one step
+	// tierBlocks are those of a tier that copies the pool's layout.
+	tierBlocks RankValues
+}
+
+// tierTokens returns what tierBlocks hold, given the tokens that the pool holds. It is 0 if that is unknown.
+func (p *vllmPool) tierTokens(poolTokens int) float64 {
+	if p.blocks == 0 {
+		return 0
+	}
+	return p.tierBlocks.sum() * float64(poolTokens) / float64(p.blocks)
 }
 
 // layout describes the pool, given the tokens of a block. vLLM puts layers of one kind into a cache group, and each group takes blocks of

@@ -13,7 +13,7 @@ import (
 
 // LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
 // zeros of another release for the engine's word.
-const LoadFormat = 1
+const LoadFormat = 2
 
 var errBadLoad = errors.New("the load is cut off, or a figure is out of bounds")
 

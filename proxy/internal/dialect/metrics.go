@@ -168,7 +168,7 @@ func (s *scraper) finish() Load {
 	if tokens := s.tokens.sum() + s.blocks.sum()*float64(s.load.BlockTokens); tokens < MaxCacheTokens {
 		s.load.CacheTokens += int(tokens)
 	}
-	if tokens := s.hostTokens.sum(); tokens < MaxCacheTokens {
+	if tokens := max(s.hostTokens.sum(), s.pool.tierTokens(s.load.CacheTokens)); tokens < MaxCacheTokens {
 		s.load.HostTokens += int(tokens)
 	}
 	s.load.Layout = cmp.Or(s.pool.layout(s.load.BlockTokens), s.pools.layout())

@@ -256,3 +256,24 @@ func TestSingleBlockIsNoCache(t *testing.T) {
 		t.Errorf("the cache has %d tokens", load.CacheTokens)
 	}
 }
+
+func TestVLLMTellsTheSizeOfItsTier(t *testing.T) {
+	const twoRanks = `vllm:cache_config_info{block_size="16",engine="0",kv_cache_size_tokens="8000",num_gpu_blocks="2000"} 1
+vllm:cache_config_info{block_size="16",engine="1",kv_cache_size_tokens="8000",num_gpu_blocks="2000"} 1
+`
+	for tier, want := range map[string]int{
+		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="0"} 1
+vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="1"} 1`: 60_000,
+		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="0",tier="0:primary"} 1
+vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="",engine="0",tier="1:fs"} 1`: 30_000,
+		`vllm:simple_kv_offload_info{backend="cpu",capacity_blocks="3000",engine="0"} 1
+vllm:simple_kv_offload_info{backend="cpu",capacity_blocks="3000",engine="1"} 1`: 48_000,
+		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="None",engine="0"} 1`:  0,
+		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="0"} 0`: 0,
+		`vllm:simple_kv_offload_used_blocks{engine="0"} 0`:                           0,
+	} {
+		if l := ParseMetrics([]byte(twoRanks + tier)); l.HostTokens != want || !l.Offloads || l.Connector != OtherConnector {
+			t.Errorf("%s: got %+v, want a tier of %d tokens", tier, l, want)
+		}
+	}
+}

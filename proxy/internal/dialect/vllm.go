@@ -43,6 +43,8 @@ var vllm = &Dialect{
 		"vllm:generation_tokens_total":              readVLLMGenerated,
 		"vllm:time_to_first_token_seconds_count":    func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.FirstTokens, rest) },
 		"vllm:cache_config_info":                    readVLLMCacheConfig,
+		"vllm:kv_offload_config_info":               readVLLMOffloadConfig,
+		"vllm:simple_kv_offload_info":               readVLLMSimpleOffloadConfig,
 		"vllm:lora_requests_info":                   readVLLMAdapters,
 		"vllm:engine_sleep_state":                   readVLLMSleepState,
 		"vllm:prompt_tokens_cached_by_source_total": readVLLMCachedBySource,
@@ -194,6 +196,38 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	s.pool.blocks = blocks
 }
 
+// readVLLMOffloadConfig reads the size of one rank's CPU tier. The series of a tier behind that has none.
+func readVLLMOffloadConfig(s *scraper, rest []byte) {
+	s.hostTokens.set(readVLLMTierSize(s, rest, "cpu_kv_cache_size_tokens"))
+}
+
+// readVLLMSimpleOffloadConfig reads the size of one rank's tier, in blocks like those of the GPU's pool.
+func readVLLMSimpleOffloadConfig(s *scraper, rest []byte) {
+	s.pool.tierBlocks.set(readVLLMTierSize(s, rest, "capacity_blocks"))
+}
+
+// readVLLMTierSize notices a tier, and returns its size from a label. The size is 0 if the series lacks it, or has "None".
+func readVLLMTierSize(s *scraper, rest []byte, label string) (rank int, size float64) {
+	s.noteTierConnector()
+	after := eachLabel(rest, func(name, value []byte) {
+		switch string(name) {
+		case "engine":
+			rank = number(value)
+		case label:
+			size = float64(number(value))
+		}
+	})
+	if v, ok := sampleValue(after); !ok || v == 0 {
+		return rank, 0
+	}
+	return rank, size
+}
+
+func (s *scraper) noteTierConnector() {
+	s.load.Offloads = true
+	s.load.Connector = max(s.load.Connector, OtherConnector)
+}
+
 // readVLLMAdapters keeps the adapters of the newest series: vLLM leaves the old ones behind, each with
 // its time as the value.
 func readVLLMAdapters(s *scraper, rest []byte) {
@@ -254,9 +288,8 @@ func readVLLMConnector(s *scraper, name []byte) {
 	switch {
 	case has("vllm:nixl_"):
 		s.load.Connector = NIXLConnector
-	case has("vllm:kv_offload"), has("lmcache:"):
-		s.load.Offloads = true
-		s.load.Connector = max(s.load.Connector, OtherConnector)
+	case has("vllm:kv_offload"), has("vllm:simple_kv_offload"), has("lmcache:"):
+		s.noteTierConnector()
 	case has("vllm:mooncake_"), has("vllm:hf3fs_"):
 		s.load.Connector = max(s.load.Connector, OtherConnector)
 	}
