@@ -37,7 +37,8 @@ func (f *factStore) replaceSettings(settings map[string]string) (changed bool) {
 }
 
 // SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings, each is compared only
-// with peers that have one of its name, so that a new version may add some. The caller must not change the map afterwards.
+// with peers that have one of its name, so that a new version may add some. It takes precedence over one of Config.Settings
+// with its name, which can so keep a value that earlier releases agree with. The caller must not change the map afterwards.
 func (c *Cluster) SetMoreSettings(settings map[string]string) {
 	c.facts.mu.Lock()
 	changed := !maps.Equal(settings, c.facts.moreSettings)
@@ -118,8 +119,13 @@ func (f *factStore) differences(p *Peer) (list []difference) {
 	names := maps.Clone(p.settings)
 	maps.Copy(names, local)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		if there, reported := p.settings[name]; local[name] != there {
-			list = append(list, difference{name, local[name], there, !reported && p.moreSettings == nil})
+		there, reported := p.settings[name]
+		here, isInMore := more[name]
+		if _, isInTheirs := p.moreSettings[name]; isInMore && (isInTheirs || here == there) {
+			continue
+		}
+		if local[name] != there {
+			list = append(list, difference{name, cmp.Or(here, local[name]), there, !reported && p.moreSettings == nil})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(more)) {

@@ -122,7 +122,7 @@ func (r *statusReader) configDifferences(m *member.Member, urls map[string]strin
 	switch settings := r.otherSettings(m.Name); {
 	case len(settings) > 0:
 		list = append(list, settings...)
-	case r.facts.settingsDiffer(m.Name):
+	case r.facts.settingsDiffer(m.Name) && !r.hasSettingsOf(m.Name):
 		list = append(list, "settings differ")
 	}
 	return strings.Join(list, "; ")
@@ -151,6 +151,17 @@ func (r *statusReader) backendURLs() map[string]string {
 		}
 	}
 	return urls
+}
+
+// hasSettingsOf reports whether a peer's link brings its settings, which say more than their digest.
+func (r *statusReader) hasSettingsOf(name string) bool {
+	p := r.peers.get(name)
+	if p == nil || p.connected() == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.settings) > 0
 }
 
 // otherSettings describes each setting in which a peer's last roster differs from this node.

@@ -201,9 +201,9 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		func(s blockmap.Stats) float64 { return float64(s.Bytes) })
 	blocks.Gauge("kvca_block_map_max_bytes", "Memory limit of the block map.",
 		func(s blockmap.Stats) float64 { return float64(s.MaxBytes) })
-	blocks.Counter("kvca_block_map_expired_total", "Locations that expired or were voided.",
+	blocks.Counter("kvca_block_map_expired_total", "Locations that expired, or were dropped after ten minutes without use.",
 		func(s blockmap.Stats) float64 { return float64(s.Expired) })
-	blocks.CounterVec("kvca_block_map_evicted_total", "Locations evicted, by what was full: the block map or a backend's mirror.", "reason",
+	blocks.CounterVec("kvca_block_map_evicted_total", "Locations evicted, by what was full: the block map (only those used within ten minutes) or a backend's mirror.", "reason",
 		func(s blockmap.Stats, emit collect.Emit) {
 			emit("bound", float64(s.Evicted))
 			emit("mirror", float64(s.MirrorEvicted))

@@ -109,7 +109,7 @@ func (c worldCase) compare(ctx context.Context, r *rig, tolerance float64) error
 func (c worldCase) simulate(ctx context.Context, profile engine.Profile, t *trace.Trace, late *load.Histogram) (hitRate float64, err error) {
 	cfg := sim.Config{
 		Policy: c.policy, Nodes: c.nodes, Backends: worldEngines, Profile: profile, Router: router.DefaultConfig(),
-		Delay: scale(100*time.Microsecond, c.speedup), TTL: scale(10*time.Minute, c.speedup),
+		Delay: scale(100*time.Microsecond, c.speedup),
 	}
 	cfg.Router.Cost.Pressure = scale(cfg.Router.Cost.Pressure, c.speedup)
 	for cfg.Seed = range worldSeeds {

@@ -74,7 +74,7 @@ type Config struct {
 	SessionWait time.Duration
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
-	// TTL is how long a location is believed in without use, 10 minutes where 0.
+	// TTL is how long a location is believed in without use, 24 hours where 0.
 	TTL time.Duration
 	// CPUTier is the size of each engine's CPU tier as a multiple of its GPU cache, up to
 	// MaxCPUTier; 0 for none. With Slots it holds overwritten prompts.
@@ -112,7 +112,7 @@ const (
 
 // What `kvca serve` takes by default.
 const (
-	defaultTTL           = 10 * time.Minute
+	defaultTTL           = 24 * time.Hour
 	defaultMaxIndexBytes = 96 << 20
 	defaultSlowStart     = 10 * time.Second
 )

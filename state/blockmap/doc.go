@@ -72,7 +72,7 @@
 // # Concurrency
 //
 // Every method may be called from any goroutine. Walk, Recall, Digest, Page, Held and
-// Stats take read locks, Age and Generation none. Learn, Merge, Forget,
+// Stats take read locks, Age and Generation none. Learn, Merge, Forget, ForgetUnusedSince,
 // SetMirror and RemoveExpired write, at most 64 locations (Learn and
 // Merge: plus as many evictions and twice as many of the mirror) for each hold
 // of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads
@@ -118,7 +118,7 @@
 //     one correction for each backend refreshed since the last, a millisecond
 //     if all 16,384 were. While the map fills, a location can make its shard of
 //     the index double, which moves up to 1,024 entries.
-//   - Beside MaxBytes: 32 bytes for each slot seen, in pages of 256, and 30 for
+//   - Beside MaxBytes: 40 bytes for each slot seen, in pages of 256, and 30 for
 //     each incarnation, in chunks of 512; 4 MiB at worst. Ghosts of
 //     dropped blocks have a fixed table of up to 4 MiB (see ghosts.go).
 //

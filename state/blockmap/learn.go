@@ -193,14 +193,25 @@ func (m *Map) makeRoom(n int, now uint32, keepFrom *uint32) {
 		if k == 0 {
 			m.prefetchOldest(in, n-(m.capacity()-m.locations))
 		}
-		if expired(m.entries.at(i).deadline, now) {
-			m.expired++
-		} else {
-			m.evicted++
-			m.countEviction()
-		}
+		m.countRemoval(m.entries.at(i).deadline, now)
 		m.retire(i)
 	}
+}
+
+// countRemoval counts a location that makes room. Under a long TTL any map fills, so only a recent one shows a lack of memory.
+func (m *Map) countRemoval(deadline, now uint32) {
+	if expired(deadline, now) {
+		m.expired++
+		return
+	}
+	m.countEviction()
+	idle := uint64(m.idle(deadline, now))
+	if idle >= ticks(RecentIdle) {
+		m.expired++
+		return
+	}
+	m.evicted++
+	m.fullUntil = m.clock + ticks(RecentIdle) - idle
 }
 
 // LearnResult is what a Learn has changed: enough to tell other nodes the difference

@@ -33,6 +33,8 @@ type Map struct {
 	clock   uint64 // latest time seen, in ticks
 
 	turnover turnover
+	// fullUntil is the tick until which the last evicted location counts as recent.
+	fullUntil uint64
 
 	ghosts      []ghost // nil until the first one
 	ghostPlaces int
@@ -99,7 +101,7 @@ type Config struct {
 	// MaxBytes bounds the memory of blocks, locations and tentative locations. Seven eighths are
 	// for locations (44 bytes each), one eighth is for tentative ones (16 bytes). If it is too
 	// small, conversations are forgotten before their next turn; a large value costs only memory.
-	// There is a fixed overhead on top: 32 bytes a backend and 30 bytes a generation that has
+	// There is a fixed overhead on top: 40 bytes a backend and 30 bytes a generation that has
 	// locations, void ones included; 4 MiB where every number is in use. Ghosts take up to a 24th more, and at most 4 MiB.
 	MaxBytes int64
 	// TTL is how long a location is used without being refreshed. If it is too short, slow
@@ -123,10 +125,10 @@ type Stats struct {
 	Tentative         int   // pairs of a block and a slot
 	Bytes             int64 // of all of these, never above MaxBytes
 	MaxBytes          int64
-	Full              bool   // locations take all but a 64th of their share of MaxBytes, so new ones evict old ones
-	Expired           uint64 // locations removed after their deadline
-	Evicted           uint64 // locations removed before it, since the map was full
-	MirrorEvicted     uint64 // locations removed before it, since their backend's mirror was full
+	Full              bool   // locations take all but a 64th of their share of MaxBytes, and new ones evict recent ones (see RecentIdle)
+	Expired           uint64 // locations removed after their deadline, or for any other reason after RecentIdle, unless by a mirror
+	Evicted           uint64 // recent locations removed since the map was full
+	MirrorEvicted     uint64 // locations removed since their backend's mirror was full
 	Voided            uint64 // locations of older generations removed
 	ExpectDropped     uint64 // chains that Expect did not record
 }
@@ -138,7 +140,7 @@ func (m *Map) Stats() Stats {
 	s := Stats{
 		Blocks: m.blocks, Locations: m.locations,
 		Bytes: int64(m.locations) * bytesPerLocation, MaxBytes: m.maxBytes,
-		Full:    m.capacity()-m.locations <= m.capacity()/64,
+		Full:    m.clock < m.fullUntil && m.capacity()-m.locations <= m.capacity()/64,
 		Expired: m.expired, Evicted: m.evicted, MirrorEvicted: m.mirrorEvicted, Voided: m.voided,
 		ExpectDropped: m.tentative.dropped.Load(),
 	}
@@ -172,9 +174,11 @@ type slotState struct {
 	generation atomic.Uint64
 	// age holds aged and the deadline of the slot's oldest location while its
 	// mirror is full, else 0.
-	age    atomic.Uint64
-	mirror atomic.Uint32
-	inc    uint16
+	age atomic.Uint64
+	// lostUntil is the tick before which uses are forgotten, or 0: see ForgetUnusedSince.
+	lostUntil atomic.Int64
+	mirror    atomic.Uint32
+	inc       uint16
 	// added counts the locations that the slot has got, over all generations.
 	added uint64
 }

@@ -29,7 +29,7 @@ type Run struct {
 
 // Merge records a peer's run for s in the local generation gen, and returns how many locations were
 // new or had expired. It does nothing if gen is not the current generation of s, or if the run has
-// expired in transit.
+// expired in transit or is older than ForgetUnusedSince allows.
 //
 // With extend, the run's blocks and their known ancestors are refreshed as by Learn, but no deadline is shortened. That is for a delta.
 // Without extend, missing blocks are inserted and none is refreshed. That is for a repair, so that nodes can't keep a location alive by
@@ -43,11 +43,12 @@ func (m *Map) Merge(s state.Slot, gen uint64, r Run, extend bool, now time.Durat
 	if r.Idle > 0 { // rounded up: it must not grow younger by being passed on
 		idle = (uint64(r.Idle)-1)>>tickBits + 1
 	}
-	if idle >= uint64(m.ttl) {
+	st := m.slots.make(s)
+	if idle >= uint64(m.ttl) || st.hasLost(int64(ticks(now))-int64(idle)) {
 		return 0
 	}
 	g := merger{
-		slot: s, st: m.slots.make(s), gen: gen, now: ticks(now),
+		slot: s, st: st, gen: gen, now: ticks(now),
 		deadline: uint32(ticks(now)) + m.ttl - uint32(idle),
 	}
 	if extend {
@@ -304,8 +305,8 @@ func (m *Map) countEviction() {
 	}
 }
 
-// expectedLifetime returns for how many ticks an unused location of a slot stays. The slot must
-// have a location.
+// expectedLifetime returns for how many ticks an unused location of a slot stays, up to RecentIdle: a refresh that is left out for longer
+// would make a live conversation look old. The slot must have a location.
 func (m *Map) expectedLifetime(st *slotState, now uint32) uint32 {
 	in := m.incs.at(uint32(st.inc))
 	fill := float64(m.locations) / float64(m.capacity())
@@ -313,7 +314,7 @@ func (m *Map) expectedLifetime(st *slotState, now uint32) uint32 {
 		fill = max(fill, float64(in.count)/float64(mirror))
 	}
 	oldest := max(int32(now+m.ttl-m.entries.at(in.oldest).deadline), 0)
-	return uint32(min(float64(oldest)/fill, float64(m.ttl)))
+	return uint32(min(float64(oldest)/fill, float64(m.ttl), float64(ticks(RecentIdle))))
 }
 
 func (m *Map) hasAncestors(b uint32, n int) bool {

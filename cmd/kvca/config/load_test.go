@@ -34,7 +34,7 @@ func TestFlagBeatsEnvironmentBeatsFileBeatsDefault(t *testing.T) {
 		{"all", Sources{Flags: flags, Env: envIs(env), File: file}, time.Minute, "flag:1 flag:2", false, "filed"},
 		{"no flags", Sources{Flags: nil, Env: envIs(env), File: file}, 2 * time.Minute, "env:1 env:2", true, "filed"},
 		{"file", Sources{Flags: nil, Env: nil, File: file}, 3 * time.Minute, "file:1", true, "filed"},
-		{"nothing", Sources{}, 10 * time.Minute, "", false, hostName()},
+		{"nothing", Sources{}, 24 * time.Hour, "", false, hostName()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s, err := Load(c.src)

@@ -105,7 +105,7 @@ func (s *Settings) routingOptions() []*Option {
 		newOption("guard", "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins").
 			value("REQUESTS,FACTOR", s.setGuard).defaultNote("off"),
 		newOption("ttl", "how long an unused entry stays in the block map").
-			duration(&s.BlockMap.TTL, blockmap.MinTTL, blockmap.MaxTTL).withDefault("10m"),
+			duration(&s.BlockMap.TTL, blockmap.MinTTL, blockmap.MaxTTL).withDefault("24h"),
 		newOption("max-index-bytes", "memory limit of the block map, which records what each backend has cached; for the KV index see --max-kv-index-bytes").
 			size(&s.BlockMap.MaxBytes, blockmap.MinBytes, blockmap.MaxBytes).withDefault("96MiB"),
 	}

@@ -266,6 +266,7 @@ func (s *Settings) MoreComparedWithPeers() map[string]string {
 	}
 	// This has a name of its own, so that auto equals the 30s that earlier releases report by default.
 	values["queue-wait of lower priorities"] = s.Access.Queue.MaxLowPriorityWait.String()
+	values["ttl"] = s.BlockMap.TTL.String()
 	return values
 }
 

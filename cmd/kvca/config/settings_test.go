@@ -42,3 +42,15 @@ func TestOnlyWhatTheFileCanReloadNeedsNoRestart(t *testing.T) {
 		t.Error("a node without a file has nothing to reload")
 	}
 }
+
+func TestDefaultTTLIsNoDifferenceToEarlierReleases(t *testing.T) {
+	for want, flags := range map[string]map[string][]string{"10m0s 24h0m0s": nil, "24h0m0s 24h0m0s": {"ttl": {"24h"}}} {
+		s, err := Load(Sources{Flags: flags})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := s.ComparedWithPeers()["ttl"] + " " + s.MoreComparedWithPeers()["ttl"]; got != want {
+			t.Errorf("with %v, earlier and later releases are told %s, want %s", flags, got, want)
+		}
+	}
+}

@@ -177,7 +177,7 @@ func fullMap(f *Fleet) []Finding {
 	return []Finding{{
 		Kind:    BlockMapFull,
 		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node notes what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
-		Cost:    "Conversations are forgotten early, so their next turns may miss a cache that still holds them.",
+		Cost:    "Conversations are forgotten within ten minutes, so their next turns may miss a cache that still holds them.",
 		Advice:  "Raise --max-index-bytes on all nodes.",
 	}}
 }

@@ -49,6 +49,17 @@ func New(t testing.TB, backends int, edit func(*router.Config)) *Rig {
 // NewOnLoads returns a rig whose router books on what wrap makes of the ledger.
 func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads) *Rig {
 	t.Helper()
+	return newRig(t, backends, edit, wrap, blockmap.Config{MaxBytes: 64 << 20, TTL: 10 * time.Minute})
+}
+
+// NewOnMap returns a rig with such a block map. That of other rigs has much room, and a TTL of ten minutes.
+func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
+	t.Helper()
+	return newRig(t, backends, nil, func(l router.Loads) router.Loads { return l }, blocks)
+}
+
+func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads, blocks blockmap.Config) *Rig {
+	t.Helper()
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	g := &Rig{TB: t, Ledger: ledger.New(), Random: rand.New(rand.NewPCG(seed, 1))}
@@ -61,7 +72,7 @@ func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func
 	}
 	g.Config = cfg
 	var err error
-	if g.Blocks, err = blockmap.New(blockmap.Config{MaxBytes: 64 << 20, TTL: 10 * time.Minute}); err != nil {
+	if g.Blocks, err = blockmap.New(blocks); err != nil {
 		t.Fatal(err)
 	}
 	if g.Router, err = router.New(cfg, wrap(router.LocalLoads(g.Ledger, "here")), g.Blocks); err != nil {

@@ -24,6 +24,7 @@ type Tables struct {
 	Rand      func() uint64
 
 	Recaller    Recaller           // the same as Locations, or nil
+	Forgetter   Forgetter          // the same as Locations, or nil
 	Announcer   Announcer          // the same as Locations, nil without a cluster
 	Coordinator Coordinator        // the same as Loads, nil without a cluster
 	Batches     Batches            // the same as Loads, or else noBatches
@@ -48,6 +49,7 @@ type lookup struct {
 // Connect finds out what else Loads and Locations can do.
 func (t *Tables) Connect() {
 	t.Recaller, _ = t.Locations.(Recaller)
+	t.Forgetter, _ = t.Locations.(Forgetter)
 	t.Announcer, _ = t.Locations.(Announcer)
 	t.Coordinator, _ = t.Loads.(Coordinator)
 	t.Memory, _ = t.Loads.(ledger.MemoryBooks)
@@ -173,6 +175,11 @@ type Locations interface {
 // Recaller is implemented by Locations that remember the blocks which they have dropped. Without it, an evicted prompt counts as new.
 type Recaller interface {
 	Recall(chain []uint64, from int, own state.BackendNumber) blockmap.Ghosts
+}
+
+// Forgetter is implemented by Locations that can drop a backend's older blocks. Without it, only the TTL ends a loss that went unnoticed.
+type Forgetter interface {
+	ForgetUnusedSince(s state.BackendNumber, usedAt time.Duration)
 }
 
 // Announcer is implemented by Locations that a cluster shares. Peers expect a chain from the time

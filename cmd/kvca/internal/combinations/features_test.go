@@ -150,7 +150,7 @@ var optionFeatures = []feature{
 	{"keep-stream-options", 1, func(s *scenario, _ dice) { s.settings["keep-stream-options"] = true }},
 	{"matching", 1, func(s *scenario, d dice) {
 		s.set(d, "block-size", 64, 512, 2048)
-		s.set(d, "ttl", "10m", "5s")
+		s.set(d, "ttl", "24h", "5s")
 		s.set(d, "max-index-bytes", "4MiB", "1MiB")
 		s.set(d, "cbr-order", []string{"tools-first"}, []string{"system-first"})
 		s.settings["drop-system-line"] = []string{"Today is"}
