@@ -37,7 +37,8 @@ func compareGoNames(ctx context.Context, w io.Writer, apidiff, releaseTree, curr
 	if err != nil {
 		return err
 	}
-	changes = strings.Join(slices.DeleteFunc(strings.Split(changes, "\n"), isMove), "\n")
+	isHarmless := func(line string) bool { return isMove(line) || isMeantValueChange(line) }
+	changes = strings.Join(slices.DeleteFunc(strings.Split(changes, "\n"), isHarmless), "\n")
 	if changes == "" {
 		fmt.Fprintln(w, "ok      exported Go names: no incompatible change")
 		return nil
@@ -47,6 +48,15 @@ func compareGoNames(ctx context.Context, w io.Writer, apidiff, releaseTree, curr
 }
 
 var changedType = regexp.MustCompile(`^- \S+: changed from (.*) to (.*)$`)
+
+// changingConstants describe the release that they are in, so their values are meant to change. Their names and types are not.
+var changingConstants = []string{"./state/cbr.Version", "./bench/engine.ProfileNames"}
+
+// isMeantValueChange reports whether a line of apidiff is about a new value of one of changingConstants.
+func isMeantValueChange(line string) bool {
+	name, _, isValue := strings.Cut(strings.TrimPrefix(line, "- "), ": value changed ")
+	return isValue && slices.Contains(changingConstants, name)
+}
 
 // isMove reports whether a line of apidiff is about a type that has moved into an internal package, or one that mentions
 // such a type. apidiff can't follow the alias that it has left, so compareTypes judges these.

@@ -48,3 +48,15 @@ func TestBreaksBehindAnAliasAreFound(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheValuesOfListedConstantsMayChange(t *testing.T) {
+	for line, want := range map[string]bool{
+		"- ./state/cbr.Version: value changed from 2 to 3":  true,
+		"- ./state/cbr.Version: removed":                    false,
+		"- ./state/cbr.MaxDepth: value changed from 2 to 3": false,
+	} {
+		if isMeantValueChange(line) != want {
+			t.Errorf("%s: want %t", line, want)
+		}
+	}
+}
