@@ -837,7 +837,7 @@ components:
         missed_tokens: { $ref: "#/components/schemas/MissedTokens" }
         changed_tokens: { type: [integer, "null"], description: A part of new_tokens. }
         busy_tokens: { type: integer, description: "The part of elsewhere whose engines were busy. Left out if 0." }
-        forgotten_tokens: { type: integer, description: "The part of elsewhere that the block map had dropped, mostly after --ttl. Left out if 0." }
+        forgotten_tokens: { type: integer, description: "The part of elsewhere that the block map had dropped, to make room or after --ttl. Left out if 0." }
         unreported_tokens: { type: integer, description: Of answers without a count of cached tokens. }
         follow_ups: { type: integer }
         follow_ups_kept: { type: integer }

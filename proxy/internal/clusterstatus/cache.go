@@ -101,7 +101,7 @@ func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account
 	case cause == router.MissLost:
 		text = "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
 	case cause == router.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
-		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl, or with a larger --max-index-bytes if it reports block_map_full."
+		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
 	case policy != "cost" && len(members) > 1:
 		return fmt.Sprintf("The policy %s does not weigh a cached prompt against load. Use --policy cost.", policy)
 	case cause == router.MissElsewhere && 2*a.Busy > a.Elsewhere:
