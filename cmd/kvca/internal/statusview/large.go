@@ -18,6 +18,8 @@ const (
 	maxListedBackends = 20
 	// defaultHeight is the screen that output to a pipe or a file fits, in lines.
 	defaultHeight = 40
+	// minJudgedTokens is the least traffic of a model whose cached share means something.
+	minJudgedTokens = 2000
 )
 
 // largePage shortens all lists alike until the page fits the screen. Each keeps a row, so a very small screen scrolls.
@@ -154,7 +156,7 @@ func (m *modelRow) addFigures(s *proxy.Status) {
 		return
 	}
 	for _, c := range s.Cache.Models {
-		if c.Model == m.name && c.CachedTokens != nil && c.NewTokens != nil && c.PromptTokens > 0 {
+		if c.Model == m.name && c.CachedTokens != nil && c.NewTokens != nil && c.PromptTokens >= minJudgedTokens {
 			m.cached = new(float64(*c.CachedTokens) / float64(c.PromptTokens))
 			m.allowed = new(1 - float64(*c.NewTokens)/float64(c.PromptTokens))
 		}

@@ -78,6 +78,14 @@ func TestLargeFleetFitsAScreenWhateverIsWrong(t *testing.T) {
 	}
 }
 
+func TestModelWithLittleTrafficHasNoCachedShare(t *testing.T) {
+	s := largeFleet(t)
+	s.Cache.Models[16].PromptTokens = 100
+	if m := modelRows(s)[0]; m.name != "model-16" || m.cached != nil || m.allowed != nil {
+		t.Errorf("got %+v", m)
+	}
+}
+
 func TestAllAndDetailsListEveryBackendOfALargeFleet(t *testing.T) {
 	for _, o := range []Options{{All: true}, {Details: true}} {
 		if n := strings.Count(written(t, largeFleet(t), o), " healthy "); n != 298 {
