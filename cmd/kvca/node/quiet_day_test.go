@@ -20,7 +20,8 @@ func liveHeapMiB() float64 {
 	return float64(m.HeapAlloc) / (1 << 20)
 }
 
-// A conversation begins every 10 s, and has its second turn at another node a quarter of an hour later. The maps are full after about 25 minutes.
+// A conversation begins every 10 s, and has its second turn at another node a quarter of an hour later. A map holds about 260 of
+// them. So it is full after 45 minutes, and then keeps an unused one for about half an hour.
 func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	const every, pause = 10 * time.Second, 15 * time.Minute
@@ -31,7 +32,7 @@ func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 		}
 		send := func(conversation, turn int) {
 			f.entrance.Store(new(f.nodes[(conversation+turn)%len(f.nodes)].ClientURL()))
-			if status := f.ask(clientGroup{prompt: 2000}, uint64(conversation), turn); status != http.StatusOK {
+			if status := f.ask(clientGroup{prompt: 1200}, uint64(conversation), turn); status != http.StatusOK {
 				f.Errorf("turn %d of conversation %d got the status %d", turn, conversation, status)
 			}
 		}
@@ -45,19 +46,31 @@ func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 			if step%30 == 29 {
 				f.expectAllWell()
 			}
+			if step%360 == 359 {
+				f.expectSecondTurnsCached(time.Since(began))
+			}
 			if step == 300 {
 				heapWhenFull = liveHeapMiB()
 			}
 		}
-		s := f.statusOf(f.nodes[0])
-		model, heap := s.Cache.Models[0], liveHeapMiB()
-		f.Logf("%d of %d follow-ups kept lately; block map %+v; heap %.0f MiB after 50 minutes, and %.0f MiB at the end",
-			model.FollowUpsKept, model.FollowUps, s.BlockMap, heapWhenFull, heap)
-		// The logs of recent requests and the tables of sessions fill slowly, up to bounds of their own.
-		if model.FollowUpsKept < model.FollowUps*9/10 || s.BlockMap.Expired == 0 || heap > heapWhenFull+64 {
-			f.Error("want nine of ten follow-ups kept, a map that has made room, and little more heap")
+		heap := liveHeapMiB()
+		f.Logf("the heap has %.0f MiB after 50 minutes, and %.0f MiB at the end", heapWhenFull, heap)
+		if heap > heapWhenFull+64 { // the logs of recent requests fill slowly, up to a bound of their own
+			f.Error("the heap has grown too much")
 		}
 	})
+}
+
+// expectSecondTurnsCached wants nearly half of the last ten minutes' tokens cached, while the map drops old entries. Chance gives a sixth.
+func (f *operatedFleet) expectSecondTurnsCached(after time.Duration) {
+	f.Helper()
+	s := f.statusOf(f.nodes[0])
+	model := s.Cache.Models[0]
+	share := float64(*model.CachedTokens) / float64(model.PromptTokens)
+	f.Logf("after %v: %.0f %% cached, and %d locations have made room", after.Round(time.Minute), 100*share, s.BlockMap.Expired)
+	if share < 0.4 || s.BlockMap.Expired == 0 {
+		f.Errorf("want 40 %% cached and a map that has made room, got %+v", s.BlockMap)
+	}
 }
 
 func (f *operatedFleet) expectAllWell() {
