@@ -60,7 +60,9 @@ func TestSessionReturnsToItsEngineAfterAFullMapHasDroppedIt(t *testing.T) {
 		g.Answer(routertest.Request(cbr.Bootstrap, routertest.Text(100+i, 500_000)), -1)
 	}
 	for agent, home := range homes {
-		ticket := g.MustRoute(routertest.AgentRequest(agent+1, cbr.FollowUp, routertest.Text(agent, 40_000), "an answer", "go on"))
+		turn := routertest.AgentRequest(agent+1, cbr.FollowUp, routertest.Text(agent, 40_000), "an answer", "go on")
+		turn.Session.Agent = false // an agent stays on an idle engine in any case
+		ticket := g.MustRoute(turn)
 		if ticket.Close(); ticket.Decision.MatchedBlocks > 0 || ticket.Backend != home {
 			t.Errorf("agent %d lives on %s, and got %+v", agent, home.ID, ticket.Decision)
 		}
