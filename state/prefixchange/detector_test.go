@@ -17,7 +17,7 @@ const (
 	chatForm   = `"messages":[{"role":"system","content":"It is %s. Be kind."},%s]`
 )
 
-func outline(t *testing.T, endpoint cbr.Endpoint, form, variable, messages string) *cbr.Outline {
+func outline(t testing.TB, endpoint cbr.Endpoint, form, variable, messages string) *cbr.Outline {
 	t.Helper()
 	e := cbr.New()
 	if _, err := e.Encode(endpoint, fmt.Appendf(nil, `{"model":"m",`+form+`}`, variable, messages), nil, io.Discard); err != nil {
@@ -130,6 +130,24 @@ func TestPeekingCannotSpellOutAText(t *testing.T) {
 	}
 	if answers != maxPeeks {
 		t.Errorf("%d guesses were answered, want %d", answers, maxPeeks)
+	}
+}
+
+// BenchmarkObserve has first turns whose system text of 8 kB is the same each time, or begins with a new time stamp.
+func BenchmarkObserve(b *testing.B) {
+	for name, stampBytes := range map[string]int{"same": 0, "stamp": 8} {
+		b.Run(name, func(b *testing.B) {
+			d, o, n := New(), outline(b, cbr.Chat, systemForm, randomText(1, 8000), firstTurn), uint64(0)
+			stamp := o.Head[2].Encoded[100:][:stampBytes]
+			b.ReportAllocs()
+			for b.Loop() {
+				n++
+				for i := range stamp {
+					stamp[i] = 'a' + byte(n>>(4*i)%16)
+				}
+				d.ObserveInScope(1, n, o)
+			}
+		})
 	}
 }
 

@@ -112,7 +112,7 @@ func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account
 		text = s.evictionRemedy(model, members, a)
 	}
 	if a.Cached == 0 {
-		text = "No answer had a cached token, so first check that the engines cache prefixes and report it. " + text
+		text = strings.TrimSpace("No answer had a cached token, so first check that the engines cache prefixes and report it. " + text)
 	}
 	return text
 }
@@ -124,8 +124,9 @@ func (s *Sources) hasCache(model string, members []*router.Backend, kind router.
 
 // evictionRemedy is remedy for evicted tokens. members are the model's backends.
 func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *router.Account) string {
+	isScattered := 2*a.Elsewhere > a.Evicted // more engines would scatter the prompts further
 	orEngines := ", or add engines."
-	if 2*a.Elsewhere > a.Evicted { // more engines would scatter the prompts further
+	if isScattered {
 		orEngines = "."
 	}
 	step := "Give the engines a CPU tier" + orEngines
@@ -134,6 +135,8 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
 	case s.hasCache(model, members, router.CacheTiers):
 		step = "Make the engines' CPU tier larger" + orEngines
+	case s.hasCache(model, members, router.CacheCheckpoints) && isScattered:
+		return ""
 	case s.hasCache(model, members, router.CacheCheckpoints):
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}

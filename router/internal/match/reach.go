@@ -49,6 +49,8 @@ type Reach struct {
 	IsFresh, IsArriving bool
 	// IsExpiredHere and IsEvictedHere say that the map had dropped the end of Seen from the chosen backend, and why.
 	IsExpiredHere, IsEvictedHere bool
+	// IsEdge says that the chosen backend has evicted the end of Seen, and still holds more than any other. The engine often has it all.
+	IsEdge bool
 	// HasNewHead is as in the request.
 	HasNewHead bool
 	// OnSlots says that the chosen backend has a cache of slots. Here is then a guess, since any request may overwrite a slot.
@@ -78,6 +80,7 @@ func (m *Match) ReachOn(i int) Reach {
 		m.recallBlocks(&r, i)
 		m.recallMarks(&r, i)
 	}
+	r.IsEdge = r.IsEvictedHere && !r.OnSlots && m.Held[i] > m.longestBeside(i)
 	if m.req.Phase == cbr.FollowUp {
 		m.findPreviousTurn(&r)
 	}
@@ -204,6 +207,9 @@ func (r *Reach) extend(bytes int64) {
 	}
 }
 
+// Ghosts lie up to 1/ghostGapShare of their prefix apart.
+const ghostGapShare = 8
+
 // findPrefix sets the members of a reach that describe what other conversations begin with.
 func (m *Match) findPrefix(r *Reach) {
 	size := int64(m.tables.BlockSize)
@@ -217,8 +223,12 @@ func (m *Match) findPrefix(r *Reach) {
 	}
 	r.PrefixHash = m.req.Chain[blocks-1]
 	r.Beyond = min(size, m.req.Bytes-r.Seen) / 2
+	gap := size
+	if r.Mapped < r.Seen {
+		gap = max(size, r.Seen/ghostGapShare)
+	}
 	for _, mark := range m.req.Marks { // a shared prefix mostly ends with a message
-		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < size && mark.Bytes < m.req.Bytes {
+		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < gap && mark.Bytes < m.req.Bytes {
 			r.Beyond = beyond
 		}
 	}

@@ -13,7 +13,7 @@ import "kvca/router/internal/fleet"
 // A node finds a changed prompt only if it has seen an earlier one, and takes what was evicted before its start for new.
 // A node knows only the prompts that it has put into slots itself. In a cluster, whether a shared prefix was in another
 // backend's idle slot is therefore an estimate, which is right in the sum and not for each request.
-//
+
 // Account says what became of a prompt's tokens. Cached, New, Evicted, Elsewhere and Lost add up to the prompt.
 type Account struct {
 	// Cached is the engine's count, and New were in no earlier request.
@@ -141,7 +141,7 @@ func (t *Ticket) addOtherBackends(a *Account, mapped, expired, evicted int64) {
 func (t *Ticket) learnLacked(evicted, tested int64) {
 	share := &t.model.Lacked.Held
 	switch r := &t.reach; {
-	case tested < minMissTokens, r.OnSlots:
+	case tested < minMissTokens, r.OnSlots, r.IsEdge: // a prompt at the edge returns more often than others
 		return
 	case r.IsEvictedHere:
 		share = &t.model.Lacked.Evicted

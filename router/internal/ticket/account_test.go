@@ -138,6 +138,27 @@ func TestMissOnAnotherBackendGoesByWhatTheMirrorHasShown(t *testing.T) {
 	}
 }
 
+func TestHitAtTheMirrorsEdgeSaysNothingOfOlderPrompts(t *testing.T) {
+	c := newAuditedChat(t)
+	c.account(routertest.Request(cbr.Bootstrap, routertest.Text(8, int(c.Config.MirrorShare*80_000)-8000)), 0, 0)
+	c.account(c.followUp(), 0, 5100)
+	c.begin(2)
+	c.account(routertest.Request(cbr.Bootstrap, routertest.Text(9, 200_000)), 0, 0)
+	if got := c.account(c.followUp(), 1, 0); got.Evicted != 5100 {
+		t.Errorf("got %+v", got)
+	}
+}
+
+func TestPromptThatIsStillBeingComputedIsNotLost(t *testing.T) {
+	c := newAuditedChat(t)
+	first := routertest.Request(cbr.Bootstrap, routertest.Text(5, 8000))
+	first.Pin = c.Members[0]
+	defer c.MustRoute(first).Close()
+	if got := c.account(routertest.Request(cbr.Bootstrap, routertest.Text(5, 8000)), 0, 0); got.Missed() != 0 {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestAccountWithoutACountHasOnlyTheFollowUp(t *testing.T) {
 	c := newAuditedChat(t)
 	if got := c.account(c.followUp(), 0, -1); got != (router.Account{FollowUp: true, Kept: true}) {

@@ -1,8 +1,6 @@
 package ticket
 
-import (
-	"kvca/router/internal/fleet"
-)
+import "kvca/router/internal/fleet"
 
 // This file works out how many of a prompt's tokens were known in each place, and how far the engine's hit went. It begins with the
 // ticket's match.Reach, which has those lengths in bytes of CBR, the canonical byte representation of the prompt.
@@ -37,23 +35,27 @@ const (
 	minSampleBytes = 64
 )
 
-// hitReader compares the engine's counts for one ticket with what was known of its prompt.
+// hitReader compares the engine's counts for one ticket with what was known of its prompt. All its lengths are tokens, but for usual.
 type hitReader struct {
 	*Ticket
 	prompt, cached int64
-	block          int64 // the step in which the backend's hits grow, in tokens
 	// turn and answer are the tokens of the previous turn, and of its answer. They are 0 unless this node has served it.
 	turn, answer int64
+	// prefix is the longest hit on the shared prefix with which a prompt without a previous turn begins, or 0.
+	prefix int64
 	// usual is the bytes of a shared prefix that begins like this prompt, and has had a hit of the same length. It is 0 for none.
 	// An eviction mostly leaves such a prefix, such as the system text.
 	usual int64
 }
 
 func (t *Ticket) newHitReader(prompt, cached int64) hitReader {
-	h := hitReader{Ticket: t, prompt: prompt, cached: cached, block: fleet.HitStep(t.Backend)}
+	h := hitReader{Ticket: t, prompt: prompt, cached: cached}
 	if turn, answer := t.issuer.counts.get(t.reach.TurnHash); turn <= prompt {
 		h.turn = turn
 		h.answer = min(answer, prompt-turn)
+	}
+	if prefix, _ := t.issuer.counts.get(t.reach.PrefixHash); prefix <= prompt {
+		h.prefix = prefix
 	}
 	h.usual, _ = t.issuer.counts.get(h.hitHash())
 	return h
@@ -122,6 +124,12 @@ func (h *hitReader) read() knownTokens {
 		end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
 	}
 	scale.add(end)
+	return h.measurePlaces(&scale, end, hasHere)
+}
+
+// measurePlaces converts the reach to tokens. end is that of all that was sent before.
+func (h *hitReader) measurePlaces(scale *ruler, end point, hasHere bool) knownTokens {
+	r := &h.reach
 	at := func(bytes int64) int64 {
 		if bytes >= r.Seen {
 			return end.tokens
@@ -148,7 +156,7 @@ func (h *hitReader) findEnd(scale *ruler) (end point, isCounted bool) {
 	if h.endsAtShorterPrefix() {
 		scale.add(point{h.usual, h.cached})
 	}
-	switch prefix, _ := h.issuer.counts.get(r.PrefixHash); {
+	switch {
 	case h.turn > 0:
 		end.tokens = h.turn + int64(share*float64(h.answerTokens()))
 		if h.bytes-end.bytes >= minSampleBytes {
@@ -157,9 +165,9 @@ func (h *hitReader) findEnd(scale *ruler) (end point, isCounted bool) {
 		scale.add(point{r.Seen, h.turn})
 		scale.add(end)
 		return end, true
-	case prefix > 0 && prefix <= h.prompt && !h.countsPrefix():
-		end.tokens = prefix
-		scale.add(point{r.Seen, prefix})
+	case h.prefix > 0 && !h.countsPrefix():
+		end.tokens = h.prefix
+		scale.add(point{r.Seen, h.prefix})
 		return end, true
 	}
 	end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
@@ -171,7 +179,9 @@ func (h *hitReader) endsAtShorterPrefix() bool { return h.usual > 0 && h.usual <
 
 // countsPrefix reports whether the hit is the best count of a shared prefix: the backend should hold it, and nothing speaks against that.
 func (h *hitReader) countsPrefix() bool {
-	return h.reach.PrefixHash != 0 && h.reach.Here >= h.reach.Seen && h.cached > 0 && !h.endsAtShorterPrefix()
+	r := &h.reach
+	mayBePartial := h.prefix > 0 && h.usual == 0 && !r.IsFresh
+	return r.PrefixHash != 0 && r.Here >= r.Seen && h.cached > 0 && !h.endsAtShorterPrefix() && !mayBePartial
 }
 
 // hitHash names the hit's length together with the prompt's first block.
@@ -230,11 +240,11 @@ func (h *hitReader) answerShare() float64 { return h.model.CachedAnswer.Or(1) }
 
 // answerTokens returns the length of the previous answer as the client has sent it back.
 func (h *hitReader) answerTokens() int64 {
-	if h.reach.Added > 0 {
+	switch {
+	case h.reach.Added > 0:
 		return h.answer
-	}
-	if h.answer > 0 {
-		return min(h.answer, h.reach.Answer)
+	case h.answer > 0:
+		return min(h.answer, h.reach.Answer) // a token has at least one byte
 	}
 	return (h.prompt - h.turn) * h.reach.Answer / max(h.bytes-h.reach.Seen, 1)
 }
@@ -245,11 +255,11 @@ func (h *hitReader) learnFromWholeHit(scale *ruler, end int64, isCounted bool) {
 		return
 	}
 	if h.reach.PrefixHash != 0 {
-		h.issuer.counts.put(h.reach.PrefixHash, h.cached, 0)
+		h.issuer.counts.put(h.reach.PrefixHash, max(h.prefix, h.cached), 0)
 		h.issuer.counts.put(h.hitHash(), end, 0)
 	}
 	if !isCounted && h.bytes-end >= minSampleBytes {
-		h.density().Mean.Add(scale.splitAt(point{end, h.cached + h.block/2}))
+		h.density().Mean.Add(scale.splitAt(point{end, h.cached + fleet.HitStep(h.Backend)/2}))
 	}
 }
 

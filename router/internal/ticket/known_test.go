@@ -30,6 +30,23 @@ func (e usedEngine) flood(seed int) {
 	e.serve(routertest.Request(cbr.Bootstrap, routertest.Text(-seed, 800_000)), 200_000, 0)
 }
 
+// storeResponse serves a first turn that has 5,000 tokens with its answer.
+func (e usedEngine) storeResponse(key session.Key) {
+	first := e.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(int(key), 19_200)))
+	first.NameResponse(key)
+	first.ObserveOutput(200)
+	answer(first, 4800, 0)
+}
+
+// storedTurn adds 400 bytes to a stored response.
+func storedTurn(previous session.Key) *router.Request {
+	req := routertest.Request(cbr.FollowUp, routertest.Text(2, 400))
+	req.PartialPrompt = true
+	req.AddedBytes = 400
+	req.PreviousResponse = previous
+	return req
+}
+
 // instructions have 1,200 tokens.
 var instructions = routertest.Text(1, 6000)
 
@@ -65,10 +82,37 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 func TestDenseTextBehindAHitIsNoOverload(t *testing.T) {
 	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
 	for n := range 40 {
-		e.serve(routertest.Request(cbr.Bootstrap, instructions, routertest.Text(100+n, 600)), 1200+600, min(int64(n), 1)*1200)
+		e.serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 16_400), routertest.Text(100+n, 3000)), 3280+1500, min(int64(n), 1)*3280)
 	}
 	if got := e.Overload("m"); got.Recomputed != 0 {
 		t.Errorf("got %+v", got)
+	}
+}
+
+// Each case first serves 20 stored turns that this node has counted. The next one follows another node's turn, and computes twice
+// the usual tokens.
+func TestCountedTurnsSetTheDoubtForOthers(t *testing.T) {
+	for name, c := range map[string]struct {
+		tokens    [2]int64 // of the new messages, in turn
+		isEvicted bool
+		want      bool
+	}{
+		"even text":                      {[2]int64{1000, 1000}, false, true},
+		"uneven text":                    {[2]int64{2000, 1}, false, false},
+		"uneven text and many evictions": {[2]int64{2000, 1}, true, true},
+	} {
+		e := newUsedEngine(t, router.Layout{BlockTokens: 8})
+		for n := range 20 {
+			cached := int64(5000)
+			if c.isEvicted {
+				cached = 0
+			}
+			e.storeResponse(session.Key(n+1) << 50)
+			e.serve(storedTurn(session.Key(n+1)<<50), 5000+c.tokens[n%2], cached)
+		}
+		if got := e.serve(storedTurn(99<<50), 7000, 5000); got.Evicted > 0 != c.want {
+			t.Errorf("%s: got %+v", name, got)
+		}
 	}
 }
 
@@ -99,6 +143,7 @@ func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsEvicted(t *testing.T) {
 // A node that has just started does not know all that the engine has.
 func TestOneLongerHitMakesNoEvictions(t *testing.T) {
 	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
+	e.Clock += time.Minute
 	for n, cached := range []int64{0, 2400, 1200, 1200} {
 		if got := e.serve(question(n), 3200, cached); got.Missed() != 0 {
 			t.Errorf("request %d: got %+v", n, got)
@@ -129,16 +174,13 @@ func TestMissingCheckpointIsNoEviction(t *testing.T) {
 
 func TestNewInstructionsBeforeAStoredHistoryAreNoEviction(t *testing.T) {
 	e := newUsedEngine(t, router.Layout{})
-	next := routertest.Request(cbr.FollowUp, routertest.Text(2, 400))
-	next.PartialPrompt = true
-	next.AddedBytes = 400
+	next := storedTurn(1 << 50)
 	next.HasNewHead = true
 	if got := e.serve(next, 5100, 0); got.Changed != 5000 || got.Missed() != 0 {
 		t.Errorf("got %+v", got)
 	}
 }
 
-// The history has 5,000 tokens with its answer, and the next message 400 bytes.
 func TestStoredHistoryWasSentBefore(t *testing.T) {
 	for name, c := range map[string]struct {
 		previous                session.Key
@@ -151,15 +193,8 @@ func TestStoredHistoryWasSentBefore(t *testing.T) {
 		"an eviction after that":          {2, 5100, 1000, 4000},
 	} {
 		e := newUsedEngine(t, router.Layout{BlockTokens: 8})
-		first := e.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 19_200)))
-		first.NameResponse(1 << 50)
-		first.ObserveOutput(200)
-		answer(first, 4800, 0)
-		next := routertest.Request(cbr.FollowUp, routertest.Text(2, 400))
-		next.PartialPrompt = true
-		next.AddedBytes = 400
-		next.PreviousResponse = c.previous << 50
-		if got := e.serve(next, c.prompt, c.cached); got.Evicted != c.evicted || got.Missed() != c.evicted {
+		e.storeResponse(1 << 50)
+		if got := e.serve(storedTurn(c.previous<<50), c.prompt, c.cached); got.Evicted != c.evicted || got.Missed() != c.evicted {
 			t.Errorf("%s: got %+v, want %d evicted", name, got, c.evicted)
 		}
 	}
