@@ -1,7 +1,8 @@
 """Part Q: what three nodes say of the prompts' tokens, against a count with the engines' own tokenizer.
 
 The engines are real vLLM with a GPU's timing, and llama.cpp with SmolLM2-135M. The chats quote this
-repository's manual and code, which differ in their tokens per byte.
+repository's manual and code, which differ in their tokens per byte. Single questions have instructions in prose,
+and new JSON each time.
 """
 
 import json
@@ -26,8 +27,10 @@ SOURCES = [
     "".join(path.read_text() for path in sorted(REPOSITORY.glob(pattern)))
     for pattern in ("docs/*.md", "router/internal/*/*.go")
 ]
+PROSE = " ".join(word for word in SOURCES[0].split() if word.isalpha())
 ANSWER_TOKENS = 40
 MOST_ERROR = 5  # points of "allows"
+MOST_FALSE_EVICTED = 2  # points, where the caches are large enough
 LEAST_CAUSE = 10  # points, for a cause that a check plants
 LEAST_CAUSE_SHARE = 0.8  # of all missed tokens
 REQUEST_SECONDS = 600
@@ -115,9 +118,9 @@ class Chats:
         self.endless: list[list[int]] = []
         self.prompt_tokens = self.allowed_tokens = self.cached_tokens = 0
 
-    def quote(self, length: int) -> str:
-        """Return about so many characters of prose or of code."""
-        source = self.random.choice(SOURCES)
+    def quote(self, length: int, source: str = "") -> str:
+        """Return about so many characters of a source, or else of prose or of code."""
+        source = source or self.random.choice(SOURCES)
         start = self.random.randrange(len(source) - 2 * length)
         return source[start : start + int(length * self.random.uniform(0.7, 1.3))]
 
@@ -132,6 +135,18 @@ class Chats:
                 answers = list(clients.map(ask, ports, self.chats))
             for chat, answer in zip(self.chats, answers, strict=True):
                 self.count(chat, answer)
+
+    def ask_about_records(self, instructions: int, length: int, rounds: int) -> None:
+        """Send instructions of about that length once a round, each time with a new record."""
+        texts = [self.quote(length, PROSE) for _ in range(instructions)]
+        for text in texts * rounds:
+            numbers = self.random.sample(range(10**6), length // 32)
+            record = json.dumps([{"id": number} for number in numbers])
+            chat = [
+                {"role": "system", "content": text},
+                {"role": "user", "content": record},
+            ]
+            self.count(chat, ask(self.random.choice(self.ports), chat))
 
     def count(self, chat: Messages, answer: dict[str, Any]) -> None:
         """Count a turn's tokens, and add its answer to the chat."""
@@ -169,7 +184,8 @@ class Chats:
         want(abs(allows - counted) <= MOST_ERROR, seen)
         missed = model["missed_tokens"]
         if not cause:
-            want(missed["lost"] == 0 and missed["evicted"] < LEAST_CAUSE * point, seen)
+            want(missed["lost"] == 0, seen)
+            want(missed["evicted"] <= MOST_FALSE_EVICTED * point, seen)
             return seen
         least = max(LEAST_CAUSE * point, LEAST_CAUSE_SHARE * sum(missed.values()))
         want(missed[cause] >= least, seen)
@@ -197,6 +213,20 @@ def play_crowded(bed: Testbed, engines: Engines) -> str:
     return chats.judge("evicted")
 
 
+def play_records(bed: Testbed, engines: Engines) -> str:
+    """Dense text behind cached instructions is no eviction."""
+    chats = Chats(bed, engines, 0, "records")
+    chats.ask_about_records(1, 2 * engines.opening_bytes, 16)
+    return chats.judge("")
+
+
+def play_crowded_records(bed: Testbed, engines: Engines) -> str:
+    """Instructions that do not fit show as evicted."""
+    chats = Chats(bed, engines, 0, "crowded records")
+    chats.ask_about_records(engines.many_chats, engines.opening_bytes, 2)
+    return chats.judge("evicted")
+
+
 def play_restart(bed: Testbed, engines: Engines) -> str:
     """Chats whose engines restart between two turns show as lost."""
     chats = Chats(bed, engines, engines.few_chats, "restart")
@@ -214,6 +244,8 @@ def main(bed: Testbed, checks: Checks) -> None:
     plays = {
         "the caches are large enough": play_roomy,
         "the caches are too small": play_crowded,
+        "new JSON follows one instruction": play_records,
+        "new JSON follows too many instructions": play_crowded_records,
         "the engines restart": play_restart,
     }
     for engines in (real_llama(bed), timed_vllm(bed)):
