@@ -30,6 +30,8 @@ SOURCES = [
 PROSE = " ".join(word for word in SOURCES[0].split() if word.isalpha())
 ANSWER_TOKENS = 40
 MOST_ERROR = 5  # points of "allows"
+# No hit tells the tokens of the instructions, so they count as if they were as dense as the JSON.
+MOST_ERROR_WITHOUT_HITS = 20
 MOST_FALSE_EVICTED = 2  # points, where the caches are large enough
 LEAST_CAUSE = 10  # points, for a cause that a check plants
 LEAST_CAUSE_SHARE = 0.8  # of all missed tokens
@@ -169,7 +171,7 @@ class Chats:
 
         until(is_reached, 120, f"an engine is not {health}", 0.2)
 
-    def judge(self, cause: str) -> str:
+    def judge(self, cause: str, most_error: float = MOST_ERROR) -> str:
         """Compare a node's account with the count. cause is what was planted, or ""."""
 
         def read_whole() -> dict[str, Any] | None:
@@ -181,7 +183,7 @@ class Chats:
         allows, counted = 100 - model["new_tokens"] / point, self.allowed_tokens / point
         seen = f'allows {allows:.1f} %, counted {counted:.1f} %: "{model["text"]}"'
         want(model["cached_tokens"] == self.cached_tokens, "cached tokens:", seen)
-        want(abs(allows - counted) <= MOST_ERROR, seen)
+        want(abs(allows - counted) <= most_error, seen)
         missed = model["missed_tokens"]
         if not cause:
             want(missed["lost"] == 0, seen)
@@ -224,7 +226,7 @@ def play_crowded_records(bed: Testbed, engines: Engines) -> str:
     """Instructions that do not fit show as evicted."""
     chats = Chats(bed, engines, 0, "crowded records")
     chats.ask_about_records(engines.many_chats, engines.opening_bytes, 2)
-    return chats.judge("evicted")
+    return chats.judge("evicted", MOST_ERROR_WITHOUT_HITS)
 
 
 def play_restart(bed: Testbed, engines: Engines) -> str:
