@@ -104,13 +104,21 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 	return low, high
 }
 
-// suggestTier sets LacksTier, with its note. A cache that was fitted has the recorded hits, so only its size can give a hint.
+// suggestTier sets LacksTier, with its note. A cache that was fitted has the recorded hits, so only its size can give a hint. For long
+// prompts, such a cache keeps the match from being good.
 func (f *Fit) suggestTier(e Engines) {
 	if f.recorded == nil || f.Config.CPUTier > 0 || f.Config.Slots > 0 {
 		return
 	}
 	tokens := f.Config.Profile.KVTokens
 	f.LacksTier = f.Recorded.HitRate > f.Simulated.HitRate+hitTolerance && f.Sources.Cache != fitted
+	// Long prompts that a GPU holds cost far less than those in a tier, and hits alone don't say where they were.
+	isOpen := f.Sources.Cache == fitted && f.needsCosts && f.Recorded.HitRate >= busyTierShare
+	if isOpen && f.Match == "good" {
+		f.Match = "unknown"
+	}
+	f.note(isOpen, "the file does not show whether its long prompts were cached on the GPU, so the plan may be too small: "+
+		"set --cache-tokens, and --cpu-tier if the engines have one")
 	if f.Sources.Cache == fitted && e.Profile != "" && float64(tokens) > tierLikeCache*float64(f.start.KVTokens) {
 		f.LacksTier = true
 		tokens = f.start.KVTokens

@@ -121,6 +121,16 @@ func TestHitsThatTheCacheDoesNotExplainSuggestATier(t *testing.T) {
 	}
 }
 
+func TestCacheThatIsFittedToLongPromptsMakesNoGoodMatch(t *testing.T) {
+	for source, want := range map[string]string{fitted: "unknown", given: "good"} {
+		f := &Fit{Match: "good", Sources: Sources{Cache: source}, needsCosts: true, recorded: answers{}}
+		f.Recorded.HitRate, f.Simulated.HitRate = 0.9, 0.9
+		if f.suggestTier(Engines{}); f.Match != want || strings.Contains(fmt.Sprint(f.Notes), "--cpu-tier") != (source == fitted) {
+			t.Errorf("with a %s cache the match is %s: %q", source, f.Match, f.Notes)
+		}
+	}
+}
+
 func TestFleetOnNearlyFullTiersIsNotEnough(t *testing.T) {
 	const agents, units = 20, 40
 	traffic := new(trace.Trace)
