@@ -26,6 +26,8 @@ type Engine struct {
 	BorrowsSlots bool
 	// HasWindows says that some layers keep only the end of each sequence, and that needs leave their memory out.
 	HasWindows bool
+	// HasMeasuredRate says that the PrefillRate which is passed to Learner.Complete comes from answers, and is no default.
+	HasMeasuredRate bool
 	// Replicas is the number of its data-parallel ranks, each of which computes prompts of its own. 0 stands for one.
 	Replicas int
 

@@ -73,6 +73,30 @@ func TestSpeedFollowsTheEngineWhateverItShows(t *testing.T) {
 	}
 }
 
+// A chat that waits for its adapter is late on an engine that is nearly idle.
+func TestLateRequestCutsNoSpeedFarBelowTheMeasuredOne(t *testing.T) {
+	for name, c := range map[string]struct {
+		booked            int64
+		isMeasured, isCut bool
+	}{
+		"a few chats":                   {promptSize, true, false},
+		"a batch":                       {30 * promptSize, true, true},
+		"a few chats, speed is a guess": {promptSize, false, true},
+	} {
+		w := watched{Engine: Engine{PrefillRate: 40_000, HasMeasuredRate: c.isMeasured}}
+		for range 5 {
+			w.booked += c.booked
+			w.read(Reading{})
+		}
+		before := w.complete().PrefillRate
+		w.booked += c.booked
+		w.read(Reading{Late: 1})
+		if rate := w.complete().PrefillRate; (rate < before) != c.isCut {
+			t.Errorf("%s: the speed has gone from %v to %v", name, before, rate)
+		}
+	}
+}
+
 func TestQueueCutsNoSpeedIfItHasAnotherCause(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine Engine

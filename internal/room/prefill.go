@@ -122,16 +122,27 @@ func (s *prefillSpeed) followCounter(e *Engine, r *Reading) bool {
 }
 
 // lagInQueue returns the prefill that waits in the engine although its timers have ended it. Pending sequences may wait, except
-// the first. A late request stands for a second of prefill, which lasts until the next reading.
+// the first.
 func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 	if !r.HasGauges {
-		return rate * float64(min(r.Late, 1))
+		return s.lagByLateRequests(e, r, rate)
 	}
 	unexpected := r.ownWaiting(e) - max(e.PendingSequences-1, 0)
 	return s.mix.timedSize() * float64(max(unexpected, 0))
 }
 
-// lagByCounter returns the same by the counter, which shows it before a queue forms. The engine's steps must confirm it, or prompts
+// lagByLateRequests lets a late request stand for a second of prefill, which lasts until the next reading. But prompts form no queue on an
+// engine that gets far fewer than its answers have shown it to compute. It has then deferred that request, or writes unseen. If those
+// answers have shown too high a speed, the late ones lower it.
+func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) float64 {
+	isLightlyLoaded := e.HasMeasuredRate && maxLead*max(s.booked.rate, s.booked.lastingRate) < e.RateByAnswers()
+	if r.Late == 0 || isLightlyLoaded {
+		return 0
+	}
+	return rate
+}
+
+// lagByCounter is lagInQueue by the counter, which shows it before a queue forms. The engine's steps must confirm it, or prompts
 // with fewer tokens than expected would slow the timers for good.
 func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
 	if !r.PromptsFillSteps {

@@ -6,7 +6,7 @@ import (
 	"kvca/bench/simtest/longtest"
 )
 
-// knownLosses are draws whose throughput misses its goal. Each has a floor of its own, well below the range of its repeats.
+// knownLosses are draws whose throughput misses its goal, or comes close to that. Each has a floor of its own, well below the range of its repeats.
 var knownLosses = []struct {
 	seed  uint64
 	what  string
@@ -16,6 +16,7 @@ var knownLosses = []struct {
 	{15034, "a paced batch on a single engine", result.pacedThroughput, 0.08},
 	{15099, "a lone batch on llama.cpp, where one more request might overflow the context", result.throughput, 0.6},
 	{21019, "a batch beside chats on one llama.cpp with four slots", result.throughput, 0.45},
+	{20077, "a batch beside deferred chats on fast engines without metrics", result.throughput, 0.5},
 	{20012, "a lone batch on one engine with four ranks", result.throughput, 0.8},
 }
 

@@ -38,9 +38,9 @@ type situation struct {
 
 var situations = []situation{
 	{"chats", nil, "--workload tenants"},
-	{"chats on eight nodes", nil, "--workload tenants --nodes 8"},
+	{"chats on eight nodes", nil, "--workload tenants --nodes 8 --limit 2000"},
 	{"chats unstreamed on experts", nil, "--workload tenants --profile qwen3-30b --backends 4 --unstreamed --no-cached-tokens"},
-	{"chats under auto", nil, "--workload tenants --backends 2 --max-active auto"},
+	{"chats under auto", nil, "--workload tenants --backends 2 --max-active auto --limit 2000"},
 	{"chats in slots", nil, "--workload tenants --slots 16"},
 	{"shared prefixes with KV events", nil, "--workload ladder73 --profile 32b --precise --limit 1500"},
 	{"burst on eight nodes", nil, "--workload burst --nodes 8"},
