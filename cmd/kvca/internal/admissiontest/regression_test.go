@@ -17,7 +17,7 @@ import (
 var releaseProgram = flag.String("release", "", "the path of this package's test binary, as the last release builds it")
 
 const (
-	// seedsPerRound have each kind of engine three times, and 18 draws with chats beside a batch.
+	// seedsPerRound have each kind of engine three times, and about 18 draws with chats beside a batch.
 	seedsPerRound = 30
 	// Below these times a client notices no difference: pacing aims at 25 ms, and a first token is promised within 0.5 s.
 	quickTokenSeconds = 0.025

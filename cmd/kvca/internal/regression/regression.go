@@ -67,7 +67,7 @@ func Judge(t testing.TB, playRound func(round uint64, figures *Figures)) {
 	for _, f := range fs.all {
 		table.Add(f.name, len(f.logs), f, f.verdict())
 		if f.hasRegressed() {
-			t.Errorf("regression: %s is %v times the release's, want no loss over %.0f %%", f.name, f, 100*f.allowedLoss())
+			t.Errorf("regression of %s: %v times the release's, want no loss over %.0f %%", f.name, f, 100*f.allowedLoss())
 		}
 	}
 	t.Logf("\n%s", &table)
