@@ -10,14 +10,17 @@ import (
 	"kvca/state/blockmap"
 )
 
-// An announcement tells the peers that a request was routed to a backend, before the engine responds. They count its blocks as tentative
-// locations, so that they can route a copy of the prompt there too. The sender then confirms or retracts the announcement by its number.
-// A run is a path of block hashes on one backend, and its step says which of these messages it is. A slot is a backend's number on this
-// node.
+// This file tells the peers of a request as soon as it is routed, so that they send a copy of its prompt to the same backend.
 //
-// A chain is the hashes of a prompt's blocks, and a location is an entry of the block map: one backend holds one block. The map "learns"
-// a location that an answer has proved, and "expects" a tentative one until it is told to unexpect it. A backend's generation grows each
-// time that it loses its cache. Repair is the comparison of two nodes' maps that fetches what one of them lacks.
+// Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2 s.
+//
+//  1. A sends announcement 7 at once, with the hashes of the last 10 blocks. Such a message is a run.
+//  2. Node B expects those blocks on gpu-1. It routes by them, but does not pass them on when nodes compare their maps.
+//  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the request fails, A retracts 7, and B
+//     drops them. If A says nothing more, the announcement expires.
+//
+// A chain is the hashes of all of a prompt's blocks. A slot is a backend's number on this node. A backend's generation grows each time
+// that it loses its cache, and a request that was routed before that announces nothing.
 
 const (
 	// maxAnnouncedBytes bounds this node's open announcements. Peers learn of further requests when

@@ -8,17 +8,21 @@ import (
 	"kvca/internal/waitlist"
 )
 
-// This file finds the waiting request that goes next. A pool is the engines that a request may use, a group is the pools that share
-// engines, and a class orders tenants. A home is an engine where a request starts sooner, mostly because its prompt is cached there. A
-// parked waiter waits for just its full home, and passes leave it out or visit it last. An old turn lets a request that has waited long
-// go out of order. Reserves are the parts of the engines that are kept for certain tenants. To block an engine is to keep later waiters
-// off it for the rest of the pass.
+// This file finds the waiting request that goes next. Say three engines are nearly full, and three requests wait:
 //
-// Scheduler.Schedule calls newPass, findNext and end, and begins again as long as a waiter goes or the pass owes a walk. A waiter's Demand
-// says what it needs on an engine, and Need.Rank is its priority. One without a Demand asks for no engine, and its Room function tells how
-// many like it may go. Pending requests are admitted, but may not show in any load yet. An urgent waiter may use the room that is kept free
-// for higher priorities, so that its tenant does not starve. A large pool has more than MaxSmallPool engines, too many to look at all of
-// them for each waiter.
+//  1. The first has its prompt cached on gpu-1, which is its home, and full. It gains more by waiting for gpu-1 than by starting
+//     elsewhere. So the pass lets others go first, and blocks gpu-1: no later waiter of this pass may take room there.
+//  2. The second is large, and fits nowhere. The pass blocks gpu-2 for it, so that small requests can't keep all engines too full.
+//  3. The third is small, and fits on gpu-3. It goes, and that ends the pass.
+//
+// Scheduler.Schedule calls newPass, findNext and end, and begins again as long as a waiter goes or the pass owes a walk.
+//
+// A waiter's pool is the engines that it may use, and pools that share engines are walked as one group. A pool of more than MaxSmallPool
+// engines is large. There the first request would be parked on its home: later passes leave it out, or visit it last.
+//
+// A waiter's Demand says what it needs on an engine, and Need.Rank is its priority. A waiter without a Demand asks for no engine: its Room
+// function tells how many like it may go. An urgent waiter may use the room that is kept free for higher priorities, so that its tenant
+// does not starve.
 
 // pass is one walk through the waiters of a group. It ends at the first that may go, since that changes their order.
 type pass struct {

@@ -7,13 +7,20 @@ import (
 	"kvca/state"
 )
 
-// This file lets two nodes compare their maps. A digest has one sum for each bucket of block hashes, and Page lists the locations in the
-// buckets that differ. A location says that one backend holds one block. A slot is a backend's number, and its incarnation has its
-// locations since it last lost its cache. The horizon is the longest idle time that is still included.
+// This file lets two nodes compare their maps. A digest has one sum for each bucket of block hashes. Where the sums differ, Page lists
+// which blocks of those buckets a backend holds. Each such pair of a block and a backend is a location.
 //
-// An entry is one location, and has the deadline at which it expires: its last use and the TTL, in ticks. The first entry of a block also
-// holds its hash and its parent, the block before it. A further one has the count 0, and its field parent names that first entry. An
-// incarnation links its entries from the newest to the oldest. If it is unsorted, a later deadline may follow an earlier one.
+// Page must not hold the lock for long, so the map changes between its calls. Say a backend has the blocks A to F, linked from the newest
+// to the oldest:
+//
+//	A → B → C → D → E → F
+//
+// The first call emits A, B and C, and the Cursor marks C. The next call goes on at D. But if a request has used C meanwhile, C has moved
+// to the front, and its link leads to A again. The mark notices that, since C's deadline has changed. Paging then goes back to an earlier
+// mark, or to the front, and skips the locations that expire later than C did. So it emits D, E and F.
+//
+// A deadline is a location's last use plus the TTL. The list is that of an incarnation: all that a backend has got since it last lost
+// its cache. A list that is unsorted may have a later deadline behind an earlier one, so it must be read to its end.
 
 const (
 	// pagePiece is how many locations are looked at for each hold of the lock.
@@ -138,7 +145,7 @@ func (m *Map) pagePiece(c *Cursor, st *slotState, p *pager, limit int) (done boo
 // page adds a line for a location that is to be emitted.
 func (m *Map) page(p *pager, e *entry) {
 	idle := m.idleFor(e.deadline, p.now)
-	if e.count == 0 {
+	if e.count == 0 { // only a block's first location has its hash, and the others name that one
 		e = m.entries.at(e.parent)
 	}
 	if p.buckets != nil && !p.buckets.Has(Bucket(e.hash())) {

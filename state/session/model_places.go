@@ -5,14 +5,20 @@ import (
 	"time"
 )
 
-// This file learns for one model how much of the caches its sessions may take, and for how long a paused one should keep its place: its
-// room in a cache. A resident is a session that has a place. A question is a single request that is not expected to go on, and an opening
-// is a first turn that announces more. The refill time is how long a backend takes to compute as much as its cache holds. CBR is the
-// canonical byte representation of a prompt.
+// This file learns, for one model, how long a paused session should keep its room in a cache. That room is the session's place.
 //
-// A waiter is a session that waits for a place. Keeping a paused session's place leaves that room idle, and saves a prefill if the session
-// comes back in time. Pauses has how long sessions stay away, and its BestKeep is the time to keep that gains most, or 0 if none saves
-// SavingMargin times its cost.
+// Say an engine needs 46 s to compute as much as its cache holds: its refill time. An agent has a tenth of the cache, and calls a tool.
+// Keeping its place for 5 s leaves a tenth of the engine idle for 5 s, and saves 4.6 s of prefill if the agent comes back. So short pauses
+// are worth the wait, and a pause of a minute is not. Pauses.BestKeep finds the limit from the pauses so far.
+//
+// Three kinds of turn have their own pauses, since they come back at different rates:
+//
+//	a turn       follows an earlier turn of its session
+//	an opening   is a first turn that announces more, such as by its tools
+//	a question   is any other first turn, and usually the only one
+//
+// The file also learns how much of the caches the residents, the sessions with a place, may take. That share falls by 1 % when a
+// resident has lost its prompt, and creeps up while other sessions wait. Sizes are in bytes of CBR, the canonical form of a prompt.
 
 // modelPlaces is what is known of the sessions of one model. Places.mu guards it.
 type modelPlaces struct {
@@ -99,7 +105,7 @@ func (m *modelPlaces) saved(refill time.Duration) time.Duration {
 	return time.Duration(float64(refill) * min(max(roomPerOwnByte, 1), SavingMargin))
 }
 
-// keep is ModelState.Keep.
+// keep returns for how long a paused session should keep its place, or 0 if that does not pay.
 func (m *modelPlaces) keep(refill time.Duration) time.Duration {
 	saved := m.saved(refill)
 	switch {
