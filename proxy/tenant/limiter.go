@@ -1,19 +1,14 @@
 package tenant
 
 import (
-	"cmp"
 	"context"
-	"maps"
 	"math"
-	"math/bits"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/state/collect"
 	"kvca/state/quota"
 )
 
@@ -255,171 +250,6 @@ func (p Permit) Close() {
 			p.l.quotas.Release(key)
 		}
 	}
-}
-
-// limiterMetrics counts requests that have limits. Tenant labels come from the keys file, never
-// from a client.
-type limiterMetrics struct {
-	decisions [2][4]prometheus.Counter // degraded, why
-
-	mu      sync.RWMutex
-	tenants map[string]*tenantMetrics
-}
-
-// tenantMetrics are one tenant's.
-type tenantMetrics struct {
-	name    string
-	decided [4]atomic.Int64 // by why they were refused; quota.Nothing for admitted
-}
-
-const (
-	// maxSeries bounds the tenants that have series of their own; others share one. It leaves room
-	// for tenants that have left the keys file.
-	maxSeries    = maxTenants + 500
-	otherTenants = "(others)"
-)
-
-// results are the label values of decisions: normal ones, then degraded ones.
-var results = [2][4]string{
-	{"granted", "refused_requests", "refused_tokens", "refused_concurrency"},
-	{"degraded_granted", "degraded_refused_requests", "degraded_refused_tokens", "degraded_refused_concurrency"},
-}
-
-var refusals = []quota.Why{quota.Requests, quota.Tokens, quota.Concurrency}
-
-func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
-	f := collect.With(reg)
-	m := &limiterMetrics{tenants: make(map[string]*tenantMetrics)}
-	if reg != nil {
-		if err := reg.Register(m.tenantCollector()); err != nil {
-			panic(err) // as for the factory's metrics
-		}
-	}
-	decisions := f.CounterVec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and the limit that was hit; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
-	for degraded, row := range results {
-		for why, result := range row {
-			m.decisions[degraded][why] = decisions.WithLabelValues(result)
-		}
-	}
-	return m
-}
-
-func (m *limiterMetrics) tenantCollector() prometheus.Collector {
-	table := collect.Rows(m.all, func(t *tenantMetrics) []string { return []string{t.name} }, "tenant")
-	table.Counter("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.",
-		func(t *tenantMetrics) float64 { return float64(t.decided[quota.Nothing].Load()) })
-	table.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by the limit that was hit: requests, tokens or concurrency.", "why",
-		func(t *tenantMetrics, emit collect.Emit) {
-			for _, why := range refusals {
-				emit(why.String(), float64(t.decided[why].Load()))
-			}
-		})
-	return table
-}
-
-func (m *limiterMetrics) all() []*tenantMetrics {
-	m.mu.RLock()
-	list := slices.Collect(maps.Values(m.tenants))
-	m.mu.RUnlock()
-	slices.SortFunc(list, func(a, b *tenantMetrics) int { return cmp.Compare(a.name, b.name) })
-	return list
-}
-
-// of gives a tenant's series.
-func (m *limiterMetrics) of(tenant string) *tenantMetrics {
-	m.mu.RLock()
-	t := m.tenants[tenant]
-	m.mu.RUnlock()
-	if t != nil {
-		return t
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.tenants) >= maxSeries {
-		tenant = otherTenants
-	}
-	if t = m.tenants[tenant]; t == nil {
-		t = &tenantMetrics{name: tenant}
-		m.tenants[tenant] = t
-	}
-	return t
-}
-
-// decided counts a decision.
-func (m *limiterMetrics) decided(t *tenantMetrics, v quota.Verdict) {
-	degraded := 0
-	if v.Degraded {
-		degraded = 1
-	}
-	m.decisions[degraded][v.Why].Inc()
-	t.decided[v.Why].Add(1)
-}
-
-const (
-	// recentAnswers is how many lengths are kept of each kind of answer.
-	recentAnswers = 4
-	// maxAnswerKinds bounds the kinds; at the bound they are all forgotten.
-	maxAnswerKinds = 1 << 16
-)
-
-// Answer describes the answer that a request asks for.
-type Answer struct {
-	Model string
-	// MaxTokens is the client's limit for each choice, 0 for none. Choices is their number, 0 for one.
-	MaxTokens, Choices int64
-}
-
-// answerKind is answers that are taken to be alike. Their limits are within a factor of two, so that a tenant's
-// short classifications say nothing of its long texts.
-type answerKind struct {
-	tenant, model string
-	limitBits     int
-}
-
-// answerLengths has the latest lengths of each kind of answer, in tokens of one choice.
-type answerLengths struct {
-	mu     sync.Mutex
-	recent map[answerKind][recentAnswers]int64
-}
-
-func (a Answer) kind(t *Tenant) answerKind {
-	return answerKind{t.Name, a.Model, bits.Len64(uint64(a.MaxTokens))}
-}
-
-// mayLimitTokens reports whether a limit on tokens may apply to the tenant.
-func (t *Tenant) mayLimitTokens() bool { return t.Limits.Tokens > 0 || len(t.PerModel) > 0 }
-
-// ExpectedTokens returns the output tokens to book for an answer, over all its choices. A guess that is too high
-// refuses a tenant within its limit, while one that is too low only becomes a debt. So it is the shortest of the last
-// four answers of its kind, and 0 before there are four. It is 0 for a tenant without a limit on tokens.
-func (l *Limiter) ExpectedTokens(t *Tenant, a Answer) int64 {
-	if !t.mayLimitTokens() {
-		return 0
-	}
-	l.answers.mu.Lock()
-	recent := l.answers.recent[a.kind(t)]
-	l.answers.mu.Unlock()
-	tokens := slices.Min(recent[:])
-	if a.MaxTokens > 0 {
-		tokens = min(tokens, a.MaxTokens)
-	}
-	return tokens * max(a.Choices, 1)
-}
-
-// LearnAnswer teaches ExpectedTokens the output tokens of one choice of a whole answer.
-func (l *Limiter) LearnAnswer(t *Tenant, a Answer, tokens int64) {
-	if !t.mayLimitTokens() || tokens <= 0 {
-		return
-	}
-	l.answers.mu.Lock()
-	defer l.answers.mu.Unlock()
-	recent, known := l.answers.recent[a.kind(t)]
-	if !known && (l.answers.recent == nil || len(l.answers.recent) >= maxAnswerKinds) {
-		l.answers.recent = make(map[answerKind][recentAnswers]int64)
-	}
-	copy(recent[1:], recent[:])
-	recent[0] = tokens
-	l.answers.recent[a.kind(t)] = recent
 }
 
 // Tokens is what a request has used, or is expected to.

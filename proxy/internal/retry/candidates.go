@@ -5,8 +5,10 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/waiting"
+	"kvca/proxy/kvtransfer"
 	"kvca/router"
 )
 
@@ -241,4 +243,33 @@ func (c *Candidates) hasTriedAll() bool {
 	}
 	wasTried := func(b *router.Backend) bool { return slices.Contains(q.Tried, b) }
 	return q.BestEligibility(c.Backends) != router.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
+}
+
+// CheckSplitting finds out whether the router may split the prompt among the backends that were read last.
+func (c *Candidates) CheckSplitting() { c.Request.MaySplit = c.maySplit() }
+
+// maySplit reports whether the model has prefill engines, and their protocols can split the request.
+func (c *Candidates) maySplit() bool {
+	p := c.prompt
+	if !p.Call.Env.Pool.MayHaveRoles() || p.Hasher == nil || p.Request.Pin != nil || p.Call.OutOfReach != nil { // a data plane sends one request
+		return false
+	}
+	var nixl, sglang bool
+	for _, b := range c.Backends {
+		role, transfer := b.Role()
+		sglang = sglang || transfer.Required
+		nixl = nixl || role == router.RolePrefill && !transfer.Required
+	}
+	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Data, &p.Call.Caller
+	switch {
+	case !nixl && !sglang:
+		return false
+	case cl.Trusted && (kvtransfer.HasFields(body) || bodyfilter.HasRoutingHeaders(p.Call.Client.Request.Header)):
+		return false // the client routes by itself
+	case nixl && p.Parsed.Media:
+		return false // each engine fetches them, and may get others
+	case nixl && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
+		return false // a push pairs legs by this id, which is unique only if the gateway has just made it
+	}
+	return (!nixl || kvtransfer.NIXLCanSplit(path, body)) && (!sglang || kvtransfer.SGLangCanSplit(path, body))
 }
