@@ -40,3 +40,16 @@ func TestManualReadmeNamesTheLatestRelease(t *testing.T) {
 		t.Errorf("README does not say %q", want)
 	}
 }
+
+func TestChartAndManifestsCarryTheLatestRelease(t *testing.T) {
+	for file, keys := range map[string][]string{
+		"deploy/helm/kvca/Chart.yaml":          {"\nversion", "\nappVersion"},
+		"deploy/kubernetes/kustomization.yaml": {" newTag"},
+	} {
+		for _, key := range keys {
+			if want := key + ": " + latestRelease + "\n"; !strings.Contains(readPage(t, repository+file), want) {
+				t.Errorf("%s does not say %q", file, strings.TrimSpace(want))
+			}
+		}
+	}
+}

@@ -24,13 +24,18 @@ func TestMain(m *testing.M) {
 		fmt.Println("skipped: these tests need the control plane and the namespaces of make kube")
 		return
 	}
-	// 0.1.0 is the default tag, TAG the manual's, and 20261 a build number.
+	chartFile, err := os.ReadFile(chart + "/Chart.yaml")
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, defaultTag, _ := strings.Cut(string(chartFile), "\nappVersion: ")
+	defaultTag, _, _ = strings.Cut(defaultTag, "\n")
+	// 0.1.0 is the first chart's default tag, TAG the manual's, and 20261 a build number.
 	current := dir + "/images/kvca"
-	images := map[string]string{"0.1.0": current, "TAG": current, "20261": current, "engine": dir + "/images/engine"}
+	images := map[string]string{defaultTag: current, "0.1.0": current, "TAG": current, "20261": current, "engine": dir + "/images/engine"}
 	for _, version := range releases {
 		images[version] = current + "-" + version
 	}
-	var err error
 	cluster, err = Start(dir, images)
 	if err != nil {
 		log.Fatal(err)
