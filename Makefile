@@ -49,6 +49,8 @@ INSTALLED_BASH := share/bash-completion/completions/kvca
 INSTALLED_ZSH := share/zsh/site-functions/_kvca
 INSTALLED_FISH := share/fish/vendor_completions.d/kvca.fish
 INSTALLED := $(INSTALLED_BINARY) $(INSTALLED_MANUAL) $(INSTALLED_BASH) $(INSTALLED_ZSH) $(INSTALLED_FISH)
+# Messages and alerts name these pages.
+INSTALLED_PAGES := share/doc/kvca/docs
 
 # $(call install_output,FILE,ARGUMENTS) installs what kvca prints.
 install_output = bin/kvca $2 > "$(DESTDIR)$(PREFIX)/$1" && chmod 644 "$(DESTDIR)$(PREFIX)/$1"
@@ -59,8 +61,9 @@ bin/kvca:
 
 .PHONY: install
 install: $(if $(shell command -v $(GO)),build,bin/kvca) ## [install] Install kvca under PREFIX=/usr/local.
-	umask 022; mkdir -p $(foreach folder,$(dir $(INSTALLED)),"$(DESTDIR)$(PREFIX)/$(folder)")
+	umask 022; mkdir -p $(foreach folder,$(dir $(INSTALLED)) $(INSTALLED_PAGES),"$(DESTDIR)$(PREFIX)/$(folder)")
 	install -m 755 bin/kvca "$(DESTDIR)$(PREFIX)/$(INSTALLED_BINARY)"
+	install -m 644 docs/* "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
 	$(call install_output,$(INSTALLED_MANUAL),man)
 	$(call install_output,$(INSTALLED_BASH),completion bash)
 	$(call install_output,$(INSTALLED_ZSH),completion zsh)
@@ -69,6 +72,7 @@ install: $(if $(shell command -v $(GO)),build,bin/kvca) ## [install] Install kvc
 .PHONY: uninstall
 uninstall: ## [release] Remove the files of make install, with the same PREFIX and DESTDIR.
 	rm -f $(foreach file,$(INSTALLED),"$(DESTDIR)$(PREFIX)/$(file)")
+	rm -rf "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
 
 # CI replaces this by a command that also fails when a test skips.
 GOTEST ?= $(GO) test
