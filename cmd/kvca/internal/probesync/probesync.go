@@ -5,6 +5,10 @@
 // costs only a probe. Package proxy/backend decides what to send and what to believe.
 //
 // A frame has the backend's key (u64), the receiver's place and the number of receivers (uvarint each), and the observation.
+//
+// This counts an engine's probes for the manual:
+//
+//	go test -v ./cmd/kvca/internal/probesync -run ClusterScrapes -nodes 64
 package probesync
 
 import (
