@@ -246,3 +246,20 @@ func TestManualListsPackagesAndDependencies(t *testing.T) {
 		}
 	}
 }
+
+func TestManualHasTheRunbookOfEachAlert(t *testing.T) {
+	alerts := strings.Split(readPage(t, repository+"deploy/prometheus/alerts.yaml"), "- alert: ")[1:]
+	if len(alerts) == 0 {
+		t.Fatal("found no alerts")
+	}
+	runbook := regexp.MustCompile(`runbook_url: "file:///usr/share/doc/kvca/([^"#]+)#?([^"]*)"`)
+	for _, alert := range alerts {
+		name, _, _ := strings.Cut(alert, "\n")
+		link := runbook.FindStringSubmatch(alert)
+		if link == nil {
+			t.Errorf("%s has no runbook_url like the others", name)
+		} else if headings := anchors(readPage(t, repository+link[1])); link[2] != "" && !slices.Contains(headings, link[2]) {
+			t.Errorf("%s: %s has no heading #%s", name, link[1], link[2])
+		}
+	}
+}

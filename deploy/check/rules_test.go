@@ -2,8 +2,10 @@ package check
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"reflect"
+	"strings"
 	"testing"
 
 	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
@@ -61,6 +63,23 @@ func TestCopiesOfTheRulesAreCurrent(t *testing.T) {
 	}
 	if !reflect.DeepEqual(copied, spec) {
 		t.Errorf("%s differs from %s: make deploy-update", rulesOfChart, rules)
+	}
+}
+
+func TestChartPutsItsBaseBeforeEachRunbook(t *testing.T) {
+	for given, want := range map[string]string{
+		"":                             "file:///usr/share/doc/kvca/docs/",
+		"https://wiki.example/manual/": "https://wiki.example/manual/",
+		"https://wiki.example/manual":  "https://wiki.example/manual/",
+	} {
+		set := charted(t, values(t, fmt.Sprintf("monitoring: {enabled: true, runbookBase: %q}", given)))
+		for _, group := range All[*monitoring.PrometheusRule](set)[0].Spec.Groups {
+			for _, rule := range group.Rules {
+				if page, found := strings.CutPrefix(rule.Annotations["runbook_url"], want); !found || strings.Contains(page, "/") {
+					t.Errorf("%s has the runbook %q, want a page below %s", rule.Alert, rule.Annotations["runbook_url"], want)
+				}
+			}
+		}
 	}
 }
 

@@ -249,5 +249,8 @@ monitoring:
   # there. Where the secret has its authority too, as those of cert-manager, ca.crt spares
   # failed readings until Prometheus knows a renewed certificate.
   caKey: tls.crt
+  # Where you host the manual's folder docs, such as https://git.example.com/kvca/blob/main/docs.
+  # Each alert's runbook_url begins with it. Empty for the files of the Debian package.
+  runbookBase: ""
   # Labels by which your Prometheus finds the monitor and the rules.
   labels: {}

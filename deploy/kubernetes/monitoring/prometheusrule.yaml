@@ -16,6 +16,7 @@ spec:
           }}/healthz`. Make sure that the load balancer has removed it (/readyz).
         meaning: The node is gone, or its admin port is unreachable. If it is gone,
           its peers have taken over its backends and keep serving.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-node-fails
         summary: '{{ $labels.instance }} can''t be scraped'
       expr: up == 0 and on (job) group by (job) (last_over_time(kvca_build_info[1d]))
       for: 2m
@@ -28,6 +29,7 @@ spec:
           job was shut down on purpose, silence this alert; it ends after a day.'
         meaning: 'Clients probably get no answers: every node is gone, or Prometheus
           can reach none. No other KVCA alert can fire meanwhile.'
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#starting-and-reloading
         summary: no node of {{ $labels.job }} can be scraped
       expr: group by (job) (last_over_time(kvca_build_info[1d])) unless on (job) group
         by (job) (kvca_build_info)
@@ -40,6 +42,7 @@ spec:
           to the engines, so read their logs. no_backend means that the fleet is down.
           gateway_busy means too little memory for bodies or too few connections.
         meaning: More than 2 % of requests get a 5xx status, after all retries.
+        runbook_url: file:///usr/share/doc/kvca/docs/errors.md
         summary: '{{ $value | humanizePercentage }} of requests fail'
       expr: |
         sum by (job) (rate(kvca_requests_total{code=~"5.."}[5m]))
@@ -54,6 +57,7 @@ spec:
           is too small.
         meaning: No backend of the model can take requests, or the gateway has no
           room for them.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
         summary: '{{ $value | humanizePercentage }} of requests for {{ $labels.model
           }} get 502 or 503'
       expr: |
@@ -68,6 +72,7 @@ spec:
           Otherwise check the engines. `kvca status` shows the state of each.
         meaning: This node sees every backend as starting, unhealthy, broken or draining.
           It still tries one.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
         summary: '{{ $labels.instance }} has no usable backend'
       expr: max by (job, instance) (kvca_backend_up) == 0
       for: 1m
@@ -79,6 +84,7 @@ spec:
           within 5 s of becoming healthy. If it is gone for good, remove it.
         meaning: Its health checks fail or its breaker is open. Its requests go to
           other backends, which must prefill them again.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
         summary: backend {{ $labels.backend }} is down for every node
       expr: |
         max by (job, backend) (kvca_backend_up) == 0
@@ -91,6 +97,7 @@ spec:
         action: Run `kvca status` on each node to find those that can't reach it.
           Check the route and firewall between those nodes and the backend.
         meaning: Some nodes reach the backend and some do not, so its load is uneven.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#backends-in-a-cluster
         summary: nodes disagree on the health of {{ $labels.backend }}
       expr: max by (job, backend) (kvca_backend_health_differs) > 0
       for: 5m
@@ -102,6 +109,7 @@ spec:
           Read the engine's log, and drain the backend if the failures continue.
         meaning: 'The backend passes health checks but fails requests. Usual causes:
           out of memory, a broken worker, or a short keep-alive timeout.'
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers
         summary: the breaker of {{ $labels.backend }} opened {{ $value | humanize
           }} times in 10 minutes
       expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m]))
@@ -115,6 +123,7 @@ spec:
         meaning: The breaker stays closed, since only one client has failed. Either
           that client sends bad requests, or it sends most of the traffic and the
           engine is broken.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#avoided-backends
         summary: '{{ $labels.backend }} keeps failing the requests of a client'
       expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m]))
         > 3
@@ -127,6 +136,7 @@ spec:
         meaning: An engine that restarts or joins has only what its start line loads.
           It answers from its old weights, and an adapter's clients get 404 once no
           engine has it.
+        runbook_url: file:///usr/share/doc/kvca/docs/control-requests.md#after-an-engine-restarts
         summary: '{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded
           through the gateway'
       expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
@@ -140,6 +150,7 @@ spec:
           or set limits.'
         meaning: More than a fifth of requests fail at their first backend, so clients
           see errors that a retry might have avoided.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md#retries
         summary: '{{ $value | humanize }} requests were not retried: the retry budget
           is spent'
       expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
@@ -152,6 +163,7 @@ spec:
           a drain, and for a proxy before the engines with a response timeout.
         meaning: Engines end streams before they are complete; clients see an error
           event and a cut connection.
+        runbook_url: file:///usr/share/doc/kvca/docs/failures.md
         summary: '{{ $value | humanizePercentage }} of answers break off'
       expr: |
         sum by (job) (rate(kvca_broken_responses_total[10m]))
@@ -165,6 +177,7 @@ spec:
           bug report. Roll back to the previous version if it repeats.'
         meaning: A bug in KVCA failed a request with internal_error. Other requests
           were not affected.
+        runbook_url: file:///usr/share/doc/kvca/docs/contributing.md#report-a-bug
         summary: '{{ $labels.instance }} recovered from a panic'
       expr: sum by (job, instance) (increase(kvca_panics_total[1h])) > 0
       labels:
@@ -176,6 +189,7 @@ spec:
           CPU.
         meaning: Hashing, tokenizing, routing or connecting is slow. The node is short
           of CPU, or waits for tokens or for backend owners.
+        runbook_url: file:///usr/share/doc/kvca/docs/sizing.md#cpu
         summary: 1 % of requests spend {{ $value | humanizeDuration }} or more in
           the gateway itself
       expr: |
@@ -194,6 +208,7 @@ spec:
         meaning: 'A node sees fewer live members than there are: the network is partitioned,
           or peers reject the node. It stays ready and serves alone, counting only
           its own load.'
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters
         summary: nodes of {{ $labels.job }} do not see the same cluster
       expr: |
         max by (job) (kvca_cluster_members{state="alive"}) != min by (job) (kvca_cluster_members{state="alive"})
@@ -207,6 +222,7 @@ spec:
           its --backend and --discover settings, and its route to the engines.
         meaning: The node lacks the backends that its peers have, or can reach none
           of them, so /readyz is 503. A rollout stops here.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#readiness
         summary: '{{ $labels.instance }} has started and does not become ready'
       expr: kvca_cluster_lacks_backends == 1 or kvca_cluster_ready == 0
       for: 2m
@@ -218,6 +234,7 @@ spec:
           and secrets. kvca_link_handshake_failures_total and the log give the cause.
         meaning: The nodes see each other by gossip but have no TCP link. Reservations
           between them are degraded, and their block maps drift apart.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down
         summary: '{{ $labels.instance }} has no link with {{ $labels.peer }}'
       expr: kvca_link_up == 0
       for: 5m
@@ -230,6 +247,7 @@ spec:
           means a broken link.
         meaning: Backend owners are down, hung or slow, so several nodes may pick
           the same idle backend at once. No request fails, but load is less even.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#owners
         summary: '{{ $value | humanizePercentage }} of decisions are made without
           the owner'
       expr: |
@@ -245,6 +263,7 @@ spec:
           or a node is short of CPU.
         meaning: Block map updates between the two nodes keep getting lost, so they
           route differently.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#how-a-cluster-works
         summary: '{{ $labels.instance }} lacked {{ $value | humanize }} locations
           that {{ $labels.peer }} had'
       expr: |
@@ -260,6 +279,7 @@ spec:
         action: Check that the link is up (kvca_link_up) and that kvca_cluster_comparisons_total
           grows. Restart the peer if it hangs.
         meaning: The automatic repair should take seconds, and has not finished.
+        runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down
         summary: '{{ $labels.peer }} has missed block map updates from {{ $labels.instance
           }}'
       expr: kvca_cluster_peer_dirty == 1
@@ -270,6 +290,7 @@ spec:
       annotations:
         action: The log names both addresses; give one of them its own --node-name.
         meaning: Peers reject the second node, which serves alone.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters
         summary: two live nodes have the same name
       expr: sum by (job) (increase(kvca_cluster_name_conflicts_total[10m])) > 0
       labels:
@@ -284,6 +305,7 @@ spec:
           not cache, has stale metrics, is far slower than its like or fails far more
           often, a backend is a balancer, a tenant's tokens are slow, prompts change
           at their start and defeat the cache, or a trial is worse or misses its share.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#findings
         summary: the gateway finds {{ $labels.kind }}
       expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"slow_node|outside_queue|prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
         > 0.5
@@ -296,6 +318,7 @@ spec:
           same --group-share.
         meaning: Conversations change sides from node to node and lose their caches.
           After a rollback, some nodes still send traffic to the trial.
+        runbook_url: file:///usr/share/doc/kvca/docs/changing-engines.md#try-a-new-version
         summary: nodes give the group {{ $labels.group }} different shares of {{ $labels.model
           }}
       expr: max by (job, model, group) (kvca_group_share_ratio) != min by (job, model,
@@ -311,6 +334,7 @@ spec:
           KV events (--events) replace the estimate.
         meaning: The gateway's estimate of the caches is wrong. Engines evict sooner
           than it expects (predicted is higher), or later (predicted is lower).
+        runbook_url: file:///usr/share/doc/kvca/docs/caches.md
         summary: predicted and reported cached tokens differ by {{ $value | humanizePercentage
           }} of all prompt tokens
       expr: |
@@ -325,6 +349,7 @@ spec:
           each reason.
         meaning: 'The KV index can''t be used: tokens arrive too late, there is no
           event source, or its predictions are wrong.'
+        runbook_url: file:///usr/share/doc/kvca/docs/kv-index.md#what-is-not-indexed
         summary: '{{ $value | humanizePercentage }} of requests fall back from the
           KV index to the block map'
       expr: |
@@ -339,6 +364,7 @@ spec:
           the event socket, its port and the engine's --kv-events-config.
         meaning: The KV index treats this engine's cache as empty while other engines
           of its model send events.
+        runbook_url: file:///usr/share/doc/kvca/docs/kv-index.md#check-that-it-works
         summary: no KV cache events arrive from {{ $labels.backend }}
       expr: max by (job, backend, rank) (kvca_events_live) == 0
       for: 5m
@@ -349,6 +375,7 @@ spec:
         action: Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the
           KV index) on all nodes; see docs/sizing.md.
         meaning: Entries are dropped early, so follow-ups miss caches that still exist.
+        runbook_url: file:///usr/share/doc/kvca/docs/sizing.md#memory
         summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of
           the memory limit of its block map or KV index'
       expr: |
@@ -365,6 +392,7 @@ spec:
           see docs/shared-fleet.md.
         meaning: The sessions in use need more KV cache than the fleet has, so each
           evicts the others. Throughput falls to half or less.
+        runbook_url: file:///usr/share/doc/kvca/docs/shared-fleet.md#too-many-agents
         summary: the engines of {{ $labels.model }} compute the same sessions again
           and again
       expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
@@ -378,6 +406,7 @@ spec:
           one.'
         meaning: For ten minutes, some have waited longer than 10 s for a slot, or
           for room in a cache under --session-wait.
+        runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait
         summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{
           $value | humanizeDuration }}
       expr: max by (job, tenant) (max_over_time(kvca_tenant_longest_wait_seconds[2m]))
@@ -392,6 +421,7 @@ spec:
           tenants'' reserved_percent.'
         meaning: The engine serves their model, and reports no request most of the
           time. More engines would not help.
+        runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait
         summary: '{{ $value | humanize }} requests wait in the gateway while {{ $labels.backend
           }} says that it is idle'
       expr: |
@@ -408,6 +438,7 @@ spec:
         meaning: Demand has exceeded the fleet's capacity for longer than the queue
           can absorb. Requests of the lowest-priority class, and of the tenant with
           the most waiting, are rejected first.
+        runbook_url: file:///usr/share/doc/kvca/docs/engine-room.md#the-queue
         summary: the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason
           }})
       expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m]))
@@ -423,6 +454,7 @@ spec:
           seconds, without a restart, and logs the fingerprint and expiry.
         meaning: The certificate has not been renewed, or the new one could not be
           read.
+        runbook_url: file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate
         summary: the certificate of {{ $labels.listener }} on {{ $labels.instance
           }} expires in {{ $value | humanizeDuration }}
       expr: kvca_tls_certificate_expiry_seconds - time() < 14 * 86400
@@ -433,6 +465,7 @@ spec:
         action: Replace the files now. kvca_tls_reload_total shows whether they were
           loaded.
         meaning: Clients will refuse to connect once it expires.
+        runbook_url: file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate
         summary: the certificate of {{ $labels.listener }} on {{ $labels.instance
           }} expires in {{ $value | humanizeDuration }}
       expr: kvca_tls_certificate_expiry_seconds - time() < 2 * 86400
@@ -445,6 +478,7 @@ spec:
         meaning: The file is invalid or needs a restart, so the node keeps its previous
           settings, keys or certificate. A revoked key may still work, and a restart
           may fail.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file
         summary: '{{ $labels.instance }} has refused a changed file'
       expr: kvca_findings{kind="refused_file"} > 0
       for: 1m
@@ -456,6 +490,7 @@ spec:
           --learn-settings. If it is open on purpose, restart it with --learn-settings=false.'
         meaning: Anyone who reaches that node gets past the keys, limits and salts
           of all tenants.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#open_node
         summary: a node serves every client without an API key, while other nodes
           require keys
       expr: max by (job) (kvca_findings{kind="open_node"}) > 0
@@ -468,6 +503,7 @@ spec:
           shows what a node has in force.'
         meaning: A node has missed a change. How a request is served depends on its
           node, and a revoked key may still work.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#nodes_differ
         summary: the nodes have different keys, tenants, settings or backends in force
       expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
       for: 5m
@@ -480,6 +516,7 @@ spec:
           an invalid file.'
         meaning: The node does not notice added or removed backends. It keeps using
           the source's last list.
+        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#discovery
         summary: '{{ $labels.instance }} gets no answer from {{ $labels.source }}'
       expr: increase(kvca_discovery_errors_total[5m]) > 0
       for: 15m
@@ -492,6 +529,7 @@ spec:
         meaning: DNS lookups fail, so the node uses the last good addresses of backends
           and peers. It can't find those that move, and after a restart it can't find
           any.
+        runbook_url: file:///usr/share/doc/kvca/docs/backends.md#host-names
         summary: '{{ $labels.instance }} can''t look up {{ $value }} names'
       expr: kvca_dns_stale_names > 0
       for: 5m
@@ -503,6 +541,7 @@ spec:
           requests that are traced or logged.'
         meaning: The collector, the disk or the log's reader is unavailable or too
           slow. Requests are not affected.
+        runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#when-a-log-fails
         summary: '{{ $labels.instance }} loses spans or log lines ({{ $labels.reason
           }})'
       expr: |

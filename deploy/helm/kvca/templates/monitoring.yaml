@@ -55,6 +55,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- . | nindent 2 }}
+  {{- $installed := "file:///usr/share/doc/kvca/docs" }}
+  {{- . | replace $installed ($.Values.monitoring.runbookBase | default $installed | trimSuffix "/") | nindent 2 }}
 {{- end }}
 {{- end }}
