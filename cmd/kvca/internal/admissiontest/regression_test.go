@@ -4,8 +4,8 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"math"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -24,6 +24,43 @@ const (
 	quickFirstSeconds = 0.5
 )
 
+// comparedFigure is a figure that must not be worse than in the release.
+type comparedFigure struct {
+	name string
+	isIn func(draw) bool
+	of   func(result) float64
+	// isGain says that more is better. Otherwise less is, down to least.
+	isGain bool
+	least  float64
+}
+
+var comparedFigures = []comparedFigure{
+	{name: "a paced batch's throughput", isIn: hasBusyChats, of: autoWork, isGain: true},
+	{name: "a batch's throughput beside a generous goal", isIn: hasBusyChats, of: func(r result) float64 { return r.generous.Work }, isGain: true},
+	{name: "the chats' median token", isIn: hasBusyChats, of: func(r result) float64 { return r.auto.SecondsPerToken }, least: quickTokenSeconds},
+	{name: "the p90 of the chats' first token", isIn: hasBusyChats, of: func(r result) float64 { return r.auto.FirstP90 }, least: quickFirstSeconds},
+	{name: "a batch's throughput while chats come and go", isIn: draw.isVisit, of: autoWork, isGain: true},
+	{name: "the slowest tokens of chats that join a batch", isIn: draw.isVisit, of: result.slowestSlice, least: quickTokenSeconds},
+	{name: "the throughput of batches without chats", isIn: func(d draw) bool { return hasTeams(d) || d.saturates(lone) }, of: autoWork, isGain: true},
+	{name: "the distance of two teams' shares from their weights", isIn: hasTeams, of: result.shareDistance, least: mostSharePoints},
+	{name: "the mean answer under a light load", isIn: draw.isLight, of: func(r result) float64 { return r.auto.MeanAnswer }},
+}
+
+func hasBusyChats(d draw) bool  { return d.saturates(withChats) }
+func hasTeams(d draw) bool      { return d.saturates(twoTeams) }
+func autoWork(r result) float64 { return r.auto.Work }
+
+// addTo adds a draw's values, if it has this figure.
+func (c comparedFigure) addTo(figures *regression.Figures, both bothVersions) {
+	switch {
+	case !c.isIn(both.current.draw):
+	case c.isGain:
+		figures.AddGain(c.name, c.of(both.release), c.of(both.current))
+	default:
+		figures.AddCost(c.name, max(c.of(both.release), c.least), max(c.of(both.current), c.least))
+	}
+}
+
 // bothVersions is a draw as the last release and this version have played it. It has only the runs with auto.
 type bothVersions struct{ release, current result }
 
@@ -33,12 +70,17 @@ func TestRegressionOfAdmission(t *testing.T) {
 	}
 	regression.Judge(t, func(round uint64, figures *regression.Figures) {
 		draws := chooseDraws(seedsFrom(*firstSeed+round*seedsPerRound, seedsPerRound), false)
+		draws = slices.DeleteFunc(draws, func(d draw) bool {
+			return !slices.ContainsFunc(comparedFigures, func(c comparedFigure) bool { return c.isIn(d) && figures.NeedsSeeds(c.name) })
+		})
 		played, err := playBothVersions(t.Context(), draws)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, both := range played {
-			both.addTo(figures)
+			for _, c := range comparedFigures {
+				c.addTo(figures, both)
+			}
 			if r := both.current; r.isOverfilled() || r.refuses() {
 				t.Errorf("requests have failed in -draws %d: %s %s", r.seed, r.auto.Failure, r.generous.Failure)
 			}
@@ -86,32 +128,4 @@ func checkReleaseKnows(ctx context.Context, draws []draw) error {
 		}
 	}
 	return nil
-}
-
-func (b bothVersions) addTo(figures *regression.Figures) {
-	gain := func(name string, of func(result) float64) { figures.AddGain(name, of(b.release), of(b.current)) }
-	cost := func(name string, least float64, of func(result) float64) {
-		figures.AddCost(name, max(of(b.release), least), max(of(b.current), least))
-	}
-	work := func(r result) float64 { return r.auto.Work }
-	switch d := b.current.draw; {
-	case d.isLight():
-		cost("the mean answer under a light load", 0, func(r result) float64 { return r.auto.MeanAnswer })
-	case d.isVisit():
-		gain("a batch's throughput while chats come and go", work)
-		cost("the slowest tokens of chats that join a batch", quickTokenSeconds, result.slowestSlice)
-	case d.scenario == withChats:
-		gain("a paced batch's throughput", work)
-		gain("a batch's throughput beside a generous goal", func(r result) float64 { return r.generous.Work })
-		cost("the chats' median token", quickTokenSeconds, func(r result) float64 { return r.auto.SecondsPerToken })
-		cost("the p90 of the chats' first token", quickFirstSeconds, func(r result) float64 { return r.auto.FirstP90 })
-	case d.scenario == twoTeams:
-		cost("the distance of two teams' shares from their weights", mostSharePoints, func(r result) float64 {
-			got, want := r.share()
-			return math.Abs(got - want)
-		})
-		fallthrough
-	default:
-		gain("the throughput of batches without chats", work)
-	}
 }

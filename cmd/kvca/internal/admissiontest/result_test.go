@@ -75,12 +75,14 @@ func (r result) crawls() bool {
 	return r.saturates(withChats) && r.auto.SecondsPerToken > r.tokenBound()
 }
 
-func (r result) isUnfair() bool {
-	if !r.saturates(twoTeams) {
-		return false
-	}
+// shareDistance is in percentage points. It is NaN if neither team holds anything.
+func (r result) shareDistance() float64 {
 	got, want := r.share()
-	return math.IsNaN(got) || math.Abs(got-want) > mostSharePoints
+	return math.Abs(got - want)
+}
+
+func (r result) isUnfair() bool {
+	return r.saturates(twoTeams) && !(r.shareDistance() <= mostSharePoints)
 }
 
 // isOverfilled excuses a batch without max_tokens. Chats have it on every engine that can overflow.

@@ -40,8 +40,23 @@ func (fs *Figures) AddCost(name string, release, current float64) { fs.add(name,
 // AddGain is AddCost for a figure that should be high, such as a throughput.
 func (fs *Figures) AddGain(name string, release, current float64) { fs.add(name, -1, current/release) }
 
+// NeedsSeeds reports whether the figure of that name has no seed yet, or is unclear. A round may leave out the runs that no such figure needs.
+func (fs *Figures) NeedsSeeds(name string) bool {
+	i := fs.index(name)
+	return i < 0 || fs.all[i].needsSeeds()
+}
+
+func (fs *Figures) index(name string) int {
+	return slices.IndexFunc(fs.all, func(f *figure) bool { return f.name == name })
+}
+
+// isSettled reports whether all figures are clear, or one has clearly regressed.
+func (fs *Figures) isSettled() bool {
+	return !slices.ContainsFunc(fs.all, (*figure).needsSeeds) || slices.ContainsFunc(fs.all, (*figure).hasClearlyRegressed)
+}
+
 func (fs *Figures) add(name string, worse, ratio float64) {
-	i := slices.IndexFunc(fs.all, func(f *figure) bool { return f.name == name })
+	i := fs.index(name)
 	if i < 0 {
 		i = len(fs.all)
 		fs.all = append(fs.all, &figure{name: name, worse: worse})
@@ -49,14 +64,14 @@ func (fs *Figures) add(name string, worse, ratio float64) {
 	fs.all[i].logs = append(fs.all[i].logs, math.Log(ratio))
 }
 
-// Judge calls playRound with the numbers 0 to 3, until each figure is clear. Each round must add the figures of further seeds.
+// Judge calls playRound with the numbers 0 to 3, until each figure is clear or one has regressed. Each round must add the figures of further seeds.
 // It prints a table, and fails the test for each regression, or if there is no figure.
 func Judge(t testing.TB, playRound func(round uint64, figures *Figures)) {
 	t.Helper()
 	var fs Figures
 	for round := range uint64(maxRounds) {
 		playRound(round, &fs)
-		if t.Failed() || !slices.ContainsFunc(fs.all, (*figure).needsSeeds) {
+		if t.Failed() || fs.isSettled() {
 			break
 		}
 	}
@@ -111,9 +126,9 @@ func (f *figure) hasRegressed() bool {
 	return !f.isWithinBound() && !couldBeChance
 }
 
-func (f *figure) needsSeeds() bool {
-	return !f.isWithinBound() && (len(f.logs) < leastSeeds || !f.hasRegressed())
-}
+func (f *figure) hasClearlyRegressed() bool { return len(f.logs) >= leastSeeds && f.hasRegressed() }
+
+func (f *figure) needsSeeds() bool { return !f.isWithinBound() && !f.hasClearlyRegressed() }
 
 func (f *figure) verdict() string {
 	switch {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -71,6 +72,22 @@ func TestKnownLossHasItsOwnFloor(t *testing.T) {
 	}
 	if r, _ := judgeCosts(t, 1.25, 1.25); !r.Failed() {
 		t.Errorf("below its floor:%s", r.log)
+	}
+}
+
+func TestOnlyUnclearFiguresNeedSeedsUntilOneHasRegressed(t *testing.T) {
+	var asked []bool
+	Judge(&recorder{TB: t}, func(_ uint64, fs *Figures) {
+		asked = append(asked, fs.NeedsSeeds("equal"), fs.NeedsSeeds("noisy"))
+		for range leastSeeds / 2 {
+			fs.AddCost("worse", 1, 2)
+		}
+		fs.AddCost("equal", 1, 1)
+		fs.AddCost("noisy", 1, 0.9)
+		fs.AddCost("noisy", 1, 1.4)
+	})
+	if want := []bool{true, true, false, true}; !slices.Equal(asked, want) {
+		t.Errorf("the rounds were told %v, want %v", asked, want)
 	}
 }
 
