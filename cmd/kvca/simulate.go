@@ -323,6 +323,10 @@ func (s *simulateSettings) read() (*recording.Recording, error) {
 
 // takeEngines takes from a fit what no flag has set.
 func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, fit *plan.Fit) {
+	if c.IsSet("cpu-tier") {
+		fit.Config.CPUTier = s.cpuTier
+	}
+	s.cpuTier = fit.Config.CPUTier
 	s.profile, s.engine = fit.Config.Profile, fit.String()
 	s.match = fit.Match
 	if !c.IsSet("backends") {
@@ -330,9 +334,6 @@ func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, f
 	}
 	if !c.IsSet("slots") {
 		s.slots = fit.Config.Slots
-	}
-	if !c.IsSet("cpu-tier") {
-		s.cpuTier = fit.Config.CPUTier
 	}
 }
 

@@ -256,6 +256,13 @@ func TestSimulateTakesMaxActive(t *testing.T) {
 	}
 }
 
+func TestSimulateNamesTheTierThatItPlays(t *testing.T) {
+	out, errs, _ := kvca(t, "", "simulate", "--workload", "long-answers", "--limit", "5", "--cache-tokens", "100000", "--cpu-tier", "2")
+	if !strings.Contains(strings.Join(strings.Fields(out), " "), "200000 tokens in host memory") {
+		t.Errorf("the backends have no tier:\n%s%s", out, errs)
+	}
+}
+
 func TestSimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	for _, limit := range []string{"auto", "8"} {
