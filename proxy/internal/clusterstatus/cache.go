@@ -13,6 +13,10 @@ import (
 
 // This file explains to operators why prompt tokens were not found in a cache, and what to do about each large cause. An account divides
 // a model's prompt tokens into cached, new and missed ones.
+//
+// Engines count only the cached tokens, so the causes are estimates. A short hit is no miss if dense text, images or the engine's blocks
+// explain it. While no prompt hits at all, missed prose before JSON or images counts too high. A stored history, as with
+// previous_response_id, counts as sent before. A stopped node's counts leave all totals.
 
 const (
 	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on.
