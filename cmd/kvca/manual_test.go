@@ -169,7 +169,7 @@ func manualPages(t *testing.T) []string {
 // experimentPages describe experiments beside their code, and their results.
 var experimentPages = []string{
 	repository + "bench/results/README.md", repository + "bench/study/README.md", repository + "bench/versus/README.md",
-	repository + "bench/README.md", repository + "cmd/kvca/internal/admissiontest/README.md",
+	repository + "bench/results/more-figures.md", repository + "bench/README.md", repository + "cmd/kvca/internal/admissiontest/README.md",
 }
 
 func TestManualLinksResolve(t *testing.T) {
