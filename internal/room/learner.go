@@ -19,12 +19,14 @@ type Reading struct {
 	// Booked is all prefill that the nodes have ever booked on the engine. It may wrap around.
 	Booked int64
 
-	// HasGauges says that the next four fields are set.
+	// HasGauges says that the next five fields are set.
 	HasGauges bool
 	// Usage is the part of its memory that is in use, 0 if that is unknown.
 	Usage float64
 	// Running and Waiting count sequences, foreign ones included.
 	Running, Waiting int64
+	// LongestPrompt is the part of its memory that the longest of its recent prompts takes, 0 if that is unknown.
+	LongestPrompt float64
 	// PromptsFillSteps says that its counters show prefill as what the waiting sequences wait for.
 	PromptsFillSteps bool
 
@@ -39,10 +41,10 @@ type Reading struct {
 // ownWaiting is how many sequences would wait if the foreign ones came last.
 func (r *Reading) ownWaiting(e *Engine) int64 { return max(r.Waiting-e.Foreign, 0) }
 
-// lacksMemory reports whether one more sequence like the running ones would fill the memory.
-func (r *Reading) lacksMemory() bool {
+// lacksMemoryFor reports whether one more sequence would fill the memory. It takes that part of it, and no less than the running ones do.
+func (r *Reading) lacksMemoryFor(part float64) bool {
 	const fullUsage = 0.95
-	return r.Usage+r.Usage/float64(max(r.Running, 1)) > fullUsage
+	return r.Usage+max(part, r.Usage/float64(max(r.Running, 1))) > fullUsage
 }
 
 // Learner keeps what the readings of one engine have shown. The zero value knows nothing.
@@ -77,11 +79,11 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	l.Complete(&complete, r.At)
 	lacking := complete.lacking(r)
 	l.scarcity.add(lacking)
-	return l.speed.read(e, r, r.HasGauges && !r.PromptsFillSteps && (lacking == Slots || r.lacksMemory()))
+	return l.speed.read(e, r, r.HasGauges && !r.PromptsFillSteps && (lacking == Slots || r.lacksMemoryFor(0)))
 }
 
-// ReadSlots is Read for a gateway that books no room, and so learns only the slots. Of e it needs Slots, Replicas, Sequences
-// and Foreign.
+// ReadSlots is Read for a gateway that books no room, and so learns only the slots. Of e it needs Slots, Replicas, Sequences,
+// Foreign, Prefill and PrefillRate.
 func (l *Learner) ReadSlots(e *Engine, r *Reading) { l.slots.read(e, r) }
 
 // LearnedSlots returns how many sequences the engine ran beside its last lasting queue, or 0. The number ends once clearly more run,

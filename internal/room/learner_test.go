@@ -202,6 +202,8 @@ func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
 		"embeddings":          {engine: Engine{Sequences: 200}},
 		"one of many ranks":   {engine: Engine{Replicas: 8}},
 		"memory":              {reading: Reading{Usage: 0.99}},
+		"a long waiter":       {reading: Reading{Usage: 0.8, LongestPrompt: 0.2}},
+		"short waiters":       {reading: Reading{Usage: 0.8, LongestPrompt: 0.1}, want: 20},
 		"prefill":             {reading: Reading{PromptsFillSteps: true}},
 		"it still takes more": {growth: 10},
 	} {
@@ -227,6 +229,16 @@ func TestQueueBehindPendingPromptsShowsNoCeiling(t *testing.T) {
 		}
 		if got := w.LearnedSlots(); got != want {
 			t.Errorf("with %d of 6 sequences before the end of their prefill, the ceiling is %d, want %d", pending, got, want)
+		}
+	}
+}
+
+func TestQueueBesideStillCountersShowsACeilingOnlyOnceThePrefillMustBeOver(t *testing.T) {
+	w := watched{Engine: Engine{PrefillRate: 1000, Sequences: 6, Prefill: 9500}}
+	for second := 1; second <= 10; second++ {
+		w.read(Reading{HasGauges: true, HasCounter: true, Running: 2, Waiting: 4})
+		if got := w.LearnedSlots(); (got == 2) != (second == 10) {
+			t.Errorf("after %d s of a prefill of 9.5 s, the ceiling is %d", second, got)
 		}
 	}
 }

@@ -68,6 +68,7 @@ type slotSearch struct {
 	running, sequences int64   // at the last reading
 	withWaiters        int     // readings in a row at which any may have waited for room
 	queued             int     // readings in a row with a queue
+	computed           int64   // the prefill that those have counted
 	rest               int     // readings until the next probe
 	wholeRest          int     // the same at the last queue
 	isBlind            bool    // the last reading had no gauges
@@ -151,21 +152,35 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	if isClearlyMore(r.Running, s.running) { // it still takes more
 		s.queued = 0
 	}
+	if s.queued == 0 {
+		s.computed = 0
+	}
 	s.queued++
+	s.computed += r.Computed
 	if s.queued < lastingReadings {
 		return
 	}
 	s.next = max(taken, 1)
 	running := float64(r.Running)
-	// Without counters, only the bookings tell a queue behind prompts from one for slots: most running sequences are still in prefill.
-	if !r.HasCounter && e.PendingSequences > r.Waiting+r.Running/2 {
+	if s.mayBeBehindPrompts(e, r) {
 		return
 	}
-	// The gauge bounds a full memory better, since later requests may be smaller.
-	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemory() {
+	// The gauge bounds a full memory better, since later requests may be smaller. The first waiter holds up the others, and is
+	// likely to be the longest.
+	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemoryFor(r.LongestPrompt) {
 		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
 		s.planProbe()
 	}
+}
+
+// mayBeBehindPrompts reports whether running prompts could explain the queue. The counters of an engine stand still during a long
+// prompt, as they do while all slots write long answers. Only a queue that outlasts the booked prefill tells those apart.
+func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
+	if !r.HasCounter { // only the bookings show that most running sequences are still in prefill
+		return e.PendingSequences > r.Waiting+r.Running/2
+	}
+	isAtCeiling := s.ceiling > 0 && !isClearlyMore(s.ceiling, r.Running)
+	return !isAtCeiling && s.computed == 0 && float64(e.Prefill) > float64(s.queued)*e.PrefillRate
 }
 
 // planProbe puts the next probe off after a queue at the ceiling, for twice as long as before if a probe has caused it.

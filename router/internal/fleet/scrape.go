@@ -76,8 +76,21 @@ func checkScrape(b *Backend, s *Scrape) room.Reading {
 	}
 	return room.Reading{
 		HasGauges: true, Usage: usage, Running: max(s.Running, 0), Waiting: max(s.Waiting, 0), PromptsFillSteps: s.PromptsFillSteps,
-		HasCounter: s.CountsPrefill, Computed: int64(s.ComputedTokens * a.lastModel().BytesPerToken()),
+		LongestPrompt: readLongestPrompt(b),
+		HasCounter:    s.CountsPrefill, Computed: int64(s.ComputedTokens * a.lastModel().BytesPerToken()),
 	}
+}
+
+// readLongestPrompt returns room.Reading.LongestPrompt, and lets it fade by half in about a minute of scrapes.
+func readLongestPrompt(b *Backend) float64 {
+	const fade = 0.99
+	a, tokens := AccountOf(b), Described(b).memoryTokens()
+	bytes := a.longestPrompt.Load()
+	a.longestPrompt.CompareAndSwap(bytes, int64(fade*float64(bytes)))
+	if tokens == 0 {
+		return 0
+	}
+	return float64(bytes) / a.lastModel().BytesPerToken() / float64(tokens)
 }
 
 // learnSlots is takeReading where no room is booked.
@@ -85,8 +98,10 @@ func learnSlots(b *Backend, r *room.Reading) {
 	e := room.Engine{Slots: int64(AllowedSlots(b, AutoMaxActive)), Replicas: b.Ranks(), Sequences: r.Running + r.Waiting}
 	if f := Of(b); f != nil {
 		e.Sequences = max(e.Sequences, f.Sequences(b))
+		e.Prefill = f.tables.Loads.Load(b.Slot).Novel
 	}
 	a := AccountOf(b)
+	e.PrefillRate = a.lastModel().PrefillSpeed().Value * b.Speed() * float64(e.Replicas)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.learner.ReadSlots(&e, r)
