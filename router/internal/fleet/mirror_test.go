@@ -255,6 +255,20 @@ func TestExplainedShortHitsShrinkNoTier(t *testing.T) {
 	}
 }
 
+func TestAssumedTierFallsWithTheFirstMisses(t *testing.T) {
+	const gpu = 1_000_000
+	g := routertest.New(t, 1, nil)
+	tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+	g.DescribeAll(router.Capacity{Kind: tiers, Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
+	talk := routertest.NewChat(0, "system")
+	for range 6 {
+		g.Answer(talk.Next(), 16)
+	}
+	if got := fleet.CacheTokens(g.Members[0]).Value; got > 2*gpu || got < gpu {
+		t.Errorf("after five misses in a nearly empty mirror, it stands for %d tokens behind a GPU of %d", got, gpu)
+	}
+}
+
 // checkpointCache is a cache of checkpoints as an engine tells it.
 func checkpointCache(tokens int, layout router.Layout) router.Capacity {
 	layout.Checkpoints = true
