@@ -41,6 +41,7 @@ var needs = []need{
 	{rule: "stay", setup: recordedAgents.play(16, 3000)},
 	{rule: "occupied", situation: "a small team shares one system prompt", test: "TestTeamWithOneSystemPromptGetsItsWholeFleet"},
 	{rule: "residents", situation: "the same, and its agents ask for a title first", test: "TestAgentsSpreadHoweverTheyOpen"},
+	{rule: "working-cache", setup: wholeAgents(72, 0)},
 	{rule: "later-turns", setup: addedForDecoding},
 	{rule: "places", setup: busyAgents(40).with(limit(4000), sessionWait(hoursOfWait))},
 	{rule: "vacant", situation: "chats overwrite each other's slot beside an unused server", test: "TestConversationsThatOverwriteEachOtherGetAServerEach"},

@@ -2,6 +2,7 @@ package study
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -28,6 +29,8 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return trace.Open(o.Agents, trace.Options{Limit: k.limit, MaxThink: 10 * time.Second})
 	case "agent-in-order":
 		return trace.Open(o.Agents, trace.Options{Seed: k.seed, Limit: k.limit, MaxThink: agentThink})
+	case wholeAgentsWorkload:
+		return trace.Open(o.Agents, trace.Options{Limit: k.limit, MaxThink: time.Minute, MaxTokens: math.MaxInt32})
 	case "chats-1":
 		return chats(k.seed, 1), nil
 	case "chats-20":

@@ -92,3 +92,58 @@ func TestOnlyAnUnusedBackendDrawsASessionThatResidentsOverwrite(t *testing.T) {
 		}
 	}
 }
+
+// priceOf returns what one rule charges on each candidate.
+func priceOf(price func(*Prices, []float64), in Input) []float64 {
+	in.Weights = Weights{ActiveBytes: 512, NovelFactor: 4, Interference: 0.25}
+	for i := range in.Candidates {
+		in.Candidates[i].Slowness = 1
+	}
+	var p Prices
+	p.Price(&in)
+	costs := make([]float64, len(in.Candidates))
+	price(&p, costs)
+	return costs
+}
+
+func TestOnlyAnAgentThatHasLostItsCacheSparesAWorkingOne(t *testing.T) {
+	const prompt = 400_000
+	for name, c := range map[string]struct {
+		isAgent bool
+		held    int64
+		spares  bool
+	}{
+		"a lost agent":   {isAgent: true, spares: true},
+		"a cached agent": {isAgent: true, held: prompt - 1000},
+		"a lost chat":    {},
+	} {
+		costs := priceOf(priceWorkingCache, Input{
+			Request: Request{Bytes: prompt, FollowUp: true}, Session: Session{Agent: c.isAgent, Continues: true},
+			Candidates: []Candidate{{Held: c.held, Pressure: 1, Kept: 0.1}, {Pressure: 1, Kept: 0.9}, {Kept: 0.9}},
+			Residents:  make([]session.Residents, 3),
+		})
+		if costs[1] > costs[0] != c.spares || costs[2] != 0 {
+			t.Errorf("%s pays %v where the cache misses, hits, and has room", name, costs)
+		}
+	}
+}
+
+func TestLaterTurnsCountRequestsThatWaitForASlot(t *testing.T) {
+	const context = 400_000
+	for queued, moves := range map[int64]bool{0: true, 30: false} {
+		active := 10 + queued
+		costs := priceOf(priceLaterTurns, Input{
+			Request: Request{Bytes: context, Context: context, OutputTokens: 500, FollowUp: true},
+			Session: Session{Agent: true, Continues: true, LastBytes: context - 1000},
+			Model:   estimate.Snapshot{ContextShare: 0.001, AgentsGoOn: 0.9},
+			Candidates: []Candidate{
+				{Held: context, Active: 25, KnownContexts: 25, ContextBytes: 25 * context},
+				{Slots: 10, Active: active, KnownContexts: active, ContextBytes: active * context},
+			},
+			Residents: []session.Residents{{Sessions: 60, Bytes: 60 * context}, {Sessions: 45, Bytes: 45 * context}},
+		})
+		if costs[0] > costs[1] != moves {
+			t.Errorf("with %d requests in the other backend's queue, the later turns cost %v", queued, costs)
+		}
+	}
+}

@@ -254,11 +254,17 @@ func priceDecode(p *Prices, costs []float64) {
 // sharedSteps is what sharing steps on a candidate costs. Requests that wait for a slot are not in its batch.
 // Those that wait for room in its cache delay the request about as much as running ones, and count as such.
 func (p *Prices) sharedSteps(c *Candidate) float64 {
-	d := &p.decode
-	cost := d.perRequest*float64(c.Active) + d.perByte*(float64(c.ContextBytes)-float64(c.KnownContexts)*d.meanContext)
+	cost := p.allSteps(c)
 	if running := c.Running(); running < c.Active {
 		cost *= float64(running) / float64(c.Active)
 	}
+	return cost
+}
+
+// allSteps is sharedSteps if all of the candidate's requests ran at once.
+func (p *Prices) allSteps(c *Candidate) float64 {
+	d := &p.decode
+	cost := d.perRequest*float64(c.Active) + d.perByte*(float64(c.ContextBytes)-float64(c.KnownContexts)*d.meanContext)
 	return max(cost, 0) * c.Slowness // peers' batches and their loads may be a moment apart
 }
 

@@ -43,6 +43,7 @@ var rules = [...]rule{
 	{"stay", Sessions, priceStay},
 	{"occupied", Sessions, priceOccupied},
 	{"residents", Sessions, priceResidents},
+	{"working-cache", Sessions, priceWorkingCache},
 	{"later-turns", Sessions, priceLaterTurns},
 	{"places", Sessions, pricePlaces},
 	{"vacant", Sessions, priceVacant},

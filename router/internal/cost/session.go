@@ -10,7 +10,7 @@ import "math"
 // cached, Prefix.Longest is the greatest Held, and Prefix.Shared is the part that other conversations begin with too. A novel byte is one
 // that must be computed, at the price perNovel. Session.Starts marks a first turn without a known parent, and Continues a later turn whose
 // last one ran on Home. Expired is the leading bytes that Home may still hold although the block map, the gateway's estimate of the caches,
-// has forgotten them. p.steps[i] is what sharing decode steps with the requests on candidate i costs.
+// has forgotten them.
 
 const (
 	// SessionGrowth is by how many bytes a session is expected to grow, so that one that has just begun counts too.
@@ -24,6 +24,9 @@ const (
 	// manySessions is the mean number on a backend at which each counts half. Hundreds are
 	// short chats, most of them over, and their differences would outweigh the load.
 	manySessions = 8
+	// evictedPerNovel is how many bytes other agents compute again for each byte that is added to a full cache which they still hit.
+	// Each of their misses evicts further ones. In the simulator, 2 to 4 do about equally well.
+	evictedPerNovel = 3
 )
 
 // priceStay keeps a conversation on the backend of its last turn, and a subagent with its parent, while loads differ only
@@ -62,13 +65,29 @@ func (p *Prices) leastNovel() float64 { return float64(max(p.Request.Bytes-p.Pre
 // priceResidents charges an agent that starts, or has lost its cache, for the sessions that live on each backend.
 func priceResidents(p *Prices, costs []float64) {
 	s := &p.Session
-	lostCache := s.Continues && p.Candidates[s.Home].Held < p.Request.Bytes/2
-	if !s.Agent || s.Expired > 0 || !s.Starts && !lostCache {
+	if !s.Agent || s.Expired > 0 || !s.Starts && !p.hasLostCache() {
 		return
 	}
 	perByte := p.Weights.Resident / (1 + p.residentSessions()/float64(len(costs))/manySessions)
 	for i, r := range p.Residents {
 		costs[i] += perByte * p.Candidates[i].Slowness * (r.Bytes + SessionGrowth*r.Sessions)
+	}
+}
+
+// hasLostCache reports whether the request is a later turn of which its home has less than half.
+func (p *Prices) hasLostCache() bool {
+	return p.Session.Continues && p.Candidates[p.Session.Home].Held < p.Request.Bytes/2
+}
+
+// priceWorkingCache charges an agent that has lost its cache for the hits that it takes from others. Where agents outgrow all caches,
+// spreading such turns evenly makes every engine miss. So they gather on an engine that misses already, as far as its queue allows.
+func priceWorkingCache(p *Prices, costs []float64) {
+	if !p.Session.Agent || !p.fleet.hasPressure || !p.hasLostCache() {
+		return
+	}
+	for i, novel := range p.novel {
+		c := &p.Candidates[i]
+		costs[i] += evictedPerNovel * p.perNovel * novel * c.Pressure * c.Kept
 	}
 }
 
@@ -111,11 +130,12 @@ func priceOccupied(p *Prices, costs []float64) {
 // priceLaterTurns charges a known session for the steps of its later turns. A backend counts as better
 // only as far as both its running requests and its resident sessions show: the first vary by chance,
 // and the second include sessions that have just ended. Half a request of either is no reason to move.
+// Requests that wait for a slot count as running: the later turns would wait like them.
 func priceLaterTurns(p *Prices, costs []float64) {
 	if !p.Session.Continues {
 		return
 	}
-	running := p.steps[p.Session.Home] - p.ownSteps()/2
+	running := p.allSteps(&p.Candidates[p.Session.Home]) - p.ownSteps()/2
 	turns := p.laterTurns()
 	if running <= 0 || turns == 0 {
 		return
@@ -127,7 +147,7 @@ func priceLaterTurns(p *Prices, costs []float64) {
 	}
 	resident := residentCost(p.Session.Home) - perByte*p.Request.Context
 	gain := func(i int) float64 {
-		return turns * max(min(running-p.steps[i], resident-residentCost(i)), 0)
+		return turns * max(min(running-p.allSteps(&p.Candidates[i]), resident-residentCost(i)), 0)
 	}
 	most := 0.0
 	for i := range costs {
