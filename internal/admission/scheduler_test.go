@@ -301,3 +301,13 @@ func TestOnlyAWaiterWithoutRivalsMayQueueInAFullEngine(t *testing.T) {
 	}
 	f.expect("one:b last:ab")
 }
+
+func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
+	for free, want := range map[int64]string{900: "one:ab last:ab", -5000: ""} {
+		f := newFleet(t, -5000, free)
+		for _, name := range []string{"one", "last"} {
+			f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true })
+		}
+		f.expect(want)
+	}
+}

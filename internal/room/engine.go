@@ -130,11 +130,16 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
+// One that MayJoinAnyQueue is bound only by the slots that the engine tells, and by a memory that FailsWhenFull.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
 	l := *n.Rank.limits()
-	if n.Rank.LeavesHeadroom() {
+	switch {
+	case n.Rank.LeavesHeadroom():
 		l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
-	} else {
+	case n.MayJoinAnyQueue():
+		l = limits{fill: 1, queued: math.Inf(1), prefillSeconds: math.Inf(1)}
+		n.Rank = Alone // which learned slots do not bound
+	default:
 		l = limitsOf[First]
 		l.queued = queuedMemory
 	}

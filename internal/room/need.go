@@ -66,6 +66,19 @@ type Need struct {
 	Sequences int64
 	// Rank has a released name, as in router.Request.
 	Rank Priority
+	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
+	IsAgent bool
+}
+
+// IsMostlyCached reports whether the engine has over half of the prompt, and computes the rest itself.
+func (n Need) IsMostlyCached() bool { return n.Prefill > 0 && 2*n.Prefill < n.Prompt }
+
+// MayJoinAnyQueue reports whether the request may wait inside an engine however full that is, while another has room. Keeping it out
+// would cost a cache, and keep no order that a higher priority needs. That holds for a prompt that the engine mostly has. Where no
+// other tenant has a share to keep, it also holds for each turn of an agent: on an engine with room it might evict several others.
+func (n Need) MayJoinAnyQueue() bool {
+	isLoneAgent := n.Rank == Alone && n.IsAgent && n.Prefill > 0
+	return isLoneAgent || (n.Rank == Alone || n.Rank == Equal) && n.IsMostlyCached()
 }
 
 // Urgent returns the need of a request that may use the headroom of all classes.

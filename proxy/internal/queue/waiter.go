@@ -174,7 +174,9 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: uint8(n.Rank)},
 	}
 	if d := e.Demand; d != nil {
-		m.Demand = &queuemsg.Demand{Prompt: d.Need.Prompt, Prefill: d.Need.Prefill, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
+		m.Demand = &queuemsg.Demand{
+			Prompt: d.Need.Prompt, Prefill: d.Need.Prefill, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit, IsAgent: d.Need.IsAgent,
+		}
 	}
 	return m
 }
@@ -187,6 +189,7 @@ func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 		demand = admission.Demand{Need: demand.Need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 		demand.Need.Prompt = d.Prompt
 		demand.Need.Prefill = d.Prefill
+		demand.Need.IsAgent = d.IsAgent
 	}
 	return Waiter{
 		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
