@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/clusterstatus"
 	"kvca/proxy/internal/finding"
 	"kvca/proxy/tenant"
 	"kvca/proxy/timing"
@@ -101,7 +102,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	case wait == 0 && !holdingPays: // with the flag, the places of all nodes tell
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
 	case wait == 0:
-		return "set --session-wait so that sessions take turns, or add engines"
+		return "set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) + " so that sessions take turns, or add engines"
 	case time.Since(lastAtLimit) < cutShortMemory:
 		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*wait).Round(time.Second)
 		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)

@@ -145,7 +145,15 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}
 	if o := s.Router.Overload(model); s.SessionWait == 0 && o.Overloaded && o.HoldingPays {
-		step = "First set --session-wait, so that agents take turns. " + step
+		step = "First set " + FlagsForTakingTurns(s.MaxActive) + ", so that agents take turns. " + step
 	}
 	return "The caches are too small for this traffic. " + step
+}
+
+// FlagsForTakingTurns names the flags to advise where sessions evict each other, for a node with that --max-active.
+func FlagsForTakingTurns(maxActive int) string {
+	if maxActive == 0 {
+		return "--session-wait 4m --max-active auto --queue-wait 10m"
+	}
+	return "--session-wait 4m"
 }
