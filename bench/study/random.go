@@ -24,6 +24,7 @@ import (
 const randomIntro = `Traffic and fleets that nobody chose. A draw has one to three applications (chats, agents, questions about documents, or
 samples of a batch), 2 to 12 engines, a kind of cache, one or three nodes, and a load of 2 to 40 running requests for each engine.
 Every other draw has the timing of a random mixture of experts, and a quarter of those decode with drafts.
+One application of agents in four has long contexts, and one of chats in four pauses for minutes.
 An application's "5 × 2000 + 300 tokens" are five shared prefixes of 2,000 tokens, and 300 of a session's own.
 
 Eight other rules play a draw with one seed, two of them with KV events, unless the engines have slots and so publish none. The best
@@ -180,6 +181,7 @@ var variants = [][]variant{
 		{"linear attention", 0.08, layout(sim.LinearAttention)},
 		{"sliding windows", 0.04, layout(sim.SlidingWindow)},
 		{"8 slots", 0.04, func(s *setup) { s.Slots = 8 }},
+		{"a CPU tier that fills", 0.08, cpuTier(1.25)},
 	},
 	{{"3 nodes", 0.15, func(s *setup) { s.Nodes, s.Delay, s.Sharing = 3, time.Millisecond, rival.MapAndLoads }}},
 	{{"unstreamed", 0.15, func(s *setup) { s.Unstreamed = true }}},

@@ -79,7 +79,8 @@ section says otherwise, there are eight backends and one node with the default p
 means of %d seeds. A mean time has the least and the largest in parentheses, unless its row had one seed. A
 workload's rate is the speed-up of the conversation trace, agent sessions side by side, or generated
 sessions a second. "Last token" is the time from a request's arrival to the end of its answer.
-The recorded agent sessions play without their turns of over 131,072 tokens, which hold 52 %% of their prompt tokens.
+Outside the section "long-agents", the recorded agent sessions play without their turns of over 131,072 tokens, which hold 52 %% of
+their prompt tokens.
 
 Opponents, least-request among them, first run with one seed. Those that lead in either time then run with all.
 The default policy has these goals against the opponents without KV events:

@@ -59,6 +59,9 @@ func (a Application) String() string {
 	if a.Turns > 1 {
 		s += fmt.Sprintf(", %.0f turns", a.Turns)
 	}
+	if a.Pause > time.Minute {
+		s += fmt.Sprintf(" %.0f minutes apart", a.Pause.Minutes())
+	}
 	if a.Siblings > 1 {
 		s += fmt.Sprintf(", %d samples each", a.Siblings)
 	}
@@ -74,7 +77,20 @@ func DrawApplications(seed uint64) []Application {
 		*a = Application{Share: d.between(1, 4), Arrivals: oneOf(d, Steady, Steady, InWaves), Skew: oneOf(d, 0, 1, 1.5), Siblings: 1, Turns: 1}
 		oneOf(d, drawChats, drawChats, drawAgents, drawAgents, drawDocuments, drawBatch)(d, a)
 	}
+	for i := range list {
+		lengthen(d, &list[i])
+	}
 	return list
+}
+
+// lengthen gives one application of agents in four long contexts, and one of chats in four long pauses.
+func lengthen(d draw, a *Application) {
+	switch isLong := oneOf(d, true, false, false, false); {
+	case isLong && a.Kind == "agents":
+		a.OwnTokens = d.count(40_000, 100_000)
+	case isLong && a.Kind == "chats":
+		a.Pause = seconds(d.between(120, 900))
+	}
 }
 
 func drawChats(d draw, a *Application) {
@@ -169,7 +185,7 @@ func (a Application) sessions(seed uint64, starts []time.Duration) (sessions []S
 	popularity := newZipf(a.Prefixes, a.Skew)
 	for _, start := range starts {
 		prompt := prefixes[popularity.of(d)].fork()
-		prompt.message(d.Uint64(), d.tokens(float64(a.OwnTokens), 0.7, 30_000))
+		prompt.message(d.Uint64(), d.tokens(float64(a.OwnTokens), 0.7, max(30_000, 3*a.OwnTokens/2)))
 		medianAnswer := d.logNormal(float64(a.AnswerTokens), 0.5)
 		for sibling := range a.Siblings {
 			s := newSpeaker(seed, uint64(len(sessions))+1, start+time.Duration(sibling)*time.Millisecond, prompt)

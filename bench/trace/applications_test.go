@@ -51,3 +51,20 @@ func TestApplicationsGetTheirSharesAndSiblingsTheirPrompt(t *testing.T) {
 		}
 	}
 }
+
+func TestSomeDrawsHaveLongContextsAndSomeLongPauses(t *testing.T) {
+	var contexts, pauses int
+	for seed := range uint64(200) {
+		for _, a := range DrawApplications(seed) {
+			if a.OwnTokens >= 40_000 {
+				contexts++
+			}
+			if a.Pause > time.Minute {
+				pauses++
+			}
+		}
+	}
+	if contexts < 10 || pauses < 10 {
+		t.Errorf("200 draws have %d applications with long contexts, and %d with long pauses", contexts, pauses)
+	}
+}
