@@ -3,20 +3,24 @@ package match
 import (
 	"slices"
 
+	"kvca/router/internal/eligible"
 	"kvca/router/internal/fleet"
+	"kvca/router/internal/query"
+	"kvca/router/internal/tables"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 )
 
-// CBR is the canonical byte representation of a prompt. A mark is the hash at the end of a message. A ghost is a block that the block map
-// has dropped and still remembers, with its fate: why it was dropped.
+// This file records how far a prompt was known when its backend was chosen, so that the router can tell later why the request has missed
+// the cache. Lengths are bytes of CBR, the canonical byte representation of a prompt.
 //
-// The block map says which backends hold which blocks of prompts. A Match is what it says of one prompt. Held has the leading bytes that
-// each eligible backend (one that could take the request) need not compute, and Longest is their greatest. longestSent is that before the
-// correction for slots, which are caches that keep one prompt each. Walk.Divergence counts the leading blocks that any backend holds. Mark
-// is the longest earlier request that this one continues. Shared is the length of the prefix that other conversations have too.
-// SlotView.Lost says that the previous turn has probably been overwritten in its slot.
+// A chat's first turn of 8,000 bytes went to backend a. That is busy, so the second turn goes to b, which holds only the system prompt of
+// 2,000. Here is then 2,000, and Eligible and Seen are 8,000: the choice of b has cost 6,000 bytes. Had a restarted, Eligible would be
+// 2,000 and Gone 8,000.
+//
+// A mark is the hash at the end of a message. A ghost is a block that the block map has dropped and still remembers, with its fate: why it
+// was dropped. Slots are caches that keep one prompt each.
 
 // Reach says how far a prompt was known in four places when its backend was chosen, in leading bytes of CBR. It explains the
 // request's miss afterwards, and no decision reads it.
@@ -57,54 +61,68 @@ type Reach struct {
 	OnSlots bool
 }
 
-// ReachOn returns the reach of a request that goes to the eligible backend i.
-func (m *Match) ReachOn(i int) Reach {
-	own := m.set.Facts[i].Number
-	mapped := int64(m.Walk.Divergence * m.tables.BlockSize)
-	r := Reach{Here: m.Held[i], Eligible: m.Longest, Seen: max(m.longestSent, mapped, m.Mark.Bytes)}
-	if r.Seen > m.longestSent && !m.req.PrefillLeg && !m.hasEligibleHolder() { // decode engines hold a prefill leg's blocks too
+// reachFinder works out one Reach, from what the decision knew and from the ghosts. It changes none of its inputs.
+type reachFinder struct {
+	tables *tables.Tables
+	req    *query.Query
+	set    *eligible.Set
+
+	holdings
+	chosen         int   // the request's backend, as an index among the eligible
+	mappedOnChosen int64 // what the block map alone places there
+	longestSent    int64 // holdings.longest before the correction for slots
+	isSlotLost     bool  // the previous turn has probably been overwritten in its slot
+
+	markHash [1]uint64 // scratch, so that recallMarks allocates nothing
+}
+
+func (f *reachFinder) find() Reach {
+	own := f.set.Facts[f.chosen].Number
+	mapped := int64(f.walk.Divergence * f.tables.BlockSize)
+	r := Reach{Here: f.held[f.chosen], Eligible: f.longest, Seen: max(f.longestSent, mapped, f.mark.Bytes)}
+	if r.Seen > f.longestSent && !f.req.PrefillLeg && !f.hasEligibleHolder() { // decode engines hold a prefill leg's blocks too
 		r.Gone = r.Seen
 	}
-	if m.set.Facts[i].Slotted {
+	if f.set.Facts[f.chosen].Slotted {
 		r.OnSlots = true
-		r.Eligible = m.longestBeside(i)
+		r.Eligible = f.longestElsewhere()
 	}
 	r.Mapped = r.Eligible
-	r.IsArriving = m.Walk.Expected(own) > m.Walk.Matched(own)
-	if r.Here >= r.Seen && !m.SlotView.Lost {
-		age, isFull := m.tables.Locations.Age(own, m.req.Now)
-		r.IsFresh = !isFull || m.Walk.Idle < age/2
+	r.IsArriving = f.walk.Expected(own) > f.walk.Matched(own)
+	if r.Here >= r.Seen && !f.isSlotLost {
+		age, isFull := f.tables.Locations.Age(own, f.req.Now)
+		r.IsFresh = !isFull || f.walk.Idle < age/2
 	}
-	r.Kept = max(m.HeldBy(own), m.Held[i]) >= r.Seen
-	if m.tables.Recaller != nil {
-		m.recallBlocks(&r, i)
-		m.recallMarks(&r, i)
+	r.Kept = max(f.mappedOnChosen, f.held[f.chosen]) >= r.Seen
+	if f.tables.Recaller != nil {
+		f.recallBlocks(&r)
+		f.recallMarks(&r)
 	}
-	r.IsEdge = r.IsEvictedHere && !r.OnSlots && m.Held[i] > m.longestBeside(i)
-	if m.req.Phase == cbr.FollowUp {
-		m.findPreviousTurn(&r)
+	r.IsEdge = r.IsEvictedHere && !r.OnSlots && f.held[f.chosen] > f.longestElsewhere()
+	if f.req.Phase == cbr.FollowUp {
+		f.findPreviousTurn(&r)
 	}
-	m.findPrefix(&r)
-	r.Replaced = m.req.ReplacedBytes
-	r.HasNewHead = m.req.HasNewHead
-	if r.Added = m.req.AddedBytes; r.Added > 0 {
-		r.TurnHash = uint64(m.req.PreviousResponse)
+	f.findPrefix(&r)
+	r.Replaced = f.req.ReplacedBytes
+	r.HasNewHead = f.req.HasNewHead
+	if r.Added = f.req.AddedBytes; r.Added > 0 {
+		r.TurnHash = uint64(f.req.PreviousResponse)
 	}
 	r.Kept = r.Kept && r.FollowUp
 	return r
 }
 
-// longestBeside returns the most that an eligible backend other than i holds. On slots, a shared prefix counts only in an
+// longestElsewhere returns the most that an eligible backend other than the chosen one holds. On slots, a shared prefix counts only in an
 // idle one, since a running request shares its slot with no other. So does what is left of an overwritten conversation.
-func (m *Match) longestBeside(i int) (longest int64) {
-	for j, held := range m.Held {
-		if j == i || held <= longest {
+func (f *reachFinder) longestElsewhere() (longest int64) {
+	for j, held := range f.held {
+		if j == f.chosen || held <= longest {
 			continue
 		}
-		if f := &m.set.Facts[j]; f.Slotted && (m.isShared(held) || m.SlotView.Lost) {
-			idle := max(int64(f.Slots), 1) - m.requestsOn(j)
-			blocks := fleet.SlotCacheOf(m.set.Backends[j]).FindIdle(m.req.Chain, int(idle))
-			held = min(held, int64(blocks*m.tables.BlockSize))
+		if facts := &f.set.Facts[j]; facts.Slotted && (isOnlyShared(f.req, held, f.shared) || f.isSlotLost) {
+			idle := max(int64(facts.Slots), 1) - requestsOn(f.tables, facts)
+			blocks := fleet.SlotCacheOf(f.set.Backends[j]).FindIdle(f.req.Chain, int(idle))
+			held = min(held, int64(blocks*f.tables.BlockSize))
 		}
 		longest = max(longest, held)
 	}
@@ -112,78 +130,81 @@ func (m *Match) longestBeside(i int) (longest int64) {
 }
 
 // hasEligibleHolder reports whether the map places the longest known part of the prompt on an eligible backend.
-func (m *Match) hasEligibleHolder() bool {
-	holders := m.Walk.Replicas
-	if m.Mark.Bytes > 0 {
-		holders = m.Mark.walk.Holders()
+func (f *reachFinder) hasEligibleHolder() bool {
+	holders := f.walk.Replicas
+	if f.mark.Bytes > 0 {
+		holders = f.mark.walk.Holders()
 	}
-	return slices.ContainsFunc(holders, func(s state.BackendNumber) bool { return m.set.IndexOf(s) >= 0 })
+	return slices.ContainsFunc(holders, func(s state.BackendNumber) bool { return f.set.IndexOf(s) >= 0 })
 }
 
 // recallBlocks extends a reach by the blocks that the map has dropped.
-func (m *Match) recallBlocks(r *Reach, i int) {
-	size := m.tables.BlockSize
-	ghosts := m.tables.Recaller.Recall(m.req.Chain, int(r.Seen)/size, m.set.Facts[i].Number)
-	m.addGhosts(r, i, &ghosts, func(blocks int) int64 { return int64(blocks * size) })
+func (f *reachFinder) recallBlocks(r *Reach) {
+	size := f.tables.BlockSize
+	ghosts := f.tables.Recaller.Recall(f.req.Chain, int(r.Seen)/size, f.set.Facts[f.chosen].Number)
+	f.addGhosts(r, &ghosts, func(blocks int) int64 { return int64(blocks * size) })
 }
 
 // recallMarks extends a follow-up's reach by the earlier turns that the map has dropped.
-func (m *Match) recallMarks(r *Reach, i int) {
-	if m.req.Phase != cbr.FollowUp {
+func (f *reachFinder) recallMarks(r *Reach) {
+	if f.req.Phase != cbr.FollowUp {
 		return
 	}
-	for _, mark := range slices.Backward(m.req.Marks) {
+	for _, mark := range slices.Backward(f.req.Marks) {
 		if mark.Bytes <= r.Seen {
 			return
 		}
-		m.markHash[0] = mark.Hash
-		ghosts := m.tables.Recaller.Recall(m.markHash[:], 0, m.set.Facts[i].Number)
-		m.addGhosts(r, i, &ghosts, func(int) int64 { return mark.Bytes })
+		f.markHash[0] = mark.Hash
+		ghosts := f.tables.Recaller.Recall(f.markHash[:], 0, f.set.Facts[f.chosen].Number)
+		f.addGhosts(r, &ghosts, func(int) int64 { return mark.Bytes })
 	}
 }
 
-// addGhosts extends the reach on the eligible backend i. bytesOf converts a number of leading hashes. ghosts has the deepest block of each
+// addGhosts extends a reach by dropped blocks. bytesOf converts a number of leading hashes. ghosts has the deepest block of each
 // fate: Evicted, Lost with its backend's cache, or Unused, which only the map has dropped.
-func (m *Match) addGhosts(r *Reach, i int, ghosts *blockmap.Ghosts, bytesOf func(hashes int) int64) {
+func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(hashes int) int64) {
 	for fate, g := range ghosts.Deepest {
 		if g.Blocks == 0 {
 			continue
 		}
-		bytes, holder := bytesOf(g.Blocks), m.set.IndexOf(g.Backend)
+		bytes, holder := bytesOf(g.Blocks), f.set.IndexOf(g.Backend)
 		fate := blockmap.Fate(fate)
-		if fate == blockmap.Evicted && holder >= 0 && !m.set.Facts[holder].Mirrored { // without a mirror, blocks only expire
+		if fate == blockmap.Evicted && holder >= 0 && !f.set.Facts[holder].Mirrored { // without a mirror, blocks only expire
 			fate = blockmap.Unused
 		}
-		isHeld := fate == blockmap.Unused && holder >= 0 && m.keepsUnused(holder)
+		isHeld := fate == blockmap.Unused && holder >= 0 && f.keepsUnused(holder)
 		if bytes > r.Seen {
 			r.Seen = bytes
-			r.Kept = holder == i
+			r.Kept = holder == f.chosen
 			r.IsFresh = false
 			r.IsExpiredHere = r.Kept && isHeld
 			r.IsEvictedHere = r.Kept && !isHeld && fate != blockmap.Lost
 		}
 		switch {
-		case fate == blockmap.Lost, fate == blockmap.Unused && holder < 0 && !m.req.PrefillLeg:
+		case fate == blockmap.Lost, fate == blockmap.Unused && holder < 0 && !f.req.PrefillLeg:
 			r.Gone = max(r.Gone, bytes)
-		case isHeld && holder == i:
+		case isHeld && holder == f.chosen:
 			r.Here = max(r.Here, bytes)
 		case isHeld:
 			r.Eligible = max(r.Eligible, bytes)
 		}
 	}
-	if ghosts.UnusedOnOwn > 0 && m.keepsUnused(i) {
+	if ghosts.UnusedOnOwn > 0 && f.keepsUnused(f.chosen) {
 		r.Here = max(r.Here, bytesOf(ghosts.UnusedOnOwn))
 	}
 }
 
 // keepsUnused reports whether the eligible backend i is believed to hold what has only expired in the map. Slots are
 // overwritten long before, and the KV index knows better.
-func (m *Match) keepsUnused(i int) bool { return !m.set.Facts[i].Slotted && !m.Indexed(i) }
+func (f *reachFinder) keepsUnused(i int) bool {
+	facts := &f.set.Facts[i]
+	return !facts.Slotted && !f.isIndexed(facts)
+}
 
 // findPreviousTurn sets the members of a reach that only a follow-up has.
-func (m *Match) findPreviousTurn(r *Reach) {
-	marks, size := m.req.Marks, int64(m.tables.BlockSize)
-	r.FollowUp = r.Seen > m.Shared
+func (f *reachFinder) findPreviousTurn(r *Reach) {
+	marks, size := f.req.Marks, int64(f.tables.BlockSize)
+	r.FollowUp = r.Seen > f.shared
 	if len(marks) >= 2 {
 		r.History = marks[len(marks)-2].Bytes
 	}
@@ -211,24 +232,24 @@ func (r *Reach) extend(bytes int64) {
 const ghostGapShare = 8
 
 // findPrefix sets the members of a reach that describe what other conversations begin with.
-func (m *Match) findPrefix(r *Reach) {
-	size := int64(m.tables.BlockSize)
-	r.Shared = m.Shared
-	if len(m.req.Chain) > 0 {
-		r.FirstHash = m.req.Chain[0]
+func (f *reachFinder) findPrefix(r *Reach) {
+	size := int64(f.tables.BlockSize)
+	r.Shared = f.shared
+	if len(f.req.Chain) > 0 {
+		r.FirstHash = f.req.Chain[0]
 	}
 	blocks := int(r.Seen / size)
-	if r.TurnHash != 0 || r.Seen%size != 0 || blocks == 0 || blocks > len(m.req.Chain) {
+	if r.TurnHash != 0 || r.Seen%size != 0 || blocks == 0 || blocks > len(f.req.Chain) {
 		return
 	}
-	r.PrefixHash = m.req.Chain[blocks-1]
-	r.Beyond = min(size, m.req.Bytes-r.Seen) / 2
+	r.PrefixHash = f.req.Chain[blocks-1]
+	r.Beyond = min(size, f.req.Bytes-r.Seen) / 2
 	gap := size
 	if r.Mapped < r.Seen {
 		gap = max(size, r.Seen/ghostGapShare)
 	}
-	for _, mark := range m.req.Marks { // a shared prefix mostly ends with a message
-		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < gap && mark.Bytes < m.req.Bytes {
+	for _, mark := range f.req.Marks { // a shared prefix mostly ends with a message
+		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < gap && mark.Bytes < f.req.Bytes {
 			r.Beyond = beyond
 		}
 	}
