@@ -41,8 +41,8 @@
 // # Rounds
 //
 // Arrivals, ends, polls and the peers' messages go into an inbox (rounds.go). A round takes all that is there, and lets the scheduler
-// admit what it can. One round runs at a time, so a busy node handles more events with each. A request that finds no round running
-// runs one itself, and any further ones get a goroutine that ends with the last event. A link's reader never runs one.
+// admit what it can (admitter.go). One round runs at a time, so a busy node handles more events with each. A request that finds no round
+// running runs one itself, and any further ones get a goroutine that ends with the last event. A link's reader never runs one.
 //
 // One mutex guards both lists. It is held for a whole round, with the calls of the Fleet, so no step is
 // repeated. Messages are sent under it to keep their order; sending never blocks.

@@ -78,7 +78,7 @@ func (q *Queue) Booked(pool string) {
 		q.scheduler.Pending.Settle(pool, admission.WaiterID{})
 	}
 	q.mu.Unlock()
-	q.wakeWaiters(pool)
+	q.rounds.wakeWaiters(pool)
 }
 
 // Waiting returns the number of local waiters for a pool.

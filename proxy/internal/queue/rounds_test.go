@@ -56,7 +56,7 @@ func TestLinksWaitForNoRoundAndFillOnlyABoundedInbox(t *testing.T) {
 		close(read)
 	}()
 	simtest.Receive(t, read)
-	if declined, kept := peers.count(queuemsg.Decline), len(q.inbox.events.messages); declined != 1 || kept != maxInbox+1 {
+	if declined, kept := peers.count(queuemsg.Decline), len(q.rounds.inbox.events.messages); declined != 1 || kept != maxInbox+1 {
 		t.Errorf("%d waiters are declined and %d messages kept, want 1, and a full inbox with the lost link", declined, kept)
 	}
 	close(goOn)

@@ -238,6 +238,6 @@ func (a *Admission) Release() {
 	}
 	q.mu.Unlock()
 	if a.scheduler == "" && q.active.Load() > 0 {
-		q.wakeWaiters(a.pool)
+		q.rounds.wakeWaiters(a.pool)
 	}
 }
