@@ -48,7 +48,7 @@ func (s *snapshot) sortedKeys() []*key {
 	return slices.SortedFunc(maps.Values(s.keys), func(a, b *key) int { return bytes.Compare(a.digest[:], b.digest[:]) })
 }
 
-// Description is a tenant without its secrets, under the names of the keys file. Its JSON form is part of /config.
+// Description is a tenant without its secrets, under the names of the keys file. Its JSON form is part of /config, and of Export.
 type Description struct {
 	Name            string                       `json:"name"`
 	Keys            []KeyDescription             `json:"keys"`

@@ -30,20 +30,14 @@ type exportedFile struct {
 	Anonymous *exportedTenant   `json:"anonymous,omitempty"`
 }
 
+// exportedTenant is a Description with the tenant's secrets. Its fields hide those of the Description that have the same name. Name and
+// Models are among them only to keep the members' order, since nodes tell exports apart by a digest of their bytes.
 type exportedTenant struct {
-	Name            string                       `json:"name"`
-	Keys            []exportedKey                `json:"keys,omitempty"`
-	Models          []string                     `json:"models,omitempty"`
-	CacheSalt       string                       `json:"cache_salt,omitempty"`
-	Class           int                          `json:"class"`
-	TimePerToken    string                       `json:"time_per_token,omitempty"`
-	QueueWait       string                       `json:"queue_wait,omitempty"`
-	Weight          float64                      `json:"weight"`
-	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
-	Priority        int                          `json:"priority,omitempty"`
-	Trusted         bool                         `json:"trusted,omitempty"`
-	Limits          LimitsDescription            `json:"limits,omitzero"`
-	PerModel        map[string]LimitsDescription `json:"per_model,omitempty"`
+	Name      string        `json:"name"`
+	Keys      []exportedKey `json:"keys,omitempty"`
+	Models    []string      `json:"models,omitempty"`
+	CacheSalt string        `json:"cache_salt,omitempty"`
+	Description
 }
 
 type exportedKey struct {
@@ -74,10 +68,8 @@ func (d *Directory) Export() []byte {
 
 func (t *Tenant) export(keys []exportedKey) *exportedTenant {
 	d := t.describe(nil)
-	return &exportedTenant{
-		Name: t.Name, Keys: keys, Models: t.Models, CacheSalt: t.CacheSalt, Class: t.Class, TimePerToken: d.TimePerToken, QueueWait: d.QueueWait,
-		Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted, Limits: d.Limits, PerModel: d.PerModel,
-	}
+	d.HasCacheSalt = false // a keys file has no such key
+	return &exportedTenant{Name: t.Name, Keys: keys, Models: t.Models, CacheSalt: t.CacheSalt, Description: d}
 }
 
 func formatExpiry(expires time.Time) string {

@@ -53,6 +53,36 @@ tenants:
 	}
 }
 
+// Nodes of earlier releases read these members, and tell exports apart by a digest of their bytes.
+func TestExportKeepsItsMembersAndTheirOrder(t *testing.T) {
+	d, err := Open(simtest.WriteFile(t, "keys.yaml", `
+tenants:
+- name: acme
+  keys: [{hash: "`+Hash("one")+`", note: Ann}]
+  models: [large]
+  cache_salt_file: `+simtest.WriteFile(t, "salt", "pepper\n")+`
+  class: 0
+  time_per_token: 80ms
+  queue_wait: 9s
+  weight: 2
+  reserved_percent: 10
+  priority: 100
+  trusted: true
+  limits: {concurrent: 4}
+  per_model: {large: {concurrent: 2}}
+- {name: keyless, class: 0}
+`), nil)
+	if err != nil || d.HasFaults() {
+		t.Fatal(err, d.FaultLines())
+	}
+	want := `{"tenants":[{"name":"acme","keys":[{"hash":"` + Hash("one") + `","note":"Ann"}],"models":["large"],"cache_salt":"pepper",` +
+		`"class":0,"time_per_token":"80ms","queue_wait":"9s","weight":2,"reserved_percent":10,"priority":100,"trusted":true,` +
+		`"limits":{"concurrent":4},"per_model":{"large":{"concurrent":2}}},{"name":"keyless","class":0,"weight":1}]}`
+	if got := string(d.Export()); got != want {
+		t.Errorf("exported\n%s\nwant\n%s", got, want)
+	}
+}
+
 func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
 	salt := simtest.WriteFile(t, "salt", "pepper\n")
 	key := func(name, more string) string { return `"keys":[{"hash":"` + Hash(name) + `"` + more + `}]` }
