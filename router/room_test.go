@@ -36,6 +36,17 @@ func TestSlotCounterFollowsTheLoads(t *testing.T) {
 	}
 }
 
+func TestDemandSaysWhetherAnAgentAsks(t *testing.T) {
+	g := routertest.NewAuto(t, 2)
+	for _, isAgent := range []bool{true, false} {
+		req := routertest.OfRank(room.Alone, routertest.Text(1, 2000))
+		req.Session.Agent = isAgent
+		if got := g.Estimate(req, g.Members).Demand.Need.IsAgent; got != isAgent {
+			t.Errorf("an agent asks: %t, but the demand says %t", isAgent, got)
+		}
+	}
+}
+
 func TestFavoritesAreTheEnginesThatRoutingWouldChoose(t *testing.T) {
 	for name, prefer := range map[string]func(b *router.Backend, isFavorite bool){
 		"of its zone": func(b *router.Backend, isFavorite bool) { b.SetRemote(!isFavorite) },

@@ -284,6 +284,34 @@ func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 	}
 }
 
+func TestQueueBehindALongPromptTeachesNoSlots(t *testing.T) {
+	for bytes, want := range map[int]int{4000: 16, 120_000: 0} {
+		g := routertest.New(t, 1, nil)
+		g.DescribeAll(router.Capacity{Tokens: router.Count(100_000, router.FromEngine), GPUTokens: 100_000})
+		g.Decoding(routertest.NeedingSlot(routertest.Text(1, bytes)))
+		for range 2 {
+			g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 16, Waiting: 9}, KVUsage: 0.8})
+		}
+		if got := fleet.SlotCount(g.Members[0]); got != want {
+			t.Errorf("with a fifth of the memory free, and a prompt of %d bytes: %d slots, want %d", bytes, got, want)
+		}
+	}
+}
+
+func TestKeptShareFollowsRepeatedPrompts(t *testing.T) {
+	for hits, isKept := range map[float64]bool{1: true, 0: false} {
+		g, talk := routertest.New(t, 1, nil), routertest.NewChat(0, routertest.Text(1, 40_000))
+		g.Answer(talk.Next(), 16)
+		for range 30 {
+			req := talk.Next()
+			g.Answer(req, max(int64(hits*float64(req.Bytes)/4), 16))
+		}
+		if got := fleet.KeptShare(g.Members[0]); got > 0.5 != isKept {
+			t.Errorf("with a hit rate of %v, the kept share is %.2f", hits, got)
+		}
+	}
+}
+
 func TestFrozenMetricsTeachNoSlots(t *testing.T) {
 	for work, wantFrozen := range map[float64]bool{0: false, 5000: true} {
 		b := router.NewBackend("a", 0)
