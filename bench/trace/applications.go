@@ -83,11 +83,14 @@ func DrawApplications(seed uint64) []Application {
 	return list
 }
 
+// An application with longOwnTokens has long contexts, of up to longContextTokens. The smallest cache of a drawn fleet holds one.
+const longOwnTokens, longContextTokens = 40_000, 2 * defaultMaxTokens
+
 // lengthen gives one application of agents in four long contexts, and one of chats in four long pauses.
 func lengthen(d draw, a *Application) {
 	switch isLong := oneOf(d, true, false, false, false); {
 	case isLong && a.Kind == "agents":
-		a.OwnTokens = d.count(40_000, 100_000)
+		a.OwnTokens = d.count(longOwnTokens, 100_000)
 	case isLong && a.Kind == "chats":
 		a.Pause = seconds(d.between(120, 900))
 	}
@@ -201,6 +204,9 @@ func (a Application) play(s *speaker, medianAnswer float64) {
 	const maxTokens = 12_000 // of an answer, and of what a turn adds
 	d := s.draw
 	s.client = a.Kind
+	if a.OwnTokens >= longOwnTokens {
+		s.maxTokens = longContextTokens
+	}
 	if a.Named {
 		s.named()
 	}

@@ -56,7 +56,7 @@ func TestSomeDrawsHaveLongContextsAndSomeLongPauses(t *testing.T) {
 	var contexts, pauses int
 	for seed := range uint64(200) {
 		for _, a := range DrawApplications(seed) {
-			if a.OwnTokens >= 40_000 {
+			if a.OwnTokens >= longOwnTokens {
 				contexts++
 			}
 			if a.Pause > time.Minute {
