@@ -301,7 +301,7 @@ func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 	q.Detail = q.Detail || node.Logger.Enabled(ctx, slog.LevelDebug) || node.WantsDetail != nil && node.WantsDetail()
 	q.NeedsSlot = terms.NeedsSlot
 	q.MayWait = terms.MayWait
-	q.Grant = terms.Grant
+	q.Grant, q.WasQueued = terms.Grant, terms.Grant != nil
 	defer func() { q.Grant = nil }()
 	node.Pool.AwaitReplacement(ctx, q.Model)
 	b.candidates.ReadPreferred()

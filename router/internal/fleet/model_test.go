@@ -85,6 +85,7 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 		cacheTokens int
 		pause       time.Duration // after a round
 		busy        bool
+		queued      bool // turns come from the gateway's queue, and run beside an answer
 		changes     bool // each turn has another first line
 		questions   int  // single ones, for each turn
 	}
@@ -94,6 +95,7 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 		want bool
 	}{
 		{"the sessions exceed the cache", traffic{cacheTokens: 20_000, busy: true}, true},
+		{"the gateway's queue keeps the engine's empty", traffic{cacheTokens: 20_000, queued: true}, true},
 		{"they fit", traffic{cacheTokens: 200_000, busy: true}, false},
 		{"the fleet has time", traffic{cacheTokens: 20_000}, false},
 		{"they pause for long", traffic{cacheTokens: 20_000, busy: true, pause: time.Hour}, false},
@@ -106,6 +108,9 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 			if c.busy {
 				defer g.MustRoute(&router.Request{Model: "m", Bytes: 5000}).Close()
 			}
+			if c.queued {
+				g.Decoding(&router.Request{Model: "m", Bytes: 5000})
+			}
 			for turn := range 5 {
 				g.Clock += c.pause
 				for s := range 10 {
@@ -113,7 +118,9 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 					if c.changes {
 						prompt = fmt.Sprint(turn) + prompt
 					}
-					g.Serve(routertest.Request(cbr.FollowUp, prompt))
+					req := routertest.Request(cbr.FollowUp, prompt)
+					req.WasQueued = c.queued
+					g.Serve(req)
 					for i := range c.questions {
 						g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1000*(turn+1)+10*s+i, 20_000)))
 					}
