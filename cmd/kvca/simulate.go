@@ -48,6 +48,7 @@ type simulateSettings struct {
 	split           router.SplitMode
 	transferRate    float64 // GB/s
 	sessionWait     time.Duration
+	queueWait       time.Duration
 	maxActive       string
 	cpuTier         float64 // times the GPU cache
 	sharedTier      float64 // GB/s
@@ -107,6 +108,7 @@ func simulateCommand() *cli.Command {
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; 0 holds none"},
 			&cli.StringFlag{Name: "max-active", Usage: "requests wait in the gateway beyond `N` for each backend, or with auto while the engines are full, as in kvca serve; none times out", Value: "0"},
+			&cli.DurationFlag{Name: "queue-wait", Usage: "as in kvca serve, this `DURATION` bounds how far a request overtakes others, and how long it waits for its cache", Value: defaultQueueWait},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
 			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
@@ -122,7 +124,7 @@ func simulateCommand() *cli.Command {
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
-				sessionWait: c.Duration("session-wait"), maxActive: c.String("max-active"),
+				sessionWait: c.Duration("session-wait"), maxActive: c.String("max-active"), queueWait: c.Duration("queue-wait"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -138,8 +140,8 @@ var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.M
 // simulateProfile is what the backends are unless a flag or the file says otherwise.
 const simulateProfile = "70b"
 
-// simulatedQueueWait is the default of kvca serve's --queue-wait. It bounds how far a request overtakes others.
-const simulatedQueueWait = 30 * time.Second
+// defaultQueueWait is the default of kvca serve's --queue-wait, and maxQueueWait bounds that of a simulation.
+const defaultQueueWait, maxQueueWait = 30 * time.Second, 24 * time.Hour
 
 // defaultAddAfter lets sessions take a few turns before backends are added.
 const defaultAddAfter = 30 * time.Second
@@ -182,6 +184,7 @@ func (s *simulateSettings) check() error {
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
 	want(sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", sessions)
 	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
+	want(s.queueWait > 0 && s.queueWait <= maxQueueWait, "queue-wait", "%v: want more than 0s, up to %v", s.queueWait, maxQueueWait)
 	_, err := config.ParseMaxActive(s.maxActive)
 	want(err == nil, "max-active", "%v", err)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
@@ -210,7 +213,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
-		MaxActive: maxActive, QueueWait: simulatedQueueWait,
+		MaxActive: maxActive, QueueWait: s.queueWait,
 	}
 }
 

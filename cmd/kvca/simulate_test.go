@@ -219,7 +219,7 @@ func TestSimulateWarnsOfAPoorMatchBesideItsFigures(t *testing.T) {
 		fmt.Fprintf(&lines, `{"timestamp":%d,"input_length":1280,"output_length":20,"kvca_version":1,"model":"m","units":[[%d,10]],"cached_length":640,`+
 			`"ttft_ms":100,"duration_ms":300,"fleet":{"engines":1,"gpu_tokens":9000}}`+"\n", 60_000*i, 100*i+1)
 	}
-	args := []string{"simulate", "--trace", simtest.WriteFile(t, "trace.jsonl", lines.String()), "--session-wait", "4m"}
+	args := []string{"simulate", "--trace", simtest.WriteFile(t, "trace.jsonl", lines.String()), "--session-wait", "4m", "--queue-wait", "10m"}
 	if out, errs, _ := kvca(t, "", args...); !strings.Contains(out, "cost (poor match)") || !strings.HasSuffix(out, " s (poor match)\n") {
 		t.Errorf("%s%s", out, errs)
 	}
