@@ -25,10 +25,10 @@ func mustFit(t *testing.T, r *recording.Recording, e Engines) *Fit {
 	return f
 }
 
-// thrashing records 24 agents on two engines whose caches hold a third of them.
-func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
+// thrashing records 24 agents on two engines whose caches hold a third of them. The seed draws the answers' lengths.
+func thrashing(t *testing.T, profile engine.Profile, seed uint64) *recording.Recording {
 	const agents, turns = 24, 12
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(seed, 2))
 	r := &recording.Recording{Fleet: recording.Fleet{Engines: 2, Policy: "cost", GPUTokens: profile.KVTokens}, HasCachedTokens: true}
 	byLength := make(map[int]*recording.Line)
 	for i := range uint64(agents * turns) {
@@ -73,7 +73,7 @@ func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 		truth.KVTokens = 60_000
 		scalePrefill(&truth, c.prefill)
 		scaleDecode(&truth, 8)
-		r := thrashing(t, truth)
+		r := thrashing(t, truth, 1)
 		r.Lines = r.Lines[50:240] // all of these have waited
 		f := mustFit(t, r, Engines{})
 		off := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds()
@@ -101,11 +101,23 @@ func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T)
 	scalePrefill(&truth, 0.4)
 	scaleDecode(&truth, 8)
 	scaleLoad(&truth, 0.2)
-	r := thrashing(t, truth)
-	r.Lines = r.Lines[50:240] // all of these have waited
-	f := mustFit(t, r, Engines{DecodeSpeed: 1 / truth.DecodeStep.Seconds()})
-	if off := f.Config.Profile.DecodeStep.Seconds() / truth.DecodeStep.Seconds(); f.Match != "good" || off < 0.99 || off > 1.01 {
-		t.Errorf("the match of %v is %s", f, f.Match)
+	var misses []string
+	for seed := range uint64(4) {
+		r := thrashing(t, truth, seed+1)
+		r.Lines = r.Lines[50:240] // all of these have waited
+		f := mustFit(t, r, Engines{DecodeSpeed: 1 / truth.DecodeStep.Seconds()})
+		step := f.Config.Profile.DecodeStep.Seconds() / truth.DecodeStep.Seconds()
+		prefill := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds()
+		if step < 0.99 || step > 1.01 || prefill < 0.8 || prefill > 1.25 {
+			t.Errorf("seed %d: a step takes %.2f times what it does, and a prefill %.2f times: %v", seed+1, step, prefill, f)
+		}
+		if f.Match != "good" {
+			misses = append(misses, fmt.Sprintf("seed %d: %s %v", seed+1, f.Match, f.misses()))
+		}
+	}
+	// A replay finds up to 3 % of the tokens cached by chance, which makes about one match in twelve poor.
+	if len(misses) > 1 {
+		t.Errorf("want three of four matches to be good, got %q", misses)
 	}
 }
 
