@@ -119,11 +119,27 @@ func TestOnlyAnAgentThatHasLostItsCacheSparesAWorkingOne(t *testing.T) {
 	} {
 		costs := priceOf(priceWorkingCache, Input{
 			Request: Request{Bytes: prompt, FollowUp: true}, Session: Session{Agent: c.isAgent, Continues: true},
-			Candidates: []Candidate{{Held: c.held, Pressure: 1, Kept: 0.1}, {Pressure: 1, Kept: 0.9}, {Kept: 0.9}},
+			Candidates: []Candidate{{Held: c.held, Pressure: 1, Kept: 0.1, Missed: 0.9}, {Pressure: 1, Kept: 0.9, Missed: 0.1}, {Kept: 0.9}},
 			Residents:  make([]session.Residents, 3),
 		})
 		if costs[1] > costs[0] != c.spares || costs[2] != 0 {
 			t.Errorf("%s pays %v where the cache misses, hits, and has room", name, costs)
+		}
+	}
+}
+
+func TestLostAgentsDoNotGatherWhileTheCachesHoldNearlyAll(t *testing.T) {
+	for missedElsewhere, gathers := range map[float64]bool{0.03: false, 0.2: true} {
+		candidates := []Candidate{{Pressure: 1, Kept: 0.6, Missed: 0.4}}
+		for range 7 {
+			candidates = append(candidates, Candidate{Pressure: 1, Kept: 1 - missedElsewhere, Missed: missedElsewhere})
+		}
+		costs := priceOf(priceWorkingCache, Input{
+			Request: Request{Bytes: 400_000, FollowUp: true}, Session: Session{Agent: true, Continues: true},
+			Candidates: candidates, Residents: make([]session.Residents, len(candidates)),
+		})
+		if costs[1] > costs[0] != gathers {
+			t.Errorf("one engine misses 0.4 and the others %v, and a lost agent pays %v", missedElsewhere, costs)
 		}
 	}
 }

@@ -98,9 +98,9 @@ type Candidate struct {
 	Pinned float64
 	// Pressure is from 0, for a cache with room, to 1, for one that evicts blocks in use.
 	Pressure float64
-	// Kept is how much it has had cached of the latest prompts that were sent again, 0 to 1. It is needed only if Pressure is above 0,
-	// and is 0 if a tier takes what the cache evicts.
-	Kept float64
+	// Kept is how much it has had cached of the latest prompts that were sent again, 0 to 1, and Missed is the rest.
+	// Both are 0 without Pressure, and if a tier takes what the cache evicts.
+	Kept, Missed float64
 	// Slots is how many requests it runs at once; 0 is unknown.
 	Slots int32
 	// Room is how many running requests take FullUsage of its cache. It is 0 if that is unknown, or a tier keeps

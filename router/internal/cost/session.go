@@ -27,6 +27,8 @@ const (
 	// evictedPerNovel is how many bytes other agents compute again for each byte that is added to a full cache which they still hit.
 	// Each of their misses evicts further ones. In the simulator, 2 to 4 do about equally well.
 	evictedPerNovel = 3
+	// A fleet that misses less than fitsBelow of its repeated prompts holds its agents, and from outgrownAt on they have outgrown it.
+	fitsBelow, outgrownAt = 0.1, 0.2
 )
 
 // priceStay keeps a conversation on the backend of its last turn, and a subagent with its parent, while loads differ only
@@ -81,14 +83,26 @@ func (p *Prices) hasLostCache() bool {
 
 // priceWorkingCache charges an agent that has lost its cache for the hits that it takes from others. Where agents outgrow all caches,
 // spreading such turns evenly makes every engine miss. So they gather on an engine that misses already, as far as its queue allows.
+// Where the agents fit, a miss is chance, and gathering would make an engine miss for good.
 func priceWorkingCache(p *Prices, costs []float64) {
 	if !p.Session.Agent || !p.fleet.hasPressure || !p.hasLostCache() {
 		return
 	}
+	perByte := p.outgrown() * evictedPerNovel * p.perNovel
 	for i, novel := range p.novel {
 		c := &p.Candidates[i]
-		costs[i] += evictedPerNovel * p.perNovel * novel * c.Pressure * c.Kept
+		costs[i] += perByte * novel * c.Pressure * c.Kept
 	}
+}
+
+// outgrown is how surely the agents have outgrown the candidates' caches, 0 to 1.
+func (p *Prices) outgrown() float64 {
+	missed := 0.0
+	for i := range p.Candidates {
+		missed += p.Candidates[i].Missed
+	}
+	missed /= float64(len(p.Candidates))
+	return min(max((missed-fitsBelow)/(outgrownAt-fitsBelow), 0), 1)
 }
 
 func (p *Prices) residentSessions() (sessions float64) {
