@@ -225,7 +225,7 @@ bench-cluster: build ## [measure] Measure a cluster's CPU, traffic, affinity and
 TRACES ?=
 
 .PHONY: sim
-sim: build ## [measure] Play traces in virtual time against other routers' rules; takes about 40 minutes.
+sim: build ## [measure] Play traces in virtual time against other routers' rules; takes about 50 minutes.
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/run world -out world.txt
 
