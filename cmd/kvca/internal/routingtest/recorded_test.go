@@ -36,14 +36,21 @@ func writeConversations(t *testing.T, seed uint64) string {
 }
 
 // writeAgents writes random sessions of the coding agents, and returns the file's path.
-func writeAgents(t *testing.T, seed uint64) string {
+func writeAgents(t *testing.T, seed uint64) string { return writeAgentSessions(t, seed, partRequests) }
+
+// writeManyAgents is writeAgents with enough sessions to fill eight caches.
+func writeManyAgents(t *testing.T, seed uint64) string {
+	return writeAgentSessions(t, seed, 4*partRequests)
+}
+
+func writeAgentSessions(t *testing.T, seed uint64, requests int) string {
 	sessions, err := agentSessions()
 	if err != nil {
 		t.Fatal(err)
 	}
 	var lines []string
 	for _, i := range rand.New(rand.NewPCG(seed, 0)).Perm(len(sessions)) {
-		if len(lines) < partRequests {
+		if len(lines) < requests {
 			lines = append(lines, sessions[i]...)
 		}
 	}

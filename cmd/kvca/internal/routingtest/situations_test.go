@@ -51,6 +51,8 @@ var situations = []situation{
 	{"conversations", writeConversations, "--profile 70b --speed 1.1"},
 	{"conversations with prefill engines", writeConversations, "--profile 70b --prefill-engines 3"},
 	{"agents", writeAgents, "--profile 70b --backends 4 --sessions 16 --max-think 1m"},
+	{"agents that just fit", writeManyAgents, "--profile 8b --sessions 42 --max-think 1m"},
+	{"too many agents on eight engines", writeManyAgents, "--profile 8b --sessions 56 --max-think 1m"},
 	{"agents with a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2"},
 	{"agents under auto", writeAgents, "--profile 70b --backends 4 --sessions 24 --max-think 10s --max-active auto"},
 	{"agents that wait", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --session-wait 4m"},
