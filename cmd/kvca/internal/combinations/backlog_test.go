@@ -138,7 +138,7 @@ func (w *world) workersOf(t *team) int {
 }
 
 func (w *world) runTeams(d dice) {
-	end := w.now() + backlogTime
+	end := w.now() + w.measuringPause() + backlogTime
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for _, t := range w.teams {

@@ -55,10 +55,20 @@ var fullFeatures = []feature{
 	}},
 }
 
-// checkFullEngines judges the time in which both teams have a backlog, and their first answers have ended.
+// measuringPause is for how long the manual lets the first chats pause a batch, so that a token's time alone can be measured.
+// A stated goal needs no such time.
+func (s *scenario) measuringPause() time.Duration {
+	if s.full == nil || s.full.chat == nil || s.full.chat.TimePerToken != "" {
+		return 0
+	}
+	return 2 * time.Minute
+}
+
+// checkFullEngines judges the time in which both teams have a backlog, and their first answers and any pause have ended.
 func (w *world) checkFullEngines() {
 	h, began := w.historyOf(side{model: mainModel}), w.requests[0].from
-	busy := span{began + backlogTime/4, began + backlogTime}
+	resumed := began + w.measuringPause()
+	busy := span{resumed + backlogTime/4, resumed + backlogTime}
 	short, long := h.promptSeconds(w.full.short, busy), h.promptSeconds(w.full.long, busy)
 	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
 	if w.full.long.model == adapter { // it can have only what the idle reserves leave of the first engine
@@ -73,7 +83,7 @@ func (w *world) checkFullEngines() {
 	w.expectAtMost(promiseRoom, fill, 1.3, "the prompts at an engine, as a multiple of its memory")
 	w.expectAtMost(promiseRoomUsed, 1-fill, 0.6, "the part of the memory that is idle")
 	if w.full.chat != nil {
-		h.checkChats(busy)
+		h.checkChats(span{began + backlogTime/4, busy.to})
 	}
 }
 
