@@ -10,6 +10,7 @@ import (
 	"kvca/router"
 	"kvca/router/internal/fleet"
 	"kvca/router/internal/routertest"
+	"kvca/state/cbr"
 )
 
 func TestSlotCounterFollowsTheLoads(t *testing.T) {
@@ -36,14 +37,20 @@ func TestSlotCounterFollowsTheLoads(t *testing.T) {
 	}
 }
 
-func TestDemandSaysWhetherAnAgentAsks(t *testing.T) {
-	g := routertest.NewAuto(t, 2)
-	for _, isAgent := range []bool{true, false} {
-		req := routertest.OfRank(room.Alone, routertest.Text(1, 2000))
-		req.Session.Agent = isAgent
-		if got := g.Estimate(req, g.Members).Demand.Need.IsAgent; got != isAgent {
-			t.Errorf("an agent asks: %t, but the demand says %t", isAgent, got)
-		}
+func TestDemandSaysWhetherAnAgentGoesOn(t *testing.T) {
+	g, task := routertest.NewAuto(t, 2), routertest.Text(1, 20_000)
+	first, second := routertest.AgentRequest(1, cbr.Bootstrap, task), routertest.AgentRequest(1, cbr.FollowUp, task, "ls", "main.go")
+	isLater := func(req *router.Request) bool { return g.Estimate(req, g.Members).Demand.Need.IsLaterTurn }
+	if isLater(first) || isLater(second) {
+		t.Error("a session that the fleet has not served counts as going on")
+	}
+	g.Serve(first)
+	if !isLater(second) {
+		t.Error("an agent's second turn is no later turn")
+	}
+	second.Session.Agent = false
+	if isLater(second) {
+		t.Error("a chat counts as an agent")
 	}
 }
 

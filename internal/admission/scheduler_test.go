@@ -302,12 +302,19 @@ func TestOnlyAWaiterWithoutRivalsMayQueueInAFullEngine(t *testing.T) {
 	f.expect("one:b last:ab")
 }
 
-func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
-	for free, want := range map[int64]string{900: "one:ab last:ab", -5000: ""} {
-		f := newFleet(t, -5000, free)
-		for _, name := range []string{"one", "last"} {
-			f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true })
-		}
-		f.expect(want)
+func TestLoneTenantsAgentsGoOnUnlessAnotherRequestWaits(t *testing.T) {
+	laterTurn := func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsLaterTurn = room.Alone, true }
+	f := newFleet(t, -5000, 900)
+	f.add("one", "ab", 100, laterTurn)
+	f.add("last", "ab", 100, laterTurn)
+	f.expect("one:ab last:ab")
+
+	f = newFleet(t, -5000, -5000)
+	full, _ := f.AppendEngines(nil, "ab")
+	if g, _ := GrantAlone(&Demand{Need: room.Need{Prompt: 100, Prefill: 100, IsLaterTurn: true}}, full, 1); keysOf(g) != "ab" {
+		t.Errorf("while nobody waits, a later turn is granted %q", keysOf(g))
 	}
+	f.add("question", "ab", 100, func(w *Waiter) { w.Demand.Need.Rank = room.Alone })
+	f.add("turn", "ab", 100, laterTurn)
+	f.expect("")
 }

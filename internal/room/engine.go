@@ -101,6 +101,9 @@ var limitsOf = [...]limits{
 	Last:   {fill: 0.8, mustFit: true, prefillSeconds: 0.2},
 }
 
+// anyQueue lets a request wait inside an engine, however full that is. Only told slots and a memory that FailsWhenFull still bound it.
+var anyQueue = limits{fill: 1, queued: math.Inf(1), prefillSeconds: math.Inf(1)}
+
 func (r Priority) limits() *limits { return &limitsOf[min(r, Last)] }
 
 // LeavesHeadroom reports whether there are higher priorities, for which requests of that priority keep room free.
@@ -126,18 +129,23 @@ func (p *Pacing) fits(n Need) float64 {
 
 // Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
 // engine without a request of the gateway has room for one at least, whatever its metrics say, unless Pacing keeps it empty.
-func (e *Engine) Fits(n Need) (requests int, scarcest Resource) { return e.fits(n, n.Rank.limits()) }
+func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
+	if n.needsNoRoom() {
+		return e.fits(n, &anyQueue)
+	}
+	return e.fits(n, n.Rank.limits())
+}
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
-// One that MayJoinAnyQueue is bound only by the slots that the engine tells, and by a memory that FailsWhenFull.
+// Among tenants of one class, a mostly cached prompt joins any queue: keeping it out would cost a cache.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
 	l := *n.Rank.limits()
 	switch {
 	case n.Rank.LeavesHeadroom():
 		l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
-	case n.MayJoinAnyQueue():
-		l = limits{fill: 1, queued: math.Inf(1), prefillSeconds: math.Inf(1)}
+	case n.Rank != First && n.IsMostlyCached():
+		l = anyQueue
 		n.Rank = Alone // which learned slots do not bound
 	default:
 		l = limitsOf[First]
