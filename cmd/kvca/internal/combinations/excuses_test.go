@@ -94,12 +94,16 @@ func (w *world) queueWaitExcuse(r *request, since time.Duration) excuse {
 }
 
 // retryQueueExcuse is for a request that an engine has refused, when the queue was then full or had no slot in time.
-// The client gets the engine's refusal, and not the queue's error.
+// The client gets the engine's refusal, and not the queue's error. The proxy before a dead engine refuses without a visit.
 func (w *world) retryQueueExcuse(r *request) excuse {
-	if len(r.visits) == 0 || len(r.lines) != 1 || !r.hasEnginesFailure() || r.failedForGood() != nil {
+	if r.attempts() == 0 || len(r.lines) != 1 || !r.hasEnginesFailure() || r.failedForGood() != nil {
 		return excuse{}
 	}
-	e := w.queueWaitExcuse(r, r.visits[len(r.visits)-1].to)
+	refused := r.from
+	if len(r.visits) > 0 {
+		refused = r.visits[len(r.visits)-1].to
+	}
+	e := w.queueWaitExcuse(r, refused)
 	if e.reason == "" || r.lines[0].Queued < slices.Min(w.queueWaits(r)).Seconds() {
 		e = w.fullQueueExcuse(r)
 	}
