@@ -109,7 +109,7 @@ func (l *learner) apply(kind settingsync.Kind, source string, text []byte) error
 		return err
 	}
 	err := l.applySettings(source, text)
-	if err != nil {
+	if err != nil && !errors.Is(err, errStopped) {
 		l.node.log.Error("the cluster's settings are refused; settings are unchanged", "source", source, "error", err)
 	}
 	return err

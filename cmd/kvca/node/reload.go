@@ -35,6 +35,9 @@ type reloader struct {
 // retryReloadEvery is how often a file with faults is tried again. The fault may be in another file that it names.
 const retryReloadEvery = 5 * time.Second
 
+// errStopped is for settings that come while the node stops. Nothing is wrong with them, so it is not reported.
+var errStopped = errors.New("the node has stopped")
+
 // reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
 func (r *reloader) reload() (config.Changes, error) {
 	read, err := config.Load(*r.from)
@@ -53,7 +56,7 @@ func (r *reloader) change(derive func(running *config.Settings) (*config.Setting
 	r.node.applying.Lock()
 	defer r.node.applying.Unlock()
 	if r.node.isClosed {
-		return nil, errors.New("the node has stopped")
+		return nil, errStopped
 	}
 	was := r.node.current.Load()
 	next, err := derive(was)
@@ -196,6 +199,9 @@ func (r *reloader) reloadLogged(why string) {
 
 // reportReload passes the result of a reload to status, the log and the metrics.
 func (r *reloader) reportReload(why string, list config.Changes, err error) {
+	if errors.Is(err, errStopped) {
+		return
+	}
 	r.result.Store(&err)
 	switch {
 	case err == nil && len(list) == 0:

@@ -16,6 +16,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/settingsync"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 )
@@ -206,6 +207,20 @@ func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
 				t.Errorf("%s: status names %s: %t, with the file\n%s", f.name, f.flag, named, text)
 			}
 		}
+	}
+}
+
+func TestSettingsThatComeAsTheNodeStopsAreNoError(t *testing.T) {
+	c := runFile(t, twoBackends)
+	c.applying.Lock()
+	c.isClosed = true
+	c.applying.Unlock()
+	c.reloader.reloadLogged("test")
+	if err := (&learner{node: c.Node}).apply(settingsync.Settings, "peer", []byte("{}")); err == nil {
+		t.Error("a stopped node has put settings in force")
+	}
+	if log := c.log.String(); strings.Contains(log, "refused") {
+		t.Errorf("the log has a refusal:\n%s", log)
 	}
 }
 
