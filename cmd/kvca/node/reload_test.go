@@ -219,7 +219,7 @@ func TestSettingsThatComeAsTheNodeStopsAreNoError(t *testing.T) {
 	if err := (&learner{node: c.Node}).apply(settingsync.Settings, "peer", []byte("{}")); err == nil {
 		t.Error("a stopped node has put settings in force")
 	}
-	if log := c.log.String(); strings.Contains(log, "refused") {
+	if log := c.log.String(); strings.Contains(log, "settings are unchanged") {
 		t.Errorf("the log has a refusal:\n%s", log)
 	}
 }
