@@ -455,3 +455,20 @@ func TestHungSchedulerIsJudgedWithEachOfAPeersReadings(t *testing.T) {
 		c.await("the hang", 6500*time.Millisecond, c.nodes, isOutOfService)
 	})
 }
+
+func TestCanaryFromBeforeTheLastProgressDelaysNoVerdict(t *testing.T) {
+	inProbingCluster(t, 3, nil, func(c *probingCluster) {
+		c.engine.set(func() {
+			c.engine.pages["/metrics"] = page(c.engine.metrics())
+			c.engine.pages["/v1/completions"] = page(0, "")
+		})
+		for range 2 {
+			time.Sleep(2 * time.Second)
+			for _, n := range c.nodes {
+				n.pool.Get("e").client.MarkProgress() // as when a client leaves, and the engine frees its cache
+				n.pool.Suspect("e")
+			}
+		}
+		c.await("the hang", 6500*time.Millisecond, c.nodes, isOutOfService)
+	})
+}
