@@ -96,7 +96,7 @@ func (t *agentTable) write(out *report.Writer, title string) {
 func longAgentsSection(r *runner, out *report.Writer) {
 	agentsOnB200(r, out)
 	recordedLongAgents(r, out, "no CPU tier", 0, 56, 60, 64, 68, 72, 88, 92, 96, 100, 104)
-	recordedLongAgents(r, out, "a CPU tier of twice the GPU's cache", 2, 144, 152, 160, 168, 176)
+	recordedLongAgents(r, out, "a CPU tier of twice the GPU's cache", 2, 140, 144, 148, 152, 156, 160, 164, 168, 172, 176)
 }
 
 func agentsOnB200(r *runner, out *report.Writer) {
