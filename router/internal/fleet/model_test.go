@@ -55,6 +55,26 @@ func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 	}
 }
 
+func TestFewPausesOnManyNodesDoNotSpeakAgainstHolding(t *testing.T) {
+	for _, nodes := range []int{2, 8, 64} {
+		g := routertest.NewOnLoads(t, 1, nil, func(l router.Loads) router.Loads { return amongNodes{l, nodes} })
+		g.SetCache(g.Members[0], 20_000, 0)
+		holdingPaysAfter := func(turns int) bool {
+			for range turns {
+				g.Serve(routertest.Request(cbr.FollowUp, routertest.Text(1, 20_000)))
+				g.Clock += 10 * time.Second
+			}
+			return g.Overload("m").HoldingPays
+		}
+		if !holdingPaysAfter(3 * fleet.MinRepeats / 2) {
+			t.Errorf("%d nodes: a few pauses count as long, although each may have had a turn at another node", nodes)
+		}
+		if holdingPaysAfter(nodes * fleet.MinRepeats) {
+			t.Errorf("%d nodes: holding pays after many long pauses", nodes)
+		}
+	}
+}
+
 func TestWaitInAnOverfullEngineWithoutMetricsIsNoPrefill(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	b := g.Members[0]
