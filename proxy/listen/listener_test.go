@@ -80,6 +80,7 @@ func ask(t *testing.T, c net.Conn, path string) int {
 		return 0
 	}
 	answer.Body.Close()
+	synctest.Wait() // the server marks the connection as idle only after it has answered
 	return answer.StatusCode
 }
 
