@@ -313,14 +313,22 @@ func (r *settingsReporter) unknownModels() []string {
 	if directory := r.node.tenants.Load(); directory != nil {
 		tenants = directory.Tenants()
 	}
-	return findUnknownModels(r.node.current.Load(), tenants, r.node.proxy.Knows)
+	return findUnknownModels(r.node.current.Load(), tenants, func(model string) bool {
+		_, isKnown := r.node.pool.Model(r.node.pool.ListedName(model))
+		return isKnown
+	})
 }
 
 // findUnknownModels lists each unknown model with the setting that names it, sorted. It skips prefixes, and "" for all models.
+// isKnown is true for the backends' names only. An alias counts as unknown, except for a tenant that may use its model.
 func findUnknownModels(s *config.Settings, tenants []*tenant.Tenant, isKnown func(model string) bool) (list []string) {
 	check := func(setting string, models ...string) {
 		for _, model := range models {
-			if model != "" && !strings.HasSuffix(model, "*") && !isKnown(model) {
+			switch {
+			case model == "", strings.HasSuffix(model, "*"), isKnown(model):
+			case s.Proxy.Aliases[model] != "":
+				list = append(list, fmt.Sprintf("the alias %q in %s", model, setting))
+			default:
 				list = append(list, fmt.Sprintf("%q in %s", model, setting))
 			}
 		}
@@ -335,7 +343,11 @@ func findUnknownModels(s *config.Settings, tenants []*tenant.Tenant, isKnown fun
 	check("--tokenizer", slices.Collect(maps.Keys(s.Index.Tokenizers))...)
 	check("--index-fallback", slices.Collect(maps.Keys(s.Index.LoadOnly))...)
 	for _, t := range tenants {
-		check("the tenant "+t.Name, slices.AppendSeq(slices.Clone(t.Models), maps.Keys(t.PerModel))...)
+		for _, name := range slices.AppendSeq(slices.Clone(t.Models), maps.Keys(t.PerModel)) {
+			if model := s.Proxy.Aliases[name]; model == "" || !t.Allows(model) {
+				check("the tenant "+t.Name, name)
+			}
+		}
 	}
 	slices.Sort(list)
 	return slices.Compact(list)

@@ -143,3 +143,18 @@ func TestModelsThatSettingsNameAndNoBackendServesAreFound(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestAnAliasIsFoundWhereOnlyAModelsOwnNameHasAnEffect(t *testing.T) {
+	s := standaloneSettings(t, map[string][]string{"alias": {"gpt=big"}, "model-policy": {"gpt=p2c"}})
+	limits := map[string]tenant.Limits{"gpt": {}}
+	tenants := []*tenant.Tenant{
+		{Name: "locked-out", Models: []string{"gpt"}},
+		{Name: "both", Models: []string{"gpt", "big"}, PerModel: limits},
+		{Name: "limited", PerModel: limits},
+	}
+	got := findUnknownModels(s, tenants, func(model string) bool { return model == "big" })
+	want := []string{`the alias "gpt" in --model-policy`, `the alias "gpt" in the tenant locked-out`}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
