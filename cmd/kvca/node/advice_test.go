@@ -83,6 +83,17 @@ func TestAdviceOnSettingsEndsItsFinding(t *testing.T) {
 	}
 }
 
+func TestAdviceOnAnAliasAmongATenantsModelsEndsItsFinding(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		f.addEngines(slowProfile, "e1")
+		f.writeKeys("chat, models: [gpt]")
+		f.start(oneEngine + withKeys + "alias: [gpt=sim]")
+		f.keepSending(fewChats)
+		time.Sleep(10 * time.Second) // in which all chats are refused
+		f.followAdvice("unknown_model", `the alias "gpt"`, func() { f.writeKeys("chat, models: [sim]") })
+	})
+}
+
 func TestAdviceOnFilesEndsItsFinding(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.serve("e1", f.newEngine(engine.ServerConfig{Profile: fewSlots(2), LlamaCpp: true}))
