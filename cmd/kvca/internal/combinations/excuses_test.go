@@ -58,6 +58,8 @@ func (w *world) findExcuse(r *request) excuse {
 		return excuseIf(r.steers && w.ever("steering", "refuse"), "--steering", steeringField)
 	case code == "gateway_busy":
 		return excuseIf(w.has("small-limits") && w.bytesBeside(r) > 64<<10, "--body-budget", fmt.Sprint(w.bytesBeside(r), " bytes under way"))
+	case code == "request_crashed_engines":
+		return excuseIf(w.looksLikeCrasher(r), "three engines were killed under it", w.incidents)
 	case code == "queue_full":
 		return w.fullQueueExcuse(r)
 	case code == "queue_timeout":

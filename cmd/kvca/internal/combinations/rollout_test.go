@@ -56,7 +56,24 @@ func (w *world) repeatUntilAnswered(d dice) {
 
 // checkInnocent judges a repeat. No request of a run crashes an engine.
 func (w *world) checkInnocent(r *request) {
-	if r.repeats != nil {
+	if r.repeats != nil && !w.looksLikeCrasher(r) {
 		w.expect(promiseInnocent, r.gatewayCode() != "request_crashed_engines", "%v", r)
 	}
+}
+
+// looksLikeCrasher reports whether three engines were killed while they had the request's earlier tries. A gateway can't tell
+// that from three crashes.
+func (w *world) looksLikeCrasher(r *request) bool {
+	kills := 0
+	for _, try := range w.requests[:r.number] {
+		if r.repeats == nil || try != r.repeats && try.repeats != r.repeats {
+			continue
+		}
+		for _, v := range try.visits {
+			if !v.whole && w.hadIncident(v.engine.id, v.span, "killed") {
+				kills++
+			}
+		}
+	}
+	return kills >= 3
 }
