@@ -82,7 +82,7 @@ GOTEST ?= $(GO) test
 TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
 
 # The compiler, the linker and the tests collect less garbage with a higher GOGC.
-test studies race race-short sdk-check deploy-check combinations: export GOGC ?= 400
+test studies race race-short sdk-check deploy-check combinations interfaces: export GOGC ?= 400
 
 # The compiler needs half the time with these flags. They are for code that runs little or never.
 UNOPTIMIZED := -N -l -dwarf=false -c=1
