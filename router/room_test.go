@@ -10,7 +10,6 @@ import (
 	"kvca/router"
 	"kvca/router/internal/fleet"
 	"kvca/router/internal/routertest"
-	"kvca/state/cbr"
 )
 
 func TestSlotCounterFollowsTheLoads(t *testing.T) {
@@ -37,20 +36,14 @@ func TestSlotCounterFollowsTheLoads(t *testing.T) {
 	}
 }
 
-func TestDemandSaysWhetherAnAgentGoesOn(t *testing.T) {
-	g, task := routertest.NewAuto(t, 2), routertest.Text(1, 20_000)
-	first, second := routertest.AgentRequest(1, cbr.Bootstrap, task), routertest.AgentRequest(1, cbr.FollowUp, task, "ls", "main.go")
-	isLater := func(req *router.Request) bool { return g.Estimate(req, g.Members).Demand.Need.IsLaterTurn }
-	if isLater(first) || isLater(second) {
-		t.Error("a session that the fleet has not served counts as going on")
-	}
-	g.Serve(first)
-	if !isLater(second) {
-		t.Error("an agent's second turn is no later turn")
-	}
-	second.Session.Agent = false
-	if isLater(second) {
-		t.Error("a chat counts as an agent")
+func TestDemandSaysWhetherAnAgentAsks(t *testing.T) {
+	g := routertest.NewAuto(t, 2)
+	for _, isAgent := range []bool{true, false} {
+		req := routertest.OfRank(room.Alone, routertest.Text(1, 2000))
+		req.Session.Agent = isAgent
+		if got := g.Estimate(req, g.Members).Demand.Need.IsAgent; got != isAgent {
+			t.Errorf("an agent asks: %t, but the demand says %t", isAgent, got)
+		}
 	}
 }
 

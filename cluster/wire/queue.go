@@ -134,7 +134,7 @@ func (r *Reader) need() queuemsg.Need {
 }
 
 func appendDemand(b []byte, d *queuemsg.Demand) []byte {
-	b = append(appendAmount(appendAmount(b, d.Prompt), d.Prefill), flag(d.MaySplit, 1)|flag(d.IsLaterTurn, 2))
+	b = append(appendAmount(appendAmount(b, d.Prompt), d.Prefill), flag(d.MaySplit, 1)|flag(d.IsAgent, 2))
 	b = appendAmount(b, int64(len(d.Homes)))
 	for _, h := range d.Homes {
 		b = appendDuration(appendAmount(appendU64(b, h.Key), h.Prefill), h.Saves)
@@ -149,7 +149,7 @@ func appendDemand(b []byte, d *queuemsg.Demand) []byte {
 func (r *Reader) demand() *queuemsg.Demand {
 	d := &queuemsg.Demand{Prompt: r.Amount(), Prefill: r.Amount()}
 	flags := r.U8()
-	d.MaySplit, d.IsLaterTurn = flags&1 != 0, flags&2 != 0
+	d.MaySplit, d.IsAgent = flags&1 != 0, flags&2 != 0
 	for range r.bounded(queuemsg.MaxHomes) {
 		d.Homes = append(d.Homes, queuemsg.Home{Key: r.U64(), Prefill: r.Amount(), Saves: r.longDuration()})
 	}

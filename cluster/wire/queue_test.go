@@ -117,7 +117,7 @@ func TestEngineFieldsFollowAllThatEarlierReleasesRead(t *testing.T) {
 
 func drawDemand(t *rapid.T) queuemsg.Demand {
 	d := queuemsg.Demand{Prompt: amount(t, "prompt"), Prefill: amount(t, "prefill"), MaySplit: rapid.Bool().Draw(t, "may split")}
-	d.IsLaterTurn = rapid.Bool().Draw(t, "is a later turn")
+	d.IsAgent = rapid.Bool().Draw(t, "is agent")
 	for range rapid.IntRange(0, queuemsg.MaxHomes).Draw(t, "homes") {
 		d.Homes = append(d.Homes, queuemsg.Home{Key: rapid.Uint64().Draw(t, "key"), Prefill: amount(t, "prefill"), Saves: drawSpan(t)})
 	}

@@ -117,6 +117,13 @@ func (d *Demand) savesOn(key uint64) time.Duration {
 	return 0
 }
 
+// needsNoRoom is room.Need.NeedsNoRoom on the best home.
+func (d *Demand) needsNoRoom() bool {
+	n := d.Need
+	n.Prefill = d.leastPrefill()
+	return n.NeedsNoRoom()
+}
+
 func (d *Demand) leastPrefill() int64 {
 	if len(d.Homes) == 0 {
 		return d.Need.Prefill

@@ -168,10 +168,10 @@ func (p *pass) visit(w *Waiter) (*Waiter, options) {
 	return nil, nil
 }
 
-// hasAnyRoom is false if no engine of w's pool has room for the first class. A lone tenant then waits too, although it may exceed
-// the learned slots of one engine while another has room.
+// hasAnyRoom is false if w needs room, and no engine of its pool has any for the first class. A lone tenant then waits too, although it
+// may exceed the learned slots of one engine while another has room.
 func (p *pass) hasAnyRoom(w *Waiter) bool {
-	if w.Demand == nil {
+	if w.Demand == nil || w.Demand.needsNoRoom() {
 		return true
 	}
 	pool := p.poolNamed(w.Pool)

@@ -302,19 +302,23 @@ func TestOnlyAWaiterWithoutRivalsMayQueueInAFullEngine(t *testing.T) {
 	f.expect("one:b last:ab")
 }
 
-func TestLoneTenantsAgentsGoOnUnlessAnotherRequestWaits(t *testing.T) {
-	laterTurn := func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsLaterTurn = room.Alone, true }
-	f := newFleet(t, -5000, 900)
-	f.add("one", "ab", 100, laterTurn)
-	f.add("last", "ab", 100, laterTurn)
-	f.expect("one:ab last:ab")
-
-	f = newFleet(t, -5000, -5000)
-	full, _ := f.AppendEngines(nil, "ab")
-	if g, _ := GrantAlone(&Demand{Need: room.Need{Prompt: 100, Prefill: 100, IsLaterTurn: true}}, full, 1); keysOf(g) != "ab" {
-		t.Errorf("while nobody waits, a later turn is granted %q", keysOf(g))
+func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
+	for free, want := range map[int64]string{900: "one:ab last:ab", -5000: ""} {
+		f := newFleet(t, -5000, free)
+		for _, name := range []string{"one", "last"} {
+			f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true })
+		}
+		f.expect(want)
 	}
-	f.add("question", "ab", 100, func(w *Waiter) { w.Demand.Need.Rank = room.Alone })
-	f.add("turn", "ab", 100, laterTurn)
-	f.expect("")
+}
+
+func TestOnlyACachedAgentGoesOnInAFullFleet(t *testing.T) {
+	for prefill, want := range map[int64]string{10: "turn:ab", 60: ""} {
+		f := newFleet(t, -5000, -5000)
+		f.add("turn", "ab", 100, func(w *Waiter) {
+			w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true
+			w.Demand.Homes = []Home{{Key: 'a', Prefill: prefill, Saves: time.Second}}
+		})
+		f.expect(want)
+	}
 }

@@ -34,7 +34,8 @@
 //
 // For a lone tenant and the first class, the bound on prefill holds only while the engine shows waiting requests. Such a request
 // may go to the full engine that has its prompt while another has room. A later class may exceed only the bound on prefill there,
-// so that questions follow a document that is still being computed. The later turns of a lone tenant's agents fit on a full engine too.
+// so that questions follow a document that is still being computed. A lone tenant's agent fits on the engine that has its prompt,
+// even while all are full.
 //
 // # Units
 //

@@ -130,7 +130,7 @@ func (p *Pacing) fits(n Need) float64 {
 // Fits returns how many more requests with that need the engine has room for, and the resource that allows the fewest. An
 // engine without a request of the gateway has room for one at least, whatever its metrics say, unless Pacing keeps it empty.
 func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
-	if n.needsNoRoom() {
+	if n.NeedsNoRoom() {
 		return e.fits(n, &anyQueue)
 	}
 	return e.fits(n, n.Rank.limits())
@@ -138,13 +138,13 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
-// Among tenants of one class, a mostly cached prompt joins any queue: keeping it out would cost a cache.
+// One that MayJoinAnyQueue is bound only by the slots that the engine tells, and by a memory that FailsWhenFull.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
 	l := *n.Rank.limits()
 	switch {
 	case n.Rank.LeavesHeadroom():
 		l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
-	case n.Rank != First && n.IsMostlyCached():
+	case n.MayJoinAnyQueue():
 		l = anyQueue
 		n.Rank = Alone // which learned slots do not bound
 	default:

@@ -93,17 +93,18 @@ func TestWhoMayJoinAnyQueue(t *testing.T) {
 		// fits says that it needs no other engine to have room.
 		queues, fits bool
 	}{
+		"a lone tenant's cached agent":  {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, queues: true, fits: true},
+		"a cached agent among equals":   {need: Need{Rank: Equal, Prefill: 1, IsAgent: true}, queues: true},
 		"a lone tenant's cached turn":   {need: Need{Rank: Alone, Prefill: 1}, queues: true},
 		"a cached turn among equals":    {need: Need{Rank: Equal, Prefill: 1}, queues: true},
-		"a lone tenant's lost agent":    {need: Need{Rank: Alone, Prefill: 100, IsLaterTurn: true}, fits: true},
+		"a lone tenant's lost agent":    {need: Need{Rank: Alone, Prefill: 100, IsAgent: true}, queues: true},
 		"a lone tenant's new prompt":    {need: Need{Rank: Alone, Prefill: 100}},
-		"a lost agent among equals":     {need: Need{Rank: Equal, Prefill: 100, IsLaterTurn: true}},
+		"a lost agent among equals":     {need: Need{Rank: Equal, Prefill: 100, IsAgent: true}},
 		"a cached turn of a batch":      {need: Need{Rank: Last, Prefill: 1}},
 		"a cached turn above a batch":   {need: Need{Rank: First, Prefill: 1}},
-		"an answer of a split request":  {need: Need{Rank: Alone, IsLaterTurn: true}},
-		"an engine that tells slots":    {need: Need{Rank: Alone, Prefill: 1}, edit: func(e *Engine) { e.Slots = 30 }},
-		"an agent on told slots":        {need: Need{Rank: Alone, Prefill: 100, IsLaterTurn: true}, edit: func(e *Engine) { e.Slots = 30 }},
-		"a memory that fails when full": {need: Need{Rank: Alone, Prefill: 1}, edit: func(e *Engine) { e.FailsWhenFull = true }},
+		"an answer of a split request":  {need: Need{Rank: Alone, IsAgent: true}},
+		"an engine that tells slots":    {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.Slots = 30 }},
+		"a memory that fails when full": {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.FailsWhenFull = true }},
 	} {
 		e := Engine{Memory: 1000, Prompts: 3000, Prefill: 60_000, Sequences: 30, PrefillRate: 1000, hasQueue: true}
 		e.untold.ceiling = 10

@@ -66,17 +66,25 @@ type Need struct {
 	Sequences int64
 	// Rank has a released name, as in router.Request.
 	Rank Priority
-	// IsLaterTurn says that it continues an agent's session.
-	IsLaterTurn bool
+	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
+	IsAgent bool
 }
 
 // IsMostlyCached reports whether the engine has over half of the prompt, and computes the rest itself.
 func (n Need) IsMostlyCached() bool { return n.Prefill > 0 && 2*n.Prefill < n.Prompt }
 
-// needsNoRoom reports whether the request is a later turn of a lone tenant's agent. Holding it back would keep no order that anybody needs.
-// Meanwhile its cache would age, and on whichever engine has room first it might evict several other agents. First turns do wait,
-// so the engines' own queues grow no longer than the sessions that have begun.
-func (n Need) needsNoRoom() bool { return n.Rank == Alone && n.IsLaterTurn && n.Prefill > 0 }
+// MayJoinAnyQueue reports whether the request may wait inside an engine however full that is, while another has room. Keeping it out
+// would cost a cache, and keep no order that a higher priority needs. That holds for a prompt that the engine mostly has. Where no
+// other tenant has a share to keep, it also holds for each turn of an agent: on an engine with room it might evict several others.
+func (n Need) MayJoinAnyQueue() bool {
+	isLoneAgent := n.Rank == Alone && n.IsAgent && n.Prefill > 0
+	return isLoneAgent || (n.Rank == Alone || n.Rank == Equal) && n.IsMostlyCached()
+}
+
+// NeedsNoRoom reports whether the request may join the engine's queue even while all engines are full. That is the turn of a lone tenant's
+// agent on the engine that has most of its prompt. Holding it back would keep no order that anybody needs, and its cache would age.
+// A turn that has lost its cache does wait, since it would evict others from a full fleet.
+func (n Need) NeedsNoRoom() bool { return n.Rank == Alone && n.IsAgent && n.IsMostlyCached() }
 
 // Urgent returns the need of a request that may use the headroom of all classes.
 func (n Need) Urgent() Need {

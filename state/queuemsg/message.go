@@ -171,8 +171,8 @@ type Demand struct {
 	Prefixes        []Prefix
 	// MaySplit says that a prefill engine could compute the prompt.
 	MaySplit bool
-	// IsLaterTurn says that the request continues an agent's session. Releases up to 0.10.0 neither send nor read it.
-	IsLaterTurn bool
+	// IsAgent says that the request is an agent's turn. Releases up to 0.10.0 neither send nor read it.
+	IsAgent bool
 }
 
 // Home is a backend on which a request starts sooner than on others, since it has the prompt cached or the model loaded.

@@ -37,7 +37,7 @@ func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size roo
 				d.Need.Answer = max(d.Need.Answer, n.Answer)
 			}
 		}
-		d.Need.IsLaterTurn = p.Query.Session.Agent && p.Match.Session.Continues()
+		d.Need.IsAgent = p.Query.Session.Agent
 		d.Prefixes = p.findPrefixes(d.Need)
 	}
 	d.Homes, d.Need.Prefill = p.findHomes(m)
