@@ -312,13 +312,17 @@ func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
 	}
 }
 
-func TestOnlyACachedAgentGoesOnInAFullFleet(t *testing.T) {
-	for prefill, want := range map[int64]string{10: "turn:ab", 60: ""} {
+func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
+	for _, c := range []struct {
+		priority room.Priority
+		prefill  int64
+		want     string
+	}{{room.Alone, 10, "turn:ab"}, {room.Alone, 60, ""}, {room.Equal, 10, ""}} {
 		f := newFleet(t, -5000, -5000)
 		f.add("turn", "ab", 100, func(w *Waiter) {
-			w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true
-			w.Demand.Homes = []Home{{Key: 'a', Prefill: prefill, Saves: time.Second}}
+			w.Demand.Need.Rank, w.Demand.Need.IsAgent = c.priority, true
+			w.Demand.Homes = []Home{{Key: 'a', Prefill: c.prefill, Saves: time.Second}}
 		})
-		f.expect(want)
+		f.expect(c.want)
 	}
 }
