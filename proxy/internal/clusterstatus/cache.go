@@ -126,6 +126,12 @@ func (s *Sources) hasCache(model string, members []*router.Backend, kind router.
 	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
 }
 
+// hasInferredTier reports whether only hits suggest that one of a model's backends has a tier. Chance hits can do that for a moment.
+func (s *Sources) hasInferredTier(model string, members []*router.Backend) bool {
+	inferred := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromTraffic}
+	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind == inferred })
+}
+
 // evictionRemedy is remedy for evicted tokens. members are the model's backends.
 func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *router.Account) string {
 	isScattered := 2*a.Elsewhere > a.Evicted // more engines would scatter the prompts further
@@ -137,6 +143,8 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 	switch {
 	case s.hasCache(model, members, router.CacheSlots):
 		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
+	case s.hasInferredTier(model, members):
+		step = "Give the engines a CPU tier or a larger one" + orEngines
 	case s.hasCache(model, members, router.CacheTiers):
 		step = "Make the engines' CPU tier larger" + orEngines
 	case s.hasCache(model, members, router.CacheCheckpoints) && isScattered:
