@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/retry"
 	"kvca/proxy/kvlookup"
@@ -116,40 +117,45 @@ func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
 		most   float64
 	}{{"nothing shared", "", 800, 1.1}, {"4 kB shared, short turns", long(0, 4096), 300, 1.25}} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 4)
-			for _, e := range g.engines {
-				e.answer(func(w http.ResponseWriter, r *http.Request) {
-					time.Sleep(30 * time.Millisecond) // the engine's work
-					chatAnswer(w, r)
-				})
-			}
-			const conversations, turns = 200, 5
-			var kept atomic.Int64
-			var workers sync.WaitGroup
-			queue := make(chan int)
-			for range 32 {
-				workers.Go(func() {
-					for i := range queue {
-						kept.Add(int64(g.converse(i, turns, c.shared, c.turn)))
-					}
-				})
-			}
-			for i := range conversations {
-				queue <- i
-			}
-			close(queue)
-			workers.Wait()
-			if share := float64(kept.Load()) / (conversations * (turns - 1)); share < 0.98 {
-				t.Errorf("%.3f of the follow-ups stayed, want 0.98 or more", share)
-			}
-			counts := []int64{}
-			for _, e := range g.engines {
-				counts = append(counts, e.served.Load())
-			}
-			if most := float64(slices.Max(counts)) / (conversations * turns / 4); most > c.most {
-				t.Errorf("max/mean %.2f, want at most %.2f: %v", most, c.most, counts)
+			simtest.Test(t, func(t *testing.T) { checkAffinityAndSpread(t, c.shared, c.turn, c.most) })
+		})
+	}
+}
+
+// checkAffinityAndSpread needs virtual time. On a busy machine some engines would answer sooner, and rightly get more requests.
+func checkAffinityAndSpread(t *testing.T, shared string, turnBytes int, mostOverMean float64) {
+	g := newRig(t, 4, inMemory(t))
+	for _, e := range g.engines {
+		e.answer(func(w http.ResponseWriter, r *http.Request) {
+			time.Sleep(30 * time.Millisecond) // the engine's work
+			chatAnswer(w, r)
+		})
+	}
+	const conversations, turns = 400, 5
+	var kept atomic.Int64
+	var workers sync.WaitGroup
+	queue := make(chan int)
+	for range 32 {
+		workers.Go(func() {
+			for i := range queue {
+				kept.Add(int64(g.converse(i, turns, shared, turnBytes)))
 			}
 		})
+	}
+	for i := range conversations {
+		queue <- i
+	}
+	close(queue)
+	workers.Wait()
+	if share := float64(kept.Load()) / (conversations * (turns - 1)); share < 0.98 {
+		t.Errorf("%.3f of the follow-ups stayed, want 0.98 or more", share)
+	}
+	counts := []int64{}
+	for _, e := range g.engines {
+		counts = append(counts, e.served.Load())
+	}
+	if most := float64(slices.Max(counts)) / (conversations * turns / 4); most > mostOverMean {
+		t.Errorf("max/mean %.2f, want at most %.2f: %v", most, mostOverMean, counts)
 	}
 }
 
