@@ -184,6 +184,7 @@ type setUp struct {
 
 	name     string
 	clients  string // scheme and port of the client API
+	adminTLS bool   // whether the admin API speaks only TLS
 	commands []string
 	env      []string
 }
@@ -205,9 +206,12 @@ func (p place) clients(t *testing.T, s *setUp, at string) string {
 	}
 }
 
-func (p place) admin(t *testing.T, at string) string {
+func (p place) admin(t *testing.T, s *setUp, at string) string {
 	t.Helper()
 	url := "http://" + net.JoinHostPort(at, "8081")
+	if s.adminTLS {
+		url = "https://" + net.JoinHostPort(at, "8081")
+	}
 	read := p.ask(t, http.MethodGet, url+"/cluster/status", "")
 	change := p.ask(t, http.MethodPost, url+"/backends/none/drain", "")
 	// A page in a browser that has given its own name this address.
@@ -338,7 +342,7 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 		{name: "`kvca serve`", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}},
 		{name: "Install, one node", clients: "http:8080", commands: shown[:1]},
 		{name: "first cluster", clients: "http:8080", commands: shown[1:2], joined: shown[2]},
-		{name: "cluster with TLS and keys", clients: "https:8443", commands: shown[3:]},
+		{name: "cluster with TLS and keys", clients: "https:8443", adminTLS: true, commands: shown[3:]},
 		{name: "systemd unit", clients: "http:8080", commands: []string{"bin/kvca serve --config " + settings(t, string(read(t, "../kvca.yaml")), dir)}},
 		image, compose,
 		ofPod(t, "Kubernetes, where no network policy is enforced", dir, kustomized(t)),
@@ -356,10 +360,10 @@ func TestPortsGiveOthersWhatTheSecurityPageSays(t *testing.T) {
 		for _, command := range s.commands {
 			stops = append(stops, node.start(t, 1, dir, command, s.env...))
 		}
-		far += fmt.Sprintf("| %s | %s | %s | %s |\n", s.name, other.clients(t, s, nodeAddress), other.admin(t, nodeAddress), other.cluster(t, nodeAddress))
+		far += fmt.Sprintf("| %s | %s | %s | %s |\n", s.name, other.clients(t, s, nodeAddress), other.admin(t, s, nodeAddress), other.cluster(t, nodeAddress))
 		near += fmt.Sprintf("| %s | %s | %s | %s |\n", s.name,
 			first(func(at string) string { return node.clients(t, s, at) }),
-			first(func(at string) string { return node.admin(t, at) }),
+			first(func(at string) string { return node.admin(t, s, at) }),
 			first(func(at string) string { return node.cluster(t, at) }))
 		for _, stop := range stops {
 			stop()
