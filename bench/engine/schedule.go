@@ -331,6 +331,20 @@ func (e *Engine) progress(now time.Duration, emit func(Event)) {
 	}
 }
 
+// catchUp gives the cache the state that single steps would have left at e.clock: the steps of the run that are over are accounted, and the
+// one under way has its blocks. extend has made sure that those are free.
+func (e *Engine) catchUp() {
+	if e.run.steps <= 1 {
+		return
+	}
+	k := e.run.ended(e.clock)
+	e.account(k - e.run.done)
+	e.run.done = k
+	for _, s := range e.running {
+		e.grow(s, 1)
+	}
+}
+
 // finish accounts the rest of the run, reports it, and lets those go that are done or cancelled.
 func (e *Engine) finish(end time.Duration, emit func(Event)) {
 	e.account(e.run.steps - e.run.done)

@@ -85,6 +85,7 @@ func (e *Engine) loadOnArrival(r *Request) time.Duration {
 	if e.offloaded == nil || e.p.TierAsVLLM || r.Anew {
 		return 0
 	}
+	e.catchUp()
 	return e.LoadTime(e.CachedInTier(r.Blocks[e.pool.leading(r.Blocks):]) * e.p.BlockTokens)
 }
 

@@ -110,3 +110,23 @@ func TestTierEvictsTheLeastRecentlyUsed(t *testing.T) {
 		}
 	})
 }
+
+// A long answer evicts a prompt block by block. What an arrival has to load must not depend on whether its steps are skipped.
+func TestArrivalLoadsWhatARunningAnswerHasEvicted(t *testing.T) {
+	for after := time.Duration(0); after < 600*time.Millisecond; after += 5 * time.Millisecond {
+		readyAt := func(setup func(*Engine)) time.Duration {
+			e := withEvictedPrompts(func(*Profile) {})
+			setup(e)
+			firstToken(e, chainOf(1, 5))
+			e.Submit(e.clock, Request{ID: 100, PromptTokens: 1, OutputTokens: 60})
+			e.Advance(e.clock+after, func(Event) {})
+			e.Submit(e.clock, Request{ID: 101, Blocks: chainOf(1, 5), PromptTokens: 21, OutputTokens: 1})
+			return e.live[101].ready
+		}
+		want := readyAt(func(e *Engine) { e.maxRun = 1 })
+		skipping, eachToken := readyAt(func(*Engine) {}), readyAt(func(e *Engine) { e.ReportTokens(true) })
+		if skipping != want || eachToken != want {
+			t.Fatalf("%v into the answer: ready at %v, with each token at %v, want %v", after, skipping, eachToken, want)
+		}
+	}
+}
