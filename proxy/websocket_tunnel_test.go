@@ -112,9 +112,9 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	}
 	conn.Close()
 	g.await("it has ended", func() bool { return g.ledger.Load(slot).Active == 0 })
-	if want := `kvca_requests_total{code="101",endpoint="/v1/realtime",model="m"} 1`; !strings.Contains(g.metrics(), want) {
-		t.Errorf("the metrics lack %s", want)
-	}
+	g.await("it is counted", func() bool { // that follows the release of its load
+		return strings.Contains(g.metrics(), `kvca_requests_total{code="101",endpoint="/v1/realtime",model="m"} 1`)
+	})
 }
 
 func TestTheEndOfEitherHalfIsPassedOn(t *testing.T) {
