@@ -119,6 +119,38 @@ func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
 	}
 }
 
+// A scrape that began before the lease ended, or at a node where it ends later, takes the silent peer's requests for booked ones.
+func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T) {
+	type step struct {
+		// booked is a peer's load at the scrape. running and bypass are the scrape's, and free is the slots of 8 after it.
+		booked, running, bypass int64
+		free                    int
+	}
+	for name, steps := range map[string][]step{
+		"they go on":           {{0, 4, 1, 4}, {0, 4, 1, 4}, {0, 4, 4, 4}},
+		"they end one by one":  {{0, 3, 0, 5}, {0, 1, 0, 7}, {0, 0, 0, 8}},
+		"the peer has died":    {{0, 1, -2, 7}, {0, 4, 1, 7}},
+		"the peer is back":     {{3, 4, 1, 4}, {0, 4, 1, 7}},
+		"others come past too": {{0, 6, 6, 2}, {0, 6, 3, 4}},
+	} {
+		g := routertest.New(t, 1, nil)
+		scrape := func(running, bypass int64) {
+			g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: running}, Bypass: bypass})
+		}
+		g.Ledger.SetRole(0, ledger.Follower)
+		g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
+		scrape(4, 1)
+		g.Ledger.Drop(1)
+		for i, s := range steps {
+			g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: s.booked})
+			scrape(s.running, s.bypass)
+			if got := g.Room(g.Members, 8); got != s.free {
+				t.Errorf("%s: %d slots are free after scrape %d, want %d", name, got, i+1, s.free)
+			}
+		}
+	}
+}
+
 // afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
 func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *router.Request) {
 	question = func(document, number int) *router.Request {

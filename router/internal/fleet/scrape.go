@@ -40,7 +40,7 @@ type Scrape struct {
 // and Router.LearnRoom.
 func (b *Backend) ApplyScrape(s Scrape) {
 	b.SetUsage(s.KVUsage, s.Running)
-	b.SetBypass(s.Bypass)
+	recordBypass(b, &s)
 	reading := checkScrape(b, &s)
 	b.queue.waiting.Store(reading.Waiting)
 	switch {
@@ -50,6 +50,25 @@ func (b *Backend) ApplyScrape(s Scrape) {
 		Of(b).takeReading(b, reading)
 	}
 	recordQueue(b, s.Running)
+}
+
+// recordBypass takes a scrape's bypass, but keeps the requests of a silent peer in it while the engine shows more than is booked here.
+// Scrape.Bypass lacks them if they were still booked when the scrape began, or at the node that made it.
+func recordBypass(b *Backend, s *Scrape) {
+	q := b.queue
+	q.mu.Lock()
+	least := q.leastBypass
+	q.mu.Unlock()
+	confirmed := least
+	if least > 0 { // the ledger calls countOrphans under its own lock, so it is read without the queue's
+		confirmed = min(max(s.Running+s.Waiting-Of(b).Sequences(b), 0), least)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.leastBypass == least { // or else a peer has fallen silent meanwhile
+		q.leastBypass = confirmed
+	}
+	b.SetBypass(max(s.Bypass, q.leastBypass))
 }
 
 // SetQueue is the part of ApplyScrape that learns the slots, from how many requests the engine runs and how many may be waiting
