@@ -267,8 +267,8 @@ REPEATS ?= 20
 restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# The releases that this version is compared with, the last one first: 0.10.0 and 0.9.0.
-EARLIER ?= b20b461 e6551c7
+# The releases that this version is compared with, the last one first: 0.11.0 and 0.10.0.
+EARLIER ?= 0cdad83 b20b461
 # Each has a folder with its source and its programs. The name is its commit, so that a branch that moves gets a new one.
 EARLIER_TREES := $(foreach name,$(EARLIER),$(TOOLS)/releases/$(shell git rev-parse -q --short=8 $(name) 2>/dev/null || echo $(name)))
 LAST_TREE := $(firstword $(EARLIER_TREES))

@@ -29,12 +29,7 @@ const (
 
 // knownLosses has the figures that this version gives up on purpose, by their names. The value is the share by which the figure may be
 // worse than in the last release. Give each entry its reason, and empty the list with each release.
-var knownLosses = map[string]float64{
-	// The rule working-cache gathers agents that have lost their cache on one engine, where they queue. The fleet computes a tenth less,
-	// and longer agents on four engines gain far more: see the section long-agents of the study.
-	"too many agents on eight engines: the mean answer":      0.1,
-	"too many agents on eight engines: the mean first token": 0.5,
-}
+var knownLosses = map[string]float64{}
 
 // Figures collects what both versions have shown. The zero value is empty. It is not safe for concurrent use.
 type Figures struct{ all []*figure }
