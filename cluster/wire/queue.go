@@ -28,6 +28,7 @@ const (
 	fingerprintBit
 	enginesBit
 	groupModelBit
+	lengthBit
 )
 
 // AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
@@ -56,12 +57,13 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	if m.Op == queuemsg.SlotUsage {
 		return appendUsage(b, m.Usage)
 	}
-	return appendEngineFields(b, m)
+	return appendFurtherFields(b, m)
 }
 
-func appendEngineFields(b []byte, m *queuemsg.Message) []byte {
+func appendFurtherFields(b []byte, m *queuemsg.Message) []byte {
+	hasLength := m.Demand != nil && m.Demand.Length > 0
 	flags := flag(m.Limit != 0, limitBit) | flag(m.Fingerprint != 0, fingerprintBit) | flag(m.Engines != nil, enginesBit) |
-		flag(m.GroupModel != "", groupModelBit)
+		flag(m.GroupModel != "", groupModelBit) | flag(hasLength, lengthBit)
 	if flags == 0 {
 		return b
 	}
@@ -78,10 +80,13 @@ func appendEngineFields(b []byte, m *queuemsg.Message) []byte {
 	if m.GroupModel != "" {
 		b = AppendBytes(b, m.GroupModel)
 	}
+	if hasLength {
+		b = appendAmount(b, m.Demand.Length)
+	}
 	return b
 }
 
-func (r *Reader) engineFields(m *queuemsg.Message) {
+func (r *Reader) furtherFields(m *queuemsg.Message) {
 	flags := r.U8()
 	if flags&limitBit != 0 {
 		m.Limit = queuemsg.Limit(r.U8())
@@ -95,6 +100,14 @@ func (r *Reader) engineFields(m *queuemsg.Message) {
 	if flags&groupModelBit != 0 {
 		m.GroupModel = r.text(queuemsg.MaxName)
 	}
+	if flags&lengthBit == 0 {
+		return
+	}
+	if m.Demand == nil {
+		r.fail()
+		return
+	}
+	m.Demand.Length = r.Amount()
 }
 
 func appendEngineKeys(b []byte, keys []uint64) []byte {
@@ -219,7 +232,7 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()
 	} else if r.Rest() > 0 {
-		r.engineFields(&m)
+		r.furtherFields(&m)
 	}
 	if !m.Op.Known() {
 		r.bad = true

@@ -115,6 +115,26 @@ func TestEngineFieldsFollowAllThatEarlierReleasesRead(t *testing.T) {
 	}
 }
 
+func TestLengthOfAPromptFollowsAllThatEarlierReleasesRead(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Limit: queuemsg.AutoLimit, GroupModel: "aya", Demand: &queuemsg.Demand{Prompt: 9000}}
+	released := AppendQueueMessage(nil, &want)
+	want.Demand.Length = 1200
+	whole := AppendQueueMessage(nil, &want)
+	if r := NewReader(whole); !reflect.DeepEqual(r.QueueMessage(), want) || r.Bad() {
+		t.Errorf("%x was not read as %+v", whole, want.Demand)
+	}
+	// Release 0.11.0 skips the flag that it does not know, and the bytes behind its last field.
+	asRead := bytes.Clone(whole[:len(released)])
+	asRead[len(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Demand: &queuemsg.Demand{Prompt: 9000}}))] &^= lengthBit
+	if !bytes.Equal(asRead, released) {
+		t.Errorf("release 0.11.0 reads %x, want %x", asRead, released)
+	}
+	r := NewReader(append(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait}), lengthBit, 1))
+	if r.QueueMessage(); !r.Bad() {
+		t.Error("a length without a demand was read")
+	}
+}
+
 func drawDemand(t *rapid.T) queuemsg.Demand {
 	d := queuemsg.Demand{Prompt: amount(t, "prompt"), Prefill: amount(t, "prefill"), MaySplit: rapid.Bool().Draw(t, "may split")}
 	d.IsAgent = rapid.Bool().Draw(t, "is agent")

@@ -10,7 +10,7 @@ import (
 
 // A demand is what a waiting request tells the scheduler, which does not see its prompt. The scheduler answers with a grant, which lists
 // the engines that have room. A need is what the request takes of one engine: KV memory for its Prompt and its Answer, and the Prefill that
-// has to be computed. Sizes are in bytes of prompt.
+// has to be computed, which is a part of its Length. Sizes are in bytes of prompt.
 
 // These parts of a Demand and a Grant go to peers as they are.
 type (
@@ -45,8 +45,7 @@ func (d *Demand) NeedOn(e *Engine) room.Need {
 	}
 	for _, p := range d.Prefixes {
 		if e.runs(p.Hash) {
-			n.Prompt = max(n.Prompt-p.Bytes, 0)
-			n.Prefill = min(n.Prefill, n.Prompt)
+			n = n.BehindPrefix(room.Length(p.Bytes))
 			break
 		}
 	}
@@ -93,14 +92,14 @@ const FirstReview = time.Second
 // IsWorthReview reports whether the prompt is so long that a copy of it matters.
 func (d *Demand) IsWorthReview() bool {
 	const leastBytes = 4 << 10
-	return max(d.Need.Prefill, d.Need.Prompt) >= leastBytes
+	return d.Need.Length >= leastBytes
 }
 
 // Outdates reports whether a waiter should ask anew, because its prompt has turned out to be shared since the earlier demand: it needs less
 // than half of the prefill, or of the memory for its prompt. A burst of questions on a new document would else keep room for a copy free,
 // and copy it to every engine.
 func (d *Demand) Outdates(earlier *Demand) bool {
-	return 2*d.leastPrefill() < earlier.leastPrefill() || 2*d.leastPrompt() < earlier.leastPrompt()
+	return 2*d.leastPrefill() < earlier.leastPrefill() || 2*d.leastMemory() < earlier.leastMemory()
 }
 
 // LosesHome reports whether a request should give back the grant g, which it got for an earlier demand, and ask anew. It should if d
@@ -131,9 +130,9 @@ func (d *Demand) leastPrefill() int64 {
 	return d.Homes[0].Prefill
 }
 
-func (d *Demand) leastPrompt() int64 {
+func (d *Demand) leastMemory() int64 {
 	if len(d.Prefixes) == 0 {
 		return d.Need.Prompt
 	}
-	return d.Need.Prompt - d.Prefixes[0].Bytes
+	return d.Need.BehindPrefix(room.Length(d.Prefixes[0].Bytes)).Prompt
 }

@@ -185,7 +185,7 @@ func (r *request) findRoom(scratch options) options {
 // if it competes with no other waiter and no other class, or if it may join any queue.
 func (r *request) mayQueue(n room.Need) bool {
 	isUncontested := (n.Rank == room.Alone || n.Rank == room.Equal) && !r.hasRivals
-	return isUncontested || n.MayJoinAnyQueue() || n.Prefill > 0 && 2*n.Prefill < r.Need.Prompt
+	return isUncontested || n.MayJoinAnyQueue() || n.IsMostlyCached()
 }
 
 // likeliest returns the prefill engine or the other engine that the router will probably choose, or nil if none has spare room.

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -174,6 +175,28 @@ func TestRunningPrefixNeedsNoMemory(t *testing.T) {
 	f.engines['a'].Prefixes, f.engines['b'].Prefixes = runningPrefix(1), runningPrefix(2)
 	f.add("one", "ab", 500, func(w *Waiter) { w.Demand.Prefixes = []Prefix{{Hash: 2, Bytes: 400}} })
 	f.expect("one:b")
+}
+
+func TestOnlyACachedPromptJoinsAFullEnginesQueueWhateverItsMemory(t *testing.T) {
+	for _, priority := range []room.Priority{room.Equal, room.First} {
+		for prefill, want := range map[int64]string{20: "one:a two:a", 5: "one:ab two:ab"} {
+			f := newFleet(t, 900, -300)
+			short := func(w *Waiter) { w.Demand.Need = room.Need{Prompt: 100, Length: 20, Prefill: prefill, Rank: priority} }
+			for _, name := range []string{"one", "two", "rival"} {
+				f.add(name, "ab", 0, short)
+			}
+			admitted := f.scheduler.Schedule("group", f.now, nil)
+			if got := fmt.Sprint("one:", keysOf(admitted[0].Grant), " two:", keysOf(admitted[1].Grant)); got != want {
+				t.Errorf("priority %d, %d of 20 bytes to compute: admitted %q, want %q", priority, prefill, got, want)
+			}
+		}
+	}
+}
+
+func TestShortPromptIsWorthNoReviewWhateverItsMemory(t *testing.T) {
+	if d := (Demand{Need: room.Need{Prompt: 20_000, Length: 1000, Prefill: 1000}}); d.IsWorthReview() {
+		t.Errorf("%+v is worth a review", d.Need)
+	}
 }
 
 func TestSplitRequestNeedsRoomOnAMatchingPrefillEngine(t *testing.T) {

@@ -20,6 +20,8 @@
 // # Limits
 //
 //   - Long conversations that need more than 25 % of the fleet's caches lose hits beside a batch.
+//   - How fast prompts replace a cache is judged by their length. On a hybrid model their checkpoints take room too, so a batch of short
+//     prompts can evict a paused conversation.
 //   - An engine that hangs stalls all streams that have gathered on it. New ones go elsewhere once several have been silent for a few
 //     seconds, and nothing else shows that the engine works.
 //   - Where an event has many tokens, they are estimated from its text. Under speculative decoding, the batch is throttled too much

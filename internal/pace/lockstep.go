@@ -34,6 +34,8 @@ type engine struct {
 	ranks, slots float64
 	// memory and used are in bytes, as are the written and unwritten parts of the running answers.
 	memory, used, written, unwritten float64
+	// overhead is room.Engine.OverheadMemory.
+	overhead float64
 	// prefillRate is as in room.Engine, and errs high. rateByAnswers follows from first tokens, and errs low.
 	prefillRate, rateByAnswers float64
 	// provenRate is room.Engine.ProvenRate.
@@ -47,8 +49,15 @@ func engineOf(e *room.Engine) engine {
 	return engine{
 		ranks: float64(max(e.Replicas, 1)), slots: float64(e.KnownSlots()),
 		memory: e.MemoryOrUsual(), used: e.UsedMemory() * e.MemoryOrUsual(), written: written, unwritten: max(float64(e.Answers)-written, 0),
-		prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(), provenRate: e.ProvenRate(), pending: float64(e.Prefill),
+		overhead: e.OverheadMemory(), prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(), provenRate: e.ProvenRate(), pending: float64(e.Prefill),
 	}
+}
+
+// fillOf returns the part of the memory that some requests take, given their parts of all contexts and of all sequences. contexts is
+// the length of all, in which a shared prefix counts many times. So the memory in use bounds the result.
+func (e *engine) fillOf(ofContexts, ofSequences, contexts float64) float64 {
+	own, all := ofContexts*contexts+ofSequences*e.overhead, contexts+e.overhead
+	return ratio(own, all) * min(e.used, all) / e.memory
 }
 
 func (e *engine) add(other *engine) {
@@ -56,6 +65,7 @@ func (e *engine) add(other *engine) {
 	e.slots += other.slots
 	e.memory += other.memory
 	e.used += other.used
+	e.overhead += other.overhead
 	e.written += other.written
 	e.unwritten += other.unwritten
 	e.prefillRate += other.prefillRate

@@ -1,9 +1,11 @@
 package pace
 
 import (
+	"math"
 	"testing"
 	"time"
 
+	"kvca/internal/room"
 	"kvca/state/ledger"
 )
 
@@ -41,5 +43,13 @@ func TestRanksTakeOneReadingInARoundWhicheverAreLeft(t *testing.T) {
 	}
 	if readings != 3 {
 		t.Errorf("three whole rounds gave %d readings", readings)
+	}
+}
+
+func TestShortChatsFillAHybridByTheirStates(t *testing.T) {
+	// Ten chats of 300 bytes run beside ten prompts of 2,700. Each sequence has a state of 3,000.
+	e := engineOf(&room.Engine{Memory: 100_000, Overhead: 3000, Prompts: 90_000, Sequences: 20})
+	if got := e.fillOf(0.1, 0.5, 30_000); math.Abs(got-0.33) > 0.001 {
+		t.Errorf("the chats fill %.3f of the memory, want 0.33", got)
 	}
 }

@@ -331,7 +331,7 @@ func (p *Pacer) readLoads(now, before *moment) {
 		prefill := (now.prefillSince(before, level) - now.prefillSince(before, level+1)) / seconds
 		ofSequences := ratio(float64(work.Sequences), sequences)
 		ofContexts := ratio(float64(work.Contexts)+ofSequences*p.engine.written, contexts)
-		fill := ofContexts * min(p.engine.used, contexts) / p.engine.memory
+		fill := p.engine.fillOf(ofContexts, ofSequences, contexts)
 		if p.engine.slots > 0 {
 			fill = max(fill, float64(work.Sequences)/p.engine.slots)
 		}

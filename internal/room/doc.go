@@ -41,11 +41,15 @@
 //
 // Sizes are in bytes of CBR. Weights and reserves count Units, of which a request holds its Engine.Share.
 //
+// A size is either a length (Need.Length, Prefill) or memory (Need.Prompt, Answer, Engine.Memory). Whole blocks and states make the memory
+// larger than the length, and a shared prefix smaller. So the two are never compared, and a test looks for code that does.
+//
 // # Limits
 //
 //   - Shares can miss the weights by 20 points until a batch's first long answers have ended. An unstreamed request is priced only once.
 //   - Nodes tell each other only of an engine's longest shared prefixes. They may count a shorter prefix's memory twice, until the
 //     engine's metrics correct that.
+//   - A shared prefix counts in full, although an engine shares only its whole blocks. A request's memory can be too low by up to a block.
 //   - An engine with several data-parallel ranks counts as one memory.
 //   - Beside a request with more inputs than an engine has slots, a reserve keeps another whole engine free.
 //   - A picture that is far larger than its tenant's recent ones can overfill an engine that FailsWhenFull.

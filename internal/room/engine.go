@@ -18,6 +18,8 @@ import (
 type Engine struct {
 	// Memory is the size of its KV memory, 0 if that is unknown.
 	Memory int64
+	// Overhead is Layout.Overhead: the memory that each sequence takes beyond its length.
+	Overhead int64
 	// FailsWhenFull says that requests which outgrow the memory fail, where other engines keep them waiting.
 	FailsWhenFull bool
 	// Slots is how many sequences it says that it runs at once, 0 if it does not say.
@@ -31,9 +33,9 @@ type Engine struct {
 	// Replicas is the number of its data-parallel ranks, each of which computes prompts of its own. 0 stands for one.
 	Replicas int
 
-	// Prompts and Answers are the sums of its requests' needs. Shared is the part of Prompts that many conversations begin with.
+	// Prompts and Answers are the memory of its requests' needs. Shared is the part of Prompts that many conversations begin with.
 	Prompts, Answers, Shared int64
-	// Prefill is what it has yet to compute, of so many PendingSequences.
+	// Prefill is the length that it has yet to compute, of so many PendingSequences.
 	Prefill, PendingSequences int64
 	// Sequences counts those of the gateway's requests, and Foreign those of requests that bypass the gateway.
 	Sequences, Foreign int64
@@ -210,7 +212,7 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 // of a lower priority, with a mostly uncached prompt for which it would have to wait here. The bound on prefill keeps this
 // engine's queue so short that the cost alone would leave the prefill engines idle.
 func (e *Engine) WantsSplit(n Need) bool {
-	return n.Rank.LeavesHeadroom() && 2*n.Prefill >= n.Prompt && e.fitsPrefill(n, n.Rank.limits()) <= 0
+	return n.Rank.LeavesHeadroom() && n.isMostlyNew() && e.fitsPrefill(n, n.Rank.limits()) <= 0
 }
 
 // SplitSavesMemory reports whether a request takes the last of this engine's memory, and leaves more to those behind it if it is split.
@@ -318,10 +320,39 @@ func (e *Engine) Add(n Need) {
 	}
 }
 
-// StartsAtOnce reports whether a prompt of that size would find memory and a slot, and no long queue of other prompts.
-func (e *Engine) StartsAtOnce(prompt int64) bool {
+// NeedOf estimates the need of a single prompt by its length alone, as if nothing of it were cached.
+func (e *Engine) NeedOf(prompt Length, p Priority) Need {
+	return Need{Prompt: int64(prompt) + e.Overhead, Length: prompt, Prefill: int64(prompt), Rank: p}
+}
+
+// MeanNeed returns the need of a new request like the running ones, which are so many. requests is above 0.
+func (e *Engine) MeanNeed(requests int64, p Priority) Need {
+	length := Length(max(e.Prompts-e.Sequences*e.Overhead, 0) / requests)
+	return Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Length: length, Prefill: int64(length), Rank: p}
+}
+
+// pendingMemory is the part of Prompts that the engine may not have handed out yet, since it has not computed those tokens.
+func (e *Engine) pendingMemory() int64 { return e.Prefill + e.PendingSequences*e.Overhead }
+
+// OverheadMemory returns the memory that all running sequences take beyond their lengths, in states, windows and partly empty blocks.
+func (e *Engine) OverheadMemory() float64 {
+	overhead := float64(e.Sequences * e.Overhead)
+	if e.HasWindows {
+		overhead += max(e.unbookedMemory(), 0)
+	}
+	return overhead
+}
+
+// unbookedMemory is what the gauge shows beyond the booked memory. It is negative where the engine takes less.
+func (e *Engine) unbookedMemory() float64 {
+	all := e.Prompts + e.Answers
+	return e.gauge.scale(all) - float64(all)
+}
+
+// StartsAtOnce reports whether a request would find memory for its prompt and a slot, and no long queue of other prompts.
+func (e *Engine) StartsAtOnce(n Need) bool {
 	const longQueue = 2 * time.Second
-	hasMemory := e.Memory == 0 || e.UsedMemory()+float64(prompt)/float64(e.Memory) < 1
+	hasMemory := e.Memory == 0 || e.UsedMemory()+float64(n.Prompt)/float64(e.Memory) < 1
 	hasSlot := e.KnownSlots() == 0 || e.takenSlots() < float64(e.KnownSlots())
 	return hasMemory && hasSlot && e.PrefillTime(Last, 0, e.Prefill) < longQueue
 }
@@ -401,7 +432,7 @@ func (e *Engine) Share(held Need, seconds float64) int {
 // sequence than for one that just fills them.
 func (e *Engine) trueMemory(held Need) float64 {
 	own, all := held.Prompt+held.Answer, e.Prompts+e.Answers
-	beyond := e.gauge.scale(all) - float64(all)
+	beyond := e.unbookedMemory()
 	if !e.HasWindows || beyond <= 0 {
 		return e.gauge.scale(own)
 	}

@@ -111,7 +111,8 @@ func TestWhoMayJoinAnyQueue(t *testing.T) {
 		if c.edit != nil {
 			c.edit(&e)
 		}
-		c.need.Prompt = 100
+		c.need.Prompt = 400
+		c.need.Length = 100
 		if got := e.FitsQueued(c.need, 0); (got > 0) != c.queues {
 			t.Errorf("%s: %d fit into the queue", name, got)
 		}

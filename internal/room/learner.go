@@ -136,7 +136,7 @@ func (g *gauge) read(e *Engine, r *Reading) {
 	used := min(r.Usage, 1) * float64(e.Memory)
 	// Waiting requests have no memory yet, and a pending prompt may get its memory only as it is computed.
 	runningPart := float64(r.Running) / float64(max(r.Running+r.Waiting, e.Sequences, 1))
-	computed := max(min(runningPart*float64(e.Prompts), float64(e.Prompts-e.Prefill)), 0)
+	computed := max(min(runningPart*float64(e.Prompts), float64(e.Prompts-e.pendingMemory())), 0)
 
 	g.foreign = 0
 	if e.Foreign > 0 {

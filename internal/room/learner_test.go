@@ -39,7 +39,7 @@ func (w *watched) sendUnstreamed() int64 {
 	e := w.complete()
 	sent := max(int64(e.PrefillRate)-e.Prefill, 0)
 	w.booked += sent
-	w.AddBooking(&Size{Prompt: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
+	w.AddBooking(&Size{Length: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
 	return sent
 }
 
@@ -342,6 +342,7 @@ func TestGaugeCorrectsTheBookedMemory(t *testing.T) {
 		"foreign requests":    {engine: Engine{Foreign: 4}, usage: 0.8, want: 0.8, wantLater: 1},
 		"a prefix in common":  {usage: 0.2, want: 0.2, wantLater: 0.3},
 		"a prompt in prefill": {engine: Engine{Prefill: 350}, usage: 0.1, want: 0.4, wantLater: 0.6},
+		"states in prefill":   {engine: Engine{Prefill: 30, PendingSequences: 3, Overhead: 90}, usage: 0.1, want: 0.4, wantLater: 0.6},
 		"cached prompts wait": {waiting: 3, usage: 0.1, want: 0.4, wantLater: 0.6},
 	} {
 		w := watched{Engine: c.engine}

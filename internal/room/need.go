@@ -10,6 +10,10 @@ import (
 // This file works out what a request takes of an engine, and its priority. A class is the number that orders tenants, 0 first. Headroom
 // is what a lower priority leaves free for higher ones. A slot is room for one running sequence. Sizes are in bytes of prompt, unless a
 // name says tokens.
+//
+// A prompt's length and its memory have the same unit, but are different quantities. Take a prompt of 300 tokens on a model with linear
+// attention, blocks of 1,000 tokens and a state of 3,000. Its length is 300, as is its prefill, and its memory is 4,000. Behind a document
+// of 50,000 tokens that running requests have, its memory is still 4,000, but its length is 50,300.
 
 // Priority is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
@@ -55,12 +59,16 @@ func (c Classes) PriorityOf(class int) Priority {
 // LastPriority returns the priority of the last of these classes.
 func (c Classes) LastPriority() Priority { return c.PriorityOf(max(bits.Len16(c.bits)-1, 0)) }
 
+// Length is the length of a prompt, in bytes of CBR. It is no amount of memory: Size.NeedOn and Engine.NeedOf work that out.
+type Length int64
+
 // Need is what a request would take of an engine.
 type Need struct {
-	// Prompt is the memory for its prompt, without what it shares with running requests. Answer is what is kept free
-	// for its answers to grow into.
+	// Prompt is the KV memory for its prompt: whole blocks and states, without what it shares with running requests. Answer is the
+	// memory that is kept free for its answers to grow into. Both have released names, which don't say that they are memory.
 	Prompt, Answer int64
-	// Prefill is the part of its prompt that is not cached.
+	// Length is that of its whole prompt. Prefill is the part of that length which is not cached.
+	Length  Length
 	Prefill int64
 	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
 	Sequences int64
@@ -71,7 +79,17 @@ type Need struct {
 }
 
 // IsMostlyCached reports whether the engine has over half of the prompt, and computes the rest itself.
-func (n Need) IsMostlyCached() bool { return n.Prefill > 0 && 2*n.Prefill < n.Prompt }
+func (n Need) IsMostlyCached() bool { return n.Prefill > 0 && !n.isMostlyNew() }
+
+func (n Need) isMostlyNew() bool { return 2*Length(n.Prefill) >= n.Length }
+
+// BehindPrefix returns the need on an engine whose running requests have the first so many bytes of the prompt. Those take no further
+// memory, and need not be computed.
+func (n Need) BehindPrefix(prefix Length) Need {
+	n.Prompt = max(n.Prompt-int64(prefix), 0)
+	n.Prefill = min(n.Prefill, int64(max(n.Length-prefix, 0)))
+	return n
+}
 
 // MayJoinAnyQueue reports whether the request may wait inside an engine however full that is, while another has room. Keeping it out
 // would cost a cache, and keep no order that a higher priority needs. That holds for a prompt that the engine mostly has. Where no
@@ -103,8 +121,8 @@ func Precedence(prefill, maxWait time.Duration) float64 {
 
 // Size is what a request asks of any engine.
 type Size struct {
-	// Prompt is the length of its prompt. HasMedia says that a part of that is a fixed guess for pictures or sound.
-	Prompt   int64
+	// Length is that of its prompt. HasMedia says that a part of it is a fixed guess for pictures or sound.
+	Length   Length
 	HasMedia bool
 	// Limit is the client's for each answer, in tokens; 0 is none.
 	Limit int64
@@ -127,6 +145,11 @@ type Layout struct {
 	FailsWhenFull bool
 }
 
+// Overhead returns the memory that a sequence takes beyond its length, on average: its state, and the empty half of its last block.
+func (l Layout) Overhead(bytesPerToken float64) int64 {
+	return int64(float64(l.StateTokens+l.BlockTokens/2) * bytesPerToken)
+}
+
 // NeedOn returns the request's need on an engine that has nothing of it. Its Prefill is left to the caller.
 func (s *Size) NeedOn(l Layout) Need {
 	if l.FailsWhenFull {
@@ -138,17 +161,32 @@ func (s *Size) NeedOn(l Layout) Need {
 // HeldOn is NeedOn with the memory that the request holds on average over its time, for which its tenant pays.
 func (s *Size) HeldOn(l Layout) Need { return s.price(l, s.promptTokens(), s.Forecast.HeldTokens) }
 
+// AnswerMemory returns the memory that the request's answers have added once they have so many bytes of text in all. They first fill
+// the prompt's last block.
+func (s *Size) AnswerMemory(l Layout, textBytes int64) int64 {
+	return s.price(l, s.promptTokens(), float64(textBytes)/s.BytesPerToken/float64(s.Sequences)).Answer
+}
+
+// SharableMemory returns the most memory that the request can share with others: the blocks that its prompt fills.
+func (s *Size) SharableMemory(l Layout) int64 {
+	block := int64(max(l.BlockTokens, 1))
+	return int64(float64(int64(s.promptTokens())/block*block) * s.BytesPerToken)
+}
+
+// TrueLength is Length, corrected by the size that the tenant's media have had.
+func (s *Size) TrueLength() Length { return Length(s.promptTokens() * s.BytesPerToken) }
+
 // TruePrefill corrects so much prefill by the size that the tenant's media have had.
 func (s *Size) TruePrefill(prefill int64) int64 {
-	return int64(float64(prefill) * s.promptTokens() * s.BytesPerToken / float64(max(s.Prompt, 1)))
+	return int64(float64(prefill) * s.promptTokens() * s.BytesPerToken / float64(max(s.Length, 1)))
 }
 
 // promptTokens goes by the model's ratio for a text, so that all requests count a shared prefix alike.
 func (s *Size) promptTokens() float64 {
 	if s.HasMedia && s.Forecast.TokensPerByte > 0 {
-		return float64(s.Prompt) * s.Forecast.TokensPerByte
+		return float64(s.Length) * s.Forecast.TokensPerByte
 	}
-	return float64(s.Prompt) / s.BytesPerToken
+	return float64(s.Length) / s.BytesPerToken
 }
 
 // mostPromptTokens takes each byte for a token while nothing says better. A prompt's length says nothing of the size of its pictures,
@@ -162,7 +200,7 @@ func (s *Size) mostPromptTokens() float64 {
 	if s.HasMedia {
 		most += most / float64(max(s.Forecast.MeasuredPrompts, 1))
 	}
-	return float64(s.Prompt) * cmp.Or(most, unknown)
+	return float64(s.Length) * cmp.Or(most, unknown)
 }
 
 // price counts whole blocks. The sequences share those before the prompt's last, and each has the rest and a state of its own.
@@ -177,6 +215,7 @@ func (s *Size) price(l Layout, promptTokens, answerTokens float64) Need {
 	return Need{
 		Prompt:    bytes(shared + s.Sequences*(block+int64(l.StateTokens))),
 		Answer:    bytes(s.Sequences * ((inLastBlock + int64(answerTokens) - 1) / block * block)),
+		Length:    s.Length,
 		Sequences: s.Sequences,
 		Rank:      s.Rank,
 	}
@@ -185,8 +224,9 @@ func (s *Size) price(l Layout, promptTokens, answerTokens float64) Need {
 // Context is one request's part of an engine's memory.
 type Context struct {
 	// Chain has the hashes of the prompt's blocks. It must not change while the context is in Contexts.
-	Chain          []uint64
-	Prompt, Answer int64
+	Chain []uint64
+	// PromptMemory and AnswerMemory are Need.Prompt and Need.Answer on an engine that runs no other request.
+	PromptMemory, AnswerMemory int64
 }
 
 // Contexts sums up the requests that one node runs on one engine. It has an entry for each block of their prompts. The
@@ -207,8 +247,8 @@ func (c *Contexts) Add(x *Context) {
 		c.users[block] = others + 1
 		c.repeatedBlocks += int64(min(others, 1))
 	}
-	c.prompts += x.Prompt
-	c.answers += x.Answer
+	c.prompts += x.PromptMemory
+	c.answers += x.AnswerMemory
 }
 
 // PaidByOthers returns how many blocks of an added context's chain the other contexts pay for, if all users of a block pay alike.
@@ -233,8 +273,8 @@ func (c *Contexts) Remove(x *Context) {
 			delete(c.users, block)
 		}
 	}
-	c.prompts -= x.Prompt
-	c.answers -= x.Answer
+	c.prompts -= x.PromptMemory
+	c.answers -= x.AnswerMemory
 }
 
 // SharedBlocks returns how many leading blocks of a chain are in memory for these contexts.

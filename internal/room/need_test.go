@@ -20,7 +20,7 @@ func TestRequestCostsWhatItsEngineTakes(t *testing.T) {
 		"with a denser script":    {failing, Size{KnowsBytesPerToken: true, Forecast: Forecast{MostTokensPerByte: 0.75}}, 1800, 200},
 	} {
 		d := c.demand
-		d.Prompt = 2400
+		d.Length = 2400
 		d.BytesPerToken = 4
 		d.Sequences = max(d.Sequences, 1)
 		d.Forecast.PeakTokens = 100
@@ -46,9 +46,69 @@ func TestFewSmallPicturesLeaveRoomForLargerOnes(t *testing.T) {
 		for range c.seen {
 			h.End(h.Begin(0, 0), Outcome{TokensPerByte: 0.25}, 0)
 		}
-		s := Size{Prompt: 4000, HasMedia: c.hasMedia, Sequences: 1, BytesPerToken: 4, Forecast: h.Expect(Alone, 0, 0, 0)}
+		s := Size{Length: 4000, HasMedia: c.hasMedia, Sequences: 1, BytesPerToken: 4, Forecast: h.Expect(Alone, 0, 0, 0)}
 		if got := s.NeedOn(Layout{FailsWhenFull: true}).Prompt / 4; got != c.want {
 			t.Errorf("%s: %d tokens, want %d", name, got, c.want)
 		}
+	}
+}
+
+// hybridLayout is that of the example in need.go. With one byte a token, memory and lengths read as tokens.
+var hybridLayout = Layout{BlockTokens: 1000, StateTokens: 3000}
+
+func sizeOf(prompt Length) *Size {
+	return &Size{Length: prompt, Sequences: 1, BytesPerToken: 1, Rank: Last}
+}
+
+func TestMostlyCachedGoesByLengthWhateverTheMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		length, running Length
+		prefill         int64
+		want            bool
+	}{
+		"a short new prompt":              {length: 300, prefill: 300},
+		"a short follow-up":               {length: 1300, prefill: 300, want: true},
+		"a long new prompt":               {length: 50_000, prefill: 50_000},
+		"a question on a running text":    {length: 56_000, running: 50_000, prefill: 56_000, want: true},
+		"a long text on a running prefix": {length: 3500, running: 1000, prefill: 3500},
+	} {
+		n := sizeOf(c.length).NeedOn(hybridLayout)
+		n.Prefill = c.prefill
+		n = n.BehindPrefix(c.running)
+		busy := Engine{Prefill: 1 << 20, PrefillRate: 1000}
+		if n.IsMostlyCached() != c.want || busy.WantsSplit(n) == c.want {
+			t.Errorf("%s: %+v is mostly cached: %t, wants a split: %t", name, n, n.IsMostlyCached(), busy.WantsSplit(n))
+		}
+	}
+}
+
+func TestRunningPrefixLeavesTheRestOfTheLengthToCompute(t *testing.T) {
+	n := sizeOf(10_300).NeedOn(hybridLayout)
+	n.Prefill = 10_300
+	if n = n.BehindPrefix(10_000); n.Prefill != 300 || n.Prompt != 4000 {
+		t.Errorf("got %+v, want a prefill of 300 and a memory of 4,000", n)
+	}
+}
+
+func TestOnlyFullBlocksAreSharedAndAnswersFillTheLastBlockFirst(t *testing.T) {
+	for length, want := range map[Length]int64{300: 0, 1000: 1000, 2900: 2000} {
+		if got := sizeOf(length).SharableMemory(hybridLayout); got != want {
+			t.Errorf("a prompt of %d can share %d, want %d", length, got, want)
+		}
+	}
+	for text, want := range map[int64]int64{0: 0, 700: 0, 701: 1000} {
+		if got := sizeOf(300).AnswerMemory(hybridLayout, text); got != want {
+			t.Errorf("an answer of %d adds %d, want %d", text, got, want)
+		}
+	}
+}
+
+func TestEngineConvertsBetweenLengthAndMemory(t *testing.T) {
+	e := Engine{Memory: 42_000, Overhead: hybridLayout.Overhead(1), Prompts: 40_000, Sequences: 10, PrefillRate: 1000}
+	if n := e.MeanNeed(10, Last); n.Prompt != 4000 || n.Prefill != 500 {
+		t.Errorf("the mean need is %+v, want a memory of 4,000 and a prefill of 500", n)
+	}
+	if e.StartsAtOnce(e.NeedOf(300, First)) {
+		t.Error("a prompt starts at once where its state has no room")
 	}
 }

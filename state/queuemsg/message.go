@@ -167,8 +167,11 @@ const (
 type Demand struct {
 	// Prompt and Prefill are those of its Need on a backend that is no home and runs none of the prefixes.
 	Prompt, Prefill int64
-	Homes           []Home
-	Prefixes        []Prefix
+	// Length is that of its whole prompt, in bytes of CBR. Prompt is memory, and may be far more or less. Releases up to 0.11.0 neither send
+	// nor read it.
+	Length   int64
+	Homes    []Home
+	Prefixes []Prefix
 	// MaySplit says that a prefill engine could compute the prompt.
 	MaySplit bool
 	// IsAgent says that the request is an agent's turn. Releases up to 0.10.0 neither send nor read it.

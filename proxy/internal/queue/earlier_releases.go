@@ -4,6 +4,8 @@ import (
 	"maps"
 	"time"
 
+	"kvca/internal/admission"
+	"kvca/internal/room"
 	"kvca/state/queuemsg"
 )
 
@@ -73,4 +75,18 @@ func (all disagreements) note(pool string, agrees bool, now time.Time) {
 func (all disagreements) hasLasted(pool string, now time.Time) bool {
 	d := all[pool]
 	return d.last.Sub(d.first) >= disagreeFor && !d.isStale(now)
+}
+
+// leastLength stands for the length of a prompt, which releases up to 0.11.0 don't send. The prompt is at least as long as its prefill
+// anywhere, and as its longest prefix with the prefill behind that. A length that is too short makes a cached request wait for its
+// tenant's turn. One that is too long would let a new prompt take another tenant's share.
+func leastLength(d *admission.Demand) room.Length {
+	behindPrefix, prefix := d.Need.Prefill, int64(0)
+	for _, h := range d.Homes {
+		behindPrefix = min(behindPrefix, h.Prefill)
+	}
+	for _, p := range d.Prefixes {
+		prefix = max(prefix, p.Bytes)
+	}
+	return room.Length(max(d.Need.Prefill, prefix+behindPrefix))
 }

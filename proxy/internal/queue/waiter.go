@@ -175,7 +175,8 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	}
 	if d := e.Demand; d != nil {
 		m.Demand = &queuemsg.Demand{
-			Prompt: d.Need.Prompt, Prefill: d.Need.Prefill, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit, IsAgent: d.Need.IsAgent,
+			Prompt: d.Need.Prompt, Prefill: d.Need.Prefill, Length: int64(d.Need.Length),
+			Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit, IsAgent: d.Need.IsAgent,
 		}
 	}
 	return m
@@ -189,7 +190,11 @@ func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 		demand = admission.Demand{Need: demand.Need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 		demand.Need.Prompt = d.Prompt
 		demand.Need.Prefill = d.Prefill
+		demand.Need.Length = room.Length(d.Length)
 		demand.Need.IsAgent = d.IsAgent
+	}
+	if demand.Need.Length == 0 {
+		demand.Need.Length = leastLength(&demand)
 	}
 	return Waiter{
 		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,

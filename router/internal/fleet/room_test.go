@@ -369,3 +369,30 @@ func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
 		}
 	}
 }
+
+// newHybrid has a backend with 400 kB of memory, whose blocks have 4 kB and whose states take 12 kB.
+func newHybrid(t *testing.T) *routertest.Rig {
+	g := routertest.NewAuto(t, 1)
+	g.Members[0].Describe(router.Capacity{GPUTokens: 100_000, Layout: router.Layout{BlockTokens: 1000, Checkpoints: true, CheckpointTokens: 3000}})
+	return g
+}
+
+func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
+	g := newHybrid(t)
+	request := func(i int) *router.Request {
+		return routertest.OfRank(room.Equal, routertest.Text(0, 2000)+routertest.Text(i+1, 400))
+	}
+	var last *router.Ticket
+	for i := range 10 {
+		last = g.Decoding(request(i))
+	}
+	if booked := g.Ledger.Occupancy(0).Prompts; booked != 160_000 {
+		t.Errorf("ten prompts take %d bytes, want 160,000", booked)
+	}
+	if begun, grown := last.UnitsAt(0), last.UnitsAt(1000); begun != 400 || grown != 400 {
+		t.Errorf("a request pays %d units, and %d with an answer within its block; want 400", begun, grown)
+	}
+	if n := g.Estimate(routertest.OfRank(room.Equal, routertest.Text(99, 2400)), g.Members).Least; n.IsMostlyCached() {
+		t.Errorf("a new prompt with the need %+v counts as cached", n)
+	}
+}

@@ -109,7 +109,8 @@ func readLongestPrompt(b *Backend) float64 {
 	if tokens == 0 {
 		return 0
 	}
-	return float64(bytes) / a.lastModel().BytesPerToken() / float64(tokens)
+	bytesPerToken := a.lastModel().BytesPerToken()
+	return float64(bytes+RoomLayout(b).Overhead(bytesPerToken)) / bytesPerToken / float64(tokens)
 }
 
 // learnSlots is takeReading where no room is booked.

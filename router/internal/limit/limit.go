@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvca/internal/pace"
+	"kvca/internal/room"
 	"kvca/router/internal/eligible"
 	"kvca/router/internal/fleet"
 	"kvca/router/internal/match"
@@ -224,7 +225,10 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 		if l.bounds[i].Full {
 			continue
 		}
-		if e := l.fleet.ReadModelRoom(l.set.Backends[i], l.req.Model); !e.IsSilent && e.StartsAtOnce(l.match.NovelOn(i)) {
+		// A conversation's cached turns take memory again while it runs. Only a prefix that others share is likely to be there.
+		e := l.fleet.ReadModelRoom(l.set.Backends[i], l.req.Model)
+		need := e.NeedOf(room.Length(l.req.Bytes), l.req.Rank).BehindPrefix(room.Length(min(l.match.Held[i], l.match.Shared)))
+		if !e.IsSilent && e.StartsAtOnce(need) {
 			to = append(to, i)
 		}
 	}

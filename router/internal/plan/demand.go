@@ -38,8 +38,9 @@ func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size roo
 			}
 		}
 		d.Need.IsAgent = p.Query.Session.Agent
-		d.Prefixes = p.findPrefixes(d.Need)
+		d.Prefixes = p.findPrefixes(&size)
 	}
+	d.Need.Length = room.Length(p.Query.Bytes)
 	d.Homes, d.Need.Prefill = p.findHomes(m)
 	return d, size
 }
@@ -101,12 +102,12 @@ func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
 }
 
 // findPrefixes returns what this node's running requests have of the prompt, and its shared prefix, which peers report too.
-func (p *Plan) findPrefixes(whole room.Need) (prefixes []admission.Prefix) {
+func (p *Plan) findPrefixes(size *room.Size) (prefixes []admission.Prefix) {
 	if p.Match.Longest == 0 {
 		return nil
 	}
 	best := slices.Index(p.Match.Held, p.Match.Longest)
-	chain := p.Match.SharedChain(best, whole)
+	chain := p.Match.SharedChain(best, size)
 	running := fleet.AccountOf(p.Eligible.Backends[best]).RunningBlocks(chain)
 	shared := len(p.Match.SharedPrefixOf(chain))
 	for _, blocks := range slices.Compact([]int{max(running, shared), min(running, shared)}) {

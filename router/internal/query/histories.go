@@ -91,11 +91,11 @@ const maxUnchainedPrompt = 8 << 10
 func (h *Histories) SizeOf(req *Query) room.Size {
 	m := req.Estimates
 	d := room.Size{
-		Prompt: req.Bytes, HasMedia: req.Media, Limit: req.answerLimit(), Sequences: min(max(req.Sequences, 1), fleet.MaxRunning), Rank: req.Rank,
+		Length: room.Length(req.Bytes), HasMedia: req.Media, Limit: req.answerLimit(), Sequences: min(max(req.Sequences, 1), fleet.MaxRunning), Rank: req.Rank,
 		Forecast: h.expect(req), BytesPerToken: m.BytesPerToken(), KnowsBytesPerToken: m.KnowsBytesPerToken(),
 	}
 	if len(req.Chain) == 0 { // an upload or a list of inputs is never in memory as a whole, so the engine's KV usage has to tell
-		d.Prompt = min(d.Prompt, maxUnchainedPrompt)
+		d.Length = min(d.Length, maxUnchainedPrompt)
 	}
 	return d
 }

@@ -211,7 +211,8 @@ func (p *pairs) wantsSplit(b *fleet.Backend, g *prefillLeg, novel int64) bool {
 		return false
 	}
 	e := p.plan.Fleet.ReadRoom(b)
-	need := room.Need{Prompt: q.Bytes, Prefill: novel, Rank: q.Rank}
+	need := e.NeedOf(room.Length(q.Bytes), q.Rank)
+	need.Prefill = novel
 	delay := g.bytes + p.handoverSeconds(novel)*p.plan.Offer.Input.Model.PrefillRate
 	return e.WantsSplit(need) || isLegFree && e.SplitSavesMemory(need, delay)
 }
