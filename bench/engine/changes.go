@@ -26,8 +26,7 @@ const (
 // Change is something that happened to what an engine has cached. A block that is hit, pinned or released does not change.
 type Change struct {
 	Kind ChangeKind
-	// Group is 0 for the layers of full attention, and counts those of Checkpoints from 1. Their blocks are stored one by one,
-	// without a parent.
+	// Group is 0 for the layers of full attention, and counts those of Checkpoints from 1. Their blocks are stored one by one.
 	Group int
 	// Hashes are, of Stored, the run's names, each the child of the one before; of Removed, the lost ones in the order in which
 	// they went. Cleared has none.
@@ -63,6 +62,17 @@ func (j *journal) stored(s *seq, i, promptBlocks int) {
 		c.Parent, _ = s.hash(i-1, promptBlocks)
 	}
 	j.changes, j.last = append(j.changes, c), s
+}
+
+// storedState adds block i of s in a further group.
+func (j *journal) storedState(s *seq, i, promptBlocks int, group uint8) {
+	if j == nil {
+		return
+	}
+	j.last = nil
+	j.stored(s, i, promptBlocks)
+	j.changes[len(j.changes)-1].Group = int(group)
+	j.last = nil
 }
 
 func (j *journal) removed(hash uint64, group int) {

@@ -40,6 +40,8 @@ type Engine struct {
 	slots     *slotCache    // nil: requests share their blocks
 
 	checkpoints   Checkpoints
+	turns         map[uint64]turnEnd // by the name of a linear state; bounded by the pool's size
+	stateSlots    *slotPool          // nil: checkpoints are in the pool, as in vLLM
 	sharesContext bool
 	accounts      map[string]*Account // by owner
 }
@@ -83,7 +85,7 @@ func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
 	s := &seq{Request: r, target: r.PromptTokens, account: e.accountOf(r.Owner)}
 	s.ready = max(now, e.clock) + e.p.Overhead + time.Duration(r.PromptTokens)*e.p.OverheadPerToken + e.loadOnArrival(&r)
-	if e.p.blocksFor(r.PromptTokens+r.OutputTokens)+e.checkpoints.mostStateBlocks() > e.pool.size {
+	if tokens := r.PromptTokens + r.OutputTokens; e.p.blocksFor(tokens)+e.checkpoints.reservedBlocks(e.p, tokens, 1) > e.pool.size {
 		e.refused = append(e.refused, s)
 		return
 	}
@@ -222,7 +224,7 @@ func (e *Engine) Cached(blocks []uint64) int {
 	if e.slots != nil {
 		return e.slots.leading(blocks)
 	}
-	return e.lastCheckpoint(blocks[:e.pool.leading(blocks)])
+	return e.checkpoints.lastCheckpoint(e.statePool(), blocks[:e.pool.leading(blocks)])
 }
 
 // Stats returns the counters.
@@ -288,8 +290,8 @@ func (e *Engine) heldBlocks(s *seq) (blocks float64) {
 	for _, i := range s.held {
 		blocks += 1 / float64(e.pool.blocks[i].refs)
 	}
-	for _, b := range s.states {
-		blocks += 1 / float64(e.pool.blocks[b.block].refs)
+	for _, i := range s.states.blocks {
+		blocks += 1 / float64(e.pool.blocks[i].refs)
 	}
 	return blocks
 }
@@ -367,18 +369,23 @@ type seq struct {
 	cached    int           // tokens of the prompt found in the cache when it was first admitted
 	loaded    int           // tokens that came from the CPU tier when it was last admitted
 	chunk     int           // tokens it computes in the current step
+	lastChunk int           // tokens it computed in the step before
 	admitted  bool          // has run before: a preempted one is not counted as a new query
 	running   bool
 	cancelled bool
 
-	states      []stateBlock // what it holds beside held, with Checkpoints
-	namedStates int          // of these, cached so far
+	hit    hit         // when it was last admitted
+	states groupBlocks // what it holds beside held, with vLLM's checkpoints
+	slots  heldSlots   // the same with SGLang's
 }
 
 // decoding says that all that is known has been computed but the last sampled token.
 func (s *seq) decoding() bool { return s.computed >= s.target }
 
 func (s *seq) remaining() int { return s.OutputTokens - s.generated }
+
+// isOver says that s leaves the engine at the end of the step.
+func (s *seq) isOver() bool { return s.cancelled || s.remaining() == 0 }
 
 // acceptedOf is for speculative decoding, in which a step checks a sequence's next token and its drafts. It returns how many of the checked
 // tokens the step writes: from one to all. The same request gets the same numbers in every run.

@@ -216,6 +216,12 @@ func checkIdle(t interface{ Errorf(string, ...any) }, e *Engine) {
 		t.Errorf("idle engine: %d live, %d running, %d waiting, %d blocks held", len(e.live), e.Running(), e.Waiting(), p.held)
 	}
 	checkPool(t, p)
+	if e.stateSlots != nil {
+		checkPool(t, e.stateSlots.pool)
+		if e.stateSlots.held != 0 {
+			t.Errorf("idle engine: %d slots held", e.stateSlots.held)
+		}
+	}
 }
 
 func checkPool(t interface{ Errorf(string, ...any) }, p *pool) {
@@ -226,7 +232,7 @@ func checkPool(t interface{ Errorf(string, ...any) }, p *pool) {
 	for i := p.oldest; i != none; i = p.blocks[i].next {
 		lru++
 		b := p.blocks[i]
-		if at, ok := p.byHash.Get(b.hash); b.refs != 0 || !b.cached || !ok || at != i {
+		if at, ok := p.byHash.Get(b.hash); b.refs != 0 || !b.cached || !ok || at != i && !slices.Contains(p.copies[b.hash], i) {
 			t.Errorf("idle block %d: %+v", i, b)
 		}
 	}
@@ -243,9 +249,10 @@ func checkPool(t interface{ Errorf(string, ...any) }, p *pool) {
 
 // script is a random workload.
 type script struct {
-	profile    Profile
-	tierBlocks int // 0 for no CPU tier
-	actions    []action
+	profile     Profile
+	tierBlocks  int // 0 for no CPU tier
+	checkpoints Checkpoints
+	actions     []action
 }
 
 type action struct {
@@ -268,11 +275,23 @@ func scripts(t *rapid.T) script {
 	p.TokenBytes = 1
 	p.TierAsVLLM = rapid.Bool().Draw(t, "tier as vLLM")
 	s := script{profile: p, tierBlocks: rapid.SampledFrom([]int{0, 0, 8, 60}).Draw(t, "tier")}
+	s.checkpoints = rapid.SampledFrom([]Checkpoints{
+		{}, {}, {Groups: 2, Blocks: 1}, {Groups: 2, Blocks: 3}, {Groups: 1, Blocks: 1, StateSlots: 16},
+	}).Draw(t, "checkpoints")
+	longest := 40
+	if s.checkpoints.Groups > 0 {
+		longest = 300 // SGLang saves a state only every 64 tokens
+		s.profile.KVTokens *= 5
+	}
 	at := time.Duration(0)
 	for id := range uint64(rapid.IntRange(1, 25).Draw(t, "requests")) {
 		at += time.Duration(rapid.SampledFrom([]int{0, 0, 1, 7, 20, 300}).Draw(t, "gap")) * time.Millisecond
-		r := Request{ID: id, PromptTokens: rapid.IntRange(1, 40).Draw(t, "prompt"), OutputTokens: rapid.IntRange(1, 30).Draw(t, "out")}
-		chain := chainOf(uint64(rapid.IntRange(1, 4).Draw(t, "family")), 20)
+		r := Request{ID: id, PromptTokens: rapid.IntRange(1, longest).Draw(t, "prompt"), OutputTokens: rapid.IntRange(1, 30).Draw(t, "out")}
+		chain := chainOf(uint64(rapid.IntRange(1, 4).Draw(t, "family")), 100)
+		if rapid.IntRange(0, 3).Draw(t, "parts") == 0 {
+			copy(chain[r.PromptTokens/8:], chainOf(10+id, 100)[r.PromptTokens/8:])
+		}
+		r.Fetched = rapid.SampledFrom([]int{0, 0, 0, 0, r.PromptTokens}).Draw(t, "fetched")
 		n := r.PromptTokens / 4
 		r.Blocks, r.OutputBlocks = chain[:n], chain[n:]
 		s.actions = append(s.actions, action{at: at, r: r})
@@ -292,6 +311,7 @@ func (s script) play(setup func(*Engine), each func(*Engine)) ([]Event, *Engine)
 		e.Offload(s.tierBlocks)
 		e.SetLoadRate(1000)
 	}
+	e.UseCheckpoints(s.checkpoints)
 	setup(e)
 	var events []Event
 	emit := func(ev Event) {
@@ -359,11 +379,19 @@ func TestSkippingDecodeStepsChangesNothing(t *testing.T) {
 			if !slices.Equal(got, want) || e.stats != single.stats {
 				t.Errorf("%s: %s\n%+v\nsingle steps: %s\n%+v", name, lines(got), e.stats, lines(want), single.stats)
 			}
-			if e.pool.byHash.count != single.pool.byHash.count || e.pool.lru != single.pool.lru {
+			if !slices.Equal(evictionOrder(e.pool), evictionOrder(single.pool)) {
 				t.Errorf("%s: another cache than with single steps", name)
 			}
 		}
 	})
+}
+
+// evictionOrder lists the names of a pool's idle cached blocks, from the one that is evicted first.
+func evictionOrder(p *pool) (names []uint64) {
+	for i := p.oldest; i != none; i = p.blocks[i].next {
+		names = append(names, p.blocks[i].hash)
+	}
+	return names
 }
 
 func lines(events []Event) (s string) {
@@ -448,10 +476,10 @@ func TestOverflowFailsAllRunningRequestsAndNoWaitingOne(t *testing.T) {
 func TestDecodingRequestHoldsOnlyItsStateOrWindow(t *testing.T) {
 	for blocks, want := range map[int]int{1: 9 + 3, 2: 9 + 3*3} {
 		e := New(with(tenBlocks, func(p *Profile) { p.KVTokens = 1000 }))
-		e.UseCheckpoints(Checkpoints{Groups: 3, Blocks: blocks, ReleasePassed: true})
+		e.UseCheckpoints(Checkpoints{Groups: 3, Blocks: blocks})
 		e.Submit(0, Request{ID: 1, Blocks: chainOf(1, 4), PromptTokens: 41, OutputTokens: 1})
 		e.Submit(time.Minute, Request{ID: 2, Blocks: chainOf(1, 8), PromptTokens: 81, OutputTokens: 5})
-		e.Advance(time.Minute+time.Second, func(Event) {})
+		e.Advance(time.Minute+3*time.Second, func(Event) {})
 		if e.pool.held != want || e.Stats().CachedTokens != 40 {
 			t.Errorf("%d blocks a group: holds %d blocks after a hit of %d, want %d and 40", blocks, e.pool.held, e.Stats().CachedTokens, want)
 		}

@@ -36,9 +36,11 @@ type origin struct {
 
 // announcer turns changes of the cache into batches. It is called with the engine at rest.
 type announcer struct {
-	rank    int
-	unit    int
-	form    publish.Form
+	rank int
+	unit int
+	form publish.Form
+	// groups are the further groups that events tell of. SGLang's tell of none.
+	groups  Checkpoints
 	send    func(payload []byte) // nil until the sockets are open
 	batches uint64
 	// Scratch space of tell.
@@ -53,7 +55,12 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	}
 	a.events = a.events[:0]
 	for _, c := range changes {
-		a.add(c)
+		if c.Group <= a.groups.Groups {
+			a.add(c)
+		}
+	}
+	if len(a.events) == 0 {
+		return
 	}
 	b := publish.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
 	a.batches++
@@ -62,29 +69,41 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	clear(a.events)
 }
 
-// What an engine with one kind of attention calls its memory and its only group.
-const (
-	medium   = "GPU"
-	specKind = "full_attention"
-)
+// medium is what an engine calls the GPU's memory.
+const medium = "GPU"
 
-// add writes a change as the events that an engine makes of it: one a run, one a removed block.
+// GroupKind returns what vLLM's events call the attention of a group, numbered as in Change, and its window in tokens or 0.
+func (c Checkpoints) GroupKind(group, blockTokens int) (kind string, window int) {
+	switch {
+	case group == 0:
+		return "full_attention", 0
+	case c.isLinear():
+		return "mamba", 0
+	}
+	return "sliding_window", c.Blocks * blockTokens
+}
+
+// add writes a change as the events that an engine makes of it: one a run, one a removed block. vLLM numbers its groups in the order
+// of the model's layers, so that of full attention is the last.
 func (a *announcer) add(c Change) {
+	group := (c.Group + a.groups.Groups) % (a.groups.Groups + 1)
 	switch c.Kind {
 	case Stored:
 		o := c.Ref.(*origin)
+		kind, window := a.groups.GroupKind(c.Group, a.unit)
 		a.events = append(a.events, publish.Event{
 			Kind: kvevent.Stored, Hashes: c.Hashes, Parent: c.Parent, HasParent: c.HasParent, BlockSize: a.unit, Medium: medium,
-			SpecKind: specKind, Tokens: o.ids[c.First*a.unit : (c.First+len(c.Hashes))*a.unit], LoRA: o.adapter, Salt: o.salt,
+			Group: group, SpecKind: kind, Window: window,
+			Tokens: o.ids[c.First*a.unit : (c.First+len(c.Hashes))*a.unit], LoRA: o.adapter, Salt: o.salt,
 		})
 	case Removed:
 		for i := range c.Hashes {
-			a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes[i : i+1], Medium: medium})
+			a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes[i : i+1], Medium: medium, Group: group})
 		}
 	case OffloadStored: // a placeholder: no tokens, size or parent
-		a.events = append(a.events, publish.Event{Kind: kvevent.Stored, Hashes: c.Hashes, Medium: "CPU"})
+		a.events = append(a.events, publish.Event{Kind: kvevent.Stored, Hashes: c.Hashes, Medium: "CPU", Group: group})
 	case OffloadRemoved:
-		a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes, Medium: "CPU"})
+		a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes, Medium: "CPU", Group: group})
 	case Cleared:
 		a.events = append(a.events, publish.Event{Kind: kvevent.Cleared})
 	}
@@ -105,6 +124,8 @@ func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	a := &announcer{rank: cfg.Events.Rank + rank, unit: cfg.Profile.BlockTokens, form: publish.VLLM()}
 	if cfg.SGLang != nil {
 		a.form = publish.SGLangMap()
+	} else {
+		a.groups = cfg.Checkpoints
 	}
 	e.Watch(a.tell)
 	e.KeepCopies()

@@ -145,7 +145,7 @@ func checkIdentity(t *rapid.T, ev *kvevent.Event) {
 		}
 		before = root(model, st.Salt)
 	}
-	if got := tokens(st.Tokens).chain(before, st.BlockSize); !slices.Equal(got, st.Hashes) || ev.SpecKind != specKind {
+	if got := tokens(st.Tokens).chain(before, st.BlockSize); !slices.Equal(got, st.Hashes) || ev.SpecKind != "full_attention" {
 		t.Errorf("blocks %x are made of others, %x", st.Hashes, got)
 	}
 }

@@ -3,6 +3,8 @@ package engine
 import (
 	"fmt"
 	"net/http"
+	"slices"
+	"strconv"
 	"sync/atomic"
 )
 
@@ -63,7 +65,7 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	byRank := make([][]family, len(s.ranks))
 	for i, r := range s.ranks {
-		byRank[i] = append(s.families(r), s.transferFamilies(r)...)
+		byRank[i] = slices.Concat(s.families(r), s.transferFamilies(r), s.cfg.tierFamilies())
 	}
 	for k, f := range byRank[0] {
 		_, _ = fmt.Fprintf(w, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, f.kind)
@@ -84,6 +86,34 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 		_, _ = fmt.Fprintf(w, "vllm:cache_config_info{block_size=\"%d\",cache_dtype=\"auto\",enable_prefix_caching=%q,engine=\"%d\",%s} 1\n",
 			s.cfg.Profile.BlockTokens, caching, s.cfg.Events.Rank+i, s.cfg.cacheLabels())
 	}
+}
+
+// cacheLabels returns the labels of vllm:cache_config_info that tell the cache's size and layout. Only the sizes show that some layers
+// have a window: vLLM names a window only if all layers have it.
+func (c *ServerConfig) cacheLabels() string {
+	l := c.layout()
+	switch {
+	case c.NoKVCache:
+		return `kv_cache_size_tokens="None",num_gpu_blocks="1"`
+	case l.Groups == 0:
+		return fmt.Sprintf(`kv_cache_size_tokens="%d",num_gpu_blocks="%d"`, l.ToldTokens(), l.PoolBlocks())
+	}
+	stateBlock := "None"
+	if l.isLinear() {
+		stateBlock = strconv.Itoa(l.Profile.BlockTokens)
+	}
+	return fmt.Sprintf(`kv_cache_max_concurrency="%g",kv_cache_size_tokens="%d",mamba_block_size=%q,num_gpu_blocks="%d",sliding_window="None"`,
+		l.concurrency(), l.ToldTokens(), stateBlock, l.PoolBlocks()*c.Ranks)
+}
+
+// tierFamilies are the metrics of vLLM's offloading connector, for one rank.
+func (c *ServerConfig) tierFamilies() []family {
+	if c.CPUTier <= 0 {
+		return nil
+	}
+	labels := fmt.Sprintf(`,cpu_blocks_per_chunk="1",cpu_kv_cache_size_tokens="%d",cpu_num_chunks="%d"`,
+		c.layout().ToldTierTokens(c.OffloadBlocks), c.OffloadBlocks)
+	return []family{{"vllm:kv_offload_config_info", "gauge", "The configuration of the CPU tier.", []sample{{labels, 1}}}}
 }
 
 // families are the metrics of one rank. How requests ended is counted for the whole server and shown at the first.

@@ -53,9 +53,9 @@ func TestMetricsMoveWhenThoseOfTheRealEngineDo(t *testing.T) {
 func TestCacheConfigTellsTheLayout(t *testing.T) {
 	p := Profile{BlockTokens: 544, KVTokens: 300 * 544}
 	for want, cfg := range map[string]ServerConfig{
-		`kv_cache_size_tokens="None",num_gpu_blocks="1"`:         {NoKVCache: true},
-		`"159196",num_gpu_blocks="300",mamba_cache_mode="align"`: {Profile: p, Checkpoints: Checkpoints{Groups: 3, Blocks: 1}},
-		`"117028",num_gpu_blocks="300",sliding_window="1088"`:    {Profile: p, Checkpoints: Checkpoints{Groups: 5, Blocks: 2}},
+		`kv_cache_size_tokens="None",num_gpu_blocks="1"`:       {NoKVCache: true},
+		`"159196",mamba_block_size="544",num_gpu_blocks="300"`: {Profile: p, Checkpoints: Checkpoints{Groups: 3, Blocks: 1}},
+		`"95672",mamba_block_size="None",num_gpu_blocks="300"`: {Profile: p, Checkpoints: Checkpoints{Groups: 5, Blocks: 2}},
 	} {
 		if page := get(started(t, cfg), "/metrics").Body.String(); !strings.Contains(page, want) {
 			t.Errorf("want %s in\n%s", want, page)

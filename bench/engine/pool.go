@@ -14,8 +14,10 @@ type pool struct {
 	spare  int32 // idle blocks without content, newest first; linked by next
 	oldest int32 // idle cached blocks in the order in which they will be evicted
 	newest int32
-	held   int // blocks with refs > 0
-	lru    int // idle cached blocks
+	// demoted is the last of the blocks that demote has put at the start of that order.
+	demoted int32
+	held    int // blocks with refs > 0
+	lru     int // idle cached blocks
 	// neighbours are those of the block that lookup found last, in the order of eviction.
 	neighbours [2]int32
 
@@ -38,7 +40,7 @@ type block struct {
 }
 
 func newPool(size int) *pool {
-	return &pool{size: size, spare: none, oldest: none, newest: none, neighbours: [2]int32{none, none}, plain: true}
+	return &pool{size: size, spare: none, oldest: none, newest: none, demoted: none, neighbours: [2]int32{none, none}, plain: true}
 }
 
 // free is how many blocks can be taken now, evicting whatever is idle.
@@ -216,6 +218,7 @@ func (p *pool) clear() {
 		i = next
 	}
 	p.oldest, p.newest, p.lru = none, none, 0
+	p.demoted = none
 	for i := range p.blocks {
 		p.blocks[i].cached = false
 	}
@@ -235,8 +238,43 @@ func (p *pool) append(i int32) {
 	p.lru++
 }
 
+// demote has the idle block of that name evicted before all others, except for those that were demoted earlier.
+func (p *pool) demote(hash uint64) {
+	i, ok := p.byHash.Get(hash)
+	if !ok || p.blocks[i].refs > 0 {
+		return
+	}
+	p.unlink(i)
+	link := &p.oldest
+	if p.demoted != none {
+		link = &p.blocks[p.demoted].next
+	}
+	b := &p.blocks[i]
+	b.prev, b.next = p.demoted, *link
+	*link = i
+	if b.next == none {
+		p.newest = i
+	} else {
+		p.blocks[b.next].prev = i
+	}
+	p.demoted = i
+	p.lru++
+}
+
+// drop turns an idle cached block into a spare one.
+func (p *pool) drop(i int32) {
+	p.unlink(i)
+	p.evict(i)
+	b := &p.blocks[i]
+	b.cached = false
+	b.next, p.spare = p.spare, i
+}
+
 func (p *pool) unlink(i int32) {
 	b := &p.blocks[i]
+	if i == p.demoted {
+		p.demoted = b.prev
+	}
 	if b.prev == none {
 		p.oldest = b.next
 	} else {
@@ -253,6 +291,10 @@ func (p *pool) unlink(i int32) {
 // clearCache drops the content of all tiers.
 func (e *Engine) clearCache() {
 	e.pool.clear()
+	clear(e.turns)
+	if e.stateSlots != nil {
+		e.stateSlots.clear()
+	}
 	if e.slots != nil {
 		clear(e.slots.idle)
 		e.slots.saved = nil

@@ -36,6 +36,7 @@ type holding map[uint64]int
 func (h holding) apply(t interface{ Errorf(string, ...any) }, changes []Change) {
 	for _, c := range changes {
 		for _, hash := range c.Hashes {
+			hash = inGroup(hash, uint8(c.Group))
 			switch c.Kind {
 			case Stored:
 				h[hash]++
@@ -117,7 +118,7 @@ func TestARunFollowsItsParent(t *testing.T) {
 						if c.HasParent != (c.First > 0) {
 							rt.Errorf("a run from block %d on has a parent: %v", c.First, c.HasParent)
 						}
-						if c.HasParent && (known[c.Parent] == 0 || c.Parent+1 != c.Hashes[0]) {
+						if c.HasParent && (known[c.Parent] == 0 || uint32(c.Parent)+1 != uint32(c.Hashes[0])) {
 							rt.Errorf("the run %x follows %x, of which there are %d", c.Hashes, c.Parent, known[c.Parent])
 						}
 					}

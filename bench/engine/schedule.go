@@ -46,9 +46,14 @@ func (b *batch) cost(p Profile) time.Duration {
 	return p.decodeCost(b.checked, b.context) + experts + b.prompts
 }
 
-// prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the same step, as in vLLM.
-func (e *Engine) prefill(b *batch, s *seq) {
-	s.chunk = min(s.target-s.computed, b.budget, cmp.Or(e.p.MaxChunkTokens, b.budget))
+// prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the same step, as in vLLM. It returns
+// false if too few blocks are free. That takes vLLM's checkpoints, for without them s has all blocks of its prompt.
+func (e *Engine) prefill(b *batch, s *seq) bool {
+	chunk := e.stopAtCheckpoint(s, min(s.target-s.computed, b.budget, cmp.Or(e.p.MaxChunkTokens, b.budget)))
+	if !e.grow(s, chunk) {
+		return false
+	}
+	s.chunk = chunk
 	b.budget -= s.chunk
 	b.chunks++
 	cost := e.p.promptCost(s.chunk, s.computed)
@@ -59,8 +64,28 @@ func (e *Engine) prefill(b *batch, s *seq) {
 		e.name(s, i)
 	}
 	if e.p.TierAsVLLM && s.computed+s.chunk == s.target {
-		e.offloadPrompt(s.Blocks)
+		e.offloadPrompt(s)
 	}
+	return true
+}
+
+// decode gives s its next token and its drafts. It returns false if too few blocks are free.
+func (e *Engine) decode(b *batch, s *seq) bool {
+	checked := min(1+e.p.Drafts, b.budget)
+	accepted := s.acceptedOf(checked)
+	if !e.grow(s, accepted) {
+		return false
+	}
+	b.decode(s, checked, accepted)
+	return true
+}
+
+// schedule gives a running request its part of the step. It returns false if too few blocks are free.
+func (e *Engine) schedule(b *batch, s *seq) bool {
+	if s.decoding() {
+		return e.decode(b, s)
+	}
+	return e.prefill(b, s)
 }
 
 // idleStep is how often an engine looks at its queue while all its requests wait for the CPU tier.
@@ -106,12 +131,8 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 		case s.ready > b.start:
 			b.loading++
 		case b.budget == 0:
-		case !s.decoding():
-			e.prefill(b, s)
 		default:
-			checked := min(1+e.p.Drafts, b.budget)
-			accepted := s.acceptedOf(checked)
-			for !e.grow(s, accepted) {
+			for !e.schedule(b, s) {
 				if e.sharesContext {
 					e.overflow(b)
 					return false
@@ -122,7 +143,6 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 					return true
 				}
 			}
-			b.decode(s, checked, accepted)
 		}
 	}
 	return preempted
@@ -130,6 +150,9 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 
 // grow makes room for so many more tokens of s.
 func (e *Engine) grow(s *seq, tokens int) bool {
+	if e.checkpoints.sharesPool() {
+		return e.growGroups(s, s.computed-s.lastChunk, s.computed, s.computed+tokens)
+	}
 	for len(s.held)*e.p.BlockTokens < s.computed+tokens {
 		if e.pool.free() == 0 {
 			return false
@@ -144,7 +167,9 @@ func (e *Engine) preemptLast() {
 	s := e.running[i]
 	e.running[i] = nil
 	e.running = e.running[:i]
+	e.saveLastState(s)
 	e.leave(s)
+	s.lastChunk = 0
 	s.computed, s.chunk, s.target = 0, 0, s.PromptTokens+s.generated
 	e.waiting = slices.Insert(e.waiting, 0, s)
 	e.stats.Preemptions++
@@ -156,9 +181,15 @@ func (e *Engine) leave(s *seq) {
 		e.slots.release(s, e.p.BlockTokens)
 	}
 	if !e.p.TierAsVLLM {
-		e.touchOffloaded(s.Blocks)
+		e.touchOffloaded(s)
 	}
-	e.releaseStates(s)
+	if e.stateSlots != nil {
+		e.releaseSlots(s)
+	} else if e.checkpoints.isLinear() && s.remaining() == 0 {
+		e.demoteOldState(s)
+	}
+	e.releaseBefore(s, s.states.end()) // vLLM evicts them before the blocks of full attention
+	s.states = groupBlocks{}
 	e.pool.release(s.held)
 	s.held, s.running = s.held[:0], false
 	e.stuck = false
@@ -171,7 +202,7 @@ func (e *Engine) admit(b *batch) {
 	for n < len(e.waiting) && b.budget > 0 && len(e.running) < e.p.MaxSeqs && !e.stuck {
 		s := e.waiting[n]
 		if e.p.TierAsVLLM {
-			e.touchOffloaded(s.Blocks)
+			e.touchOffloaded(s)
 		}
 		fits := e.reserve(s)
 		if !fits && !e.sharesContext {
@@ -186,51 +217,68 @@ func (e *Engine) admit(b *batch) {
 		}
 		e.running = append(e.running, s)
 		if waits := e.beginLoad(b, s); !waits {
-			e.prefill(b, s)
+			e.prefill(b, s) // reserve has seen to it that the blocks are free
 		}
 	}
 	e.waiting = slices.Delete(e.waiting, 0, n)
 }
 
-// reserve pins what the cache has of s and takes blocks for the rest of what is to be computed. At least one token is always left
+// reserve pins what the cache has of s, and makes room for the rest of what is to be computed. At least one token is always left
 // to compute, for there must be something to sample from. It returns false, and takes nothing, if too few blocks are free.
 func (e *Engine) reserve(s *seq) bool {
-	blocks := e.p.blocksFor(s.target)
+	unit := e.p.BlockTokens
 	s.held = slices.Grow(s.held[:0], e.p.blocksFor(s.PromptTokens+s.OutputTokens))
-	limit := (s.target - 1) / e.p.BlockTokens
+	limit := (s.target - 1) / unit
 	if s.Anew {
 		limit = 0
 	}
-	chain := s.chain(e.p.BlockTokens)
+	chain := s.chain(unit)
 	found, idle := e.pool.find(s.held, chain, limit)
-	hits := e.lastCheckpoint(chain[:len(found)])
-	stateBlocks := e.planStates(s, chain, hits, len(found))
-	if hits < len(found) { // what is computed again gets blocks of its own
-		found, idle = e.pool.find(s.held, chain, hits)
+	h := e.hitOf(chain[:min(limit, len(chain))], len(found))
+	if h.onGPU < len(found) { // what is computed again gets blocks of its own
+		found, idle = e.pool.find(s.held, chain, h.onGPU)
 	}
-	if blocks-len(found)+stateBlocks > e.pool.free()-idle {
+	fetched := 0
+	if !s.admitted { // after a preemption they are gone
+		fetched = min(s.Fetched, s.target-1)
+	}
+	states := e.statesToAdmit(s, chain[:len(found)], max(h.end*unit, fetched))
+	if e.p.blocksFor(s.target)-len(found)+states > e.pool.free()-idle {
 		return false
 	}
-	for _, i := range found {
-		e.pool.pin(i)
-	}
-	e.takeStates(s)
-	e.pool.prefetch(chain[len(found):])
-	for s.held = found; len(s.held) < blocks; {
-		s.held = append(s.held, e.pool.take())
-	}
 	if e.slots != nil {
-		hits = min(e.slots.take(chain), limit)
+		h.onGPU = min(e.slots.take(chain), limit)
+		h.end = h.onGPU
 	}
-	s.computed, s.running = e.loadOffloaded(s, hits, limit)*e.p.BlockTokens, true
-	if !s.admitted { // after a preemption they are gone
-		s.computed = max(s.computed, min(s.Fetched, s.target-1))
-		for i := hits; i < s.computed/e.p.BlockTokens; i++ {
-			e.name(s, i)
-		}
+	s.hit, s.running = h, true
+	s.computed = max(h.end*unit, fetched)
+	s.loaded = (h.end - h.onGPU) * unit
+	e.hold(s, chain, found)
+	for i := h.onGPU; i < s.computed/unit; i++ {
+		e.name(s, i)
 	}
 	e.countAdmission(s)
 	return true
+}
+
+// hold pins the blocks that were found of a chain, and takes those for the rest of the prompt of s. With vLLM's checkpoints, it takes
+// only those for what is loaded or fetched, and each step takes its own.
+func (e *Engine) hold(s *seq, chain []uint64, found []int32) {
+	for _, i := range found {
+		e.pool.pin(i)
+	}
+	tokens := s.target
+	switch {
+	case e.stateSlots != nil:
+		e.holdSlots(s, chain[:len(found)])
+	case e.checkpoints.sharesPool():
+		e.holdStates(s, chain[:len(found)])
+		tokens = s.computed
+	}
+	e.pool.prefetch(chain[len(found):])
+	for s.held = found; len(s.held) < e.p.blocksFor(tokens); {
+		s.held = append(s.held, e.pool.take())
+	}
 }
 
 func (e *Engine) countAdmission(s *seq) {
@@ -277,6 +325,9 @@ func (e *Engine) extend(b batch) {
 	m := e.maxRun
 	for _, s := range e.running {
 		m = min(m, s.remaining())
+		if e.checkpoints.sharesPool() && s.computed == s.target { // the next step frees what its prompt has passed
+			m = 1
+		}
 	}
 	if e.journal != nil {
 		m = min(m, e.untilChange())
@@ -309,6 +360,9 @@ func (e *Engine) growth(m int) int {
 	n := 0
 	for _, s := range e.running {
 		n += max(0, e.p.blocksFor(s.computed+m)-len(s.held))
+	}
+	if e.checkpoints.sharesPool() {
+		n *= 1 + e.checkpoints.Groups
 	}
 	return n
 }
@@ -348,12 +402,17 @@ func (e *Engine) catchUp() {
 // finish accounts the rest of the run, reports it, and lets those go that are done or cancelled.
 func (e *Engine) finish(end time.Duration, emit func(Event)) {
 	e.account(e.run.steps - e.run.done)
+	for _, s := range e.running {
+		if s.isOver() {
+			e.saveLastState(s)
+		}
+	}
 	e.journal.flush(end)
 	e.stats.ComputedBusy += end - e.run.start
 	stay := e.running[:0]
 	for _, s := range e.running {
 		e.report(s, end, emit)
-		if !s.cancelled && s.remaining() > 0 {
+		if !s.isOver() {
 			stay = append(stay, s)
 			continue
 		}
@@ -394,6 +453,7 @@ func (e *Engine) report(s *seq, at time.Duration, emit func(Event)) {
 func (e *Engine) account(k int) {
 	e.stats.Steps += uint64(k)
 	for i, s := range e.running {
+		s.lastChunk = s.chunk
 		switch {
 		case s.chunk == 0:
 		case s.decoding():
@@ -406,7 +466,6 @@ func (e *Engine) account(k int) {
 			e.stats.PrefillTokens += uint64(s.chunk)
 			if s.decoding() {
 				e.sampled(s, 1)
-				e.releasePassedStates(s)
 			}
 		}
 	}
@@ -427,14 +486,18 @@ func (e *Engine) sampled(s *seq, k int) {
 type mark struct {
 	order int32 // twice the step, plus one for naming, which comes after the step
 	index int32 // of the request in the batch
-	block int32 // of the request
+	at    int32 // the request's block; for growGroups, its token
 }
 
 // markDecode lists the blocks that s, at that index in the batch, takes and completes while it decodes k tokens.
 func (e *Engine) markDecode(index int, s *seq, k int) {
 	unit := e.p.BlockTokens
-	for b := len(s.held); b*unit < s.computed+k; b++ {
-		e.marks = append(e.marks, mark{int32(2 * (b*unit - s.computed)), int32(index), int32(b)})
+	if e.checkpoints.sharesPool() {
+		e.markGroups(index, s, k)
+	} else {
+		for b := len(s.held); b*unit < s.computed+k; b++ {
+			e.marks = append(e.marks, mark{int32(2 * (b*unit - s.computed)), int32(index), int32(b)})
+		}
 	}
 	for b := s.computed / unit; (b+1)*unit <= s.computed+k; b++ {
 		e.marks = append(e.marks, mark{int32(2*((b+1)*unit-1-s.computed) + 1), int32(index), int32(b)})
@@ -447,18 +510,34 @@ func (e *Engine) fill() {
 		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.index, b.index))
 	})
 	for _, m := range e.marks {
-		s := e.running[m.index]
-		if m.order%2 == 0 {
+		switch s, at := e.running[m.index], int(m.at); {
+		case m.order%2 == 1:
+			e.name(s, at)
+		case e.checkpoints.sharesPool():
+			e.growGroups(s, at-1, at, at+1)
+		default:
 			s.held = append(s.held, e.pool.take())
-		} else {
-			e.name(s, int(m.block))
 		}
 	}
 	e.marks = e.marks[:0]
 }
 
-// name makes a full block of s known by its hash.
+// name is for a block of s that is full. It caches the block, and a checkpoint if one is due there.
 func (e *Engine) name(s *seq, i int) {
+	if e.stateSlots != nil {
+		if i+1 == s.hit.junction {
+			e.saveSlot(s, i+1)
+		}
+		return
+	}
+	e.cacheBlock(s, i)
+	if e.checkpoints.Groups > 0 && e.isInCheckpoint(s, i) {
+		e.nameStates(s, i)
+	}
+}
+
+// cacheBlock makes a full block of s known by its hash.
+func (e *Engine) cacheBlock(s *seq, i int) {
 	h, ok := s.hash(i, s.PromptTokens/e.p.BlockTokens)
 	switch {
 	case !ok, e.slots != nil:
@@ -468,8 +547,7 @@ func (e *Engine) name(s *seq, i int) {
 	case e.pool.register(s.held[i], h):
 		e.journal.stored(s, i, s.PromptTokens/e.p.BlockTokens)
 	}
-	e.nameStates(s, i, h)
 	if !e.p.TierAsVLLM {
-		e.offload(h)
+		e.offload(h, 0)
 	}
 }

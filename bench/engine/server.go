@@ -37,6 +37,8 @@ type ServerConfig struct {
 	Ranks int
 	// OffloadBlocks is the size of each rank's CPU tier, which events announce by placeholders. 0: none.
 	OffloadBlocks int
+	// CPUTier replaces OffloadBlocks by a multiple of the GPU's blocks. The metrics tell the size of this tier. 0: none.
+	CPUTier float64
 	// Seed changes all answers.
 	Seed uint64
 	// MarkEnds makes a full stop the last byte of every whole text, so that IsWhole can tell it from one that was cut.
@@ -53,9 +55,13 @@ type ServerConfig struct {
 	// SGLang makes it play that engine in place of vLLM. A fabric of SGLangRooms implies it.
 	SGLang *SGLang
 	// LlamaCpp makes it play that engine, with Profile.MaxSeqs slots that share one context. Answers keep vLLM's members.
-	// It does not go with SGLang, Ranks, OffloadBlocks, Checkpoints or Events.
+	// It does not go with SGLang, Ranks, a CPU tier, Attention, Checkpoints or Events.
 	LlamaCpp bool
-	// Checkpoints gives the model linear attention or sliding windows. Of the metrics, only vLLM's tell of them.
+	// Attention gives the model linear attention or sliding windows, with the cache, metrics and events that the engine has for such
+	// a model. Profile.KVTokens is then the size that the engine logs, so what fits with full attention still fits. In vLLM, linear
+	// attention has blocks of 512 tokens, whatever the profile says. See Attention.InVLLM and Attention.InSGLang.
+	Attention Attention
+	// Checkpoints describes such layers in detail, in place of Attention. Profile.KVTokens is then the pool of all groups.
 	Checkpoints Checkpoints
 	// NoKVCache gives it vLLM's metrics for a model such as BERT: one block, which is never in use. Profile.KVTokens should hold
 	// a few steps' tokens.
@@ -82,13 +88,28 @@ func (c ServerConfig) withDefaults() ServerConfig {
 		c.Speedup = 1
 	}
 	if c.MaxModelLen <= 0 {
-		c.MaxModelLen = 131_072
+		c.MaxModelLen = defaultModelTokens
 	}
 	c.MaxModelLen = min(c.MaxModelLen, c.Profile.KVTokens/c.Profile.BlockTokens*c.Profile.BlockTokens)
 	if c.MaxBodyBytes <= 0 {
 		c.MaxBodyBytes = 64 << 20
 	}
+	if c.Attention != FullAttention {
+		l := c.Attention.InVLLM(c.Profile, c.MaxModelLen)
+		if c.SGLang != nil {
+			l = c.Attention.InSGLang(c.Profile, c.MaxModelLen)
+		}
+		c.Profile, c.Checkpoints = l.Profile, l.Checkpoints
+	}
+	if c.CPUTier > 0 {
+		c.OffloadBlocks = max(int(c.CPUTier*float64(c.layout().PoolBlocks())), 1)
+	}
 	return c
+}
+
+// layout returns the layout of a configuration that has its defaults.
+func (c *ServerConfig) layout() Layout {
+	return Layout{Profile: c.Profile, Checkpoints: c.Checkpoints, MaxModelLen: c.MaxModelLen}
 }
 
 // Server is a simulated engine behind the HTTP API of vLLM's server. Start it before it takes requests and close it after.

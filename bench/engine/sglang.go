@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"strconv"
@@ -115,7 +116,7 @@ func (c *call) loads() (any, error) {
 		st := r.state()
 		loads = append(loads, map[string]any{
 			"dp_rank": i, "num_running_reqs": st.Running, "num_waiting_reqs": st.Queued,
-			"max_total_num_tokens": c.s.cfg.Profile.KVTokens, "token_usage": st.KVUsage,
+			"max_total_num_tokens": c.s.cfg.layout().ToldTokens(), "token_usage": st.KVUsage,
 		})
 	}
 	return map[string]any{"version": sglangVersion, "process_start_time": c.s.born.Unix(), "loads": loads}, nil
@@ -286,7 +287,7 @@ func (s *Server) sglangMetrics(w http.ResponseWriter, _ *http.Request) {
 	var ended Totals
 	var byRank [][]family
 	s.Inspect(func(e *Engine) {
-		byRank = append(byRank, sglangFamilies(e))
+		byRank = append(byRank, append(sglangFamilies(e), s.cfg.sglangPoolFamilies(e)...))
 		ended.Prompt += e.stats.Ended.Prompt
 		ended.Cached += e.stats.Ended.Cached
 		ended.Output += e.stats.Ended.Output
@@ -311,13 +312,35 @@ func (s *Server) writeSGLangRanks(w io.Writer, byRank [][]family) {
 	}
 }
 
+// sglangWindowRatio is the size of SGLang's pool for windows over that for full attention, --swa-full-tokens-ratio.
+const sglangWindowRatio = 0.8
+
+// sglangPoolFamilies are the metrics that tell the sizes of one scheduler's pools. Those of linear states count slots.
+func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
+	l := c.layout()
+	tokens := float64(l.ToldTokens())
+	families := []family{one("sglang:max_total_num_tokens", "gauge", "The cache's size in tokens.", tokens)}
+	if p := e.stateSlots; p != nil {
+		families = append(families,
+			one("sglang:mamba_available_tokens", "gauge", "Free slots for linear states.", float64(p.free()-p.lru)),
+			one("sglang:mamba_evictable_tokens", "gauge", "Slots with a checkpoint that no request holds.", float64(p.lru)),
+			one("sglang:mamba_used_tokens", "gauge", "Slots that requests hold.", float64(p.held)))
+	}
+	if l.Blocks > 1 {
+		families = append(families, one("sglang:max_total_num_tokens_swa", "gauge", "The size of the pool for windows.", math.Floor(sglangWindowRatio*tokens)))
+	}
+	if c.CPUTier > 0 {
+		families = append(families, one("sglang:hicache_host_total_tokens", "gauge", "The CPU tier's size in tokens.", math.Floor(c.CPUTier*tokens)))
+	}
+	return families
+}
+
 // sglangFamilies are the metrics of one scheduler. Its counter moves with each step, so also with each chunk of a prompt.
 func sglangFamilies(e *Engine) []family {
 	return []family{
 		one("sglang:num_running_reqs", "gauge", "Running requests.", float64(e.logged.running)),
 		one("sglang:num_queue_reqs", "gauge", "Waiting requests.", float64(e.logged.queued)),
 		one("sglang:token_usage", "gauge", "The share of the cache in use.", float64(e.logged.held)/float64(e.pool.size)),
-		one("sglang:max_total_num_tokens", "gauge", "The cache's size in tokens.", float64(e.p.KVTokens)),
 		one("sglang:page_size", "gauge", "A block's tokens.", float64(e.p.BlockTokens)),
 		{"sglang:realtime_tokens_total", "counter", "Tokens processed.", []sample{
 			{`,mode="prefill_compute"`, float64(e.stats.PrefillTokens)},

@@ -12,8 +12,8 @@ import (
 // tier holds the names of the blocks in CPU memory, and evicts the least recently used. It keeps them as idle blocks of a pool.
 type tier struct {
 	*pool
-	// onEvict gets the name of each block that is dropped.
-	onEvict func(hash uint64)
+	// onEvict gets the hash and the group of each block that is dropped.
+	onEvict func(hash uint64, group uint8)
 }
 
 func (t *tier) contains(hash uint64) bool {
@@ -31,28 +31,34 @@ func (t *tier) touch(hash uint64) bool {
 	return ok
 }
 
-// add enters a block that the tier lacks.
-func (t *tier) add(hash uint64) {
+// add enters a block of a group that the tier lacks.
+func (t *tier) add(hash uint64, group uint8) {
 	if t.lru == t.size {
-		t.onEvict(t.blocks[t.oldest].hash)
+		t.reportEvicted(t.oldest)
 	}
 	i := t.pick()
 	t.blocks[i].cached = false
-	t.register(i, hash)
+	t.blocks[i].group = group
+	t.register(i, inGroup(hash, group))
 	t.append(i)
+}
+
+func (t *tier) reportEvicted(i int32) {
+	b := &t.blocks[i]
+	t.onEvict(inGroup(b.hash, b.group), b.group)
 }
 
 func (t *tier) purge() {
 	for i := t.oldest; i != none; i = t.blocks[i].next {
-		t.onEvict(t.blocks[i].hash)
+		t.reportEvicted(i)
 	}
 	t.clear()
 }
 
-// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is computed is copied there. A prompt loads
-// from it what the GPU has evicted; see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
+// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is cached is copied there, also those of
+// checkpoints. A prompt loads from it what the GPU has evicted; see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
 func (e *Engine) Offload(blocks int) {
-	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64) { e.journal.offloadChange(OffloadRemoved, hash) }}
+	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64, group uint8) { e.journal.offloadChange(OffloadRemoved, hash, group) }}
 }
 
 // ShareOffload makes the engine use the tier of another engine, as with one KV store for a fleet. One goroutine must run both
@@ -63,13 +69,13 @@ func (e *Engine) ShareOffload(other *Engine) { e.offloaded = other.offloaded }
 // the request waits for its blocks while the engine works on others.
 func (e *Engine) SetLoadRate(bytesPerSecond float64) { e.loadRate = bytesPerSecond }
 
-// CachedInTier is how many blocks at the head of a chain the CPU tier has, 0 without a tier. A prompt loads those that follow its
-// Cached blocks.
+// CachedInTier is how many blocks at the head of a chain the CPU tier has, up to a checkpoint if it takes one; 0 without a tier.
+// A prompt loads those that follow its Cached blocks.
 func (e *Engine) CachedInTier(chain []uint64) int {
 	if e.offloaded == nil {
 		return 0
 	}
-	return e.offloaded.leading(chain)
+	return e.checkpoints.lastCheckpoint(e.offloaded.pool, chain[:e.offloaded.leading(chain)])
 }
 
 // LoadTime is how long so many tokens take on their way from the CPU tier to the GPU.
@@ -86,7 +92,7 @@ func (e *Engine) loadOnArrival(r *Request) time.Duration {
 		return 0
 	}
 	e.catchUp()
-	return e.LoadTime(e.CachedInTier(r.Blocks[e.pool.leading(r.Blocks):]) * e.p.BlockTokens)
+	return e.LoadTime(e.CachedInTier(r.Blocks[e.Cached(r.Blocks):]) * e.p.BlockTokens)
 }
 
 // beginLoad charges a step for the tokens that s, which it has just admitted, gets from the CPU tier. It reports whether s has to wait
@@ -103,47 +109,52 @@ func (e *Engine) beginLoad(b *batch, s *seq) (waits bool) {
 	return true
 }
 
-// touchOffloaded marks a prompt as used in the CPU tier, so that its end is evicted before its head.
-func (e *Engine) touchOffloaded(chain []uint64) {
+// touchOffloaded marks the prompt of s as used in the CPU tier, so that its end is evicted before its head.
+func (e *Engine) touchOffloaded(s *seq) {
 	if e.offloaded == nil {
 		return
 	}
-	for _, hash := range slices.Backward(chain) {
+	for place, hash := range slices.Backward(s.Blocks) {
+		e.touchOffloadedStates(s, place)
 		e.offloaded.touch(hash)
 	}
 }
 
-// offloadPrompt copies to the CPU tier all that it lacks of a prompt, also what was a hit on the GPU.
-func (e *Engine) offloadPrompt(chain []uint64) {
-	for _, hash := range slices.Backward(chain) {
-		e.offload(hash)
+// touchOffloadedStates marks a place of the prompt of s as used in the further groups, if s has hit or saved a checkpoint there.
+func (e *Engine) touchOffloadedStates(s *seq, place int) {
+	if e.checkpoints.Groups == 0 {
+		return
+	}
+	isHit := s.hit.end-e.checkpoints.Blocks <= place && place < s.hit.end
+	if !isHit && !e.isInCheckpoint(s, place) {
+		return
+	}
+	for group := range uint8(e.checkpoints.Groups) {
+		e.offloaded.touch(inGroup(s.Blocks[place], group+1))
 	}
 }
 
-// offload copies a block to the CPU tier, if there is one.
-func (e *Engine) offload(hash uint64) {
-	if e.offloaded != nil && !e.offloaded.touch(hash) {
-		e.offloaded.add(hash)
-		e.journal.offloadChange(OffloadStored, hash)
+// offloadPrompt copies to the CPU tier all that it lacks of the prompt of s in full attention, also what was a hit on the GPU.
+func (e *Engine) offloadPrompt(s *seq) {
+	if e.offloaded == nil {
+		return
+	}
+	for place, hash := range slices.Backward(s.Blocks) {
+		e.touchOffloadedStates(s, place)
+		e.offload(hash, 0)
 	}
 }
 
-// loadOffloaded continues a hit of so many blocks from the CPU tier, up to limit blocks, and returns its new length. s is the request in
-// the engine. e.name enters each of its loaded blocks into the GPU's cache.
-func (e *Engine) loadOffloaded(s *seq, hits, limit int) int {
-	s.loaded = 0
-	for ; e.offloaded != nil && hits < limit; hits++ {
-		if hash, ok := s.hash(hits, s.PromptTokens/e.p.BlockTokens); !ok || !e.offloaded.contains(hash) {
-			break
-		}
-		e.name(s, hits)
-		s.loaded += e.p.BlockTokens
+// offload copies a block of a group to the CPU tier, if there is one.
+func (e *Engine) offload(hash uint64, group uint8) {
+	if e.offloaded != nil && !e.offloaded.touch(inGroup(hash, group)) {
+		e.offloaded.add(hash, group)
+		e.journal.offloadChange(OffloadStored, hash, group)
 	}
-	return hits
 }
 
-func (j *journal) offloadChange(kind ChangeKind, hash uint64) {
+func (j *journal) offloadChange(kind ChangeKind, hash uint64, group uint8) {
 	if j != nil {
-		j.changes, j.last = append(j.changes, Change{Kind: kind, Hashes: []uint64{hash}}), nil
+		j.changes, j.last = append(j.changes, Change{Kind: kind, Group: int(group), Hashes: []uint64{hash}}), nil
 	}
 }

@@ -101,7 +101,7 @@ func TestTierEvictsTheLeastRecentlyUsed(t *testing.T) {
 				want = nil
 				continue
 			}
-			e.offload(hash)
+			e.offload(hash, 0)
 			want = slices.Insert(slices.DeleteFunc(want, func(h uint64) bool { return h == hash }), 0, hash)
 			want = want[:min(len(want), size)]
 		}

@@ -34,6 +34,7 @@ type Event struct {
 	// Group is -1 where the engine has one group and does not number it.
 	Group    int
 	SpecKind string // the group's kind of attention, such as full_attention
+	Window   int    // the group's sliding window in tokens, which only maps tell; 0 for none
 	Remote   bool
 	// Counts are how many copies of each removed hash are left; nil: not told.
 	Counts []int
@@ -121,7 +122,7 @@ func (f Form) appendMap(dst []byte, e *Event) []byte {
 		return appendPair(msgp.AppendMapHeader(dst, 1), "type", e.Kind.String())
 	}
 	extra := e.hasExtra()
-	dst = msgp.AppendMapHeader(dst, 8+ones(extra, e.Group >= 0, e.SpecKind != "", e.Remote))
+	dst = msgp.AppendMapHeader(dst, 8+ones(extra, e.Group >= 0, e.SpecKind != "", e.Window > 0, e.Remote))
 	dst = appendPair(dst, "type", e.Kind.String())
 	dst = f.appendHashes(msgp.AppendString(dst, "block_hashes"), e.Hashes)
 	dst = f.appendParent(msgp.AppendString(dst, "parent_block_hash"), e)
@@ -136,6 +137,9 @@ func (f Form) appendMap(dst []byte, e *Event) []byte {
 	dst = e.appendGroupPair(dst)
 	if e.SpecKind != "" {
 		dst = appendPair(dst, "kv_cache_spec_kind", e.SpecKind)
+	}
+	if e.Window > 0 {
+		dst = msgp.AppendInt(msgp.AppendString(dst, "kv_cache_spec_sliding_window"), e.Window)
 	}
 	return e.appendLocalityPair(dst)
 }

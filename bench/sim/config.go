@@ -84,8 +84,11 @@ type Config struct {
 	SharedTierRate float64
 	// Slots gives each engine so many slots in place of a shared cache, up to MaxSlots.
 	Slots int
-	// Layout is the model's kind of attention. Only FullAttention goes with CPUTier and Slots.
+	// Layout is the model's kind of attention. Only FullAttention goes with Slots. Profile.KVTokens is the size that the engine logs at
+	// its start; see EngineLayout.
 	Layout Layout
+	// SGLang gives LinearAttention the cache of SGLang 1.0.1 in place of that of vLLM 0.36. It changes no other layout.
+	SGLang bool
 	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
 	NoCachedTokens bool
 	// Unstreamed makes every answer come in one piece. Gateways and clients then see its first token
@@ -96,6 +99,8 @@ type Config struct {
 	// OnDue, unless it is nil, gets each request whose pause is over, as a load generator with a limit would. It must call send once,
 	// at once or in a later call.
 	OnDue func(r *trace.Request, send func())
+
+	facts *layoutFacts // set by withDefaults
 }
 
 // Mirror is what nodes know of the sizes of their backends' caches.
@@ -136,7 +141,11 @@ func (c Config) withDefaults() Config {
 	if c.Slower == 0 {
 		c.Slower = 1
 	}
-	c.Profile.BlockTokens = c.layout().blockTokens()
+	c.facts = c.newLayoutFacts()
+	c.Profile.BlockTokens = c.facts.blockTokens()
+	if c.SGLang && c.Layout == LinearAttention {
+		c.Profile.MaxSeqs = c.facts.Profile.MaxSeqs
+	}
 	if c.Profile.TokenBytes > 0 {
 		c.Router.Split.TokenBytes = float64(c.Profile.TokenBytes)
 	}
@@ -145,11 +154,12 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (c *Config) layout() *layoutFacts { return &layouts[c.Layout] }
+func (c *Config) layout() *layoutFacts { return c.facts }
 
 // profileOf is what the engine of that number is.
 func (c *Config) profileOf(number int) engine.Profile {
 	p := c.Profile
+	p.KVTokens = c.layout().Profile.KVTokens
 	if number%2 == 1 {
 		p.PrefillStep, p.DecodeStep = slower(p.PrefillStep, c.Slower), slower(p.DecodeStep, c.Slower)
 		p.PerPromptToken, p.PerSeq, p.PerKVToken = slower(p.PerPromptToken, c.Slower), slower(p.PerSeq, c.Slower), slower(p.PerKVToken, c.Slower)
@@ -197,8 +207,8 @@ func (c Config) Validate() error {
 	want(c.SharedTierRate == 0 || c.SharedTierRate >= 1e6 && c.CPUTier > 0 && c.Slots == 0,
 		"shared tier rate: %v: want 0, or a million bytes a second or more with a CPU tier and no slots", c.SharedTierRate)
 	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
-	want(c.Layout == FullAttention || c.Layout > 0 && int(c.Layout) < len(layouts) && c.Slots == 0 && c.CPUTier == 0,
-		"layout: %d: want full attention, or a known layout without slots and CPU tier", c.Layout)
+	want(c.Layout == FullAttention || c.Layout > 0 && c.Layout <= SlidingWindow && c.Slots == 0,
+		"layout: %d: want full attention, or a known layout without slots", c.Layout)
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
@@ -274,7 +284,7 @@ func (s *simulation) newEngine(number int) *engine.Engine {
 	e := engine.New(c.profileOf(number))
 	e.ReportTokens(c.pacesStreams())
 	e.UseCheckpoints(c.layout().Checkpoints)
-	tierBlocks := int(c.CPUTier * float64(c.Profile.KVTokens/trace.UnitTokens))
+	tierBlocks := c.tierBlocks()
 	switch {
 	case c.Slots > 0:
 		e.UseSlots(c.Slots, tierBlocks)
@@ -292,8 +302,11 @@ func (s *simulation) newEngine(number int) *engine.Engine {
 	return e
 }
 
-// capacity is what real engines tell of such a cache. vLLM tells that it has a CPU tier, but not
-// how many tokens that holds.
+// tierBlocks is the size of one engine's CPU tier.
+func (c *Config) tierBlocks() int { return int(c.CPUTier * float64(c.layout().PoolBlocks())) }
+
+// capacity is what real engines tell of such a cache. With full attention they tell that they have a CPU tier, but not how many tokens
+// it holds, as older vLLM does. With checkpoints they tell its size too, as vLLM 0.36 does, unless the tier is shared.
 func (c *Config) capacity() router.Capacity {
 	var told router.Capacity
 	if c.Slots > 0 {
@@ -308,7 +321,11 @@ func (c *Config) capacity() router.Capacity {
 	told.GPUTokens = c.Profile.KVTokens
 	told.Tokens = router.Count(told.GPUTokens, router.FromEngine)
 	c.layout().describe(&told)
-	if c.CPUTier > 0 && c.Mirror == Known {
+	switch {
+	case c.CPUTier == 0 || c.Mirror != Known:
+	case c.Layout != FullAttention && c.SharedTierRate == 0:
+		c.layout().describeTier(&told, c.tierBlocks())
+	default:
 		told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
 	}
 	return told

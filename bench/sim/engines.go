@@ -62,7 +62,7 @@ func (e *engines) submit(backend int, j *job) {
 	r := j.request
 	v.Advance(e.sim.loop.now, v.emit)
 	request := engine.Request{ID: j.id, PromptTokens: r.PromptTokens, OutputTokens: r.OutputTokens}
-	request.Blocks, request.OutputBlocks = e.sim.cfg.layout().requestBlocks(r)
+	request.Blocks, request.OutputBlocks = e.sim.cfg.layout().requestBlocks(r, j.id)
 	if j.prefilling {
 		request.OutputBlocks, request.OutputTokens = nil, 1
 	} else if j.split {

@@ -89,7 +89,7 @@ func (e *events) publish(number int, changes []engine.Change) {
 // product finds them.
 func (e *events) appendCheckpoints(told []kvindex.Held, number int, changes []engine.Change) []kvindex.Held {
 	layout, tracker := e.sim.cfg.layout(), &e.checkpoints[number]
-	if layout.Groups == 0 {
+	if layout.Groups == 0 || layout.StateSlots > 0 { // SGLang's events don't tell of states
 		return told
 	}
 	for group := range layout.Groups {

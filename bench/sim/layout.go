@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"math/rand/v2"
 	"slices"
 
 	"kvca/bench/engine"
@@ -9,40 +10,42 @@ import (
 	"kvca/router"
 )
 
-// This file describes the caches of models with linear attention or sliding windows, as vLLM reports them. Such layers form "groups",
+// This file describes the caches of models with linear attention or sliding windows, as engines report them. Such layers form "groups",
 // and a hit must end at a "checkpoint", where their state was saved. A "unit" is 128 tokens of a trace, and its "name" is its hash.
 
-// Layout is the kind of attention of the engines' model.
+// Layout is the kind of attention of the engines' model. It has the values of engine.Attention.
 type Layout int
 
 const (
 	// FullAttention lets a hit end with any block.
-	FullAttention Layout = iota
-	// LinearAttention is Qwen3.5's layout in vLLM: three groups of linear layers, and blocks of 512 tokens.
-	LinearAttention
+	FullAttention = Layout(engine.FullAttention)
+	// LinearAttention is Qwen3.5's layout. In vLLM it has three groups of linear layers, and blocks of 512 tokens.
+	LinearAttention = Layout(engine.LinearAttention)
 	// SlidingWindow is Gemma's: five groups of layers with a window of 1,024 tokens.
-	SlidingWindow
+	SlidingWindow = Layout(engine.SlidingWindow)
 )
 
-// layoutFacts describe a Layout. Groups is the number of further groups, beside the one of full attention. Blocks is how many blocks each
-// of them needs to go on from a checkpoint: 1 for a linear state, or the length of the window.
+// EngineLayout returns how each engine arranges its cache. Its Profile.KVTokens is the whole pool, which is larger than
+// Config.Profile.KVTokens if checkpoints take a part of it.
+func (c Config) EngineLayout() engine.Layout {
+	p := c.Profile
+	p.BlockTokens = trace.UnitTokens
+	if c.SGLang {
+		return engine.Attention(c.Layout).InSGLang(p, 0)
+	}
+	return engine.Attention(c.Layout).InVLLM(p, 0)
+}
+
+// layoutFacts describe the cache of a run's engines.
 type layoutFacts struct {
-	engine.Checkpoints
-	blockUnits int    // units of the trace in one block
-	kind       string // of the further groups, as their events have it
-	// reserved is the number of blocks that vLLM sets aside in each further group when it computes the size
-	// that it tells.
-	reserved int
+	engine.Layout
+	blockUnits int // units of the trace in one block
 }
 
-var layouts = [...]layoutFacts{
-	FullAttention:   {blockUnits: 1},
-	LinearAttention: {engine.Checkpoints{Groups: 3, Blocks: 1}, 4, "mamba", 2},
-	SlidingWindow:   {engine.Checkpoints{Groups: 5, Blocks: 8}, 1, "sliding_window", (1024+8192)/trace.UnitTokens + 1},
+func (c *Config) newLayoutFacts() *layoutFacts {
+	l := c.EngineLayout()
+	return &layoutFacts{l, l.Profile.BlockTokens / trace.UnitTokens}
 }
-
-// maxModelTokens is the length of the prompts for which vLLM tells the size of its cache.
-const maxModelTokens = 128 << 10
 
 func (l *layoutFacts) blockTokens() int { return l.blockUnits * trace.UnitTokens }
 
@@ -58,27 +61,45 @@ func (l *layoutFacts) blockNames(units []uint64) []uint64 {
 	return names
 }
 
-// requestBlocks returns the names of the blocks of a prompt, and of those that its answer fills.
-func (l *layoutFacts) requestBlocks(r *trace.Request) (prompt, answer []uint64) {
-	if l.blockUnits == 1 {
+// requestBlocks returns the names of the blocks of a prompt, and of those that its answer fills. A trace names only the answers that
+// come back. With checkpoints the others get names from id, which is unique in a run, since an answer's end decides where a state is saved.
+func (l *layoutFacts) requestBlocks(r *trace.Request, id uint64) (prompt, answer []uint64) {
+	if l.Groups == 0 {
 		return r.Names, r.Answer
 	}
 	rest := r.Names[len(r.Names)/l.blockUnits*l.blockUnits:]
-	return l.blockNames(r.Names), l.blockNames(slices.Concat(rest, r.Answer))
+	prompt, answer = l.blockNames(r.Names), l.blockNames(slices.Concat(rest, r.Answer))
+	names := rand.NewPCG(id, 0)
+	for range (r.PromptTokens+r.OutputTokens)/l.blockTokens() - len(prompt) - len(answer) {
+		answer = append(answer, names.Uint64())
+	}
+	return prompt, answer
 }
 
-// describe changes what an engine with full attention tells of its cache to what vLLM tells with this layout.
+// describe changes what an engine with full attention tells of its cache to what it tells with this layout.
 func (l *layoutFacts) describe(told *router.Capacity) {
 	if l.Groups == 0 {
 		return
 	}
 	told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheCheckpoints, From: router.FromEngine}
-	told.Layout = router.Layout{BlockTokens: l.blockTokens(), Checkpoints: true, PoolTokens: told.GPUTokens}
-	if l.kind == "mamba" { // the metrics don't tell a window's length
+	told.Layout = router.Layout{BlockTokens: l.blockTokens(), Checkpoints: true, MaxCheckpoints: l.StateSlots}
+	if l.StateSlots == 0 {
+		told.Layout.PoolTokens = l.Profile.KVTokens
+	}
+	if l.StateSlots == 0 && l.Blocks == 1 { // the metrics don't tell a window's length
 		told.Layout.CheckpointTokens = l.Groups * l.blockTokens()
 	}
-	told.GPUTokens = told.GPUTokens * maxModelTokens / (maxModelTokens + l.Groups*l.reserved*l.blockTokens())
+	told.GPUTokens = l.ToldTokens()
 	told.Tokens.Value = told.GPUTokens
+}
+
+// describeTier adds what an engine with this layout tells of a CPU tier of so many blocks. The tier has copies of the GPU's blocks, so
+// a smaller one adds nothing.
+func (l *layoutFacts) describeTier(told *router.Capacity, blocks int) {
+	if tokens := l.ToldTierTokens(blocks); tokens > told.GPUTokens {
+		told.Kind.Value = router.CacheTiers
+		told.Tokens.Value = tokens
+	}
 }
 
 // event returns a stored or removed change as the event that vLLM would publish, without its tokens.
@@ -90,9 +111,6 @@ func (l *layoutFacts) event(c *engine.Change) *kvevent.Event {
 		e.Stored.Parent, e.Stored.HasParent = c.Parent, c.HasParent
 		e.Stored.BlockSize = l.blockTokens()
 	}
-	if c.Group > 0 {
-		e.SpecKind = l.kind
-		e.Window = l.Blocks * l.blockTokens()
-	}
+	e.SpecKind, e.Window = l.GroupKind(c.Group, l.blockTokens())
 	return e
 }

@@ -1,0 +1,137 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// This file defines the kinds of attention that the simulator and the simulated server offer, and the sizes that an engine tells of
+// such a cache. For example, vLLM logs 400,000 tokens for a model with linear attention and a context of 131,072. A prompt of that
+// length takes 256 blocks of 512 tokens, and 6 more for its states. So the pool has 400,000 / 131,072 * 262 = 800 blocks.
+
+// Attention is a model's kind of attention.
+type Attention int
+
+const (
+	// FullAttention lets a hit end with any block.
+	FullAttention Attention = iota
+	// LinearAttention is Qwen3.5's layout: three of four layers keep one state for all earlier tokens.
+	LinearAttention
+	// SlidingWindow is Gemma 3's layout: five of six layers see only the last 1,024 tokens.
+	SlidingWindow
+)
+
+// AttentionNames lists the names that AttentionNamed takes, for help texts and errors.
+const AttentionNames = "full, linear or window"
+
+var attentionNames = []string{FullAttention: "full", LinearAttention: "linear", SlidingWindow: "window"}
+
+// AttentionNamed returns the kind with that name, or an error that lists the names.
+func AttentionNamed(name string) (Attention, error) {
+	i := slices.Index(attentionNames, name)
+	if i < 0 {
+		return FullAttention, fmt.Errorf("unknown %q: want %s", name, AttentionNames)
+	}
+	return Attention(i), nil
+}
+
+// String returns the name that AttentionNamed takes.
+func (a Attention) String() string {
+	if a < 0 || int(a) >= len(attentionNames) {
+		return fmt.Sprintf("Attention(%d)", int(a))
+	}
+	return attentionNames[a]
+}
+
+const (
+	// defaultModelTokens is the longest prompt and answer together, unless the cache is smaller.
+	defaultModelTokens = 131_072
+	// linearGroups is the number of linear layers for each layer of full attention.
+	linearGroups = 3
+	// linearBlockTokens is vLLM's block for such a model. It enlarges its blocks until one holds a state.
+	linearBlockTokens = 512
+	// windowGroups is the number of layers with a window for each layer of full attention.
+	windowGroups = 5
+	// windowTokens is the length of that window.
+	windowTokens = 1024
+	// stepsInFlight is how many steps vLLM has under way at once: it plans a step while the GPU computes the one before.
+	stepsInFlight = 2
+	// sglangStateRatio is SGLang's memory for states over that for full attention, --mamba-full-memory-ratio.
+	sglangStateRatio = 0.9
+	// minStateSlots lets eight requests run on an SGLang whose cache is far smaller than a real one.
+	minStateSlots = 8 * slotsPerRequest
+)
+
+// Layout is how an engine arranges its cache for a model.
+type Layout struct {
+	// Profile is for New. Its KVTokens is the pool of blocks, of which vLLM's checkpoints take a part.
+	Profile Profile
+	// Checkpoints is for Engine.UseCheckpoints.
+	Checkpoints
+	// MaxModelLen is the length of the requests for which vLLM tells the size of its cache, in tokens.
+	MaxModelLen int
+}
+
+// InVLLM returns the layout of a vLLM 0.36 that logs p.KVTokens as its cache's size, give or take a block. Every request that fits p
+// with full attention fits this layout too. A maxModelLen of 0 is 131,072 tokens, and it is never more than p.KVTokens.
+func (a Attention) InVLLM(p Profile, maxModelLen int) Layout {
+	p = p.withDefaults()
+	l := Layout{Profile: p, MaxModelLen: min(cmp.Or(maxModelLen, defaultModelTokens), p.KVTokens)}
+	switch a {
+	case LinearAttention:
+		l.Profile.BlockTokens = linearBlockTokens
+		l.Checkpoints = Checkpoints{Groups: linearGroups, Blocks: 1}
+	case SlidingWindow:
+		l.Checkpoints = Checkpoints{Groups: windowGroups, Blocks: max(p.blocksFor(windowTokens), 2)} // 1 would be a linear state
+	default:
+		return l
+	}
+	blocks := (p.KVTokens*l.longestRequestBlocks() + l.MaxModelLen - 1) / l.MaxModelLen
+	l.Profile.KVTokens = blocks * l.Profile.BlockTokens
+	return l
+}
+
+// InSGLang is InVLLM for SGLang 1.0.1, which keeps linear states in a pool of their own. That pool also limits Profile.MaxSeqs.
+// Sliding windows are simulated as in vLLM.
+func (a Attention) InSGLang(p Profile, maxModelLen int) Layout {
+	if a != LinearAttention {
+		return a.InVLLM(p, maxModelLen)
+	}
+	l := FullAttention.InVLLM(p, maxModelLen)
+	slots := int(sglangStateRatio * float64(p.KVTokens) / (linearGroups * linearBlockTokens))
+	l.Checkpoints = Checkpoints{Groups: 1, Blocks: 1, StateSlots: max(slots, minStateSlots)}
+	l.Profile.MaxSeqs = min(l.Profile.MaxSeqs, l.StateSlots/slotsPerRequest)
+	return l
+}
+
+// PoolBlocks is the number of blocks on the GPU.
+func (l Layout) PoolBlocks() int { return l.Profile.KVTokens / l.Profile.BlockTokens }
+
+// longestRequestBlocks is what vLLM sets aside for a request of MaxModelLen tokens, in all groups.
+func (l Layout) longestRequestBlocks() int {
+	return l.Profile.blocksFor(l.MaxModelLen) + l.reservedBlocks(l.Profile, l.MaxModelLen, stepsInFlight)
+}
+
+// concurrency is how many requests of MaxModelLen tokens the pool holds.
+func (l Layout) concurrency() float64 {
+	return float64(l.PoolBlocks()) / float64(l.longestRequestBlocks())
+}
+
+// ToldTokens is the size of the GPU's cache as the engine logs it and tells it in its metrics. With checkpoints, it holds only for
+// requests of MaxModelLen tokens.
+func (l Layout) ToldTokens() int {
+	if !l.sharesPool() {
+		return l.Profile.KVTokens
+	}
+	return int(l.concurrency() * float64(l.MaxModelLen))
+}
+
+// ToldTierTokens is the size that the engine tells of a CPU tier of so many blocks. vLLM counts one checkpoint for MaxModelLen tokens.
+func (l Layout) ToldTierTokens(blocks int) int {
+	if !l.sharesPool() {
+		return blocks * l.Profile.BlockTokens
+	}
+	full := l.Profile.blocksFor(l.MaxModelLen)
+	return blocks * l.MaxModelLen / (full + l.Groups*min(l.Blocks, full))
+}

@@ -1,0 +1,272 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+)
+
+// This file has the rules of vLLM 0.36 for layers with linear attention or sliding windows (v1/core/single_type_kv_cache_manager.py).
+// Such layers form "further groups", which share the pool with full attention. `make cache-fidelity` compares the two caches.
+//
+// A request takes blocks step by step, and gives up those of the further groups that it has passed. For example, with linear attention
+// and blocks of 512 tokens, a prompt of 1,300 tokens is computed in two steps. The first ends at 1,024, and its state is cached as a
+// checkpoint. The second takes another block in each group for the live state, and the checkpoint becomes evictable. The answer takes
+// a new block at 1,536 and at 2,048, and holds on to the one before. If it ends at 2,100, the state at 2,048 is cached too.
+//
+// A window's layers take a block for every block of a chunk, so a long prompt evicts several times its length. Only the windows before
+// checkpoints are cached. The other blocks are free memory once they are passed.
+
+// groupBlocks are the blocks that a request holds in the further groups.
+type groupBlocks struct {
+	places []int   // in prompt and answer, counted in blocks and ascending
+	blocks []int32 // for each place, one block of each group
+	// grownTo is the number of the request's tokens for which it has had blocks.
+	grownTo int
+	// lastSaved is where its last checkpoint ends, in blocks; 0 if it has saved none.
+	lastSaved int
+}
+
+// end returns the place behind the last one.
+func (g *groupBlocks) end() int {
+	if len(g.places) == 0 {
+		return 0
+	}
+	return g.places[len(g.places)-1] + 1
+}
+
+// liveStates is how many states a request needs in each linear group: a step reads one, and may write another.
+const liveStates = 2
+
+// reservedBlocks is the most that a request of so many tokens holds in all further groups, with so many steps under way.
+func (c Checkpoints) reservedBlocks(p Profile, tokens, steps int) int {
+	switch {
+	case !c.sharesPool():
+		return 0
+	case c.isLinear():
+		return c.Groups * liveStates
+	}
+	return c.Groups * (p.blocksFor(min(c.Blocks*p.BlockTokens-1+steps*p.MaxBatchedTokens, tokens)) + 1)
+}
+
+// firstLive returns the first place of the further groups that a request needs after so many tokens.
+func (e *Engine) firstLive(computed int) int {
+	reach := 1
+	if !e.checkpoints.isLinear() {
+		reach = e.checkpoints.Blocks*e.p.BlockTokens - 1
+	}
+	return max(computed-reach, 0) / e.p.BlockTokens
+}
+
+// newPlaces returns the range of places that a step up to so many tokens adds, if those before held are there.
+func (e *Engine) newPlaces(held, tokens int) (from, to int) {
+	to = e.p.blocksFor(tokens)
+	if e.checkpoints.isLinear() {
+		held = max(held, to-1)
+	}
+	return min(held, to), to
+}
+
+// statesToAdmit is how many free blocks the further groups need for the first step of s. hit names the blocks of its hit on the GPU,
+// and the step begins behind so many computed tokens.
+func (e *Engine) statesToAdmit(s *seq, hit []uint64, computed int) (free int) {
+	if !e.checkpoints.sharesPool() {
+		return 0
+	}
+	first, held := e.firstLive(computed), e.p.blocksFor(computed)
+	for _, hash := range hit[min(first, len(hit)):] {
+		for group := range uint8(e.checkpoints.Groups) {
+			if i, _ := e.pool.byHash.Get(inGroup(hash, group+1)); e.pool.blocks[i].refs == 0 {
+				free++
+			}
+		}
+	}
+	loaded := held - max(first, len(hit))
+	from, to := e.newPlaces(held, min(s.target, computed+e.p.MaxBatchedTokens))
+	return free + e.checkpoints.Groups*(loaded+to-from)
+}
+
+// holdStates gives s the checkpoint behind which it begins: it pins what the GPU has of it, and takes blocks for what is loaded.
+func (e *Engine) holdStates(s *seq, hit []uint64) {
+	first := e.firstLive(s.computed)
+	for place := first; place < len(hit); place++ {
+		s.states.places = append(s.states.places, place)
+		for group := range uint8(e.checkpoints.Groups) {
+			i, _ := e.pool.byHash.Get(inGroup(hit[place], group+1))
+			e.pool.pin(i)
+			s.states.blocks = append(s.states.blocks, i)
+		}
+	}
+	e.takeStates(s, max(first, len(hit)), e.p.blocksFor(s.computed))
+}
+
+// takeStates takes a block of each further group for a range of places.
+func (e *Engine) takeStates(s *seq, from, to int) {
+	for place := from; place < to; place++ {
+		s.states.places = append(s.states.places, place)
+		for range e.checkpoints.Groups {
+			s.states.blocks = append(s.states.blocks, e.pool.take())
+		}
+	}
+}
+
+// growGroups gives s the blocks of all groups for a step that computes its tokens from `from` to `to`. It returns false, and takes
+// nothing, if too few are free. vLLM plans a step while the one before still runs, so s keeps what that step reads, which began at
+// `settled`. If blocks are short, it keeps only what this step reads.
+func (e *Engine) growGroups(s *seq, settled, from, to int) bool {
+	if s.states.grownTo >= to {
+		return true
+	}
+	first, end := e.newPlaces(s.states.end(), to)
+	needed := end - len(s.held) + e.checkpoints.Groups*(end-first)
+	e.releasePassed(s, settled)
+	if needed > e.pool.free() {
+		e.releaseBefore(s, e.firstLive(from))
+	}
+	if needed > e.pool.free() {
+		return false
+	}
+	e.takeStates(s, first, end)
+	for len(s.held) < end {
+		s.held = append(s.held, e.pool.take())
+	}
+	s.states.grownTo = to
+	return true
+}
+
+// markGroups lists the steps in which growGroups has work, while s, at that index in the batch, decodes k tokens. They are the first
+// three of a block: one takes the block, and the next two may give up a linear state.
+func (e *Engine) markGroups(index int, s *seq, k int) {
+	unit, from := e.p.BlockTokens, max(s.computed, s.states.grownTo)
+	for start := from / unit * unit; start < s.computed+k; start += unit {
+		for token := max(start, from); token < min(start+min(3, unit), s.computed+k); token++ {
+			e.marks = append(e.marks, mark{int32(2 * (token - s.computed)), int32(index), int32(token)})
+		}
+	}
+}
+
+// releasePassed gives up the blocks of the further groups that s does not need after so many tokens.
+func (e *Engine) releasePassed(s *seq, computed int) {
+	first := e.firstLive(computed)
+	if place, ok := e.answerCheckpoint(s, computed); ok {
+		first = min(first, place)
+	}
+	if e.releaseBefore(s, first) && computed <= s.target { // an answer takes as many blocks as it gives up
+		e.stuck = false
+	}
+}
+
+// releaseBefore gives up the blocks of s before a place, group by group, and in each group the last one first. It reports whether
+// there were any.
+func (e *Engine) releaseBefore(s *seq, place int) bool {
+	n, _ := slices.BinarySearch(s.states.places, place)
+	g, groups := &s.states, e.checkpoints.Groups
+	for group := range groups {
+		for i := (n-1)*groups + group; i >= 0; i -= groups {
+			e.pool.release(g.blocks[i : i+1])
+		}
+	}
+	g.places = slices.Delete(g.places, 0, n)
+	g.blocks = slices.Delete(g.blocks, 0, n*groups)
+	return n > 0
+}
+
+// promptCheckpoints returns where s saves checkpoints, in blocks: at its junction, where the same prompt would go on, and where a
+// longer one would. The last two differ only for a prompt of whole blocks, whose last token must be computed again.
+func (e *Engine) promptCheckpoints(s *seq) [3]int {
+	return [3]int{s.hit.junction, (s.PromptTokens - 1) / e.p.BlockTokens, s.PromptTokens / e.p.BlockTokens}
+}
+
+// isInCheckpoint reports whether a place of s belongs to one of its promptCheckpoints.
+func (e *Engine) isInCheckpoint(s *seq, place int) bool {
+	for _, end := range e.promptCheckpoints(s) {
+		if end-e.checkpoints.Blocks <= place && place < end {
+			return true
+		}
+	}
+	return false
+}
+
+// answerCheckpoint returns the place of the last block that the answer of s has completed after so many tokens. It returns false if
+// there is none, and for windows, which save no checkpoint there.
+func (e *Engine) answerCheckpoint(s *seq, computed int) (place int, ok bool) {
+	place = computed/e.p.BlockTokens - 1
+	return place, e.checkpoints.isLinear() && place >= s.PromptTokens/e.p.BlockTokens
+}
+
+func (e *Engine) saveAnswerState(s *seq) {
+	if place, ok := e.answerCheckpoint(s, s.computed); ok {
+		e.nameStates(s, place)
+	}
+}
+
+// nameStates caches the blocks of the further groups at a place of s, if it holds them.
+func (e *Engine) nameStates(s *seq, place int) {
+	promptBlocks, groups := s.PromptTokens/e.p.BlockTokens, e.checkpoints.Groups
+	hash, hasName := s.hash(place, promptBlocks)
+	n, isHeld := slices.BinarySearch(s.states.places, place)
+	if !hasName || !isHeld {
+		return
+	}
+	for k, i := range s.states.blocks[n*groups : (n+1)*groups] {
+		group := uint8(k + 1)
+		if !e.pool.register(i, inGroup(hash, group)) {
+			continue
+		}
+		e.pool.blocks[i].group = group
+		s.states.lastSaved = place + 1
+		e.journal.storedState(s, place, promptBlocks, group)
+		if !e.p.TierAsVLLM || place < promptBlocks {
+			e.offload(hash, group)
+		}
+	}
+}
+
+// turnEnd is what vLLM remembers of the last checkpoint of a finished request, to tell a conversation's old states from shared ones.
+type turnEnd struct {
+	isContinued bool   // one later request has gone on from it
+	hasPrevious bool   // its request went on from another turn's end
+	previous    uint64 // the name of that
+}
+
+// demoteOldState is for a request with linear attention that has finished. If it is the third turn of a conversation or later, the
+// state from two turns ago is evicted before all other cached blocks. A junction, or a state from which two requests went on, is spared.
+func (e *Engine) demoteOldState(s *seq) {
+	nameAt := func(end int) uint64 {
+		hash, _ := s.hash(end-1, s.PromptTokens/e.p.BlockTokens)
+		return hash
+	}
+	if s.hit.junction > 0 {
+		delete(e.turns, nameAt(s.hit.junction))
+	}
+	if s.states.lastSaved == 0 || s.states.lastSaved == s.hit.junction {
+		return
+	}
+	var end turnEnd
+	if s.hit.onGPU > 0 {
+		end = e.continueTurn(nameAt(s.hit.onGPU))
+	}
+	e.turns[nameAt(s.states.lastSaved)] = end
+	if len(e.turns) > e.pool.size {
+		maps.DeleteFunc(e.turns, func(hash uint64, _ turnEnd) bool {
+			_, isCached := e.pool.byHash.Get(inGroup(hash, 1))
+			return !isCached
+		})
+	}
+}
+
+// continueTurn notes that a request went on from the checkpoint of that name, and returns what to remember of the request's own end.
+func (e *Engine) continueTurn(hash uint64) turnEnd {
+	last, ok := e.turns[hash]
+	if !ok || last.isContinued {
+		delete(e.turns, hash)
+		return turnEnd{}
+	}
+	e.turns[hash] = turnEnd{isContinued: true}
+	if old := e.turns[last.previous]; last.hasPrevious && old != (turnEnd{}) {
+		delete(e.turns, last.previous)
+		for group := range uint8(e.checkpoints.Groups) {
+			e.pool.demote(inGroup(last.previous, group+1))
+		}
+	}
+	return turnEnd{hasPrevious: true, previous: hash}
+}
