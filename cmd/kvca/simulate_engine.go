@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/bench/engine"
+	"kvca/bench/sim"
 )
 
 // maxEngineSpeed is the bound of --simulate-speed too.
@@ -19,12 +20,17 @@ func simulateEngineCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "simulate-engine",
 		Usage: "run one simulated inference server, without a gateway or a GPU",
-		Description: examples("kvca simulate-engine --listen 127.0.0.1:8001 --profile 70b") + "\n\n" +
+		Description: examples(
+			"kvca simulate-engine --listen 127.0.0.1:8001 --profile 70b",
+			"kvca simulate-engine --attention window --cpu-tier 2",
+		) + "\n\n" +
 			"It has vLLM's API, metrics and prefix cache, and answers with made-up words. A signal ends it at once, like a crash.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "its address, `HOST:PORT`", Value: "127.0.0.1:8000"},
 			&cli.StringFlag{Name: "model", Usage: "`NAME` of the model that it serves", Value: "sim"},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of its timing and cache, as for kvca simulate", Value: "8b"},
+			attentionFlag(),
+			&cli.Float64Flag{Name: "cpu-tier", Usage: "it has `X` times its GPU cache in CPU memory"},
 			&cli.Float64Flag{Name: "speed", Usage: "its speed relative to a real engine, `X`", Value: 1},
 		},
 		Action: runSimulatedEngine,
@@ -40,6 +46,14 @@ func runSimulatedEngine(c *cli.Context) error {
 	if !(speed > 0 && speed <= maxEngineSpeed) {
 		return fmt.Errorf("simulate-engine: --speed: %v is out of range: want more than 0, and %.0f at most", speed, maxEngineSpeed)
 	}
+	attention, err := engine.AttentionNamed(c.String("attention"))
+	if err != nil {
+		return fmt.Errorf("simulate-engine: --attention: %w", err)
+	}
+	tier := c.Float64("cpu-tier")
+	if !(tier >= 0 && tier <= sim.MaxCPUTier) {
+		return fmt.Errorf("simulate-engine: --cpu-tier: %v is out of range: want 0 to %d", tier, sim.MaxCPUTier)
+	}
 	ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	listener, err := net.Listen("tcp", c.String("listen"))
@@ -47,5 +61,6 @@ func runSimulatedEngine(c *cli.Context) error {
 		return fmt.Errorf("simulate-engine: --listen: %w", err)
 	}
 	fmt.Fprintf(c.App.Writer, "serving %s at http://%s\n", c.String("model"), listener.Addr())
-	return engine.Serve(ctx, listener, engine.NewServer(engine.ServerConfig{Model: c.String("model"), Profile: profile, Speedup: speed}))
+	cfg := engine.ServerConfig{Model: c.String("model"), Profile: profile, Speedup: speed, Attention: attention, CPUTier: tier}
+	return engine.Serve(ctx, listener, engine.NewServer(cfg))
 }

@@ -44,7 +44,7 @@ var timeUnits = map[string]time.Duration{"": 0, "s": time.Second, "ms": time.Mil
 func traceFlags() []cli.Flag {
 	const fromFile = "from the file, or the profile's"
 	return []cli.Flag{
-		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens", DefaultText: fromFile},
+		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens, as vLLM logs at its start", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
 		&cli.StringFlag{Name: "batch-speeds", Usage: "`LIST` of requests at once and the tokens a second of each, such as 16=60,64=38; needs --decode-speed", DefaultText: fromFile},
