@@ -83,14 +83,17 @@ type hit struct {
 func (e *Engine) hitOf(chain []uint64, found int) hit {
 	h := hit{onGPU: e.checkpoints.lastCheckpoint(e.statePool(), chain[:found])}
 	h.end = h.onGPU
-	if t := e.offloaded; t != nil {
-		rest := chain[h.onGPU:]
-		inTier := t.leading(rest)
-		h.end += e.checkpoints.lastCheckpoint(t.pool, rest[:inTier])
-		found = max(found, h.onGPU+inTier)
+	if found > h.onGPU {
+		h.junction = found // also if the tier has its checkpoint, which the GPU then caches again
 	}
-	if found > h.end {
-		h.junction = found
+	if e.offloaded == nil {
+		return h
+	}
+	rest := chain[h.onGPU:]
+	inTier := e.offloaded.leading(rest)
+	h.end += e.checkpoints.lastCheckpoint(e.offloaded.pool, rest[:inTier])
+	if h.onGPU+inTier > h.end {
+		h.junction = max(h.junction, h.onGPU+inTier)
 	}
 	return h
 }

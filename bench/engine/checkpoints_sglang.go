@@ -83,7 +83,7 @@ func (e *Engine) saveSlot(s *seq, end int) {
 		p.register(i, inGroup(hash, 1))
 		p.isFork[i] = false
 	}
-	p.isFork[i] = p.isFork[i] || end == s.hit.junction
+	p.isFork[i] = p.isFork[i] || end == s.hit.junction && end > s.hit.end
 	e.offload(hash, 1)
 	e.freeOlderSlots(s, end)
 	p.release(s.slots.checkpoint)

@@ -22,13 +22,12 @@
 //
 // It departs from vLLM in these ways:
 //
-//   - A prompt takes all its blocks when it starts, not chunk by chunk.
+//   - With full attention, a prompt takes all its blocks when it starts, not chunk by chunk.
 //   - A head of the queue that did not fit is looked at again when some request has left, not in every step.
 //   - If the same content is computed twice at once, only the first copy has a name, unless KeepCopies says otherwise.
 //   - There is no swapping, and a sequence costs what its context costs, whatever the kernel's tiles.
-//   - With linear attention or a sliding window (checkpoints.go), a request holds the checkpoints that it hits and leaves until it
-//     ends, unless ReleasePassed is set, and no room for the chunks of its prompt. A window that is not full does not grow with the
-//     answer. Steps cost what Profile says.
+//   - With linear attention or a sliding window (attention.go), the cache differs, and steps still cost what Profile says. A chunk of a
+//     prompt ends at each linear checkpoint, and need not end with a block. Drafts take no states, and loading a state takes no time.
 //
 // A step of a dense model grows mainly with its contexts. A step of a mixture of experts also grows with its sequences, steeply at
 // first (profile.go). With Profile.Drafts a step writes several tokens of each sequence.
@@ -94,7 +93,7 @@
 //
 // # Files
 //
-// Of the engine: engine, schedule (steps), pool, tier, checkpoints and slots (caches), changes (what they report), profile. Of the server:
-// server, driver (time), call and stream (HTTP), job (answers), tokens (tokenizer and template), a file per API with sampling for what
-// they share, script (orders in the text), events, faults, stop, metrics.
+// Of the engine: engine, schedule (steps), pool, tier, checkpoints and slots (caches), changes (what they report), profile,
+// attention (layouts). Of the server: server, driver (time), call and stream (HTTP), job (answers), tokens (tokenizer and
+// template), a file per API with sampling for what they share, script (orders in the text), events, faults, stop, metrics.
 package engine

@@ -194,6 +194,9 @@ type gauges struct {
 
 func (e *Engine) updateGauges() {
 	e.shown = gauges{running: len(e.running), queued: len(e.waiting), held: e.pool.held}
+	if p := e.stateSlots; p != nil { // SGLang tells the share of the fuller pool
+		e.shown.held = max(e.shown.held, p.held*e.pool.size/p.size)
+	}
 	e.logged.update(e.shown, &e.stats)
 }
 

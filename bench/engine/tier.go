@@ -16,11 +16,6 @@ type tier struct {
 	onEvict func(hash uint64, group uint8)
 }
 
-func (t *tier) contains(hash uint64) bool {
-	_, ok := t.lookup(hash)
-	return ok
-}
-
 // touch marks a block as used, and reports whether the tier has it.
 func (t *tier) touch(hash uint64) bool {
 	i, ok := t.lookup(hash)
@@ -120,13 +115,14 @@ func (e *Engine) touchOffloaded(s *seq) {
 	}
 }
 
-// touchOffloadedStates marks a place of the prompt of s as used in the further groups, if s has hit or saved a checkpoint there.
+// touchOffloadedStates marks a place of the prompt of s as used in the further groups, if s has loaded or saved a checkpoint there.
+// As in vLLM, a checkpoint that is hit on the GPU ages in the tier.
 func (e *Engine) touchOffloadedStates(s *seq, place int) {
-	if e.checkpoints.Groups == 0 {
+	if e.checkpoints.Groups == 0 || place < s.hit.onGPU {
 		return
 	}
-	isHit := s.hit.end-e.checkpoints.Blocks <= place && place < s.hit.end
-	if !isHit && !e.isInCheckpoint(s, place) {
+	isLoaded := s.hit.end-e.checkpoints.Blocks <= place && place < s.hit.end
+	if !isLoaded && !e.isInCheckpoint(s, place) {
 		return
 	}
 	for group := range uint8(e.checkpoints.Groups) {
@@ -134,14 +130,19 @@ func (e *Engine) touchOffloadedStates(s *seq, place int) {
 	}
 }
 
-// offloadPrompt copies to the CPU tier all that it lacks of the prompt of s in full attention, also what was a hit on the GPU.
+// offloadPrompt copies to the CPU tier all that it lacks of the prompt of s and of its windows, also what was a hit on the GPU.
 func (e *Engine) offloadPrompt(s *seq) {
 	if e.offloaded == nil {
 		return
 	}
 	for place, hash := range slices.Backward(s.Blocks) {
-		e.touchOffloadedStates(s, place)
 		e.offload(hash, 0)
+		e.touchOffloadedStates(s, place)
+		if e.checkpoints.Blocks > 1 && e.isInCheckpoint(s, place) {
+			for group := range uint8(e.checkpoints.Groups) {
+				e.offload(hash, group+1)
+			}
+		}
 	}
 }
 

@@ -2,10 +2,12 @@ package main
 
 import (
 	"net/http"
+	"net/http/httptest"
 	"strconv"
 	"strings"
 	"testing"
 
+	"kvca/bench/engine"
 	"kvca/bench/simtest/longtest"
 )
 
@@ -118,4 +120,31 @@ func (r *running) explained(t *testing.T, body string) int {
 		t.Fatal(err)
 	}
 	return n
+}
+
+// Only the events of all groups tell that a hit can't end in the middle of a cached prompt.
+func TestEventsOfASimulatedHybridPredictItsHits(t *testing.T) {
+	longtest.SkipIfShort(t)
+	for _, attention := range []engine.Attention{engine.LinearAttention, engine.SlidingWindow} {
+		s := engine.NewServer(engine.ServerConfig{Attention: attention, Speedup: 100, Events: engine.Events{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0"}})
+		if err := s.OpenEvents(); err != nil {
+			t.Fatal(err)
+		}
+		s.Start(t.Context())
+		server := httptest.NewServer(s)
+		t.Cleanup(server.Close)
+		t.Cleanup(s.Close)
+		endpoint, replay := s.EventSockets()
+		r := run(t, map[string][]string{"backend": {"e=" + server.URL}, "events": {"e=" + endpoint + "," + replay}, "debug-headers": {"true"}})
+		r.eventually(t, "told by the engine", func() bool { return r.live(t) == 1 })
+		whole, half := conversation(20_000, false), conversation(10_000, false)
+		r.Chat(t, whole)
+		predicted := r.predicts(t, whole)
+		if _, text := r.Chat(t, whole); !strings.Contains(text, `"cached_tokens":`+strconv.Itoa(predicted)+",") {
+			t.Errorf("%s: %d tokens are predicted for %s", attention, predicted, text)
+		}
+		if got := r.explained(t, half); got != 0 {
+			t.Errorf("%s: %d tokens are predicted for half of the prompt, which has no checkpoint", attention, got)
+		}
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
+	"kvca/router"
 )
 
 // fewRequests is a Mooncake trace: two requests that begin alike, and a third.
@@ -263,6 +264,31 @@ func TestSimulateNamesTheTierThatItPlays(t *testing.T) {
 	}
 }
 
+func TestSimulateTakesTheKindOfAttention(t *testing.T) {
+	hits := func(more ...string) float64 {
+		return simulateOnce(t, append(more, "--workload", "tenants", "--limit", "200", "--backends", "1", "--cache-tokens", "60000")...).HitRate
+	}
+	full := hits()
+	for _, kind := range []string{"linear", "window"} {
+		if hybrid, withTier := hits("--attention", kind), hits("--attention", kind, "--cpu-tier", "8"); hybrid >= full || withTier <= hybrid {
+			t.Errorf("%s: a hit rate of %.3f, and %.3f with a tier; full attention has %.3f", kind, hybrid, withTier, full)
+		}
+	}
+}
+
+func TestWrongAttentionOrTierIsRefused(t *testing.T) {
+	for line, want := range map[string]string{
+		"simulate --workload tenants --attention mamba":            `unknown "mamba": want full, linear or window`,
+		"simulate --workload tenants --attention linear --slots 4": "want it without --slots",
+		"simulate-engine --listen 127.0.0.1:0 --attention mamba":   `--attention: unknown "mamba": want full, linear or window`,
+		"simulate-engine --listen 127.0.0.1:0 --cpu-tier -1":       "--cpu-tier: -1 is out of range",
+	} {
+		if _, errs, code := kvca(t, "", strings.Fields(line)...); code == 0 || !strings.Contains(errs, want) {
+			t.Errorf("%s: exit code %d and %q, want %q", line, code, errs, want)
+		}
+	}
+}
+
 func TestSimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	for _, limit := range []string{"auto", "8"} {
@@ -283,15 +309,20 @@ func TestSimulatedEngineServesAGatewayAtTheAddressThatItPrints(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() {
 		defer out.Close()
-		ended <- newApp(nil, out, io.Discard).RunContext(ctx, []string{"kvca", "simulate-engine", "--listen", "127.0.0.1:0", "--model", "tiny"})
+		ended <- newApp(nil, out, io.Discard).RunContext(ctx, strings.Fields("kvca simulate-engine --listen 127.0.0.1:0 --model tiny --attention linear --cpu-tier 2"))
 	}()
 	var url string
 	if _, err := fmt.Fscanf(printed, "serving tiny at %s\n", &url); err != nil {
 		t.Fatal(err)
 	}
-	if models := run(t, map[string][]string{"backend": {url}}).Pool().Models(); fmt.Sprint(models) != "[tiny]" {
+	r := run(t, map[string][]string{"backend": {"e=" + url}})
+	if models := r.Pool().Models(); fmt.Sprint(models) != "[tiny]" {
 		t.Errorf("the gateway has the models %v", models)
 	}
+	r.eventually(t, "reading linear attention and a tier", func() bool {
+		c := r.Pool().Get("e").Status().Capacity
+		return c.Layout.CheckpointTokens > 0 && c.Kind.Value == router.CacheTiers
+	})
 	stop()
 	if err := <-ended; err != nil {
 		t.Error(err)
