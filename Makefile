@@ -363,6 +363,14 @@ fuzz: ## [long] Fuzz the decoders, each for FUZZTIME.
 e2e: ## [long] Test with real clients, engines, routers and Envoy, where they can be installed.
 	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
+RECORDINGS := $(CURDIR)/bench/e2e/.work/recordings
+
+.PHONY: cache-fidelity
+cache-fidelity: ## [long] Compare the simulated cache's hits with those of real vLLM; takes three minutes. ARGS='--seeds 7 8' plays others.
+	rm -rf "$(RECORDINGS)"
+	bash bench/e2e/run.sh record-cache "$(RECORDINGS)" $(ARGS)
+	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/engine -recordings "$(RECORDINGS)"
+
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
 # Each RUN is a target versus-RUN. Without one, it is tiny.

@@ -17,19 +17,28 @@ def attention_spec(block_tokens: int) -> Any:
     )
 
 
-def layer_configs(config: Any) -> dict[str, Any]:
-    """Returns that layer and the model's linear ones, as vLLM 0.36 asks for them. A linear layer's state fills one block."""
+def layer_config(kind: str, config: Any) -> Any:
+    """Returns one layer of a kind that a model's layer_types name. A linear layer's state fills one block."""
     block_tokens = config.cache_config.block_size
     attention = attention_spec(block_tokens)
-    layers = {"attention": managers.FullAttentionManager.layer_config(attention)}
-    kinds = getattr(config.model_config.hf_text_config, "layer_types", None) or []
-    for i in range(kinds.count("linear_attention")):
+    if kind == "linear_attention":
         state = specs.MambaSpec(
             shapes=((attention.page_size_bytes,),),
             dtypes=(torch.uint8,),
             block_size=block_tokens,
         )
-        layers[f"linear.{i}"] = managers.MambaManager.layer_config(
-            state, enable_prefix_caching=True
+        return managers.MambaManager.layer_config(state, enable_prefix_caching=True)
+    if kind == "sliding_attention":
+        window = config.model_config.hf_text_config.sliding_window
+        return managers.SlidingWindowManager.layer_config(
+            attention, sliding_window=window
         )
-    return layers
+    return managers.FullAttentionManager.layer_config(attention)
+
+
+def layer_configs(config: Any) -> dict[str, Any]:
+    """Returns the model's layers as vLLM 0.36 asks for them. Their order decides which group's blocks are evicted first."""
+    kinds = getattr(config.model_config.hf_text_config, "layer_types", None) or []
+    if set(kinds) <= {"full_attention"}:
+        kinds = ["full_attention"]
+    return {f"layers.{i}": layer_config(kind, config) for i, kind in enumerate(kinds)}
