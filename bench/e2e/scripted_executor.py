@@ -1,7 +1,7 @@
 """A vLLM executor that has no model: each step takes a fixed time, and gives each request the next token of its script.
 
 A mark in the prompt chooses the script, as scripted_answers.py describes. The API server, the scheduler and the engine core are
-vLLM's own. SCRIPTED_FLAGS names the directory of the files that end answers.
+vLLM's own. SCRIPTED_FLAGS names the directory of the files that end answers, and SCRIPTED_STEP_SECONDS changes the time of a step.
 """
 
 import os
@@ -19,7 +19,7 @@ from tokenizers import Tokenizer  # type: ignore[import-not-found]
 from vllm.v1.executor.abstract import Executor  # type: ignore[import-not-found]
 from vllm.v1.outputs import ModelRunnerOutput  # type: ignore[import-not-found]
 
-STEP_SECONDS = 0.05
+STEP_SECONDS = float(os.environ.get("SCRIPTED_STEP_SECONDS", 0.05))
 
 
 @dataclass
