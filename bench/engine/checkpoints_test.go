@@ -157,3 +157,32 @@ func TestAttentionNamedListsTheNames(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// vLLM plans a step while the one before still runs, so it can't give up that step's blocks yet.
+func TestWindowsHoldTwoChunksOfALongPrompt(t *testing.T) {
+	e := hybrid(SlidingWindow.InVLLM(roomy, 0))
+	turn(e, chainOf(1, 1000), 4*maxBatchedTokens, 1)
+	e.Advance(2*time.Second, func(Event) {}) // the third chunk is under way
+	if got, want := e.pool.held*64, 3*maxBatchedTokens+windowGroups*(windowTokens+2*maxBatchedTokens); got != want {
+		t.Errorf("%d tokens are held, want %d", got, want)
+	}
+}
+
+func TestRunOfStepsHoldsTheStatesThatSingleStepsHold(t *testing.T) {
+	for _, a := range []Attention{LinearAttention, SlidingWindow} {
+		skipping, single := hybrid(a.InVLLM(roomy, 0)), hybrid(a.InVLLM(roomy, 0))
+		single.maxRun = 1
+		for _, e := range []*Engine{skipping, single} {
+			turn(e, chainOf(1, 100), 1024, 1500)
+			turn(e, chainOf(2, 100), 1300, 1500)
+		}
+		for now := time.Duration(0); now < 1500*time.Second; now += 7 * time.Second {
+			skipping.Advance(now, func(Event) {})
+			skipping.catchUp()
+			single.Advance(now, func(Event) {})
+			if skipping.pool.held != single.pool.held {
+				t.Fatalf("%s, at %v: %d blocks are held, and %d with single steps", a, now, skipping.pool.held, single.pool.held)
+			}
+		}
+	}
+}
