@@ -30,6 +30,12 @@ const (
 	minLostShare = 0.05
 )
 
+// mayEvictCheckpoints reports whether a busy cache can explain that no prompt had a hit. Full attention keeps a prompt's first blocks
+// longest, but a prompt that has lost its checkpoint has lost all.
+func mayEvictCheckpoints(b *Backend) bool {
+	return b.Capacity.Layout.Checkpoints && b.PeakKVUsage >= evictingUsage
+}
+
 // cachingOff finds engines that say that they don't cache, or never hit where others of their kind do. Some
 // engines always report 0 cached tokens, so that alone proves nothing. Engines that only embed or only
 // decode need no cache.
@@ -48,7 +54,7 @@ func cachingOff(backends []Backend) (found []Finding) {
 			continue
 		case b.PrefixCachingOff && (t[stats.OutputTokens] > 0 || b.Role == "prefill"):
 			f.Problem = b.ID + " says that its prefix caching is off."
-		case t[stats.CachedTokens] == 0 && t[stats.ExpectedHits] >= minMisses && hitting[kindOf(b)]:
+		case t[stats.CachedTokens] == 0 && t[stats.ExpectedHits] >= minMisses && hitting[kindOf(b)] && !mayEvictCheckpoints(b):
 			f.Problem = fmt.Sprintf("%s seems to have prefix caching off: it reported no cached token for %d prompts that it had seen before.", b.ID, t[stats.ExpectedHits])
 		default:
 			continue
