@@ -38,10 +38,15 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 }
 
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
-	var figures, batches, memories, prefills, models []byte
+	var figures, batches, memories, prefills, models, windows []byte
 	n := 0
-	hasMemory := slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot) != ledger.Memory{} })
-	hasModels := hasMemory && slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return l.cfg.Ledger.SentMemory(s.Slot).Models != nil })
+	anyMemory := func(has func(ledger.Memory) bool) bool {
+		return slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return has(l.cfg.Ledger.SentMemory(s.Slot)) })
+	}
+	// A list needs all lists before it.
+	hasMemory := anyMemory(func(m ledger.Memory) bool { return m != ledger.Memory{} })
+	hasWindows := hasMemory && anyMemory(func(m ledger.Memory) bool { return m.Windows != ledger.Windows{} })
+	hasModels := hasWindows || hasMemory && anyMemory(func(m ledger.Memory) bool { return m.Models != nil })
 	for _, s := range list {
 		if e := l.backends.atSlot(s.Slot); e != nil {
 			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
@@ -54,10 +59,13 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 			if hasModels {
 				models = wire.AppendModels(models, l.cfg.Ledger.SentMemory(s.Slot).Models)
 			}
+			if hasWindows {
+				windows = wire.AppendWindows(windows, l.cfg.Ledger.SentMemory(s.Slot).Windows)
+			}
 			n++
 		}
 	}
-	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills, models)
+	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills, models, windows)
 }
 
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
@@ -92,7 +100,7 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	}
 }
 
-// applySubtotals applies n figures and the batches, memories, prefills and models behind them. It returns false if they are malformed.
+// applySubtotals applies n figures and the batches, memories, prefills, models and windows behind them. It returns false if they are malformed.
 // It adds their backends to listed, unless that is nil.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[state.BackendNumber]bool) bool {
 	// Each list gets its own copy of the reader, which skips the list before it. A frame may end after any list.
@@ -116,6 +124,11 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		models.Prefills(new(ledger.Memory))
 	}
 	hasModels := models.Rest() > 0
+	windows := models
+	for i := 0; hasModels && i < n; i++ {
+		windows.Models()
+	}
+	hasWindows := windows.Rest() > 0
 	for range n {
 		f := figures.Figure()
 		var batch ledger.Batch
@@ -132,14 +145,17 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		if hasModels {
 			memory.Models = models.Models()
 		}
-		if e := l.backends.withKey(f.Key); e != nil && !models.Bad() {
+		if hasWindows {
+			memory.Windows = windows.Windows()
+		}
+		if e := l.backends.withKey(f.Key); e != nil && !windows.Bad() {
 			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
 			if listed != nil {
 				listed[e.slot] = true
 			}
 		}
 	}
-	return !models.Bad()
+	return !windows.Bad()
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.

@@ -85,6 +85,27 @@ func TestSubtotalsCountWithAndWithoutModels(t *testing.T) {
 	}
 }
 
+func TestSubtotalsCarryWindowsBehindAllThatEarlierReleasesRead(t *testing.T) {
+	n := newSteppedCluster(t).nodes[0]
+	book := n.cfg.Ledger
+	memory := ledger.Memory{Prompts: 7, Windows: ledger.Windows{Prompts: 5, Answers: 3}}
+	order := ledger.Order{ID: ledger.ID{1}, Candidates: []ledger.Candidate{{}}}
+	book.Reserve(&order)
+	book.SetMemory(order.ID, memory)
+	frame := n.Loads().encodeSubtotals(book.Changes(nil), false)
+	released := frame[:len(frame)-len(wire.AppendWindows(nil, memory.Windows))]
+	for _, c := range []struct {
+		name  string
+		frame []byte
+		want  ledger.Windows // with the node's own
+	}{{"with windows", frame, ledger.Windows{Prompts: 10, Answers: 6}}, {"from 0.11.0", released, memory.Windows}} {
+		n.Deliver("n1", wire.Subtotals, c.frame)
+		if got := book.Occupancy(0); got.Prompts != 14 || got.Windows != c.want {
+			t.Errorf("%s: %+v, want the windows %+v", c.name, got, c.want)
+		}
+	}
+}
+
 // The reservation begins and ends between two held sets, which are both empty.
 func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 	inBubble(t, 132, func(w *world) {

@@ -373,6 +373,17 @@ func (r *Reader) Models() *ledger.ModelLoads {
 	return &models
 }
 
+// AppendWindows appends ledger.Memory.Windows. A Subtotals frame may have them for each of its figures behind the models. Releases
+// up to 0.11.0 send none, and skip them.
+func AppendWindows(b []byte, w ledger.Windows) []byte {
+	return appendAmount(appendAmount(b, w.Prompts), w.Answers)
+}
+
+// Windows reads what AppendWindows has written.
+func (r *Reader) Windows() ledger.Windows {
+	return ledger.Windows{Prompts: r.Amount(), Answers: r.Amount()}
+}
+
 // timesBit follows the flags of a work's priorities, which are their indexes. A part without its flag is zero.
 const timesBit = 1 << ledger.Priorities
 

@@ -131,8 +131,7 @@ func (e *Engine) fits(n room.Need, further []room.Need, saved int64) int {
 // with counts some further requests, and takes the unsized ones to have the need n.
 func (e *Engine) with(n room.Need, further []room.Need) room.Engine {
 	state := e.Engine
-	state.Prompts += e.Unsized * n.Prompt
-	state.Answers += e.Unsized * n.Answer
+	state.AddMemory(n, e.Unsized)
 	state.Sequences += e.Unsized * max(n.Sequences-1, 0)
 	for _, other := range further {
 		state.Add(other)

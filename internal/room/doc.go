@@ -11,6 +11,7 @@
 // compares the sum of those estimates with each Reading of the engine, and corrects each resource in both directions:
 //
 //	memory    learner.go   the ratio of the memory in use to the booked one
+//	          windows.go   the memory of sliding windows, which no engine tells
 //	prefill   prefill.go   the speed, which rises until the engine falls behind
 //	slots     slots.go     the running sequences, which rise until the engine has a lasting queue
 //
@@ -50,6 +51,7 @@
 //   - Nodes tell each other only of an engine's longest shared prefixes. They may count a shorter prefix's memory twice, until the
 //     engine's metrics correct that.
 //   - A shared prefix counts in full, although an engine shares only its whole blocks. A request's memory can be too low by up to a block.
+//   - A sliding window counts as 1,024 tokens long. With a far longer one, long prompts pay too little.
 //   - An engine with several data-parallel ranks counts as one memory.
 //   - Beside a request with more inputs than an engine has slots, a reserve keeps another whole engine free.
 //   - A picture that is far larger than its tenant's recent ones can overfill an engine that FailsWhenFull.

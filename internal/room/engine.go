@@ -26,7 +26,7 @@ type Engine struct {
 	Slots int64
 	// BorrowsSlots lets one request take slots of the headroom, since other engines leave as many free. See SpareSlots.
 	BorrowsSlots bool
-	// HasWindows says that some layers keep only the end of each sequence, and that needs leave their memory out.
+	// HasWindows says that some layers keep only the end of each sequence, and that needs leave their memory out. See windows.go.
 	HasWindows bool
 	// HasMeasuredRate says that the PrefillRate which is passed to Learner.Complete comes from answers, and is no default.
 	HasMeasuredRate bool
@@ -35,6 +35,8 @@ type Engine struct {
 
 	// Prompts and Answers are the memory of its requests' needs. Shared is the part of Prompts that many conversations begin with.
 	Prompts, Answers, Shared int64
+	// Windows has the sums of their Need.Windows, if it HasWindows.
+	Windows Windows
 	// Prefill is the length that it has yet to compute, of so many PendingSequences.
 	Prefill, PendingSequences int64
 	// Sequences counts those of the gateway's requests, and Foreign those of requests that bypass the gateway.
@@ -186,15 +188,16 @@ func (e *Engine) fitsMemory(n Need, l *limits) float64 {
 	shared := float64(min(e.Shared, e.Memory/2))
 	free := (l.fill+l.queued)*memory + (1-l.fill)*shared - e.foreignMemory()
 	if !l.mustFit {
-		return math.Ceil((free - e.gauge.inUse(e.Prompts)) / max(e.gauge.scale(n.Prompt), 1))
+		return math.Ceil((free - e.memoryInUse()) / max(e.truePrompt(n), 1))
 	}
-	size := max(e.gauge.scale(n.Prompt+n.Answer), 1)
+	size := max(e.trueMemory(n), 1)
 	return math.Floor((free - e.bookedMemory()) / min(size, (l.fill-nearlyEmpty)*memory))
 }
 
 // bookedMemory is what the gateway's requests will take as their answers grow.
 func (e *Engine) bookedMemory() float64 {
-	return max(e.gauge.scale(e.Prompts+e.Answers), e.gauge.inUse(e.Prompts))
+	prompts, answers := e.gauge.ofEngine(e)
+	return max(e.gauge.scale(prompts+answers), e.gauge.inUse(prompts))
 }
 
 // fitsPrefill allows one prompt for each data-parallel rank, however long. Where no other tenant's turn is at stake, the
@@ -305,19 +308,25 @@ func (e *Engine) UsedMemory() float64 {
 	if e.Memory == 0 {
 		return 0
 	}
-	return (e.gauge.inUse(e.Prompts) + e.gauge.foreign) / float64(e.Memory)
+	return (e.memoryInUse() + e.gauge.foreign) / float64(e.Memory)
 }
 
 // Add counts a request that is about to be booked.
 func (e *Engine) Add(n Need) {
-	e.Prompts += n.Prompt
-	e.Answers += n.Answer
+	e.AddMemory(n, 1)
 	e.Prefill += n.Prefill
 	e.Sequences += max(n.Sequences, 1)
 	if n.Rank > e.Pacing.Below {
 		e.Pacing.Prefill -= float64(n.Prefill)
 		e.Pacing.Sequences -= float64(max(n.Sequences, 1))
 	}
+}
+
+// AddMemory counts the memory of so many requests with that need.
+func (e *Engine) AddMemory(n Need, requests int64) {
+	e.Prompts += requests * n.Prompt
+	e.Answers += requests * n.Answer
+	e.Windows.Add(n.Windows(), requests)
 }
 
 // NeedOf estimates the need of a single prompt by its length alone, as if nothing of it were cached.
@@ -336,23 +345,14 @@ func (e *Engine) pendingMemory() int64 { return e.Prefill + e.PendingSequences*e
 
 // OverheadMemory returns the memory that all running sequences take beyond their lengths, in states, windows and partly empty blocks.
 func (e *Engine) OverheadMemory() float64 {
-	overhead := float64(e.Sequences * e.Overhead)
-	if e.HasWindows {
-		overhead += max(e.unbookedMemory(), 0)
-	}
-	return overhead
-}
-
-// unbookedMemory is what the gauge shows beyond the booked memory. It is negative where the engine takes less.
-func (e *Engine) unbookedMemory() float64 {
-	all := e.Prompts + e.Answers
-	return e.gauge.scale(all) - float64(all)
+	prompts, answers := e.gauge.withWindows(0, 0, e.Windows)
+	return float64(e.Sequences*e.Overhead + prompts + answers)
 }
 
 // StartsAtOnce reports whether a request would find memory for its prompt and a slot, and no long queue of other prompts.
 func (e *Engine) StartsAtOnce(n Need) bool {
 	const longQueue = 2 * time.Second
-	hasMemory := e.Memory == 0 || e.UsedMemory()+float64(n.Prompt)/float64(e.Memory) < 1
+	hasMemory := e.Memory == 0 || e.UsedMemory()+e.truePrompt(n)/float64(e.Memory) < 1
 	hasSlot := e.KnownSlots() == 0 || e.takenSlots() < float64(e.KnownSlots())
 	return hasMemory && hasSlot && e.PrefillTime(Last, 0, e.Prefill) < longQueue
 }
@@ -365,7 +365,12 @@ func (e *Engine) WrittenAnswers() float64 {
 	if e.gauge.prompts == 0 {
 		return float64(e.Answers) / 2
 	}
-	return e.gauge.inUse(e.Prompts)/e.gauge.scale(1) - float64(e.Prompts)
+	prompts, answers := e.gauge.ofEngine(e)
+	written := e.gauge.inUse(prompts)/e.gauge.scale(1) - float64(prompts)
+	if answers > e.Answers { // by their windows
+		written *= float64(e.Answers) / float64(answers)
+	}
+	return written
 }
 
 const (
@@ -373,8 +378,6 @@ const (
 	Units = 10_000
 	// usualMemory stands for an unknown one in a Share: 128,000 tokens.
 	usualMemory = 512_000
-	// usualWindow is the length of a sliding window, which no engine tells: 1,024 tokens.
-	usualWindow = 4096
 	// scarceMemory and scarceSlots are the parts in use from which a reading counts that resource as the scarce one.
 	scarceMemory = 0.8
 	scarceSlots  = 0.93
@@ -428,16 +431,22 @@ func (e *Engine) Share(held Need, seconds float64) int {
 	return max(e.units(memory, sequences), 1)
 }
 
-// trueMemory gives a request its part of what the gauge shows beyond the booked memory. Sliding windows take no more for a long
-// sequence than for one that just fills them.
-func (e *Engine) trueMemory(held Need) float64 {
-	own, all := held.Prompt+held.Answer, e.Prompts+e.Answers
-	beyond := e.unbookedMemory()
-	if !e.HasWindows || beyond <= 0 {
-		return e.gauge.scale(own)
-	}
-	inWindows := func(memory, sequences int64) float64 { return float64(min(memory, max(sequences, 1)*usualWindow)) }
-	return float64(own) + beyond*inWindows(own, held.Sequences)/inWindows(all, e.Sequences)
+// trueMemory returns what the engine takes for a request's prompt and answer.
+func (e *Engine) trueMemory(n Need) float64 {
+	prompt, answer := e.gauge.ofNeed(n)
+	return e.gauge.scale(prompt + answer)
+}
+
+// truePrompt is trueMemory for the prompt alone.
+func (e *Engine) truePrompt(n Need) float64 {
+	n.Answer = 0
+	return e.trueMemory(n)
+}
+
+// memoryInUse is what the gateway's requests take now.
+func (e *Engine) memoryInUse() float64 {
+	prompts, _ := e.gauge.ofEngine(e)
+	return e.gauge.inUse(prompts)
 }
 
 // Used returns what all of the engine's requests take of the memory or of the slots, whichever is more: 0 to Units.

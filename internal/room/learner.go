@@ -120,6 +120,8 @@ type gauge struct {
 	// ratio is above 1 for large pictures and for long answers. It is below 1 for a prefix that several nodes have counted.
 	// 0 stands for 1.
 	ratio float64
+	// windowFactor is the memory of all sliding windows for each byte within one. The ratio corrects what that leaves unexplained.
+	windowFactor float64
 	// written is the memory of the answers at the last reading, when so many prompts were booked.
 	written float64
 	prompts int64
@@ -130,28 +132,31 @@ type gauge struct {
 // read takes a reading of an engine.
 func (g *gauge) read(e *Engine, r *Reading) {
 	if !(r.Usage > 0) || e.Memory == 0 {
-		*g = gauge{ratio: g.fadedRatio()}
+		*g = gauge{ratio: g.fadedRatio(), windowFactor: g.windowFactor}
 		return
 	}
 	used := min(r.Usage, 1) * float64(e.Memory)
 	// Waiting requests have no memory yet, and a pending prompt may get its memory only as it is computed.
 	runningPart := float64(r.Running) / float64(max(r.Running+r.Waiting, e.Sequences, 1))
-	computed := max(min(runningPart*float64(e.Prompts), float64(e.Prompts-e.pendingMemory())), 0)
+	computedPart := max(min(runningPart, float64(e.Prompts-e.pendingMemory())/float64(max(e.Prompts, 1))), 0)
 
+	prompts, answers := g.ofEngine(e)
 	g.foreign = 0
 	if e.Foreign > 0 {
 		ownPart := float64(e.Sequences) / float64(e.Sequences+e.Foreign)
-		g.foreign = max(used-min(max(ownPart*used, g.scale(e.Prompts)), g.scale(e.Prompts+e.Answers)), 0)
+		g.foreign = max(used-min(max(ownPart*used, g.scale(prompts)), g.scale(prompts+answers)), 0)
 		used -= g.foreign
 	}
-	noise := gaugeNoise * float64(e.Memory)
-	least := (used + noise) / (float64(e.Prompts+e.Answers) + noise)
+	g.readWindows(e, used, computedPart)
+	prompts, answers = g.ofEngine(e)
+	computed, noise := computedPart*float64(prompts), gaugeNoise*float64(e.Memory)
+	least := (used + noise) / (float64(prompts+answers) + noise)
 	most := (used + noise) / (computed + noise)
 	g.ratio = min(max(min(g.fadedRatio(), most), least, 1/maxRatio), maxRatio)
 
-	g.prompts = e.Prompts
+	g.prompts = prompts
 	if r.Waiting == 0 {
-		computed = float64(e.Prompts)
+		computed = float64(prompts)
 	}
 	g.written = max(used-g.ratio*computed, 0)
 }

@@ -369,7 +369,7 @@ func TestShareIsOfTheScarceResource(t *testing.T) {
 		"slots":   {engine: Engine{Sequences: 50}, want: 1},
 		"memory":  {engine: Engine{Prompts: 900_000}, want: 10},
 		"prefill": {engine: Engine{Prefill: 900_000}, want: 5},
-		"windows": {engine: Engine{HasWindows: true, Sequences: 30, Prompts: 300_000}, usage: 0.95, want: 2.8},
+		"windows": {engine: Engine{HasWindows: true, Sequences: 30, Prompts: 300_000, Windows: Windows{Prompts: 30 * usualWindow}}, usage: 0.95, want: 2.7},
 	} {
 		w := watched{Engine: c.engine}
 		w.PrefillRate = 100_000

@@ -141,8 +141,8 @@ type Layout struct {
 	BlockTokens int
 	// StateTokens is what each sequence of a hybrid model takes beside its tokens.
 	StateTokens int
-	// FailsWhenFull is as in Engine. The sequences of such an engine share nothing.
-	FailsWhenFull bool
+	// HasWindows and FailsWhenFull are as in Engine. The sequences of an engine that fails share nothing.
+	HasWindows, FailsWhenFull bool
 }
 
 // Overhead returns the memory that a sequence takes beyond its length, on average: its state, and the empty half of its last block.
@@ -227,6 +227,8 @@ type Context struct {
 	Chain []uint64
 	// PromptMemory and AnswerMemory are Need.Prompt and Need.Answer on an engine that runs no other request.
 	PromptMemory, AnswerMemory int64
+	// Windows is zero unless the engine HasWindows.
+	Windows Windows
 }
 
 // Contexts sums up the requests that one node runs on one engine. It has an entry for each block of their prompts. The
@@ -235,6 +237,7 @@ type Contexts struct {
 	users            map[uint64]int32 // by block
 	repeatedBlocks   int64
 	prompts, answers int64
+	windows          Windows
 }
 
 // Add counts a context until Remove.
@@ -249,6 +252,7 @@ func (c *Contexts) Add(x *Context) {
 	}
 	c.prompts += x.PromptMemory
 	c.answers += x.AnswerMemory
+	c.windows.Add(x.Windows, 1)
 }
 
 // PaidByOthers returns how many blocks of an added context's chain the other contexts pay for, if all users of a block pay alike.
@@ -275,6 +279,7 @@ func (c *Contexts) Remove(x *Context) {
 	}
 	c.prompts -= x.PromptMemory
 	c.answers -= x.AnswerMemory
+	c.windows.Add(x.Windows, -1)
 }
 
 // SharedBlocks returns how many leading blocks of a chain are in memory for these contexts.
@@ -286,3 +291,6 @@ func (c *Contexts) SharedBlocks(chain []uint64) int {
 func (c *Contexts) Sums(blockSize int) (prompts, answers int64) {
 	return c.prompts - c.repeatedBlocks*int64(blockSize), c.answers
 }
+
+// Windows returns Engine.Windows.
+func (c *Contexts) Windows() Windows { return c.windows }

@@ -206,6 +206,8 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	m.ExtraSequences = min(max(m.ExtraSequences, 0), maxContextBytes)
 	m.PendingSequences = min(max(m.PendingSequences, 0), maxContextBytes)
 	m.LateRequests = min(max(m.LateRequests, 0), maxContextBytes)
+	m.Windows.Prompts = min(max(m.Windows.Prompts, 0), maxContextBytes)
+	m.Windows.Answers = min(max(m.Windows.Answers, 0), maxContextBytes)
 	was := at(t.memory, s)
 	if m == was {
 		return
@@ -216,6 +218,8 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	sum := &l.row(s).memory
 	sum.Prompts += m.Prompts - was.Prompts
 	sum.Answers += m.Answers - was.Answers
+	sum.Windows.Prompts += m.Windows.Prompts - was.Windows.Prompts
+	sum.Windows.Answers += m.Windows.Answers - was.Windows.Answers
 	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
 	sum.PendingSequences += m.PendingSequences - was.PendingSequences
 	sum.LateRequests += m.LateRequests - was.LateRequests

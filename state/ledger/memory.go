@@ -27,7 +27,12 @@ type Memory struct {
 	Work            Work
 	// Models is booked only on backends that load models on demand. Releases up to 0.8.0 tell none.
 	Models *ModelLoads
+	// Windows is booked only on backends whose model may have sliding windows. Releases up to 0.11.0 tell none.
+	Windows Windows
 }
+
+// Windows is the part of Memory.Prompts and Memory.Answers that lies within the sliding window of its sequence.
+type Windows struct{ Prompts, Answers int64 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
 type Occupancy struct {

@@ -1,0 +1,66 @@
+package room
+
+// This file prices the layers of a model that have a sliding window. They keep only the end of each sequence, so they make a short
+// sequence far dearer than its length says, and a long one hardly. Take five such layers for each one of full attention, and a window
+// of 1,000 tokens. A sequence of 500 tokens then takes the memory of 3,000, and one of 10,000 that of 15,000.
+//
+// No engine tells those five, the "window factor". So needs leave the windows out, the nodes add up how much of their sequences lies within
+// a window, and the gauge learns the factor from the memory in use.
+
+const (
+	// usualWindow is the length of a sliding window, which no engine tells either: 1,024 tokens.
+	usualWindow = 4096
+	// windowFade is the part of the factor that goes with each reading of a busy engine, as far as that reading allows. The factor belongs to
+	// the model, so it fades slowly, and outlasts a pause.
+	windowFade = 0.02
+)
+
+// Windows is the part of the memory of some prompts and answers that lies within the window of its sequence.
+type Windows struct{ Prompts, Answers int64 }
+
+// Windows returns those of the request. An answer adds none once the window is full.
+func (n Need) Windows() Windows {
+	most := max(n.Sequences, 1) * usualWindow
+	prompt := min(n.Prompt, most)
+	return Windows{Prompts: prompt, Answers: min(n.Answer, most-prompt)}
+}
+
+// Add adds other so many times, which may be negative.
+func (w *Windows) Add(other Windows, times int64) {
+	w.Prompts += times * other.Prompts
+	w.Answers += times * other.Answers
+}
+
+// withWindows returns the memory of some prompts and answers in all layers.
+func (g *gauge) withWindows(prompts, answers int64, w Windows) (allPrompts, allAnswers int64) {
+	return prompts + int64(g.windowFactor*float64(w.Prompts)), answers + int64(g.windowFactor*float64(w.Answers))
+}
+
+// ofNeed returns the memory that is booked for a request in all layers.
+func (g *gauge) ofNeed(n Need) (prompt, answer int64) {
+	return g.withWindows(n.Prompt, n.Answer, n.Windows())
+}
+
+// ofEngine is ofNeed for all requests of an engine.
+func (g *gauge) ofEngine(e *Engine) (prompts, answers int64) {
+	return g.withWindows(e.Prompts, e.Answers, e.Windows)
+}
+
+// readWindows moves the factor as little as the memory in use demands. The engine has at least that part of the prompts, and at most all
+// prompts and answers.
+func (g *gauge) readWindows(e *Engine, used, computedPart float64) {
+	if !e.HasWindows {
+		g.windowFactor = 0
+		return
+	}
+	if e.Windows.Prompts == 0 { // the nodes that have booked are of a release that tells no windows
+		return
+	}
+	noise := gaugeNoise * float64(e.Memory)
+	factorFor := func(booked, inWindows float64) float64 {
+		return (used - booked + g.windowFactor*noise) / (inWindows + noise)
+	}
+	least := factorFor(float64(e.Prompts+e.Answers), float64(e.Windows.Prompts+e.Windows.Answers))
+	most := factorFor(computedPart*float64(e.Prompts), computedPart*float64(e.Windows.Prompts))
+	g.windowFactor = min(max(min((1-windowFade)*g.windowFactor, most), least, 0), maxRatio)
+}
