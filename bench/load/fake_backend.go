@@ -27,6 +27,7 @@ type fakeBackend struct {
 	started   time.Time
 	answers   *answers
 	cache     *cache
+	hybrid    hybridCache
 	log       *requestLog
 	garbage   atomic.Int32 // a Garbage
 	scheduler scheduler
@@ -63,7 +64,8 @@ func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
 
 func (b *fakeBackend) usage(body []byte, m mark, marked bool) []byte {
 	held := b.cache.admit(body, m, marked)
-	return appendUsage(nil, len(body)/bytesPerToken, held/bytesPerToken)
+	prompt, isFollowUp := len(body)/bytesPerToken, marked && held > m.first
+	return appendUsage(nil, prompt, b.hybrid.hit(prompt, held/bytesPerToken, isFollowUp))
 }
 
 func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, body, usage []byte) (done bool) {
@@ -154,6 +156,7 @@ func (b *fakeBackend) metrics(w http.ResponseWriter, _ *http.Request) {
 		"# TYPE vllm:num_requests_waiting gauge\nvllm:num_requests_waiting{model_name=%[1]q} 0\n", b.cfg.Model, running)
 	_, _ = fmt.Fprintf(w, "# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds %.2f\n", float64(b.started.UnixMilli())/1000)
 	b.scheduler.writeMetrics(w, b.cfg.Model)
+	b.hybrid.writeMetrics(w)
 }
 
 func (b *fakeBackend) info(w http.ResponseWriter, _ *http.Request) {

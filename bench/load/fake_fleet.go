@@ -14,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/bench/engine"
 )
 
 // This file runs fake backends, which compute nothing and count what they are asked. A request is "marked" if its text has markers such as
@@ -40,6 +42,8 @@ type FakeConfig struct {
 	ChunkDelay time.Duration
 	// MaxBodyBytes bounds what is read of a request.
 	MaxBodyBytes int64
+	// Attention is the model's. The backends of a hybrid model tell their cache's layout, and their hits end at checkpoints.
+	Attention engine.Attention
 }
 
 // DefaultFakeConfig is a fleet of four that answers at once.
@@ -104,6 +108,7 @@ func (f *FakeFleet) add(cfg FakeConfig, index int) error {
 		return fmt.Errorf("listen for fake backend %d: %w", index, err)
 	}
 	b := &fakeBackend{cfg: cfg, index: index, started: time.Now(), answers: newAnswers(strconv.Itoa(index), cfg.Model, cfg.Adapters), cache: newCache(), log: &f.log}
+	b.hybrid = newHybridCache(cfg.Attention)
 	s := &http.Server{
 		Handler:           f.routes(b),
 		ReadHeaderTimeout: 10 * time.Second,

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/soak"
 	"kvca/bench/testbed"
 )
@@ -49,8 +50,12 @@ func rolling(f *flag.FlagSet) scenario {
 	}
 }
 
+// attentionBySeed gives the default seed, 1, linear attention.
+var attentionBySeed = []engine.Attention{engine.FullAttention, engine.LinearAttention, engine.SlidingWindow}
+
 func (r *rig) inWorld(ctx context.Context, rate float64, maxActive int, do func(*soak.World) error) error {
 	w := &soak.World{Recent: time.Minute, MaxActive: maxActive, Clients: soak.Clients{Model: model, Rate: rate, Workers: 64, Seed: r.seed}}
+	w.Attention = attentionBySeed[r.seed%uint64(len(attentionBySeed))]
 	err := w.Start(ctx, &r.env, r.Writer)
 	if err == nil {
 		err = do(w)

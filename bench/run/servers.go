@@ -33,6 +33,10 @@ func runFake(ctx context.Context, args []string) error {
 	f.IntVar(&cfg.Backends, "backends", cfg.Backends, "how many backends, each on a port of its own")
 	f.StringVar(&cfg.Model, "model", cfg.Model, "the model they serve")
 	f.StringVar(&cfg.Adapters, "adapters", "", "the LoRA adapters that they list, separated by spaces")
+	f.Func("attention", "the model's kind of attention: "+engine.AttentionNames, func(name string) (err error) {
+		cfg.Attention, err = engine.AttentionNamed(name)
+		return err
+	})
 	f.DurationVar(&cfg.Delay, "delay", cfg.Delay, "time until an answer begins")
 	f.IntVar(&cfg.Chunks, "chunks", cfg.Chunks, "events of a stream")
 	f.DurationVar(&cfg.Spread, "spread", cfg.Spread, "by how much the delay varies at most")

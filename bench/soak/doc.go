@@ -7,6 +7,9 @@
 //	History   what was being done to whom, and when
 //	Excuse    the rule by which a failure is one that nobody promised to prevent
 //
+// The backends' model has full attention, linear attention or sliding windows. Conversations send their answers back, so some
+// hits end within an answer.
+//
 // A fault is injected, held for a while and undone. It is over once the cluster has healed: every
 // node sees the others, all agree on the owners, and every backend is healthy. The run fails if
 // that takes longer than 30 s. Failures are judged at the end, by the whole history: a request

@@ -17,10 +17,12 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/load"
 	"kvca/bench/report"
 	"kvca/bench/testbed"
 	"kvca/proxy"
+	"kvca/router"
 )
 
 // This file starts the cluster of the soak test, injects faults under load, and checks that the cluster heals and leaks nothing. A
@@ -34,6 +36,8 @@ type World struct {
 	Recent time.Duration
 	// MaxActive is the nodes' --max-active; 0 for no queue.
 	MaxActive int
+	// Attention is that of the backends' model.
+	Attention engine.Attention
 
 	env     *testbed.Env
 	out     *report.Writer
@@ -72,6 +76,7 @@ func (w *World) Start(ctx context.Context, env *testbed.Env, out *report.Writer)
 	w.maxActive = w.MaxActive
 	w.Clients.OtherModels = otherModels()
 	fakes := load.DefaultFakeConfig()
+	fakes.Attention = w.Attention
 	var places []testbed.Place
 	w.lab, err = testbed.NewLab(ctx, nodeCount, testbed.NetFaults{Delay: 200 * time.Microsecond})
 	switch {
@@ -88,7 +93,7 @@ func (w *World) Start(ctx context.Context, env *testbed.Env, out *report.Writer)
 	if err := w.startEngines(ctx, fakes); err != nil {
 		return err
 	}
-	out.Printf("%d nodes, %d backends, %.0f requests a second, seed %d\n\n", nodeCount, backendCount, w.Clients.Rate, w.Clients.Seed)
+	out.Printf("%d nodes, %d backends with %v attention, %.0f requests a second, seed %d\n\n", nodeCount, backendCount, w.Attention, w.Clients.Rate, w.Clients.Seed)
 	return w.startNodes(ctx, places)
 }
 
@@ -253,6 +258,7 @@ func (w *World) check(ctx context.Context) error {
 		return err
 	}
 	w.checkBodies()
+	w.out.CheckNil(testbed.AwaitNodes(ctx, w.Cluster.Nodes, cachesKnown(w.Attention)), "all nodes know what kind of cache the backends have")
 	w.checkPeaks()
 	for i, n := range w.Cluster.Nodes {
 		after, err := n.AwaitHandles(ctx, w.handles[i])
@@ -307,6 +313,15 @@ func (w *World) recordPeakRSS() error {
 }
 
 var backendsHealthy = testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Health == "healthy" })
+
+// cachesKnown checks that the nodes see checkpoints just for a hybrid model, and no tier. Hits on answers must not pass for one.
+func cachesKnown(a engine.Attention) testbed.Check {
+	want := router.CacheCheckpoints
+	if a == engine.FullAttention {
+		want = router.CacheBlocks
+	}
+	return testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Capacity.Kind.Value == want })
+}
 
 // enginesIdle checks that the engines serve no request.
 func enginesIdle(engines ...*testbed.Fakes) testbed.Check {
@@ -465,7 +480,7 @@ func (w *World) restartNode(ctx context.Context, n *testbed.Node, e *Event) erro
 	return err
 }
 
-func (w *World) restartBackend(ctx context.Context, engine *testbed.Fakes, id string) error {
+func (w *World) restartBackend(ctx context.Context, backend *testbed.Fakes, id string) error {
 	admin := w.Cluster.Nodes[0]
 	if err := admin.DrainBackend(ctx, id, true); err != nil {
 		return err
@@ -474,6 +489,6 @@ func (w *World) restartBackend(ctx context.Context, engine *testbed.Fakes, id st
 	if err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, drained); err != nil {
 		return err
 	}
-	engine.Close()
-	return errors.Join(engine.Start(w.life, w.env), admin.DrainBackend(ctx, id, false))
+	backend.Close()
+	return errors.Join(backend.Start(w.life, w.env), admin.DrainBackend(ctx, id, false))
 }

@@ -28,7 +28,7 @@ func (f *Fakes) Start(ctx context.Context, e *Env) error {
 	child, err := StartChild(ctx, ChildSpec{Name: fmt.Sprint("fake-", c.Port), Dir: e.Dir, Args: []string{
 		e.Self, "fake", "-host", c.Host, "-port", strconv.Itoa(c.Port), "-backends", strconv.Itoa(c.Backends), "-model", c.Model,
 		"-delay", c.Delay.String(), "-spread", c.Spread.String(), "-chunks", strconv.Itoa(c.Chunks), "-chunk-delay", c.ChunkDelay.String(),
-		"-adapters", c.Adapters,
+		"-adapters", c.Adapters, "-attention", c.Attention.String(),
 	}})
 	if err != nil {
 		return err
