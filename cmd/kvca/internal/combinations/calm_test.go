@@ -22,7 +22,7 @@ var workloads = []workload{
 		"trial", "engine-weights", "small-engines", "team-weights", "classes", "late-teams", "reserved-team", "idle-reserves",
 		"adapter-team", "old-turns", "follow-ups", "stored-turns", "team-person", "flex-team", "policy", "picker",
 	}},
-	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker"}},
+	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker", "cpu-tier", "long-replies"}},
 	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
 	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial"}},
 	{feature{"full-engines", 2, drawFullEngines}, []string{
@@ -31,7 +31,7 @@ var workloads = []workload{
 	{feature{"peak", 2, drawPeak}, []string{"named-timeouts", "patient-batch", "picker"}},
 }
 
-var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator", "large-pools", "joined-nodes"}
+var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator", "large-pools", "joined-nodes", "hybrid"}
 
 // calmFeatures draw after the workload, and before the features that rough seeds have too.
 var calmFeatures = slices.Concat([]feature{
@@ -49,6 +49,8 @@ var clashes = map[string][]string{
 	// With these a team's backlog can outlast the short --queue-wait of old-turns.
 	"old-turns": {"trial", "late-teams", "reserved-team", "idle-reserves", "adapter-team"},
 	"flex-team": {"old-turns"},
+	// Each sets the time of a step.
+	"long-replies": {"long-answers"},
 	// Together these could reserve all slots.
 	"adapter-team": {"reserved-team", "trial"},
 }
@@ -164,7 +166,7 @@ func (w *world) talk(d dice, c *conversation, text string, tokens int) *request 
 	}
 	r.setPrompt(d, chatAPI, append(c.turns, text), members)
 	w.send(d, r)
-	c.turns = append(c.turns, fmt.Sprintf("%s #%d#", text, r.number), "done")
+	c.turns = append(c.turns, fmt.Sprintf("%s #%d#", text, r.number), r.answerText())
 	c.last = r
 	return r
 }

@@ -1,6 +1,6 @@
 // Package combinations tests whole gateways with random features. It has only tests.
 //
-// A seed draws some features (features_test.go): options of kvca serve, kinds of engines and tenants, kinds of
+// A seed draws some features (features_test.go): options of kvca serve, kinds of engines, caches and tenants, kinds of
 // traffic, and events such as faults, reloads and drains. Real nodes and simulated engines then run on an in-memory
 // network in virtual time. Clients and engines note what they see, and the checks compare that with what the manual
 // promises (promises_test.go). No check knows of a particular fault.

@@ -67,6 +67,7 @@ func (v *visit) String() string {
 func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
 		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks, MarkEnds: true,
+		Attention: e.attention, CPUTier: e.cpuTier,
 		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
 	}
 	if e.sglang {

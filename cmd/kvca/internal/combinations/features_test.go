@@ -11,7 +11,7 @@ import (
 // features are in the order in which they draw: a later one may change what an earlier one has added.
 var features = slices.Concat(workloadFeatures(), calmFeatures, roughFeatures)
 
-var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures, joiningFeatures)
+var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures, joiningFeatures, cacheFeatures)
 
 var fleetFeatures = []feature{
 	{"cluster", 3, func(s *scenario, d dice) {

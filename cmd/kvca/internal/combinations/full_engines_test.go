@@ -69,7 +69,7 @@ func (w *world) checkFullEngines() {
 	h, began := w.historyOf(side{model: mainModel}), w.requests[0].from
 	resumed := began + w.measuringPause()
 	busy := span{resumed + backlogTime/4, resumed + backlogTime}
-	short, long := h.promptSeconds(w.full.short, busy), h.promptSeconds(w.full.long, busy)
+	short, long := h.memorySeconds(w.full.short, busy), h.memorySeconds(w.full.long, busy)
 	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
 	if w.full.long.model == adapter { // it can have only what the idle reserves leave of the first engine
 		open, others := 1.0, float64(len(h.engines)-1)
@@ -79,7 +79,7 @@ func (w *world) checkFullEngines() {
 		due = max(due, others/(others+open))
 	}
 	w.expectAtMost(promiseRoomShares, math.Abs(short/(short+long)-due), 0.15, "the short prompts have %.2f of the memory, and are due %.2f", short/(short+long), due)
-	fill := (short + long) / busy.length().Seconds() / float64(4*fullTokens*len(h.engines))
+	fill := (short + long) / busy.length().Seconds() / float64(4*w.engines[0].layout().Profile.KVTokens*len(h.engines))
 	w.expectAtMost(promiseRoom, fill, 1.3, "the prompts at an engine, as a multiple of its memory")
 	w.expectAtMost(promiseRoomUsed, 1-fill, 0.6, "the part of the memory that is idle")
 	if w.full.chat != nil {
@@ -87,12 +87,17 @@ func (w *world) checkFullEngines() {
 	}
 }
 
-// promptSeconds is the bytes of a team's prompts at the engines, times their seconds within a span. A document counts once on
+// memorySeconds is the memory of a team's prompts at the engines in bytes, times their seconds within a span. A document counts once on
 // each engine, while a request has it there.
-func (h *sideHistory) promptSeconds(of *team, s span) (sum float64) {
+func (h *sideHistory) memorySeconds(of *team, s span) (sum float64) {
+	own, whole := of.promptBytes/4, of.promptBytes/4
+	if of.documents != nil {
+		whole += documentBytes / 4
+	}
+	memory := 4 * (own + h.engines[0].checkpointTokens(whole))
 	for _, t := range h.turns {
 		if t.tenant == of.tenantSpec {
-			sum += float64(of.promptBytes) * t.running.within(s)
+			sum += float64(memory) * t.running.within(s)
 		}
 	}
 	return sum + documentBytes*h.documentSeconds(of, s)

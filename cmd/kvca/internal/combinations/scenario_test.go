@@ -73,6 +73,8 @@ type engineSpec struct {
 	keys           map[string]any
 	apiKeys        []string // that it takes, nil for any; world.mu guards it
 	profile        engine.Profile
+	attention      engine.Attention
+	cpuTier        float64    // as a multiple of the GPU's cache, 0 for none
 	proxy          *proxyKind // nil for none
 	addedLater     bool       // to the nodes' settings
 }

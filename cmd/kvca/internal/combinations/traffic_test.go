@@ -68,7 +68,7 @@ func (w *world) runAgent(d dice, a *api, name string, end time.Duration) {
 			break
 		}
 		turns[len(turns)-1] += fmt.Sprintf(" #%d#", r.number)
-		turns = append(turns, "done", d.words(200))
+		turns = append(turns, r.answerText(), d.words(200))
 		if r.status != http.StatusOK {
 			time.Sleep(time.Second)
 		}
