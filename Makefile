@@ -238,7 +238,7 @@ bench-peers: build ## [measure] Install other routers, and compare their CPU per
 	$(GO) run ./bench/run peers-install
 	$(GO) run ./bench/run cpu -slice 1200ms -gateways all -out cpu-peers.txt
 
-# The order of faults and whom they meet; the report names it.
+# The order of faults, whom they meet, and the model's kind of attention; the report names it.
 SEED ?= 1
 
 .PHONY: soak
@@ -284,9 +284,6 @@ $(TOOLS)/releases/%/kvca:
 	set -o pipefail; git archive $* | tar -x -C $(@D)
 	$(GO) -C $(@D) build -ldflags "-s -w -X main.version=$*" -o kvca ./cmd/kvca
 
-$(TOOLS)/releases/%/admission.test: $(TOOLS)/releases/%/kvca
-	$(GO) -C $(@D) test -vet=off -c -o admission.test ./cmd/kvca/internal/admissiontest
-
 # $(call compare_names,TREE) fails if a name of that release is gone.
 compare_names = $(GO) run ./bench/internal/compat -release $1/kvca -release-tree $1 -apidiff $(TOOLS)/apidiff
 
@@ -306,9 +303,9 @@ FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)
 REGRESSION_TEST = $(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestRegression.*$(RUN)'
 
 .PHONY: regressions
-regressions: build $(LAST_TREE)/kvca $(LAST_TREE)/admission.test ## [long] Compare routing and admission with the last release. RUN=Routing or Admission selects a part.
+regressions: build $(LAST_TREE)/kvca ## [long] Compare routing and admission with the last release. RUN=Routing or Admission selects a part.
 	$(REGRESSION_TEST) ./cmd/kvca/internal/routingtest -seed $(FIXED_FROM) -release $(LAST_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
-	$(REGRESSION_TEST) ./cmd/kvca/internal/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE)/admission.test -workers $$(getconf _NPROCESSORS_ONLN)
+	$(REGRESSION_TEST) ./cmd/kvca/internal/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE) -workers $$(getconf _NPROCESSORS_ONLN)
 
 .PHONY: surroundings
 surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing name servers, and with proxies before engines; takes 20 minutes, needs root.

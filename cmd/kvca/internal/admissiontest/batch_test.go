@@ -40,7 +40,9 @@ type batch struct {
 	clients                    int
 	rampSeconds                int // within which all clients start
 	users                      int // with names
-	silence                    silence
+	// turns is the length of each client's conversations, in which it sends the answers back. 0 is single requests.
+	turns   int
+	silence silence
 }
 
 func drawBatchKind(d dice, engineKind string) string {
@@ -51,7 +53,12 @@ func drawBatchKind(d dice, engineKind string) string {
 }
 
 func drawBatch(d dice, f fleet, tenant, kind string) batch {
-	b := batch{shape: drawShape(d, f, kind), tenant: tenant, model: model, kind: kind, weight: 1, limit: noLimit, rampSeconds: oneOf(d, 1, 1, 5)}
+	return drawBatchOf(d, f, tenant, kind, drawShape(d, f, kind))
+}
+
+// drawBatchOf is drawBatch for requests of a given shape.
+func drawBatchOf(d dice, f fleet, tenant, kind string, s shape) batch {
+	b := batch{shape: s, tenant: tenant, model: model, kind: kind, weight: 1, limit: noLimit, rampSeconds: oneOf(d, 1, 1, 5)}
 	if kind != embed {
 		b.streams = oneOf(d, true, false)
 		b.limit = oneOf(d, noLimit, exactLimit, looseLimit)
@@ -114,6 +121,9 @@ func (b batch) String() string {
 	text := fmt.Sprintf("%s %s %s clients=%d in=%d out=%d", b.kind, delivery, b.limit, b.clients, b.prompt, b.answer)
 	if b.model == adapter {
 		text += " on-adapter"
+	}
+	if b.turns > 0 {
+		text += fmt.Sprint(" turns=", b.turns)
 	}
 	switch b.kind {
 	case documents:

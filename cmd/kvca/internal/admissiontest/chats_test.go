@@ -3,6 +3,8 @@ package admissiontest
 import (
 	"fmt"
 	"time"
+
+	"kvca/bench/engine"
 )
 
 const (
@@ -40,6 +42,9 @@ func drawChats(d dice, f fleet) chats {
 	c := chats{model: model, prompt: d.between(100, min(2000, f.MaxModelLen/12)), answer: d.between(50, 200)}
 	c.from = oneOf[float64](d, -leadSeconds, -leadSeconds, 15)
 	c.limited = f.kind == llamaCpp || oneOf(d, true, false)
+	if f.attention != engine.FullAttention { // so that most answers fill a block
+		c.answer = max(c.answer, f.Profile.BlockTokens*2/3)
+	}
 	if f.kind == embedder {
 		c.prompt = d.between(20, 100)
 		c.answer = 1

@@ -75,12 +75,24 @@ func (w *world) runBatch(d dice, b batch) {
 		go func() {
 			w.sleepUntil(own.Float64() * float64(b.rampSeconds))
 			for {
-				_, ok := w.send(own, b.next(own))
-				if !ok {
+				if !w.converse(own, b) {
 					time.Sleep(time.Second)
 				}
 			}
 		}()
+	}
+}
+
+// converse sends one of a batch's requests, and its follow-ups if the batch has turns. It ends at a failure.
+func (w *world) converse(d dice, b batch) (ok bool) {
+	r := b.next(d)
+	for turn := 1; ; turn++ {
+		answer, ok := w.send(d, r)
+		if !ok || turn >= b.turns {
+			return ok
+		}
+		r.history += message("user", r.text) + message("assistant", answer)
+		r.text = d.text(d.around(followUpTokens))
 	}
 }
 

@@ -2,7 +2,8 @@
 //
 // A seed draws engines (fleet_test.go), batches (batch_test.go), nodes, and a scenario (draw_test.go): chats beside a batch, two
 // weighted teams, or a lone tenant. Half of the draws have the timing of a random mixture of experts. Most have
-// streams that fall silent, or named end users (silence_test.go). Each seed is also played on a fleet that is a third busy (light_test.go).
+// streams that fall silent, or named end users (silence_test.go). Each seed is also played on a fleet that is a third busy (light_test.go),
+// and most with a hybrid model (hybrid_test.go).
 //
 // Real nodes and simulated engines then run on an in-memory network in virtual time. A draw is
 // played without a queue, with its chats alone, and with auto. Each run is a process of its own.

@@ -44,6 +44,9 @@ type draw struct {
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
 	switch {
+	case seed >= firstHybrid: // as below
+	case seed >= firstHybridTeams:
+		return hybridTeams(seed)
 	case seed >= firstVisit:
 		return visitDraw(seed)
 	case seed >= firstOneToken:
@@ -69,6 +72,7 @@ func newDraw(seed uint64) draw {
 	for budget := cpuSeconds; ; budget *= 1.02 {
 		w := draw{seed: seed, nodes: nodes, scenario: scenarios[(seed+seed/kinds)%uint64(len(scenarios))]}
 		w.fleet = drawFleet(d, engineKind, speed)
+		w.fleet.setAttention(drawAttention(seed))
 		w.drawTraffic(d, batchKind)
 		w.setWindow()
 		if w.hasOneScarceResource() && w.estimateCPU() <= budget {

@@ -46,11 +46,15 @@ func sequenceLimits(f fleet, s shape) []float64 {
 	p := f.Profile
 	own := (s.prompt + s.picture) / s.choices
 	free := p.KVTokens - s.document*s.documents/f.engines
-	held := own + s.answer/2 + p.BlockTokens/2 + f.Checkpoints.Groups*p.BlockTokens
-	switch f.kind {
-	case windows:
-		held += f.Checkpoints.Groups * min(own, f.Checkpoints.Blocks*p.BlockTokens)
-	case llamaCpp: // slots share no blocks
+	held := own + s.answer/2 + p.BlockTokens/2
+	switch c := f.Checkpoints; {
+	case c.StateSlots > 0: // the states have a pool of their own, which bounds the slots
+	case c.Groups > 0:
+		held += c.Groups * p.BlockTokens
+		if c.Blocks > 1 { // windows
+			held += c.Groups * min(own, c.Blocks*p.BlockTokens)
+		}
+	case f.kind == llamaCpp: // slots share no blocks
 		free = p.KVTokens
 		held = s.document + s.prompt + s.picture + s.answer/2
 	}

@@ -35,6 +35,9 @@ type fleet struct {
 	split          string
 	// inLockstep makes the engines ranks of one model, which step together.
 	inLockstep bool
+	// attention is set by setAttention, with the size that the engine then logs for its cache. The kinds linear and windows have neither.
+	attention    engine.Attention
+	loggedTokens int
 	engine.ServerConfig
 }
 
@@ -84,12 +87,12 @@ func (f *fleet) specialize(d dice) {
 		p.BlockTokens = oneOf(d, 544, 784, 1600)
 		p.KVTokens = d.between(120, 600) * p.BlockTokens
 		p.PerKVToken /= 4
-		f.Checkpoints = engine.Checkpoints{Groups: 3, Blocks: 1, ReleasePassed: true}
+		f.Checkpoints = engine.Checkpoints{Groups: 3, Blocks: 1}
 	case windows:
 		p.BlockTokens = 64
 		p.KVTokens *= 3
 		p.PerKVToken /= 2
-		f.Checkpoints = engine.Checkpoints{Groups: 5, Blocks: oneOf(d, 512, 1024) / p.BlockTokens, ReleasePassed: true}
+		f.Checkpoints = engine.Checkpoints{Groups: 5, Blocks: oneOf(d, 512, 1024) / p.BlockTokens}
 	case sglang:
 		p.MaxSeqs = oneOf(d, 48, 256, 2048)
 		f.Ranks = oneOf(d, 1, 1, 2)
@@ -115,6 +118,9 @@ func (f fleet) String() string {
 	roles := ""
 	if f.prefillEngines > 0 {
 		roles = fmt.Sprintf(" split=%s prefill-engines=%d", f.split, f.prefillEngines)
+	}
+	if f.attention != engine.FullAttention {
+		roles += fmt.Sprint(" hybrid attention=", f.attention)
 	}
 	timing := " no-experts"
 	if p.Experts > 0 {

@@ -17,7 +17,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first of -seeds; 0 for a random one")
-	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row, each saturated, light and with visits; 0 for one example")
+	seedCount = flag.Uint64("seeds", 0, "play so many seeds in a row, each saturated, light, with visits and with a hybrid model; 0 for one example")
 	seedList  = flag.String("draws", "", "play these seeds, separated by commas, whatever -seeds says")
 	match     = flag.String("match", "", "keep the draws whose description has all these words, separated by commas; a/b is either word")
 	plain     = flag.Bool("plain", false, "play the draws without their silences and named users")
@@ -106,12 +106,15 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 	return seeds
 }
 
-// seedsFrom returns the numbers of the saturated, the light and the visited draws of so many seeds.
+// seedsFrom returns the numbers of the saturated, the light, the visited and the hybrid draws of so many seeds.
 func seedsFrom(first, count uint64) (seeds []uint64) {
 	for seed := first; seed < first+count; seed++ {
 		seeds = append(seeds, seed, firstLight+seed)
 		if hasVisit(seed) {
 			seeds = append(seeds, firstVisit+seed)
+		}
+		if hasHybrid(seed) {
+			seeds = append(seeds, firstHybrid+seed)
 		}
 	}
 	return seeds

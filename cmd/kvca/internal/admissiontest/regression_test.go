@@ -3,10 +3,7 @@ package admissiontest
 import (
 	"context"
 	"flag"
-	"fmt"
-	"os/exec"
 	"slices"
-	"strings"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
@@ -14,10 +11,10 @@ import (
 	"kvca/cmd/kvca/internal/regression"
 )
 
-var releaseProgram = flag.String("release", "", "the path of this package's test binary, as the last release builds it")
+var releaseTree = flag.String("release", "", "the absolute path of a folder with the source of the last release")
 
 const (
-	// seedsPerRound have each kind of engine three times, and about 18 draws with chats beside a batch.
+	// seedsPerRound have each kind of engine three times, and about 29 draws with chats beside a batch.
 	seedsPerRound = 30
 	// Below these times a client notices no difference: pacing aims at 25 ms, and a first token is promised within 0.5 s.
 	quickTokenSeconds = 0.025
@@ -65,15 +62,19 @@ func (c comparedFigure) addTo(figures *regression.Figures, both bothVersions) {
 type bothVersions struct{ release, current result }
 
 func TestRegressionOfAdmission(t *testing.T) {
-	if *releaseProgram == "" {
+	if *releaseTree == "" {
 		t.Skip("it needs the last release: make regressions runs it")
+	}
+	release, err := buildRelease(t.Context(), *releaseTree, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
 	}
 	regression.Judge(t, func(round uint64, figures *regression.Figures) {
 		draws := chooseDraws(seedsFrom(*firstSeed+round*seedsPerRound, seedsPerRound), false)
 		draws = slices.DeleteFunc(draws, func(d draw) bool {
 			return !slices.ContainsFunc(comparedFigures, func(c comparedFigure) bool { return c.isIn(d) && figures.NeedsSeeds(c.name) })
 		})
-		played, err := playBothVersions(t.Context(), draws)
+		played, err := playBothVersions(t.Context(), release, draws)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,12 +89,7 @@ func TestRegressionOfAdmission(t *testing.T) {
 	})
 }
 
-// playBothVersions keeps the release's figures in a file beside its program, so that a repeat plays only this version.
-func playBothVersions(ctx context.Context, draws []draw) ([]bothVersions, error) {
-	if err := checkReleaseKnows(ctx, draws); err != nil {
-		return nil, err
-	}
-	release := player{program: *releaseProgram, file: *releaseProgram + ".figures"}
+func playBothVersions(ctx context.Context, release player, draws []draw) ([]bothVersions, error) {
 	played := make([]bothVersions, len(draws))
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(max(*workers, 1))
@@ -108,24 +104,4 @@ func playBothVersions(ctx context.Context, draws []draw) ([]bothVersions, error)
 		})
 	}
 	return played, group.Wait()
-}
-
-// checkReleaseKnows returns an error if a seed is another draw in the release.
-func checkReleaseKnows(ctx context.Context, draws []draw) error {
-	ctx, cancel := context.WithTimeout(ctx, runTimeout)
-	defer cancel()
-	var seeds []string
-	for _, d := range draws {
-		seeds = append(seeds, fmt.Sprint(d.seed))
-	}
-	described, err := exec.CommandContext(ctx, *releaseProgram, "-test.run", childTest, "-describe", "-draws", strings.Join(seeds, ",")).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("describe the release's draws: %w\n%.2000s", err, described)
-	}
-	for _, d := range draws {
-		if !strings.Contains(string(described), fmt.Sprintf("%d %v\n", d.seed, d)) {
-			return fmt.Errorf("seed %d is another draw in the release: keep the draws of released seeds, and give new kinds a range of their own", d.seed)
-		}
-	}
-	return nil
 }

@@ -30,7 +30,7 @@ const (
 const (
 	// figuresPrefix begins the last line of a run's output.
 	figuresPrefix = "figures: "
-	// childTest selects the test that plays one run. The next release calls this one by it, with the flags of player.runChild.
+	// childTest selects the test that plays one run.
 	childTest = "^TestAutoKeepsItsBounds$"
 	// runTimeout is in real time. It ends a run whose virtual time stands still.
 	runTimeout = 5 * time.Minute

@@ -1,6 +1,7 @@
 package admissiontest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -86,7 +87,7 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 	}
 	if w.fleet.kind == noMetrics {
 		entry["slots"] = cfg.Profile.MaxSeqs
-		entry["cache_tokens"] = cfg.Profile.KVTokens
+		entry["cache_tokens"] = cmp.Or(w.fleet.loggedTokens, cfg.Profile.KVTokens)
 	}
 	return entry
 }
