@@ -110,9 +110,13 @@ func (w *world) sendSingleCalls(d dice) {
 	if w.has("tools") {
 		members["tools"] = []any{map[string]any{"type": "function", "function": map[string]any{"name": "label"}}}
 	}
+	longestPause := 300 * time.Millisecond
+	if w.has("hybrid") { // each call takes a state or windows, which are about 10 % of these small caches
+		longestPause *= 10
+	}
 	var clients sync.WaitGroup
 	defer clients.Wait()
-	for time.Sleep(changeTime); w.now() < w.agents.judged.to; time.Sleep(d.duration(0, 300*time.Millisecond)) {
+	for time.Sleep(changeTime); w.now() < w.agents.judged.to; time.Sleep(d.duration(0, longestPause)) {
 		d := d.fork()
 		clients.Go(func() {
 			r := w.newRequest(d)
