@@ -1,6 +1,7 @@
 package admissiontest
 
 import (
+	"cmp"
 	"math"
 	"testing"
 
@@ -63,7 +64,7 @@ func TestShortPromptsOnAHybridKeepToTheirShare(t *testing.T) {
 
 func TestStudySharesOnHybridsFollowTheWeights(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	for i := range max(*seedCount, hybridTeamCases*uint64(len(hybridTraffic))) {
+	for i := range cmp.Or(*seedCount, hybridTeamCases*uint64(len(hybridTraffic))) {
 		expectSharesByWeight(t, hybridTeams(firstHybridTeams+i))
 	}
 }
