@@ -71,8 +71,8 @@
 //
 // # Concurrency
 //
-// Every method may be called from any goroutine. Walk, Recall, Digest, Page, Held and
-// Stats take read locks, Age and Generation none. Learn, Merge, Forget, ForgetUnusedSince,
+// Every method may be called from any goroutine. Walk, Recall, Digest, Page, Held, Depth and
+// Stats take read locks, Age, Fill and Generation none. Learn, Merge, Forget, ForgetUnusedSince,
 // SetMirror and RemoveExpired write, at most 64 locations (Learn and
 // Merge: plus as many evictions and twice as many of the mirror) for each hold
 // of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads

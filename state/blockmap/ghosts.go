@@ -7,7 +7,7 @@ import (
 )
 
 // A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block
-// leaves a ghost of 8 bytes when its last location goes. No decision reads ghosts: they only explain misses.
+// leaves a ghost of 8 bytes when its last location goes. No decision reads ghosts: they explain misses, and show how large a cache is.
 //
 // The table has one place for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost
 // that survives proves all the blocks before it.
@@ -41,32 +41,38 @@ const (
 
 // ghost has these fields, from its high bits on. The zero value is an empty place.
 //
-//	24 bits  the top of the block's hash
+//	23 bits  the top of the block's hash
 //	16 bits  the backend's number
 //	 3 bits  the backend's generation
 //	 1 bit   the location was void
-//	20 bits  the backend's slotState.added at which its mirror would have evicted the block, in units of addedUnit
+//	 1 bit   the backend's mirror was full
+//	20 bits  the backend's slotState.added less the block's depth, in units of addedUnit
 type ghost uint64
 
 const (
-	ghostHashShift       = 40
-	ghostBackendShift    = 24
-	ghostGenerationShift = 21
+	ghostHashShift       = 41
+	ghostBackendShift    = 25
+	ghostGenerationShift = 22
 	ghostGenerations     = 8
-	ghostVoid            = 1 << 20
+	ghostVoid            = 1 << 21
+	ghostEvicted         = 1 << 20
 	addedRange           = 1 << 20
 	addedUnit            = 8
 )
 
 func (g ghost) backend() state.BackendNumber { return state.BackendNumber(g >> ghostBackendShift) }
 
+// depth is Recalled.Depth, given the state of the block's backend. It is up to addedUnit too high. The caller holds Map.mu.
+func (g ghost) depth(st *slotState) uint64 {
+	return (st.added - uint64(g)*addedUnit) % (addedRange * addedUnit)
+}
+
 // fate tells what has become of the block, given the state of its backend. The caller holds Map.mu.
 func (g ghost) fate(st *slotState) Fate {
-	untilEviction := (uint64(g) - st.added/addedUnit) % addedRange * addedUnit
 	switch {
 	case g&ghostVoid != 0:
 		return Lost
-	case untilEviction == 0 || untilEviction > uint64(st.mirror.Load()): // the latter has wrapped around
+	case g&ghostEvicted != 0 || g.depth(st) >= uint64(st.mirror.Load()):
 		return Evicted
 	case uint64(g)>>ghostGenerationShift%ghostGenerations != st.generation.Load()%ghostGenerations:
 		return Lost
@@ -93,6 +99,9 @@ type Recalled struct {
 	// Blocks counts the leading blocks up to and with the ghost. It is 0 without one.
 	Blocks  int
 	Backend state.BackendNumber
+	// Depth is how many blocks that backend has got since it last used the ghost's. One that was dropped and got again counts twice. It
+	// wraps around at 8 million, and says nothing if the fate is Lost.
+	Depth int
 }
 
 // Ghosts is what the map remembers of a chain's dropped blocks.
@@ -154,11 +163,13 @@ func (m *Map) ghostPlace(hash uint64) *ghost { return &m.ghosts[hash&uint64(m.gh
 func (m *Map) newGhost(e *entry) ghost {
 	in := m.incs.at(uint32(e.inc))
 	st := m.slots.get(in.slot)
-	room := uint64(max(int64(st.mirror.Load())-int64(in.count), 0))
 	g := e.hash()>>ghostHashShift<<ghostHashShift | uint64(in.slot)<<ghostBackendShift |
-		st.generation.Load()%ghostGenerations<<ghostGenerationShift | (st.added+room)/addedUnit%addedRange
+		st.generation.Load()%ghostGenerations<<ghostGenerationShift | (st.added-uint64(in.count))/addedUnit%addedRange
 	if in.dead {
 		g |= ghostVoid
+	}
+	if in.count >= st.mirror.Load() {
+		g |= ghostEvicted
 	}
 	return ghost(g)
 }
@@ -214,8 +225,9 @@ func (m *Map) recallLast(chain []uint64, own state.BackendNumber, found *Ghosts)
 	if !ok {
 		return false
 	}
-	fate := g.fate(m.slots.get(g.backend()))
-	found.Deepest[fate] = Recalled{Blocks: len(chain), Backend: g.backend()}
+	st := m.slots.get(g.backend())
+	fate := g.fate(st)
+	found.Deepest[fate] = Recalled{Blocks: len(chain), Backend: g.backend(), Depth: int(g.depth(st))}
 	if fate == Unused && g.backend() == own {
 		found.UnusedOnOwn = len(chain)
 	}

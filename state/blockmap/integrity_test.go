@@ -130,6 +130,13 @@ func checkLists(m *Map) error {
 		if n != in.count || last != in.newest {
 			return fmt.Errorf("incarnation %d has %d locations, counted are %d", id, n, in.count)
 		}
+		var counted [spanCount]uint32
+		for i := in.oldest; i != 0; i = m.entries.at(i).newer {
+			counted[in.deadlines.spanOf(m.entries.at(i).deadline)]++
+		}
+		if counted != in.deadlines.count {
+			return fmt.Errorf("incarnation %d has %v locations in its spans, counted are %v", id, counted, in.deadlines.count)
+		}
 		if in.dead && n == 0 {
 			return fmt.Errorf("incarnation %d is dead and empty", id)
 		}

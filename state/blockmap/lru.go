@@ -17,6 +17,7 @@ func (m *Map) append(i uint32, e *entry) {
 		in.oldest = i
 	}
 	in.newest = i
+	in.deadlines.add(e.deadline, in.count)
 	in.count++
 	if in.at == 0 {
 		m.expiry.push(&m.incs, e.inc, e.deadline)
@@ -37,6 +38,7 @@ func (m *Map) unlink(e *entry) {
 	} else {
 		in.newest = e.older
 	}
+	in.deadlines.remove(e.deadline)
 	in.count--
 }
 
@@ -58,11 +60,21 @@ func (m *Map) relink(i uint32, e *entry) {
 // touch makes i the most recently used location of its incarnation.
 func (m *Map) touch(i uint32, deadline uint32) {
 	e := m.entries.at(i)
-	if e.newer != 0 {
-		m.unlink(e)
-		m.append(i, e)
+	if e.newer == 0 {
+		m.setDeadline(e, deadline)
+		return
 	}
+	m.unlink(e)
 	e.deadline = deadline
+	m.append(i, e)
+}
+
+// setDeadline changes the deadline of a location that is in its list, and leaves it at its position.
+func (m *Map) setDeadline(e *entry, deadline uint32) {
+	in := m.incs.at(uint32(e.inc))
+	in.deadlines.remove(e.deadline)
+	e.deadline = deadline
+	in.deadlines.add(deadline, in.count-1)
 }
 
 // A merged location is inserted into its backend's list by deadline. The search is bounded, since
@@ -91,6 +103,7 @@ func (m *Map) insert(i uint32, e *entry, at uint32) {
 		e.newer, x.newer = x.newer, i
 	}
 	m.entries.at(e.newer).older = i
+	in.deadlines.add(e.deadline, in.count)
 	in.count++
 }
 

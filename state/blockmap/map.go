@@ -101,8 +101,8 @@ type Config struct {
 	// MaxBytes bounds the memory of blocks, locations and tentative locations. Seven eighths are
 	// for locations (44 bytes each), one eighth is for tentative ones (16 bytes). If it is too
 	// small, conversations are forgotten before their next turn; a large value costs only memory.
-	// There is a fixed overhead on top: 40 bytes a backend and 30 bytes a generation that has
-	// locations, void ones included; 4 MiB where every number is in use. Ghosts take up to a 24th more, and at most 4 MiB.
+	// There is a fixed overhead on top: 40 bytes a backend and 160 bytes a generation that has
+	// locations, void ones included; 13 MiB where every number is in use. Ghosts take up to a 24th more, and at most 4 MiB.
 	MaxBytes int64
 	// TTL is how long a location is used without being refreshed. If it is too short, slow
 	// conversations lose their cache. If it is too long, requests are routed to evicted blocks,
@@ -172,8 +172,7 @@ func expired(deadline, now uint32) bool { return !before(now, deadline) }
 // lock; inc and added belong to Map.mu.
 type slotState struct {
 	generation atomic.Uint64
-	// age holds aged and the deadline of the slot's oldest location while its
-	// mirror is full, else 0.
+	// age holds the deadline of the slot's oldest location, and above it how full its mirror is, of fullMirror. It is 0 without a bound.
 	age atomic.Uint64
 	// lostUntil is the tick before which uses are forgotten, or 0: see ForgetUnusedSince.
 	lostUntil atomic.Int64
@@ -185,7 +184,9 @@ type slotState struct {
 
 const (
 	pageLen = 256
-	aged    = 1 << 32
+	// fillShift is where slotState.age has the fill, and fullMirror is that of a mirror without room.
+	fillShift  = 32
+	fullMirror = 256
 )
 
 // slots is a table that grows by pages and never moves, so that readers need no lock.
@@ -285,8 +286,12 @@ func (m *Map) trimToMirror(st *slotState, in *incarnation, limit int) bool {
 func (m *Map) publishAge(in *incarnation) {
 	st := m.slots.get(in.slot)
 	word := uint64(0)
-	if mirror := st.mirror.Load(); mirror > 0 && in.count >= mirror {
-		word = aged | uint64(m.entries.at(in.oldest).deadline)
+	if mirror := st.mirror.Load(); mirror > 0 && in.count > 0 {
+		fill := uint64(fullMirror)
+		if in.count < mirror {
+			fill = fullMirror * uint64(in.count) / uint64(mirror)
+		}
+		word = fill<<fillShift | uint64(m.entries.at(in.oldest).deadline)
 	}
 	if st.age.Load() != word {
 		st.age.Store(word)
@@ -297,17 +302,26 @@ func (m *Map) publishAge(in *incarnation) {
 // is false while the mirror of s has room, or no bound: its age is then
 // endless. It takes no lock.
 func (m *Map) Age(s state.Slot, now time.Duration) (age time.Duration, full bool) {
+	if share, age := m.Fill(s, now); share == 1 {
+		return age, true
+	}
+	return 0, false
+}
+
+// Fill tells what share of the mirror of s is in use, from 0 to 1, and for how long its oldest block has been idle. Both are 0 for a
+// mirror without a bound. It takes no lock.
+func (m *Map) Fill(s state.Slot, now time.Duration) (share float64, age time.Duration) {
 	st := m.slots.get(s)
 	if st == nil {
-		return 0, false
+		return 0, 0
 	}
 	word := st.age.Load()
 	if word == 0 {
-		return 0, false
+		return 0, 0
 	}
 	learned := uint32(word) - m.ttl
 	idle := int32(uint32(ticks(now)) - learned)
-	return time.Duration(max(idle, 0)) << tickBits, true
+	return float64(word>>fillShift) / fullMirror, time.Duration(max(idle, 0)) << tickBits
 }
 
 // Held is the number of locations of s, expired ones that RemoveExpired has not
@@ -335,6 +349,7 @@ type incarnation struct {
 	next           uint16 // next dead or free incarnation
 	dead           bool
 	unsorted       bool // see lru.go
+	deadlines      histogram
 }
 
 const maxIncarnations = 1 << 16 // the reserved 0 included

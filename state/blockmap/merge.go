@@ -241,7 +241,7 @@ func (m *Map) relinkPath(g *merger, path []uint32, at uint32) {
 		}
 		e := m.entries.at(path[i])
 		if !before(g.deadline, e.deadline) {
-			e.deadline = g.deadline
+			m.setDeadline(e, g.deadline)
 		} else if !g.in.unsorted {
 			continue
 		}
@@ -413,7 +413,7 @@ func (m *Map) repairLocation(g *merger, hash uint64, b, location uint32) uint32 
 	at := m.positionBehindParent(g.in, deadline, parent)
 	switch {
 	case location != 0:
-		m.entries.at(location).deadline = deadline
+		m.setDeadline(m.entries.at(location), deadline)
 	case b != 0:
 		location = m.addFurther(b, g.inc, deadline)
 	default:
