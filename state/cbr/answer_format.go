@@ -24,6 +24,18 @@ var formatRenderingModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
 	`c4ai`, `cohere`, `command-?[ar]([^a-z]|$)`, `deepseek-?v4`, `ernie-?5\.5`, `inkling-?2`, `kimi-?k3`, `(mi|mini|magi|dev)stral`,
 }, "|"))
 
+// isNarrowToolChoice reports whether an encoded tool_choice forbids all tools or names some, in the form of any API.
+func isNarrowToolChoice(value []byte) bool {
+	if value[0] == tagObject {
+		value = field(value, "type")
+	}
+	switch string(textOf(value)) {
+	case "", "auto", "required", "any":
+		return false
+	}
+	return true
+}
+
 // writeWithoutFormat writes an object and its name, but for its member "format", which it returns. It writes nothing if that leaves
 // the object empty.
 func (e *Encoder) writeWithoutFormat(out *paddingWriter, name, object []byte) (format []byte) {

@@ -53,6 +53,9 @@ type Request struct {
 	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
 	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
 	EndsToolLoop bool
+	// NarrowsTools says that a follow-up has tools, and that its tool_choice forbids them or names one. SGLang then leaves the others out
+	// of its prompt, which so changes where the CBR does not.
+	NarrowsTools bool
 	// AddsSystemText says that a system or developer message follows the last answer. Where a chat template allows
 	// only one, engines move it to the top, so their prompt changes where the CBR does not.
 	AddsSystemText bool
@@ -86,7 +89,7 @@ type Request struct {
 
 // describe fills in what the sorted top level says, the model aside.
 func (e *Encoder) describe(req *Request, f *schemaObject) {
-	var echo, logprobs bool
+	var echo, logprobs, hasTools, hasNarrowChoice bool
 	var safetyID, user, metadataUser string
 	for _, m := range e.members[f.base:] {
 		value := e.valueOf(m)
@@ -116,6 +119,10 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			req.CacheSalt = string(textOf(value))
 		case "extra_key", "lora_path":
 			req.PrivateKey = req.PrivateKey || isSet(value)
+		case "tools":
+			hasTools = len(value) > 2
+		case "tool_choice":
+			hasNarrowChoice = isNarrowToolChoice(value)
 		case "echo":
 			echo = isSet(value)
 		case "logprobs", "top_logprobs":
@@ -141,6 +148,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
 	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
+	req.NarrowsTools = req.Phase == FollowUp && hasTools && hasNarrowChoice
 	req.AddsSystemText = req.Phase == FollowUp && e.turn.addsSystem
 }
 

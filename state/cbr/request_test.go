@@ -279,6 +279,26 @@ func TestUserMessageAfterToolsEndsToolLoop(t *testing.T) {
 	}
 }
 
+func TestFollowUpThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
+	const followUp, tools = `"messages":[{"role":"user"},{"role":"assistant"},{"role":"user"}],`, `"tools":[{"name":"a"}],`
+	for members, want := range map[string]bool{
+		followUp + tools + `"tool_choice":"none"`:                                      true,
+		followUp + tools + `"tool_choice":{"function":{"name":"a"},"type":"function"}`: true,
+		followUp + tools + `"tool_choice":{"type":"tool","name":"a"}`:                  true,
+		followUp + tools + `"tool_choice":{"type":"any"}`:                              false,
+		followUp + tools + `"tool_choice":"required"`:                                  false,
+		followUp + tools + `"tool_choice":null`:                                        false,
+		followUp + `"tools":[],"tool_choice":"none"`:                                   false,
+		`"messages":[{"role":"user"}],` + tools + `"tool_choice":"none"`:               false,
+	} {
+		for _, ep := range []Endpoint{Chat, Messages} {
+			if _, req := encoded(t, ep, `{"model":"m",`+members+`}`, nil); req.NarrowsTools != want {
+				t.Errorf("%v %s: %v, want %v", ep, members, req.NarrowsTools, want)
+			}
+		}
+	}
+}
+
 func TestOutputLimitAndChoicesAreRead(t *testing.T) {
 	for _, c := range []struct {
 		ep             Endpoint
