@@ -444,7 +444,7 @@ components:
             properties:
               model: { type: string }
               tenant: { type: string }
-              cause: { type: string, enum: [moved_system_text, dropped_reasoning], description: What the engine has changed. A change by the client has none. }
+              cause: { type: string, enum: [moved_system_text, dropped_reasoning, dropped_tools], description: What the engine has changed. A change by the client has none. }
               where: { type: string }
               requests: { type: integer }
               lost_tokens: { type: integer }

@@ -389,6 +389,7 @@ type RewriteCause = ticket.RewriteCause
 const (
 	MovedSystemText  = ticket.MovedSystemText
 	DroppedReasoning = ticket.DroppedReasoning
+	DroppedTools     = ticket.DroppedTools
 )
 
 // Account says what became of a prompt's tokens: cached, new, or missed for a cause.

@@ -14,7 +14,7 @@ import (
 type reportedCache struct {
 	gpuTokens, hostTokens, blockTokens int // 0 unknown
 	maxAdapters                        int // 0 unknown
-	offloads                           bool
+	offloads, hasFurtherTier           bool
 	prefixCachingOff                   bool
 	ranks                              rankRange
 	layout                             router.Layout
@@ -22,7 +22,7 @@ type reportedCache struct {
 
 // publishCache passes on what a scrape says of the cache, if that is new.
 func (w *watcher) publishCache(load dialect.Load) {
-	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff, ranksInMetrics(&load), load.Layout}
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.HasFurtherTier, load.PrefixCachingOff, ranksInMetrics(&load), load.Layout}
 	w.mu.Lock()
 	changed := cache != w.engine.cache
 	w.engine.cache = cache
@@ -56,8 +56,9 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 		c.Tokens = dialect.FromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
 	}
 	// A tier that is known to be no larger than the GPU's cache adds nothing, and must not pass for one of unknown size.
-	if cache.hostTokens > cache.gpuTokens || cache.offloads && cache.hostTokens == 0 {
+	if cache.hostTokens > cache.gpuTokens || cache.offloads && cache.hostTokens == 0 || cache.hasFurtherTier {
 		c.Kind = dialect.FromEngine(router.CacheTiers)
+		c.HasFurtherTier = cache.hasFurtherTier
 	}
 	if config.Slots > 0 {
 		if c.Slots.From == router.FromDefault {

@@ -65,6 +65,8 @@ func TestCapacityIsReadFromEachKindOfEngine(t *testing.T) {
 		{withMetrics(`vllm:cache_config_info{kv_cache_size_tokens="1600",kv_offloading_size="64.0"} 1`), Config{}, tiers},
 		{withMetrics("sglang:max_total_num_tokens 800\nsglang:hicache_host_total_tokens 1600\n"), Config{}, tiers},
 		{withMetrics(gpu + `vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="4000"} 1`), Config{}, "{tiers engine} {4000 engine} {0 } {0 } {[] } false"},
+		{withMetrics(gpu + `vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="800",tier="0:primary"} 1
+vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="",tier="1:fs"} 1`), Config{}, tiers},
 		{withMetrics(gpu + `vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="800"} 1`), Config{}, "{blocks engine} {1600 engine} {0 } {0 } {[] } false"},
 		{withMetrics("sglang:max_total_num_tokens 800\nsglang:mamba_available_tokens 8\n"), Config{}, "{checkpoints engine} {800 engine} {0 } {0 } {[] } false"},
 		{llamaPages(4, false), Config{}, "{slots engine} {4096 assumed} {4 engine} {4096 assumed} {[] } false"},

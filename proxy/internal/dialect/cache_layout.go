@@ -33,14 +33,20 @@ type vllmPool struct {
 	draftTokens int  // that speculative decoding proposes in one step
 	// tierBlocks are those of a tier that copies the pool's layout.
 	tierBlocks RankValues
+	// isTierLazy says that the tier has other blocks than the pool, and no copies of them.
+	isTierLazy bool
 }
 
-// tierTokens returns what tierBlocks hold, given the tokens that the pool holds. It is 0 if that is unknown.
+// tierTokens returns what the pool and tierBlocks hold together, given the tokens that the pool holds. It is 0 if that is unknown.
 func (p *vllmPool) tierTokens(poolTokens int) float64 {
 	if p.blocks == 0 {
 		return 0
 	}
-	return p.tierBlocks.sum() * float64(poolTokens) / float64(p.blocks)
+	blocks := p.tierBlocks.sum()
+	if p.isTierLazy && blocks > 0 {
+		blocks += float64(p.blocks)
+	}
+	return blocks * float64(poolTokens) / float64(p.blocks)
 }
 
 // layout describes the pool, given the tokens of a block. vLLM puts layers of one kind into a cache group, and each group takes blocks of

@@ -13,7 +13,7 @@ import (
 
 // LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
 // zeros of another release for the engine's word.
-const LoadFormat = 2
+const LoadFormat = 3
 
 var errBadLoad = errors.New("the load is cut off, or a figure is out of bounds")
 
@@ -36,7 +36,7 @@ func (l *Load) sizes() []*int {
 func (l *Load) flags() []*bool {
 	return []*bool{
 		&l.Known, &l.HasKVUsage, &l.Offloads, &l.Asleep, &l.CountsSteps, &l.PrefixCachingOff, &l.isCacheDerived,
-		&l.Layout.Drafts, &l.Layout.Checkpoints,
+		&l.Layout.Drafts, &l.Layout.Checkpoints, &l.HasFurtherTier,
 	}
 }
 

@@ -30,12 +30,14 @@ type Load struct {
 	BlockTokens int  // 0 unknown
 	HostTokens  int  // of the tier in CPU memory, 0 unknown
 	Offloads    bool // there is a tier behind the GPU
-	LoRA        []string
-	MaxAdapters int     // that one scheduler keeps in memory, 0 unknown
-	Start       float64 // of the process, seconds since 1970; 0 unknown
-	Work        float64 // tokens or requests ever processed: falls only at a restart
-	Asleep      bool    // its weights are not in use: requests wait until it is woken
-	Connector   Connector
+	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind that of HostTokens.
+	HasFurtherTier bool
+	LoRA           []string
+	MaxAdapters    int     // that one scheduler keeps in memory, 0 unknown
+	Start          float64 // of the process, seconds since 1970; 0 unknown
+	Work           float64 // tokens or requests ever processed: falls only at a restart
+	Asleep         bool    // its weights are not in use: requests wait until it is woken
+	Connector      Connector
 	// CountsSteps says that Work or KVUsage changes with every step of the scheduler, as vLLM's do.
 	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.

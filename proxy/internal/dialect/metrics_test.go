@@ -268,11 +268,14 @@ vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="1"} 1`: 60_
 vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="",engine="0",tier="1:fs"} 1`: 30_000,
 		`vllm:simple_kv_offload_info{backend="cpu",capacity_blocks="3000",engine="0"} 1
 vllm:simple_kv_offload_info{backend="cpu",capacity_blocks="3000",engine="1"} 1`: 48_000,
+		`vllm:simple_kv_offload_info{capacity_blocks="3000",engine="0",lazy_offload="true"} 1
+vllm:simple_kv_offload_info{capacity_blocks="3000",engine="1",lazy_offload="true"} 1`: 64_000,
 		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="None",engine="0"} 1`:  0,
 		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="0"} 0`: 0,
 		`vllm:simple_kv_offload_used_blocks{engine="0"} 0`:                           0,
 	} {
-		if l := ParseMetrics([]byte(twoRanks + tier)); l.HostTokens != want || !l.Offloads || l.Connector != OtherConnector {
+		l, hasDisk := ParseMetrics([]byte(twoRanks+tier)), strings.Contains(tier, "1:fs")
+		if l.HostTokens != want || l.HasFurtherTier != hasDisk || !l.Offloads || l.Connector != OtherConnector {
 			t.Errorf("%s: got %+v, want a tier of %d tokens", tier, l, want)
 		}
 	}

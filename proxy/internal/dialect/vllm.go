@@ -196,31 +196,48 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	s.pool.blocks = blocks
 }
 
-// readVLLMOffloadConfig reads the size of one rank's CPU tier. The series of a tier behind that has none.
+// readVLLMOffloadConfig reads the size of one rank's CPU tier. Each tier behind that has a series too, without a size.
 func readVLLMOffloadConfig(s *scraper, rest []byte) {
-	s.hostTokens.set(readVLLMTierSize(s, rest, "cpu_kv_cache_size_tokens"))
+	tier := readVLLMTier(s, rest, "cpu_kv_cache_size_tokens")
+	s.hostTokens.set(tier.rank, tier.size)
+	s.load.HasFurtherTier = s.load.HasFurtherTier || tier.isFurther
 }
 
 // readVLLMSimpleOffloadConfig reads the size of one rank's tier, in blocks like those of the GPU's pool.
 func readVLLMSimpleOffloadConfig(s *scraper, rest []byte) {
-	s.pool.tierBlocks.set(readVLLMTierSize(s, rest, "capacity_blocks"))
+	tier := readVLLMTier(s, rest, "capacity_blocks")
+	s.pool.tierBlocks.set(tier.rank, tier.size)
+	s.pool.isTierLazy = tier.isLazy
 }
 
-// readVLLMTierSize notices a tier, and returns its size from a label. The size is 0 if the series lacks it, or has "None".
-func readVLLMTierSize(s *scraper, rest []byte, label string) (rank int, size float64) {
+// vllmTier is what one series says of a tier.
+type vllmTier struct {
+	rank      int
+	size      float64 // 0 if the series lacks it, or has "None"
+	isFurther bool    // it lies behind the first
+	isLazy    bool    // it gets only the blocks that the GPU is about to evict
+}
+
+// readVLLMTier notices a tier, and reads its size from a label.
+func readVLLMTier(s *scraper, rest []byte, sizeLabel string) (tier vllmTier) {
 	s.noteTierConnector()
 	after := eachLabel(rest, func(name, value []byte) {
 		switch string(name) {
 		case "engine":
-			rank = number(value)
-		case label:
-			size = float64(number(value))
+			tier.rank = number(value)
+		case "tier": // such as 0:primary or 1:fs
+			place, _, _ := bytes.Cut(value, []byte(":"))
+			tier.isFurther = number(place) > 0
+		case "lazy_offload":
+			tier.isLazy = string(value) == "true"
+		case sizeLabel:
+			tier.size = float64(number(value))
 		}
 	})
 	if v, ok := sampleValue(after); !ok || v == 0 {
-		return rank, 0
+		return vllmTier{rank: tier.rank}
 	}
-	return rank, size
+	return tier
 }
 
 func (s *scraper) noteTierConnector() {

@@ -129,6 +129,9 @@ func (c *Change) describe() (problem, advice string) {
 	case router.DroppedReasoning:
 		return fmt.Sprintf("Conversations for %s miss the cache when the user speaks after tool calls. The chat template probably drops the reasoning of those steps.", whose),
 			`If the template can keep reasoning, have clients send "chat_template_kwargs": {"preserve_thinking": true}, or restart the engines with that default.`
+	case router.DroppedTools:
+		return fmt.Sprintf("Conversations for %s miss the cache when tool_choice is none or names a tool. The engine probably leaves the other tools out of the prompt.", whose),
+			`Have clients keep tool_choice at "auto" or "required", and ask for the rest in their last message.`
 	}
 	return fmt.Sprintf("The start of prompts for %s changes from one request to the next, most recently at %s.", whose, c.Where),
 		"Move what changes, such as a time stamp, into the last message, or remove its line with --drop-system-line."

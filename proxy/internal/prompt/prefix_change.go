@@ -58,6 +58,7 @@ func (p *PrefixChanges) observe(r *reader) {
 var rewritePlaces = map[router.RewriteCause]string{
 	router.MovedSystemText:  "the end of the system text",
 	router.DroppedReasoning: "the start of the last tool loop",
+	router.DroppedTools:     "the tools",
 }
 
 // NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.

@@ -151,7 +151,7 @@ func (r *reader) newRequest(parsed *cbr.Request) router.Request {
 		Model: parsed.Model, Phase: parsed.Phase, Work: r.client.Work(), Media: parsed.Media,
 		Unstreamed:    !r.client.Endpoint.StreamsFor(parsed),
 		PartialPrompt: parsed.PartialPrompt, MaxOutputTokens: parsed.MaxOutputTokens, EndsToolLoop: parsed.EndsToolLoop,
-		Sequences: max(parsed.Choices, parsed.Inputs),
+		NarrowsTools: parsed.NarrowsTools, Sequences: max(parsed.Choices, parsed.Inputs),
 	}
 }
 

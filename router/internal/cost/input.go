@@ -96,7 +96,7 @@ type Candidate struct {
 	SecondsPerSlot float64
 	// Pinned is the share of its cache that running requests hold.
 	Pinned float64
-	// Pressure is from 0, for a cache with room, to 1, for one that evicts blocks in use.
+	// Pressure is from 0, for an empty or idle cache, to 1, for one that evicts blocks in use.
 	Pressure float64
 	// Kept is how much it has had cached of the latest prompts that were sent again, 0 to 1, and Missed is the rest.
 	// Both are 0 without Pressure, and if a tier takes what the cache evicts.

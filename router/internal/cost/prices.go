@@ -12,7 +12,7 @@ import (
 //
 // Of a candidate, Held is the leading bytes of the prompt that it has cached, Queued the novel bytes that it has yet to compute (its
 // novel-block load), and Slowness 1 over its speed. Ahead is how many requests must end before it has a free slot. Pinned is the share of
-// its cache that running requests hold, and Room how many of them fill that cache. Pressure goes from 0, for a cache with room, to 1, for
+// its cache that running requests hold, and Room how many of them fill that cache. Pressure goes from 0, for an empty or idle cache, to 1, for
 // one that evicts blocks in use. Its mirror is the gateway's estimate of its cache.
 //
 // Prefix.Longest is the most that any candidate holds. Prefix.Shared is the length of what other conversations begin with too, and Sharers

@@ -9,6 +9,8 @@ type Capacity struct {
 	// GPUTokens is the size of the first tier; 0 is unknown. With full attention, Tokens can't be less. With
 	// checkpoints an engine tells it for its longest prompts, and Router.Capacity for those that it gets.
 	GPUTokens int `json:"gpu_tokens,omitempty"`
+	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind those that Tokens counts.
+	HasFurtherTier bool `json:"-"`
 	// Layout describes a cache of shared blocks further.
 	Layout Layout `json:"layout,omitzero"`
 	// Slots is how many requests the engine runs at once.
@@ -84,7 +86,7 @@ func Count(n int, from Origin) Sourced[int] {
 	return Sourced[int]{n, from}
 }
 
-// AssumedTierFactor is the size of a cache with tiers of unknown size, as a multiple of the GPU's.
+// AssumedTierFactor is the size of a cache with tiers of unknown size, as a multiple of the largest size that is told.
 const AssumedTierFactor = 4
 
 // Layout is what decides how long a hit in a cache of shared blocks can be, and how much room a prompt
@@ -105,11 +107,10 @@ type Layout struct {
 	MaxCheckpoints int `json:"max_checkpoints,omitempty"`
 }
 
-const (
-	// checkpointsPerPrompt is what a conversation takes of a separate pool: SGLang keeps the state at the end
-	// of the prompt, and at the end of the answer.
-	checkpointsPerPrompt = 2
-)
+// hasUnsizedTier reports whether the cache has a tier whose size the engine does not tell.
+func (c *Capacity) hasUnsizedTier() bool {
+	return c.Kind.Value == CacheTiers && (c.HasFurtherTier || c.Tokens.Value == c.GPUTokens)
+}
 
 // poolTokens is the most that the GPU can hold, whatever the prompts; 0 is unknown.
 func (c *Capacity) poolTokens() int { return max(c.Layout.PoolTokens, c.GPUTokens) }

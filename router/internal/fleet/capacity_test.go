@@ -71,27 +71,6 @@ func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
 	}
 }
 
-func TestRequestThatSkipsTheCacheTeachesNoSize(t *testing.T) {
-	const gpu = 4000
-	for _, skips := range []bool{false, true} {
-		g := routertest.New(t, 1, nil)
-		g.DescribeAll(router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
-		var chats []*routertest.Chat
-		for user := range 12 { // more than the mirror holds
-			chats = append(chats, routertest.NewChat(user, routertest.Text(user, 4000)))
-			g.Answer(chats[user].Next(), -1)
-		}
-		for _, c := range chats {
-			followUp := c.Next()
-			followUp.SkipsCache = skips
-			g.Answer(followUp, (followUp.Bytes-2000)/4)
-		}
-		if got := g.Capacity(g.Members[0], "m").Tokens; (got.Value == gpu) != skips {
-			t.Errorf("after unexpected hits of requests that skip the cache (%t): %v", skips, got)
-		}
-	}
-}
-
 func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 	for _, c := range []struct {
 		described        router.Sourced[int]

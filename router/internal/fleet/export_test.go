@@ -2,10 +2,11 @@ package fleet
 
 const (
 	MaxPressure     = maxPressure
-	ShrinkBy        = shrinkBy
-	LearnEvery      = learnEvery
 	MinRepeats      = minRepeats
 	RepeatsValidFor = repeatsValidFor
 )
 
-var PressureLevel = pressureLevel
+var (
+	PressureLevel = pressureLevel
+	ToldTokens    = (*Backend).toldTokens
+)

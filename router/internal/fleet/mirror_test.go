@@ -12,42 +12,6 @@ import (
 	"kvca/state/cbr"
 )
 
-func TestPeersCorrectionCountsAsOwnStep(t *testing.T) {
-	const learned = 100_000
-	g := routertest.New(t, 1, nil)
-	b, miss := g.Members[0], fleet.Evidence{Prompt: 1000, Believed: 1000, Verdict: router.HitEvicted}
-	g.SetLearnedCache(b.Slot, learned)
-	for _, step := range []struct {
-		after time.Duration
-		want  int
-	}{{fleet.LearnEvery / 2, learned}, {fleet.LearnEvery / 2, learned - learned/fleet.ShrinkBy}} {
-		g.Clock += step.after
-		g.Fleet.Mirrors.LearnSize(b, miss)
-		if got := fleet.CacheTokens(b).Value; got != step.want {
-			t.Errorf("at %v a miss leaves %d tokens, want %d", g.Clock, got, step.want)
-		}
-	}
-}
-
-func TestHitsAtTheEdgeOfACacheAddUpToNoTier(t *testing.T) {
-	const gpu = 100_000
-	g := routertest.New(t, 1, nil)
-	g.DescribeAll(router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
-	b := g.Members[0]
-	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 8*gpu)))
-	for i := range 200 {
-		e := fleet.Evidence{Prompt: 2000, Forgotten: 1900}
-		if i%8 == 0 {
-			e.Cached = 1900
-			e.Unexpected = 1900
-		}
-		g.Fleet.Mirrors.LearnSize(b, e)
-		if fleet.HasTiers(b) {
-			t.Fatalf("a tier after %d forgotten prompts, of which every eighth was cached", i+1)
-		}
-	}
-}
-
 func TestCoarseHitsShowTheBlockSize(t *testing.T) {
 	const block = 1056
 	g := routertest.New(t, 1, nil)
@@ -101,7 +65,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 		ticket.Begin()
 		ticket.Observe(int64(req.Bytes/4), int64(engine.touch(req.Chain)*512/4))
 		ticket.Close()
-		g.Clock += fleet.LearnEvery
+		g.Clock += time.Second
 	}
 	if held := g.Blocks.Held(slot); held < cacheBlocks*3/4 || held > cacheBlocks*4/3 {
 		t.Errorf("%d locations are believed in, of a cache of %d blocks", held, cacheBlocks)
@@ -126,7 +90,7 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 		ticket.Begin()
 		ticket.Observe(tokens, cached(tokens))
 		ticket.Close()
-		g.Clock += fleet.LearnEvery
+		g.Clock += time.Second
 	}
 	all := func(n int64) int64 { return n }
 	for i := range 5000 {
@@ -230,45 +194,6 @@ func TestOnlyAnEvictionIsJudgedOne(t *testing.T) {
 	}
 }
 
-func TestExplainedShortHitsShrinkNoTier(t *testing.T) {
-	const gpu = 4000
-	for name, c := range map[string]struct {
-		layout       router.Layout
-		endsToolLoop bool
-		shrinks      bool
-	}{
-		"nothing explains them": {shrinks: true},
-		"large blocks":          {layout: router.Layout{BlockTokens: 4096}},
-		"dropped reasoning":     {endsToolLoop: true},
-	} {
-		g := routertest.New(t, 1, nil)
-		g.DescribeAll(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}, Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu, Layout: c.layout})
-		talk := routertest.NewChat(0, "system")
-		for range 6 {
-			req := talk.Next()
-			req.EndsToolLoop = c.endsToolLoop
-			g.Answer(req, 16)
-		}
-		if got := fleet.CacheTokens(g.Members[0]).Value; got < fleet.AssumedTierFactor*gpu != c.shrinks {
-			t.Errorf("%s: %d tokens of %d are left", name, got, fleet.AssumedTierFactor*gpu)
-		}
-	}
-}
-
-func TestAssumedTierFallsWithTheFirstMisses(t *testing.T) {
-	const gpu = 1_000_000
-	g := routertest.New(t, 1, nil)
-	tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
-	g.DescribeAll(router.Capacity{Kind: tiers, Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
-	talk := routertest.NewChat(0, "system")
-	for range 6 {
-		g.Answer(talk.Next(), 16)
-	}
-	if got := fleet.CacheTokens(g.Members[0]).Value; got > 2*gpu || got < gpu {
-		t.Errorf("after five misses in a nearly empty mirror, it stands for %d tokens behind a GPU of %d", got, gpu)
-	}
-}
-
 // checkpointCache is a cache of checkpoints as an engine tells it.
 func checkpointCache(tokens int, layout router.Layout) router.Capacity {
 	layout.Checkpoints = true
@@ -298,57 +223,6 @@ func TestCheckpointCacheIsSizedForItsPrompts(t *testing.T) {
 		room := g.Fleet.Mirrors.CacheSize(g.Members[0], g.Fleet.Model("m")).Bytes
 		if want := g.Config.MirrorShare * 4 * float64(got.Tokens.Value); float64(room) < 0.9*want || float64(room) > 1.1*want {
 			t.Errorf("%s: sessions may take %d bytes, want about %.0f", name, room, want)
-		}
-	}
-}
-
-func TestEvictionsTakeCheckpointCacheBelowItsToldSize(t *testing.T) {
-	const told = 100_000
-	g := routertest.New(t, 1, nil)
-	g.DescribeAll(checkpointCache(told, router.Layout{BlockTokens: 32}))
-	system := routertest.Text(-1, 4000)
-	for user := range 20 {
-		g.Answer(routertest.NewChat(user, system).Next(), 32)
-	}
-	if got := fleet.CacheTokens(g.Members[0]).Value; got != told {
-		t.Errorf("short hits of a shared prefix leave %d tokens, want %d", got, told)
-	}
-	talk := routertest.NewChat(20, system)
-	g.Members[0].SetUsage(1, 4)
-	g.Members[0].SetBypass(4)
-	for range 5 {
-		g.Answer(talk.Next(), 992)
-	}
-	if got := fleet.CacheTokens(g.Members[0]).Value; got != told {
-		t.Errorf("misses while running requests fill the cache leave %d tokens, want %d", got, told)
-	}
-	g.Members[0].SetBypass(0)
-	for range 20 {
-		g.Answer(talk.Next(), 992)
-	}
-	if got := g.Capacity(g.Members[0], "m"); got.GPUTokens > told*2/3 || got.Tokens.From != router.FromTraffic {
-		t.Errorf("lost conversations leave %+v, want at most two thirds of %d", got, told)
-	}
-}
-
-func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
-	const told = 1 << 20
-	for _, policy := range router.PolicyNames() {
-		for _, pinned := range []bool{false, true} {
-			g := routertest.New(t, 1, func(c *router.Config) { c.Policy = policy })
-			g.DescribeAll(checkpointCache(told, router.Layout{}))
-			b, chat := g.Members[0], routertest.NewChat(1, routertest.Text(1, 20_000))
-			g.Answer(chat.Next(), 16)
-			b.SetUsage(0.95, 4)
-			b.SetBypass(4)
-			missed := chat.Next()
-			if pinned {
-				missed.Pin = b
-			}
-			g.Answer(missed, 0)
-			if got := fleet.CacheTokens(b).Value; got != told {
-				t.Errorf("%s, pinned %v: a miss leaves %d tokens, want %d", policy, pinned, got, told)
-			}
 		}
 	}
 }

@@ -53,7 +53,7 @@ func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration
 	}
 	// An error of the estimate explains the loss of a small part.
 	missed := e.missed() && e.Believed-e.Cached >= e.Believed/3
-	if !missed && (e.Verdict != HitKept || e.Believed < minEvidenceTokens) {
+	if !missed && (e.Verdict != HitKept || e.Believed < MinEvidenceTokens) {
 		return
 	}
 	if until, isLost := b.capacity.oldMisses.add(routedAt-idle, missed); isLost {

@@ -53,6 +53,8 @@ type Reach struct {
 	IsFresh, IsArriving bool
 	// IsExpiredHere and IsEvictedHere say that the map had dropped the end of Seen from the chosen backend, and why.
 	IsExpiredHere, IsEvictedHere bool
+	// DroppedDepth is then how many blocks that backend has got since it last had the prompt.
+	DroppedDepth int
 	// IsEdge says that the chosen backend has evicted the end of Seen, and still holds more than any other. The engine often has it all.
 	IsEdge bool
 	// HasNewHead is as in the request.
@@ -179,6 +181,7 @@ func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(
 			r.IsFresh = false
 			r.IsExpiredHere = r.Kept && isHeld
 			r.IsEvictedHere = r.Kept && !isHeld && fate != blockmap.Lost
+			r.DroppedDepth = g.Depth
 		}
 		switch {
 		case fate == blockmap.Lost, fate == blockmap.Unused && holder < 0 && !f.req.PrefillLeg:

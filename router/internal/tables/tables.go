@@ -31,6 +31,7 @@ type Tables struct {
 	Memory      ledger.MemoryBooks // the same as Loads, or nil
 	Search      Search             // the same as Loads, or nil
 
+	mirrors mirrorReader // the same as Locations, or nil
 	lookups sync.Pool
 }
 
@@ -50,6 +51,7 @@ type lookup struct {
 func (t *Tables) Connect() {
 	t.Recaller, _ = t.Locations.(Recaller)
 	t.Forgetter, _ = t.Locations.(Forgetter)
+	t.mirrors, _ = t.Locations.(mirrorReader)
 	t.Announcer, _ = t.Locations.(Announcer)
 	t.Coordinator, _ = t.Loads.(Coordinator)
 	t.Memory, _ = t.Loads.(ledger.MemoryBooks)
@@ -180,6 +182,32 @@ type Recaller interface {
 // Forgetter is implemented by Locations that can drop a backend's older blocks. Without it, only the TTL ends a loss that went unnoticed.
 type Forgetter interface {
 	ForgetUnusedSince(s state.BackendNumber, usedAt time.Duration)
+}
+
+// mirrorReader is the methods of blockmap.Map that look into a backend's mirror. Without them, every prompt counts as the next to be evicted,
+// and a mirror as empty until it is full.
+type mirrorReader interface {
+	Depth(s state.BackendNumber, usedAt time.Duration) int
+	Fill(s state.BackendNumber, now time.Duration) (share float64, age time.Duration)
+}
+
+// Depth is how many blocks backend s has used at a time or later.
+func (t *Tables) Depth(s state.BackendNumber, usedAt time.Duration) int {
+	if t.mirrors == nil {
+		return t.Locations.Held(s)
+	}
+	return t.mirrors.Depth(s, usedAt)
+}
+
+// Fill returns the share of a backend's mirror that is in use, and for how long its oldest block has been idle.
+func (t *Tables) Fill(s state.BackendNumber, now time.Duration) (share float64, age time.Duration) {
+	if t.mirrors != nil {
+		return t.mirrors.Fill(s, now)
+	}
+	if age, isFull := t.Locations.Age(s, now); isFull {
+		return 1, age
+	}
+	return 0, 0
 }
 
 // Announcer is implemented by Locations that a cluster shares. Peers expect a chain from the time

@@ -161,7 +161,7 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 	if held := int64(c.held[rank]); c.held[rank] < slices.Max(c.held) {
 		t.matched = min(t.matched, int(held)/t.issuer.tables.BlockSize)
 		t.expectation.held = min(t.expectation.held, held)
-		t.expectation.forgotten = 0
+		t.expectation.returned = returnedPrompt{}
 		t.cached.Store(t.expectation.held)
 		t.timing.prefill = 0 // it computes more than was booked
 	}

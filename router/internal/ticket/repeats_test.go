@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"kvca/router"
-	"kvca/router/internal/fleet"
 	"kvca/router/internal/routertest"
 )
 
@@ -14,9 +13,9 @@ func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) 
 	type turn struct{ lateSystem, endsLoop, hits, repeats bool }
 	moved := turn{lateSystem: true}
 	for name, c := range map[string]struct {
-		turns   []turn
-		want    router.RewriteCause
-		shrinks bool
+		turns  []turn
+		want   router.RewriteCause
+		evicts bool
 	}{
 		"a late system message":     {[]turn{moved}, router.MovedSystemText, false},
 		"the end of a tool loop":    {[]turn{{endsLoop: true}}, router.DroppedReasoning, false},
@@ -48,8 +47,30 @@ func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) 
 			ticket.Observe(req.Bytes/4, cached/4)
 			got = ticket.Rewrite
 		}
-		if left := fleet.CacheTokens(g.Members[0]).Value; got.Cause != c.want || left < size != c.shrinks {
-			t.Errorf("%s: %+v, and %d of %d tokens are left", name, got, left, size)
+		if evictions := g.Fleet.Model("m").Evictions.Or(0); got.Cause != c.want || evictions > 0 != c.evicts {
+			t.Errorf("%s: %+v, and %.2f of the follow-ups count as evicted", name, got, evictions)
 		}
+	}
+}
+
+func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	talk := routertest.NewChat(0, routertest.Text(0, 20_000))
+	g.Answer(talk.Next(), 16)
+	narrowed := func(isHit bool) router.RewriteCause {
+		req := talk.Next()
+		req.NarrowsTools = true
+		cached := int64(0)
+		if isHit {
+			cached = (req.Bytes - 2000) / 4
+		}
+		ticket := g.MustRoute(req)
+		defer ticket.Close()
+		ticket.Begin()
+		ticket.Observe(req.Bytes/4, cached)
+		return ticket.Rewrite.Cause
+	}
+	if first, hit, later := narrowed(false), narrowed(true), narrowed(false); first != router.DroppedTools || hit != "" || later != "" {
+		t.Errorf("the causes are %q, %q and %q", first, hit, later)
 	}
 }

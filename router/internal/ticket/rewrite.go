@@ -20,6 +20,8 @@ const (
 	MovedSystemText RewriteCause = "moved_system_text"
 	// DroppedReasoning is the reasoning of a tool loop, which the template drops once the user speaks again.
 	DroppedReasoning RewriteCause = "dropped_reasoning"
+	// DroppedTools are those that the engine leaves out of the prompt, because tool_choice is "none" or names another.
+	DroppedTools RewriteCause = "dropped_tools"
 )
 
 // Rewrite is a miss that a chat template explains. The zero value is none.
@@ -30,8 +32,8 @@ type Rewrite struct {
 }
 
 const (
-	// keepsSystemFor is for how long one hit behind a late system message proves that such messages stay in place.
-	keepsSystemFor = 10 * time.Minute
+	// harmlessFor is for how long one hit proves that late system messages stay in their place, or that a choice of tools costs nothing.
+	harmlessFor = 10 * time.Minute
 	// minSystemHitFactor is how many times as long as the system text that hit must be. Bytes tell tokens only roughly.
 	minSystemHitFactor = 1.5
 	// minSystemHitBytes is by how much more it must exceed that text, since moved messages add to it.
@@ -46,12 +48,15 @@ const (
 type possibleRewrite struct {
 	cause         RewriteCause // "" for nothing
 	systemTextEnd int64        // where a late system message may be moved to; 0 without one, or for a request that is sent again
+	narrowsTools  bool         // as in the request; false for one that is sent again
 }
 
 // findPossibleRewrite takes a request of which the backend is believed to hold so many bytes of CBR, the canonical byte representation of
 // its prompt.
 func findPossibleRewrite(q *query.Query, held int64) (r possibleRewrite) {
 	switch {
+	case q.NarrowsTools && q.Now >= time.Duration(q.Estimates.KeepsToolsUntil.Load()):
+		r.cause = DroppedTools
 	case q.SystemTextEnd > 0 && q.Now >= time.Duration(q.Estimates.KeepsSystemUntil.Load()):
 		r.cause = MovedSystemText
 	case q.EndsToolLoop:
@@ -59,14 +64,21 @@ func findPossibleRewrite(q *query.Query, held int64) (r possibleRewrite) {
 	}
 	if held < q.Bytes {
 		r.systemTextEnd = q.SystemTextEnd
+		r.narrowsTools = q.NarrowsTools
 	}
 	return r
 }
 
-// learnPlace learns from a hit of so many bytes of CBR whether late system messages stay in their place.
-func (r possibleRewrite) learnPlace(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
-	if r.systemTextEnd > 0 && v == fleet.HitKept && float64(cached) > minSystemHitFactor*float64(r.systemTextEnd)+minSystemHitBytes {
-		m.KeepsSystemUntil.Store(int64(now + keepsSystemFor))
+// learnFromHit learns from a hit of so many bytes of CBR that a late system message or a choice of tools has left the prompt alone.
+func (r possibleRewrite) learnFromHit(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
+	if v != fleet.HitKept {
+		return
+	}
+	if r.systemTextEnd > 0 && float64(cached) > minSystemHitFactor*float64(r.systemTextEnd)+minSystemHitBytes {
+		m.KeepsSystemUntil.Store(int64(now + harmlessFor))
+	}
+	if r.narrowsTools && cached > minSystemHitBytes {
+		m.KeepsToolsUntil.Store(int64(now + harmlessFor))
 	}
 }
 

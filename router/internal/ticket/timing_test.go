@@ -21,7 +21,6 @@ func taught(g *routertest.Rig) (names []string) {
 		"prefill":    m.PrefillSpeed().From != router.FromDefault,
 		"loading":    m.LoadSeconds.Known(),
 		"departures": fleet.SlotSeconds(b).Known(),
-		"size":       fleet.LearnedTokens(b) != 0,
 		"output":     knowsOutput,
 		"step":       m.KnowsSteps(),
 	} {
@@ -43,13 +42,13 @@ func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
 		receipt  bool
 		want     []string
 	}{
-		"a stream":       {func(*router.Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "size", "step"}},
-		"unstreamed":     {func(r *router.Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "size", "step"}},
+		"a stream":       {func(*router.Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "step"}},
+		"unstreamed":     {func(r *router.Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "step"}},
 		"a stored turn":  {func(r *router.Request) { r.PartialPrompt = true }, slots, false, []string{"departures", "output"}},
 		"media":          {func(r *router.Request) { r.Media = true }, slots, false, []string{"departures", "output", "step"}},
-		"embeddings":     {func(r *router.Request) { r.Work, r.Unstreamed = router.WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio", "size"}},
+		"embeddings":     {func(r *router.Request) { r.Work, r.Unstreamed = router.WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio"}},
 		"counting":       {func(r *router.Request) { r.Work = router.WorkNone }, slots, false, nil},
-		"a receipt":      {func(*router.Request) {}, slots, true, []string{"output", "ratio", "size"}},
+		"a receipt":      {func(*router.Request) {}, slots, true, []string{"output", "ratio"}},
 		"a load":         {func(*router.Request) {}, unloaded, false, []string{"loading", "output", "ratio"}},
 		"a load, whole":  {func(r *router.Request) { r.Unstreamed = true }, unloaded, false, []string{"output", "ratio"}},
 		"a load, unseen": {func(*router.Request) {}, unloaded, true, []string{"output", "ratio"}},
