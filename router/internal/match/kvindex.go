@@ -13,7 +13,7 @@ import (
 //
 // m.set.Facts describes the backends that may take the request, the eligible. Precise marks those that are routed by the index. m.Ratio is
 // the prompt's bytes for each token. m.Walk is the block map's answer: Matched is the leading blocks that a backend holds, and Expected
-// adds those of requests in flight. m.HeldBy is that answer in bytes, and LoadOnly asks to ignore the block map.
+// adds those of requests in flight.
 
 // TierWeights are what a block counts for in each tier, against one that must be
 // computed: to load it from a slower one takes time too. Indexed by kvindex.Tier.
@@ -78,28 +78,17 @@ func (m *Match) bytesPerToken() float64 {
 // Indexed is whether the index decides what the eligible backend i holds.
 func (m *Match) Indexed(i int) bool { return len(m.IndexMatches) > 0 && m.set.Facts[i].Precise }
 
-// In a busy cache, checkpoints are evicted long before the prompt is out of use. If only they counted, system prompts
-// and conversations would spread over the fleet. These weights say what else counts, against a hit.
-const (
-	// pastCheckpointWeight is for blocks that lack a checkpoint. The request computes them again, but leaves one
-	// there for the next requests.
-	pastCheckpointWeight = 0.5
-	// mappedWeight is for what only the block map still places on the backend.
-	mappedWeight = 0.25
-)
-
-// heldByIndex is how many leading bytes the index says that the eligible backend i
-// need not compute. What is on its way there counts as well: the engine tells of it
-// when it is computed.
+// heldByIndex is how many leading bytes the index says that the eligible backend i holds. What is on its way there counts as well: the
+// engine tells of it when it is computed.
+//
+// So do blocks that lack a checkpoint, as in the block map. The request computes them again, but leaves a checkpoint there for the next
+// requests. On another backend the next request would have to compute them once more.
 func (m *Match) heldByIndex(i int) int64 {
 	k := &m.IndexMatches[i]
-	held := int64((float64(k.Tokens)*k.tier + float64(k.PastCheckpoint)*pastCheckpointWeight) * m.Ratio)
+	held := int64((float64(k.Tokens)*k.tier + float64(k.PastCheckpoint)) * m.Ratio)
 	s := m.set.Facts[i].Number
 	if expected := m.Walk.Expected(s); expected > m.Walk.Matched(s) {
 		held = max(held, int64(expected)*int64(m.tables.BlockSize))
-	}
-	if k.Checkpoints && !m.req.LoadOnly {
-		held += int64(mappedWeight * float64(max(m.HeldBy(s)-held, 0)))
 	}
 	return min(held, m.req.Bytes)
 }

@@ -110,19 +110,6 @@ func TestPromptWithoutAnyCheckpointIsNoHit(t *testing.T) {
 	}
 }
 
-func TestConversationThatLostItsCheckpointsStays(t *testing.T) {
-	g := routertest.New(t, 2, nil)
-	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
-	req.Pin = g.Members[1]
-	g.Serve(req)
-	req.Pin = nil
-	g.Members[1].SetBypass(1)
-	req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 1}, {kvindex.GPU: 1}}, 1)
-	if at := g.Serve(req); at != "b" {
-		t.Errorf("went to %s, want b, which served it before", at)
-	}
-}
-
 func TestABackendThatTheIndexDoesNotCoverIsBelievedIn(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
