@@ -29,18 +29,24 @@ An application's "5 × 2000 + 300 tokens" are five shared prefixes of 2,000 toke
 
 Eight other rules play a draw with one seed, two of them with KV events, unless the engines have slots and so publish none. The best
 of them and the default policy, which has no events, then play it with 2 to 12 further seeds, until the standard error is 1.5 %.
-The ratio is that of their mean times to the last token. Rules are tuned on draws below 10,000 only.`
+A draw that is over 3 % behind gets at least eight. The ratio is that of their mean times to the last token. Rules are tuned on draws below 10,000 only.`
 
 // The draws that the report shows. No rule or constant may be chosen by them.
 const firstReportedDraw, reportedDraws = 10_001, 200
 
-// What is promised of the ratios.
-const (
-	mostMeanRatio  = 0.98
-	lossRatio      = 1.03 // one draw in drawsPerLoss may be above it
-	drawsPerLoss   = 20
-	mostWorstRatio = 1.10
-)
+// lossRatio is the ratio above which a draw counts as lost.
+const lossRatio = 1.03
+
+// ratioGoals are what is promised of the ratios.
+type ratioGoals struct {
+	mean         float64 // the most for their geometric mean
+	drawsPerLoss int     // one in so many may be lost
+}
+
+var randomGoals = ratioGoals{mean: 0.98, drawsPerLoss: 20}
+
+// mostWorstRatio is the goal for the highest ratio.
+const mostWorstRatio = 1.10
 
 // worstDrawsShown is the length of the table of the worst draws.
 const worstDrawsShown = 10
@@ -60,8 +66,8 @@ type match struct {
 func (m match) ratio() float64 { return 1 + m.ours.above(m.theirs, meanLastToken) }
 
 // playDraw picks the opponent on one seed and compares on others, so that its luck doesn't count.
-func (r *runner) playDraw(number uint64) match {
-	m := match{drawnSetup: r.findLoad(drawSetup(number))}
+func (r *runner) playDraw(d drawnSetup) match {
+	m := match{drawnSetup: r.findLoad(d)}
 	opponents := randomOpponents
 	if m.Slots > 0 {
 		opponents = slices.DeleteFunc(slices.Clone(opponents), hasEvents)
@@ -77,12 +83,14 @@ func (r *runner) playDraw(number uint64) match {
 // Near a fleet's capacity, one seed's ratio may be off by a quarter either way. Such a draw gets more seeds.
 const (
 	leastMatchSeeds, mostMatchSeeds = 2, 12
+	leastSeedsOfLoss                = 8
 	settledError                    = 0.015
 )
 
-// isSettled reports whether the ratio's standard error is small, or the match has had all its seeds.
+// isSettled reports whether the ratio's standard error is small, or the match has had all its seeds. Two seeds may agree by chance, so
+// they don't decide a loss.
 func (m match) isSettled() bool {
-	if n := len(m.ours); n < leastMatchSeeds || n >= mostMatchSeeds {
+	if n := len(m.ours); n < leastMatchSeeds || n >= mostMatchSeeds || n < leastSeedsOfLoss && m.ratio() > lossRatio {
 		return n >= mostMatchSeeds
 	}
 	return m.standardError() <= settledError
@@ -93,14 +101,14 @@ func (m match) standardError() float64 {
 }
 
 // playDraws plays a few draws at a time, so that their traces stay in the runner's cache.
-func (r *runner) playDraws(first, count uint64) []match {
+func (r *runner) playDraws(draw func(number uint64) drawnSetup, first, count uint64) []match {
 	matches := make([]match, count)
 	underWay := make(chan struct{}, runtime.GOMAXPROCS(0))
 	var running sync.WaitGroup
 	for i := range matches {
 		underWay <- struct{}{}
 		running.Go(func() {
-			matches[i] = r.playDraw(first + uint64(i))
+			matches[i] = r.playDraw(draw(first + uint64(i)))
 			<-underWay
 		})
 	}
@@ -108,21 +116,22 @@ func (r *runner) playDraws(first, count uint64) []match {
 	return matches
 }
 
-func (o Options) drawRange() (first, count uint64) {
+// drawRange returns the draws that the options ask for, or else the reported ones.
+func (o Options) drawRange(firstReported, reported uint64) (first, count uint64) {
 	if o.Draws == 0 {
-		return firstReportedDraw, reportedDraws
+		return firstReported, reported
 	}
 	return o.FirstDraw, o.Draws
 }
 
 func random(r *runner, out *report.Writer) {
-	first, count := r.drawRange()
+	first, count := r.drawRange(firstReportedDraw, reportedDraws)
 	out.Printf("Draws %d to %d.\n\n", first, first+count-1)
-	reportMatches(out, r.playDraws(first, count))
+	reportMatches(out, r.playDraws(drawSetup, first, count), randomGoals)
 }
 
 // reportMatches prints the distribution of the ratios, the worst draws and the checks. It sorts matches, which must not be empty.
-func reportMatches(out *report.Writer, matches []match) {
+func reportMatches(out *report.Writer, matches []match, goals ratioGoals) {
 	slices.SortStableFunc(matches, func(a, b match) int { return cmp.Compare(b.ratio(), a.ratio()) })
 	n := len(matches)
 	logs, losses, wins := 0.0, 0, 0
@@ -139,8 +148,8 @@ func reportMatches(out *report.Writer, matches []match) {
 	t := &report.Table{Header: []string{"ratio: lowest", "p5", "p25", "median", "p75", "p95", "highest", "draws over 3 % ahead", "over 3 % behind"}}
 	t.Add(at(0), at(5), at(25), at(50), at(75), at(95), at(100), wins, losses)
 	out.Printf("%s\nThe worst draws:\n\n%s\n", t, matchTable(matches[:min(n, worstDrawsShown)]))
-	out.Goal(mean, mostMeanRatio, "geometric mean of the ratios %.3f; at most %.2f", mean, mostMeanRatio)
-	out.Goal(float64(losses*drawsPerLoss), float64(n), "%d of %d draws are above %.2f; at most one in %d", losses, n, lossRatio, drawsPerLoss)
+	out.Goal(mean, goals.mean, "geometric mean of the ratios %.3f; at most %.2f", mean, goals.mean)
+	out.Goal(float64(losses*goals.drawsPerLoss), float64(n), "%d of %d draws are above %.2f; at most one in %d", losses, n, lossRatio, goals.drawsPerLoss)
 	out.Goal(worst, mostWorstRatio, "highest ratio %.3f; at most %.2f", worst, mostWorstRatio)
 	out.Goal(worst, lossRatio, "highest ratio %.3f; at most %.2f", worst, lossRatio)
 }
@@ -174,7 +183,7 @@ type variant struct {
 	apply  func(*setup)
 }
 
-// A fleet gets one variant at most from each list.
+// A fleet gets one variant at most from each list. The first is that of the caches.
 var variants = [][]variant{
 	{
 		{"a CPU tier", 0.12, cpuTier(3)},
@@ -198,7 +207,10 @@ type drawnSetup struct {
 }
 
 // drawSetup returns a draw at a low load. Those with odd numbers have the timing of a mixture of experts.
-func drawSetup(number uint64) drawnSetup {
+func drawSetup(number uint64) drawnSetup { return drawWithCaches(number, variants[0]) }
+
+// drawWithCaches is drawSetup with other variants of the caches.
+func drawWithCaches(number uint64, caches []variant) drawnSetup {
 	chance := rand.New(rand.NewPCG(number, 0))
 	d := drawnSetup{setup: place{randomWorkload, []string{"8b", "32b", "70b"}[chance.IntN(3)]}.play(1, 0)}
 	d.draw = number
@@ -212,7 +224,7 @@ func drawSetup(number uint64) drawnSetup {
 	if d.Profile.Drafts > 0 {
 		d.fleet += ", drafts"
 	}
-	for _, list := range variants {
+	for _, list := range append([][]variant{caches}, variants[1:]...) {
 		lot := chance.Float64()
 		for _, v := range list {
 			if lot -= v.chance; lot < 0 {
@@ -288,7 +300,7 @@ func (m autoMatch) ratio() float64 { return m.with.mean(meanLastToken) / m.witho
 
 func autoAlone(r *runner, out *report.Writer) {
 	var draws, overloads []autoMatch
-	first, count := r.drawRange()
+	first, count := r.drawRange(firstReportedDraw, reportedDraws)
 	for number := first; number < first+count; number++ {
 		d := r.findLoad(drawSetup(number))
 		draws = append(draws, r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed), defaultQueueWait))

@@ -37,7 +37,7 @@ func TestRandomDrawsAreCheckedByMeanLossesAndWorst(t *testing.T) {
 			matches = append(matches, matchOf(ratio))
 		}
 		var out report.Writer
-		reportMatches(&out, matches)
+		reportMatches(&out, matches, randomGoals)
 		missed := slices.DeleteFunc(strings.Split(out.String(), "\n"), func(line string) bool { return !strings.Contains(line, "goal missed") })
 		if !slices.EqualFunc(missed, c.missed, strings.Contains) {
 			t.Errorf("want only %q missed:\n%s", c.missed, &out)
@@ -51,7 +51,9 @@ func TestDrawGetsMoreSeedsWhileTheyDisagree(t *testing.T) {
 		settled bool
 	}{
 		{[]float64{1}, false},
-		{[]float64{1.2, 1.21}, true},
+		{[]float64{0.8, 0.81}, true},
+		{[]float64{1.2, 1.21}, false},
+		{slices.Repeat([]float64{1.2, 1.21}, leastSeedsOfLoss/2), true},
 		{[]float64{1, 1.1}, false},
 		{[]float64{0.7, 0.9}, false},
 		{slices.Repeat([]float64{0.5, 1.5}, mostMatchSeeds/2), true},
@@ -84,7 +86,7 @@ func TestEveryDrawIsAValidFleetAndEveryVariantIsDrawn(t *testing.T) {
 func TestDrawIsPlayedAtItsLoadAndComparedOnOtherSeeds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := newRunner(t.Context(), Options{Seeds: 1})
-	m := r.playDraw(6)
+	m := r.playDraw(drawSetup(6))
 	if err := context.Cause(r.ctx); err != nil {
 		t.Fatal(err)
 	}

@@ -28,6 +28,7 @@ var sections = []section{
 	{"opponents", opponentsIntro, opponents},
 	{"answers", answersIntro, answers},
 	{"random", randomIntro, random},
+	{"random-hybrids", randomHybridsIntro, randomHybrids},
 	{"steps", stepsIntro, steps},
 	{"rules", rulesIntro, rules},
 	{"unstreamed", unstreamedIntro, compare(unstreamed)},
