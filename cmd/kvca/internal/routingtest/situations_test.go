@@ -1,15 +1,20 @@
 package routingtest
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
+	"math"
 	"os/exec"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"kvca/bench/report"
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/internal/regression"
 )
@@ -32,7 +37,7 @@ type situation struct {
 	name string
 	// writeTrace returns the file to play with a seed. It is nil if the flags name a workload.
 	writeTrace func(t *testing.T, seed uint64) string
-	// flags are those of kvca simulate, which the last release must know.
+	// flags are those of kvca simulate, which the last release must know, but for --attention.
 	flags string
 }
 
@@ -56,32 +61,84 @@ var situations = []situation{
 	{"agents with a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2"},
 	{"agents under auto", writeAgents, "--profile 70b --backends 4 --sessions 24 --max-think 10s --max-active auto"},
 	{"agents that wait", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --session-wait 4m"},
+	{"chats with linear attention", nil, "--workload tenants --attention linear"},
+	{"shared prefixes with windows and KV events", nil, "--workload ladder73 --profile 32b --precise --limit 1500 --attention window"},
+	{"long answers with linear attention", nil, "--workload long-answers --attention linear"},
+	{"agents with windows", writeAgents, "--profile 70b --backends 4 --sessions 16 --max-think 1m --attention window"},
+	{"agents with linear attention and a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2 --attention linear"},
 }
+
+// standInPolicy is one of the best rules of other routers on hybrid models. Where the last release can't simulate such
+// a model, this version plays that rule in its place.
+const standInPolicy = "llm-d-requests"
+
+func (s situation) isHybrid() bool { return strings.Contains(s.flags, "--attention") }
+
+// releaseTakesAttention reports whether the last release simulates hybrid models.
+var releaseTakesAttention = sync.OnceValue(func() bool {
+	help, _ := exec.Command(*releaseProgram, "simulate", "--help").Output() // a program that can't run fails every situation
+	return bytes.Contains(help, []byte("--attention"))
+})
+
+// mostMeanLoss is the goal for the mean answer with full attention, over all situations.
+const mostMeanLoss = 1.01
 
 func TestRegressionOfRouting(t *testing.T) {
 	if *releaseProgram == "" {
 		t.Skip("it needs the last release: make regressions runs it")
 	}
-	for _, s := range situations {
+	answers := make([][]float64, len(situations)) // each seed's mean answer, over the release's
+	t.Cleanup(func() { logMeanOfFullAttention(t, answers) })
+	for n, s := range situations {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			regression.Judge(t, func(round uint64, figures *regression.Figures) {
 				for i := range uint64(seedsPerRound) {
-					s.compare(t, *firstSeed+round*seedsPerRound+i, figures)
+					answers[n] = append(answers[n], s.compare(t, *firstSeed+round*seedsPerRound+i, figures))
 				}
 			})
 		})
 	}
 }
 
-// compare plays one seed with both programs.
-func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figures) {
+// logMeanOfFullAttention shows a small loss that all situations share, which none of them would fail for.
+func logMeanOfFullAttention(t *testing.T, answers [][]float64) {
+	var means []float64
+	for n, ratios := range answers {
+		if len(ratios) > 0 && !situations[n].isHybrid() {
+			means = append(means, geometricMean(ratios))
+		}
+	}
+	if len(means) > 0 {
+		var out report.Writer
+		mean := geometricMean(means)
+		out.Goal(mean, mostMeanLoss, "with full attention, answers take %.3f times as long as in the release, as a mean of %d situations; at most %.2f", mean, len(means), mostMeanLoss)
+		t.Log(&out)
+	}
+}
+
+func geometricMean(ratios []float64) float64 {
+	logs := 0.0
+	for _, ratio := range ratios {
+		logs += math.Log(ratio)
+	}
+	return math.Exp(logs / float64(len(ratios)))
+}
+
+// compare plays one seed with both programs, and returns the ratio of their mean answers.
+func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figures) float64 {
 	args := strings.Fields(fmt.Sprintf("simulate --json --seed %d %s", seed, s.flags))
 	if s.writeTrace != nil {
 		args = append(args, "--trace", s.writeTrace(t, seed))
 	}
-	release := simulate(t, *releaseProgram, args)
 	current := simulate(t, *currentProgram, args)
+	if s.isHybrid() && !releaseTakesAttention() {
+		args = slices.DeleteFunc(args, func(arg string) bool { return arg == "--precise" })
+		standIn := simulate(t, *currentProgram, append(args, "--policy", standInPolicy))
+		figures.AddCost(s.name+": the mean answer, against "+standInPolicy, standIn.AnswerS, current.AnswerS)
+		return current.AnswerS / standIn.AnswerS
+	}
+	release := simulate(t, *releaseProgram, args)
 	if current.Requests != release.Requests || current.Failed > release.Failed {
 		t.Fatalf("%d of %d requests have failed, want the release's %d of %d: kvca %s",
 			current.Failed, current.Requests, release.Failed, release.Requests, strings.Join(args, " "))
@@ -91,6 +148,7 @@ func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figure
 	figures.AddCost(s.name+": the mean answer", release.AnswerS, current.AnswerS)
 	figures.AddCost(s.name+": the mean first token", max(release.TTFT.Mean, quickSeconds), max(current.TTFT.Mean, quickSeconds))
 	figures.AddCost(s.name+": the computed prompt tokens", 1-release.HitRate, 1-current.HitRate)
+	return current.AnswerS / release.AnswerS
 }
 
 func simulate(t *testing.T, program string, args []string) (r sim.Result) {
