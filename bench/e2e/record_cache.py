@@ -6,6 +6,7 @@ time, and writes one file for each kind of attention and seed, with and without 
 
 import argparse
 import json
+import mmap
 import os
 import tempfile
 from dataclasses import astuple, dataclass, replace
@@ -75,7 +76,8 @@ def start(cache: Cache, folder: Path, tier_blocks: int) -> Any:
     """Returns an engine core with the defaults of a server on a GPU: 8,192 tokens a step, and two steps under way."""
     tier = None
     if tier_blocks:
-        tier_bytes = tier_blocks * attention_spec(cache.block_tokens).page_size_bytes
+        block_bytes = attention_spec(cache.block_tokens).page_size_bytes
+        tier_bytes = tier_blocks * max(block_bytes, mmap.PAGESIZE)  # vLLM pads a block
         tier = vllm.config.KVTransferConfig(
             kv_connector="OffloadingConnector",
             kv_role="kv_both",

@@ -168,21 +168,21 @@ func TestWindowsHoldTwoChunksOfALongPrompt(t *testing.T) {
 	}
 }
 
-func TestRunOfStepsHoldsTheStatesThatSingleStepsHold(t *testing.T) {
+// A state that is given up late makes the request beside it evict other blocks, and is itself evicted later.
+func TestRunOfStepsGivesUpStatesWhenSingleStepsDo(t *testing.T) {
 	for _, a := range []Attention{LinearAttention, SlidingWindow} {
 		skipping, single := hybrid(a.InVLLM(roomy, 0)), hybrid(a.InVLLM(roomy, 0))
 		single.maxRun = 1
 		for _, e := range []*Engine{skipping, single} {
+			for chat := range uint64(60) {
+				cachedOf(e, chainOf(10+chat, 100), 2000, 1)
+			}
 			turn(e, chainOf(1, 100), 1024, 1500)
 			turn(e, chainOf(2, 100), 1300, 1500)
+			drain(e)
 		}
-		for now := time.Duration(0); now < 1500*time.Second; now += 7 * time.Second {
-			skipping.Advance(now, func(Event) {})
-			skipping.catchUp()
-			single.Advance(now, func(Event) {})
-			if skipping.pool.held != single.pool.held {
-				t.Fatalf("%s, at %v: %d blocks are held, and %d with single steps", a, now, skipping.pool.held, single.pool.held)
-			}
+		if !slices.Equal(evictionOrder(skipping.pool), evictionOrder(single.pool)) {
+			t.Errorf("%s: another cache than with single steps", a)
 		}
 	}
 }

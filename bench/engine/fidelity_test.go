@@ -102,15 +102,18 @@ func TestCacheHitsAsRecordedOfVLLM(t *testing.T) {
 	for _, r := range readRecordings(t) {
 		cfg, total := r.server(t), len(r.Requests)
 		same := total - r.differences(r.play(cfg))
-		cfg.Profile.KVTokens *= 100
-		evicted := r.differences(r.play(cfg))
-		t.Logf("%-16s %d of %d requests have the same cached tokens (%.1f %%); %d lose tokens by eviction",
-			r.name, same, total, 100*float64(same)/float64(total), evicted)
+		t.Logf("%-16s %d of %d requests have the same cached tokens (%.1f %%)", r.name, same, total, 100*float64(same)/float64(total))
 		if 20*same < 19*total {
 			t.Errorf("%s: want at least 19 of 20", r.name)
 		}
-		if 10*evicted < total {
-			t.Errorf("%s: want traffic in which eviction costs at least one of ten requests", r.name)
+		// The traffic must tell the cache from a wrong one: one without its tier, or else one that evicts nothing.
+		if cfg.CPUTier > 0 {
+			cfg.CPUTier = 0
+		} else {
+			cfg.Profile.KVTokens *= 100
+		}
+		if 20*r.differences(r.play(cfg)) <= total {
+			t.Errorf("%s: a cache of another size passes too: want traffic that overfills the GPU, and hits the tier", r.name)
 		}
 	}
 }
