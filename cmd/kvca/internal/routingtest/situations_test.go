@@ -68,9 +68,9 @@ var situations = []situation{
 	{"agents with linear attention and a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2 --attention linear"},
 }
 
-// standInPolicy is one of the best rules of other routers on hybrid models. Where the last release can't simulate such
-// a model, this version plays that rule in its place.
-const standInPolicy = "llm-d-requests"
+// standInPolicies are other routers' rules that do well on hybrid models. Where the last release can't simulate such a model, this version
+// plays them, and the better one stands in for the release.
+var standInPolicies = []string{"llm-d-requests", "least-request"}
 
 func (s situation) isHybrid() bool { return strings.Contains(s.flags, "--attention") }
 
@@ -134,9 +134,12 @@ func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figure
 	current := simulate(t, *currentProgram, args)
 	if s.isHybrid() && !releaseTakesAttention() {
 		args = slices.DeleteFunc(args, func(arg string) bool { return arg == "--precise" })
-		standIn := simulate(t, *currentProgram, append(args, "--policy", standInPolicy))
-		figures.AddCost(s.name+": the mean answer, against "+standInPolicy, standIn.AnswerS, current.AnswerS)
-		return current.AnswerS / standIn.AnswerS
+		standIn := math.Inf(1)
+		for _, policy := range standInPolicies {
+			standIn = min(standIn, simulate(t, *currentProgram, append(args, "--policy", policy)).AnswerS)
+		}
+		figures.AddCost(s.name+": the mean answer, against other rules", standIn, current.AnswerS)
+		return current.AnswerS / standIn
 	}
 	release := simulate(t, *releaseProgram, args)
 	if current.Requests != release.Requests || current.Failed > release.Failed {
