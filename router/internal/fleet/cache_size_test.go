@@ -18,14 +18,12 @@ const chatTokens = 2000
 type oneEngine struct {
 	*routertest.Rig
 	users int
-	// shallow is the outcome of a busy chat, which is never far from its last turn.
-	shallow outcome
 }
 
 func newOneEngine(t *testing.T, c router.Capacity) *oneEngine {
 	g := routertest.NewOnMap(t, 1, blockmap.Config{MaxBytes: 64 << 20, TTL: 24 * time.Hour})
 	g.DescribeAll(c)
-	return &oneEngine{Rig: g, shallow: hits}
+	return &oneEngine{Rig: g}
 }
 
 // outcome may change a follow-up, and returns its cached tokens, given those of its last turn.
@@ -35,7 +33,7 @@ func hits(_ *router.Request, last int64) int64 { return last }
 
 func misses(*router.Request, int64) int64 { return 0 }
 
-// returnFrom begins as many chats as make a depth in tokens, and lets up to twelve of them take a second turn from there. The busy chat
+// returnFrom begins as many chats as make a depth in tokens, and lets up to twelve of them take a second turn from there. A busy chat
 // asks in between, so misses don't look like a flush.
 func (e *oneEngine) returnFrom(depth int, answer outcome) {
 	var chats []*routertest.Chat
@@ -46,7 +44,7 @@ func (e *oneEngine) returnFrom(depth int, answer outcome) {
 	}
 	busy := routertest.Request(cbr.FollowUp, routertest.Text(0, 4*chatTokens))
 	for i, c := range chats[:min(len(chats), 12)] {
-		e.Answer(busy, e.shallow(busy, chatTokens))
+		e.Answer(busy, chatTokens)
 		req := c.Next()
 		e.Answer(req, answer(req, chatTokens-int64(i))) // equal hits would look like large blocks
 	}
@@ -101,25 +99,6 @@ func TestHitOnTheLastAnswerProvesNoRoom(t *testing.T) {
 	}
 }
 
-func TestToldSizeShrinksOnlyOnceTheEngineCanHaveFilledIt(t *testing.T) {
-	const told = 400_000
-	e := newOneEngine(t, withTier(gpuOnly(50_000), told))
-	e.returnFrom(200_000, misses)
-	e.wantTokens("misses in a tier with room", told)
-	e.returnFrom(200_000, hits)
-	e.returnFrom(300_000, misses)
-	e.wantTokens("misses in a full tier", 280_000)
-}
-
-func TestMissesAtEveryDepthShrinkNothing(t *testing.T) {
-	e := newOneEngine(t, withTier(gpuOnly(50_000), 50_000))
-	e.returnFrom(chatTokens, hits)
-	e.shallow = misses
-	e.returnFrom(20_000, misses)
-	e.returnFrom(120_000, misses)
-	e.wantTokens("misses that no lack of room explains", 200_000)
-}
-
 func TestDeeperHitsOutweighMisses(t *testing.T) {
 	e := newOneEngine(t, withTier(gpuOnly(50_000), 50_000))
 	e.returnFrom(120_000, hits)
@@ -157,7 +136,7 @@ func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
 	const told = 200_000
 	for _, policy := range router.PolicyNames() {
 		for bypass, want := range map[int64]int{0: 115_000, 4: told} {
-			e := &oneEngine{Rig: routertest.New(t, 1, func(c *router.Config) { c.Policy = policy }), shallow: hits}
+			e := &oneEngine{Rig: routertest.New(t, 1, func(c *router.Config) { c.Policy = policy })}
 			e.DescribeAll(checkpointCache(told, router.Layout{}))
 			e.Members[0].SetUsage(0.95, 4)
 			e.Members[0].SetBypass(bypass)
@@ -209,5 +188,85 @@ func TestCheckpointsTakeTheSameShareOfATier(t *testing.T) {
 	sessions := e.Fleet.Mirrors.CacheSize(e.Members[0], e.Fleet.Model("m")).Bytes
 	if !routertest.Within(float64(sessions), 4*200_000, 0.1) {
 		t.Errorf("sessions may take %d bytes", sessions)
+	}
+}
+
+// vote passes on so many follow-ups that have returned from a depth in tokens.
+func (e *oneEngine) vote(times, depth int, isHit bool) {
+	for range times {
+		e.Fleet.Mirrors.LearnSize(e.Members[0], fleet.Return{Depth: 4 * depth / e.Config.BlockSize, Hit: isHit, FollowUp: true})
+	}
+}
+
+// send fills the mirror with so many more tokens.
+func (e *oneEngine) send(tokens int) {
+	e.users++
+	e.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(e.users, 4*tokens)))
+}
+
+func TestToldSizeShrinksOnlyOnceTheEngineCanHaveFilledIt(t *testing.T) {
+	const told = 400_000
+	e := newOneEngine(t, withTier(gpuOnly(50_000), told))
+	e.send(300_000)
+	e.vote(30, 10_000, true)
+	e.vote(5, 200_000, false)
+	e.wantTokens("misses in a tier with room", told)
+	e.send(100_000)
+	e.vote(1, 200_000, false)
+	e.wantTokens("a miss in a full tier", 190_000)
+}
+
+func TestMissesAtEveryDepthShrinkNothing(t *testing.T) {
+	for shallowHits, want := range map[bool]int{true: 115_000, false: 200_000} {
+		e := newOneEngine(t, withTier(gpuOnly(50_000), 50_000))
+		e.send(200_000)
+		e.vote(20, 10_000, shallowHits)
+		e.vote(100, 120_000, false)
+		e.wantTokens("deep misses", want)
+	}
+}
+
+func TestTierGrowsInBoundedStepsAndBeyondItsDeepestHit(t *testing.T) {
+	e := newOneEngine(t, gpuOnly(100_000))
+	e.vote(3, 5_000_000, true)
+	e.wantTokens("three very deep hits", 300_000)
+	e.vote(3, 700_000, false)
+	e.vote(3, 550_000, true)
+	e.wantTokens("hits just above misses", 650_000)
+}
+
+func TestEarlierVotesFade(t *testing.T) {
+	e := newOneEngine(t, withTier(gpuOnly(50_000), 50_000))
+	e.send(200_000)
+	e.vote(10, 170_000, true)
+	e.vote(10, 140_000, true)
+	e.vote(20, 10_000, true)
+	e.vote(20, 100_000, false)
+	e.wantTokens("misses above recent hits", 200_000)
+	e.vote(1000, 10_000, true)
+	e.vote(20, 100_000, false)
+	e.wantTokens("misses above hits of long ago", 95_000)
+}
+
+func TestDocumentOnAHybridModelShowsASizeOnceItHasACheckpoint(t *testing.T) {
+	for questions, want := range map[int]int{1: 400_000, 3: 115_000} {
+		e := newOneEngine(t, checkpointCache(400_000, router.Layout{BlockTokens: 32}))
+		ask := func(document int, cached int64) {
+			e.users++
+			e.Answer(routertest.Request(cbr.Bootstrap, routertest.Text(-document, 40_000), routertest.Text(e.users, 600)), cached)
+		}
+		for range 20 {
+			ask(0, 9984)
+		}
+		for document := range 11 {
+			for range questions {
+				ask(1+document, 0)
+			}
+		}
+		for document := range 11 {
+			ask(0, 9984)
+			ask(1+document, 0)
+		}
+		e.wantTokens("misses of documents", want)
 	}
 }
