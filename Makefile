@@ -74,6 +74,11 @@ uninstall: ## [release] Remove the files of make install, with the same PREFIX a
 	rm -f $(foreach file,$(INSTALLED),"$(DESTDIR)$(PREFIX)/$(file)")
 	rm -rf "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
 
+# Tests draw the same cases in each run, and store no failure for the next. make slow and make properties draw new ones.
+export RAPID_SEED ?= 1
+export RAPID_NOFAILFILE ?= true
+slow properties: export RAPID_SEED := 0
+
 # CI replaces this by a command that also fails when a test skips.
 GOTEST ?= $(GO) test
 

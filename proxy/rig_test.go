@@ -23,6 +23,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/intake"
@@ -148,8 +149,7 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 }
 
 func seeded(t *testing.T) func() uint64 {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := longtest.Seed(t)
 	var mu sync.Mutex
 	source := rand.New(rand.NewPCG(seed, 0))
 	return func() uint64 {

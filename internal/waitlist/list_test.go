@@ -172,7 +172,7 @@ func (s *listModel) takeNext(t *rapid.T) {
 			t.Fatal("someone waits, nobody is next")
 		case w.Class < e.Class && s.now.Sub(e.Since) < s.o.oldAfter():
 			t.Fatalf("class %d is next while %d waits", e.Class, w.Class)
-		case w.Tenant == e.Tenant && w.Class == e.Class && w.seq < e.seq:
+		case w.Tenant == e.Tenant && w.Class == e.Class && w.User == e.User && w.seq < e.seq:
 			t.Fatalf("%d of %s is next before %d", e.seq, e.Tenant, w.seq)
 		}
 	}
@@ -221,7 +221,7 @@ func (s *listModel) pass(t *rapid.T) {
 }
 
 // Whatever happens, bounds hold, nobody is lost or served twice, only old requests pass
-// a lower class, and tenants' requests keep their order.
+// a lower class, and each end user's requests keep their order.
 func TestOrderKeepsItsRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := &listModel{o: New(rapid.IntRange(1, 12).Draw(t, "max"), 100, 30*time.Second), now: start}

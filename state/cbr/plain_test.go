@@ -13,8 +13,7 @@ import (
 // The vector step and the step in Go alone must stop at the same byte, whatever
 // it is and wherever it stands, and write no further than slack allows.
 func TestBothCopiesStopAtTheSameByte(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := longtest.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 1))
 	const guard = 0xEE
 	for length := range 140 {

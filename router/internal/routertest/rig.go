@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/internal/room"
 	"kvca/router"
 	"kvca/router/internal/fleet"
@@ -60,8 +61,7 @@ func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
 
 func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads, blocks blockmap.Config) *Rig {
 	t.Helper()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := longtest.Seed(t)
 	g := &Rig{TB: t, Ledger: ledger.New(), Random: rand.New(rand.NewPCG(seed, 1))}
 	cfg := router.DefaultConfig()
 	cfg.Now = func() time.Duration { return g.Clock }
