@@ -2,15 +2,17 @@
 package routertest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"os"
+	"strconv"
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/internal/room"
 	"kvca/router"
 	"kvca/router/internal/fleet"
@@ -61,7 +63,9 @@ func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
 
 func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads, blocks blockmap.Config) *Rig {
 	t.Helper()
-	seed := longtest.Seed(t)
+	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 0, 64) // as longtest.Seed, which this package may not import
+	seed = cmp.Or(seed, rand.Uint64())
+	t.Logf("seed %d", seed)
 	g := &Rig{TB: t, Ledger: ledger.New(), Random: rand.New(rand.NewPCG(seed, 1))}
 	cfg := router.DefaultConfig()
 	cfg.Now = func() time.Duration { return g.Clock }
