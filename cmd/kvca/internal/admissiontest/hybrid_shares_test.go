@@ -22,13 +22,13 @@ var hybridTraffic = []struct{ least, most, turns int }{
 	{1000, 8000, chatTurns},
 }
 
-// smallHybridTeams is a cheap draw with linear attention on one node, in which the long prompts have the greater weight.
-const smallHybridTeams = firstHybridTeams
+// smallHybridTeams is a cheap draw with linear attention on three nodes, in which the long prompts have the greater weight.
+const smallHybridTeams = firstHybridTeams + 2
 
 func hybridTeams(seed uint64) draw {
 	d := newDice(seed, 0)
 	kind, nodes, heavier := []string{linear, windows}[seed%2], []int{1, 3}[seed/2%2], seed/4%2
-	traffic := hybridTraffic[seed/hybridTeamCases%uint64(len(hybridTraffic))]
+	traffic := hybridTraffic[(seed-firstHybridTeams)/hybridTeamCases%uint64(len(hybridTraffic))]
 	for budget := cpuSeconds; ; budget *= 1.02 {
 		w := draw{seed: seed, scenario: twoTeams, nodes: nodes, fleet: drawFleet(d, kind, drawSpeed(d, kind))}
 		w.fleet.engines = oneOf(d, 2, 3) // no request has a choice of queues on a single engine
@@ -36,6 +36,7 @@ func hybridTeams(seed uint64) draw {
 		short := shape{prompt: d.between(100, 500), answer: d.between(100, 800), choices: 1}
 		w.batches = []batch{drawBatchOf(d, w.fleet, "long", extract, long), drawBatchOf(d, w.fleet, "short", extract, short)}
 		w.batches[heavier].weight = oneOf(d, 2, 3, 3)
+		w.batches[1-heavier].clients *= 3 // so that an order of arrival would be far from the weights
 		w.batches[0].turns = traffic.turns
 		w.batches[1].turns = traffic.turns
 		w.setWindow()
