@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"sync"
 	"sync/atomic"
+
+	"kvca/router/internal/estimate"
 )
 
 // This file knows how many tokens of prompts a backend's cache holds. It begins with what the engine tells, and corrects that by the
@@ -18,8 +20,6 @@ const (
 	minTierFactor = 1.5
 	// maxCheckpointFactor is by how much a cache with checkpoints may turn out smaller than estimated.
 	maxCheckpointFactor = 8
-	// checkpointsPerPrompt is what a conversation takes of SGLang's pool of states: those at the ends of its last two turns.
-	checkpointsPerPrompt = 2
 	// maxLearnedTokens is more than any cache holds.
 	maxLearnedTokens = 1 << 34
 	// fullShare is the share of its blocks from which a mirror counts as full. Its bound may be 2 % off.
@@ -82,20 +82,35 @@ func HasTiers(b *Backend) bool {
 	return gpu > 0 && CacheTokens(b).Value > gpu
 }
 
+// CountCheckpoints learns how many tokens come with each checkpoint in b's cache, from a prompt with so many tokens beyond its shared
+// prefix. A conversation keeps those at the ends of its last two turns. vLLM also keeps that at a prompt's end, which is another one if the
+// answer fills a block.
+func CountCheckpoints(b *Backend, m *Model, ownTokens int64, isFollowUp bool) {
+	checkpoints := 1.0
+	if isFollowUp {
+		checkpoints++
+	}
+	layout := &Described(b).Layout
+	if answerTokens, isKnown := m.Answers.Mean(); isKnown && layout.CheckpointTokens > 0 {
+		checkpoints += min(answerTokens/float64(max(layout.BlockTokens, 1)), 1)
+	}
+	b.capacity.tokensPerCheckpoint.AddRatio(estimate.Tokens, float64(ownTokens), checkpoints, 1)
+}
+
 // gpuTokens is how many tokens b's GPU holds of prompts like the latest; 0 is unknown. Engines tell it for their longest prompts, where
-// checkpoints hardly count. Say a pool has 100,000 tokens, and a checkpoint takes 1,500. It then holds 40,000 of chats with 1,000 each.
+// checkpoints hardly count. Say a pool has 100,000 tokens, and a checkpoint takes 1,500. With one for each 1,000 tokens, it holds 40,000.
 func (b *Backend) gpuTokens() int {
 	c := Described(b)
 	layout := &c.Layout
-	if !layout.Checkpoints || !b.capacity.ownTokens.Known() {
+	if !layout.Checkpoints || !b.capacity.tokensPerCheckpoint.Known() {
 		return c.GPUTokens
 	}
-	prompt := max(b.capacity.ownTokens.Or(0), float64(layout.BlockTokens), MinEvidenceTokens)
+	tokens := max(b.capacity.tokensPerCheckpoint.Or(0), float64(layout.BlockTokens), MinEvidenceTokens)
 	switch {
 	case layout.CheckpointTokens > 0:
-		return int(float64(c.poolTokens()) * prompt / (prompt + float64(layout.CheckpointTokens)))
+		return int(float64(c.poolTokens()) * tokens / (tokens + float64(layout.CheckpointTokens)))
 	case layout.MaxCheckpoints > 0:
-		return min(c.GPUTokens, int(prompt*float64(layout.MaxCheckpoints)/checkpointsPerPrompt))
+		return min(c.GPUTokens, int(tokens*float64(layout.MaxCheckpoints)))
 	}
 	return c.GPUTokens
 }

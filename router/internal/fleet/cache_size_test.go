@@ -270,3 +270,20 @@ func TestDocumentOnAHybridModelShowsASizeOnceItHasACheckpoint(t *testing.T) {
 		e.wantTokens("misses of documents", want)
 	}
 }
+
+func TestChatsWithLongAnswersLeaveMoreCheckpoints(t *testing.T) {
+	e := newOneEngine(t, checkpointCache(97_814, router.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
+	e.TeachAnswers(1200)
+	for user := range 10 {
+		messages := []string{routertest.Text(user, 16_000)}
+		e.Answer(routertest.Request(cbr.Bootstrap, messages...), -1)
+		for range 2 {
+			messages = append(messages, routertest.Text(100+user, 4800), routertest.Text(200+user, 800))
+			e.Answer(routertest.Request(cbr.FollowUp, messages...), -1)
+		}
+	}
+	const realVLLM = 60_928 // version 0.36 holds this of such chats
+	if got := e.size().Tokens.Value; !routertest.Within(float64(got), realVLLM, 0.1) {
+		t.Errorf("the size is %d, want about %d", got, realVLLM)
+	}
+}

@@ -210,7 +210,7 @@ func TestCheckpointCacheIsSizedForItsPrompts(t *testing.T) {
 	}{
 		"vLLM, short":   {vllm, 1200, 44_000, 52_000},
 		"vLLM, long":    {vllm, 11_000, 88_080, 100_000},
-		"SGLang, short": {sglang, 1200, 24_000, 24_000},
+		"SGLang, short": {sglang, 1200, 48_000, 48_000},
 		"SGLang, long":  {sglang, 11_000, 100_000, 100_000},
 	} {
 		g := routertest.New(t, 1, nil)
