@@ -396,3 +396,15 @@ func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
 		t.Errorf("a new prompt with the need %+v counts as cached", n)
 	}
 }
+
+func TestRunningLengthLeavesOutStates(t *testing.T) {
+	const prompt = 20_000
+	g := routertest.NewAuto(t, 1)
+	g.DescribeAll(checkpointCache(100_000, router.Layout{BlockTokens: 512, CheckpointTokens: 5000}))
+	req := routertest.NeedingSlot(routertest.Text(1, prompt))
+	req.MaxOutputTokens = 1
+	g.Decoding(req)
+	if got := g.Fleet.RunningLength(g.Members[0]); !routertest.Within(float64(got), prompt, 0.1) {
+		t.Errorf("a prompt of %d bytes counts as %d", prompt, got)
+	}
+}

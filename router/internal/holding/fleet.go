@@ -51,8 +51,8 @@ type Cache struct {
 	Size session.Usage
 	// Generation changes when the cache is emptied.
 	Generation uint64
-	// InUse is the memory of all running requests in bytes of CBR, by the account of package kvca/internal/room. It is 0 without one.
-	InUse int64
+	// RunningLength is that of all running requests in bytes of CBR, by the account of package kvca/internal/room. It is 0 without one.
+	RunningLength int64
 
 	limit session.Usage // the residents' share of Size
 	usage session.CacheUsage
@@ -119,8 +119,8 @@ func (f *Fleet) Read() {
 	}
 }
 
-// unplacedBytes is the memory in use that no place stands for: answers, short prompts and requests past the gateway.
-func (c *Cache) unplacedBytes() int64 { return max(c.InUse-c.usage.RunningBytes, 0) }
+// unplacedBytes is the length of what runs, and what no place stands for: answers, short prompts and requests past the gateway.
+func (c *Cache) unplacedBytes() int64 { return max(c.RunningLength-c.usage.RunningBytes, 0) }
 
 func meanBytes(caches []Cache) (bytes float64) {
 	for i := range caches {
