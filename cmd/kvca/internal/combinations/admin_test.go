@@ -42,6 +42,11 @@ type nodeStatus struct {
 		ID, Health  string
 		Active      int
 		NovelBlocks int `json:"novel_blocks"`
+		Capacity    struct {
+			Kind      struct{ Value string }
+			Tokens    struct{ Value int }
+			GPUTokens int `json:"gpu_tokens"`
+		}
 	}
 	BlockMap     struct{ Tentative int } `json:"block_map"`
 	Reservations struct{ Held int }

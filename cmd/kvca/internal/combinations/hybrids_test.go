@@ -2,6 +2,7 @@ package combinations
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -46,6 +47,21 @@ func (e *engineSpec) checkpointTokens(promptTokens int) int {
 	}
 	block := l.Profile.BlockTokens
 	return block/2 + l.Groups*min(promptTokens, l.Blocks*block)
+}
+
+// checkCacheSizes judges the engines that tell their size and have no tier. Hits on answers must not pass for a larger cache.
+func (w *world) checkCacheSizes() {
+	for _, g := range w.running() {
+		for _, b := range w.status(g).Backends {
+			i := slices.IndexFunc(w.engines, func(e *engineSpec) bool { return e.id == b.ID })
+			if i < 0 || w.engines[i].cpuTier > 0 || b.Capacity.GPUTokens == 0 {
+				continue
+			}
+			pool := w.engines[i].layout().Profile.KVTokens * max(w.engines[i].ranks, 1)
+			w.expect(promiseCacheSize, b.Capacity.Kind.Value != "tiers" && b.Capacity.Tokens.Value <= pool,
+				"%s takes the cache of %s for %+v, and its pool has %d tokens", g.name, b.ID, b.Capacity, pool)
+		}
+	}
 }
 
 // longReplyTokens is more than the largest block, that of linear attention.

@@ -43,6 +43,7 @@ var (
 	promiseUpdate      = newPromise("a pause or an update is no stall")
 	promiseTransfer    = newPromise("the legs of a split request fit together")
 	promiseSide        = newPromise("a conversation keeps its side")
+	promiseCacheSize   = newPromise("no node believes in more cache than an engine has")
 	promiseRest        = newPromise("nothing is held when traffic has ended")
 	promiseBodyBudget  = newPromise("the whole body budget is free when traffic has ended")
 	promiseFresh       = newPromise("a new request is served as by a fresh node")

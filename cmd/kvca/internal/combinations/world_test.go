@@ -102,6 +102,7 @@ func (w *world) play() {
 	running.Wait()
 	w.checkSummary()
 	w.readUsage()
+	w.checkCacheSizes()
 	w.checkRest()
 	w.checkFreshRequests()
 	w.checkRest()
