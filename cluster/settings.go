@@ -152,13 +152,14 @@ func (c *Cluster) DifferingSettings() map[string][]string {
 	return names
 }
 
-// AwaitsSettings is the name in SetMoreSettings that a node has until it has learned its cluster's settings. Its value is "".
+// AwaitsSettings is the name in SetMoreSettings that a node has while its value is not that of its cluster's settings, as before it has
+// learned them. Its value is "".
 const AwaitsSettings = "awaits settings"
 
 // LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is
 // unset. peer is "" if this node leads. The argument follows names a setting of SetMoreSettings by which a node shows that it can take over
 // another's value. A peer without that setting leads, since it can't adapt. Apart from that the node that has run longest leads, so that a
-// newcomer changes nothing. A node with AwaitsSettings comes last: its values are only defaults.
+// newcomer changes nothing. A node with AwaitsSettings comes last.
 func (c *Cluster) LeadingSetting(name, follows string) (peer, value string) {
 	leader := settingHolder{name: c.cfg.Node, boot: c.cfg.Boot, follows: true}
 	_, more := c.facts.localSettings()

@@ -146,6 +146,12 @@ type Orphan = finding.Orphan
 // RefusedRules says why a node refuses its cluster's settings or tenants.
 type RefusedRules = finding.RefusedRules
 
+// KeysConflict describes the sources whose keys files are not in force.
+type KeysConflict = finding.KeysConflict
+
+// KeysFile is a node's keys file.
+type KeysFile = finding.KeysFile
+
 // FileRefusal says why a file's changes are not in force.
 type FileRefusal = backendstats.FileRefusal
 

@@ -153,3 +153,58 @@ func valueOf(decoded any) (v document.Value) {
 	}
 	return v
 }
+
+// AnonymousKey stands among the hashes of keys for the access without a key.
+const AnonymousKey = "anonymous"
+
+// ExportedKeys returns the hashes of the keys in what Export has written, and AnonymousKey if it has that tenant. It returns nil for
+// any other text.
+func ExportedKeys(text []byte) (hashes []string) {
+	var file struct {
+		Tenants   []struct{ Keys []struct{ Hash string } }
+		Anonymous *struct{}
+	}
+	if json.Unmarshal(text, &file) != nil {
+		return nil
+	}
+	for _, t := range file.Tenants {
+		for _, k := range t.Keys {
+			hashes = append(hashes, k.Hash)
+		}
+	}
+	if file.Anonymous != nil {
+		hashes = append(hashes, AnonymousKey)
+	}
+	return hashes
+}
+
+// ExportWithout returns what Export has written, without those of its ExportedKeys that are revoked. It keeps the fields of a later
+// release. It returns nil, which Import refuses, for any other text.
+func ExportWithout(text []byte, isRevoked func(hash string) bool) []byte {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	var top map[string]any
+	if decoder.Decode(&top) != nil {
+		return nil
+	}
+	if isRevoked(AnonymousKey) {
+		delete(top, "anonymous")
+	}
+	tenants, _ := top["tenants"].([]any)
+	for _, entry := range tenants {
+		fields, _ := entry.(map[string]any)
+		keys, _ := fields["keys"].([]any)
+		keys = slices.DeleteFunc(keys, func(key any) bool {
+			keyFields, _ := key.(map[string]any)
+			hash, _ := keyFields["hash"].(string)
+			return isRevoked(hash)
+		})
+		if len(keys) == 0 {
+			delete(fields, "keys")
+		} else {
+			fields["keys"] = keys
+		}
+	}
+	text, _ = json.Marshal(top) // it was JSON before
+	return text
+}

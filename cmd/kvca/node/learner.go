@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,6 +28,10 @@ type learner struct {
 	isOn bool
 	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
 	awaitsSettings atomic.Bool
+	// hasOfferedSettings belongs to offerSettings.
+	hasOfferedSettings bool
+	// conflictSince is nil while all sources' keys files are in force.
+	conflictSince atomic.Pointer[time.Time]
 }
 
 func newLearner(n *Node) *learner {
@@ -42,13 +47,14 @@ func newLearner(n *Node) *learner {
 
 // offerSettings offers the peers the values that this node has from its flags, variables and file.
 func (l *learner) offerSettings(s *config.Settings) {
-	own, rank := s.ForPeers(), l.rank(s)
-	var text []byte
-	// Having no values is an offer too, but only that of a configured node.
-	if len(own.Values) > 0 || rank == settingsync.Configured {
-		text, _ = json.Marshal(own) // texts: can't fail
+	values := s.ForPeers()
+	own := settingsync.Own{Rank: l.rank(s), IsBlank: len(values.Values) == 0, IsPartial: l.isOn && s.Access.KeysFile == ""}
+	// Having no values is an offer too, unless the node means to learn them all. Taking the last one out of the file is an edit.
+	l.hasOfferedSettings = l.hasOfferedSettings || !own.IsBlank || !l.isOn && !s.HasNoBackends()
+	if l.hasOfferedSettings {
+		own.Text, _ = json.Marshal(values) // texts: can't fail
 	}
-	if err := l.sync.SetOwn(settingsync.Settings, rank, text); err != nil {
+	if err := l.sync.SetOwn(settingsync.Settings, own); err != nil {
 		l.node.log.Error("cannot offer the settings to other nodes: give each node the file", "error", err)
 	}
 }
@@ -59,9 +65,25 @@ func (l *learner) offerTenants(s *config.Settings) {
 	if tenants == nil || s.Access.KeysFile == "" {
 		return
 	}
-	if err := l.sync.SetOwn(settingsync.Tenants, l.rank(s), tenants.Export()); err != nil {
+	own := settingsync.Own{Text: tenants.Export(), Rank: l.rank(s), File: s.Access.KeysFile}
+	if own.Rank == settingsync.LearnsWithBackends { // a keys file is whole, whatever else the node learns
+		own.Rank = settingsync.Configured
+	}
+	if err := l.sync.SetOwn(settingsync.Tenants, own); err != nil {
 		l.node.log.Error("cannot offer the tenants to other nodes: give each node the keys file", "error", err)
 	}
+}
+
+// offerEngines tells the peers what the node's flags and files list, by which they tell a source from a node with engines of its own.
+func (l *learner) offerEngines(s *config.Settings) {
+	names := []string{"node " + s.Proxy.Node} // so that a node which lists nothing has told that
+	for _, b := range slices.Concat(s.Backends, l.node.discovery.Listed()) {
+		names = append(names, b.ID, b.URL)
+	}
+	if s.Simulate > 0 {
+		names = append(names, "simulated engines")
+	}
+	l.sync.SetEngines(append(names, sourcesWithoutFiles(s)...))
 }
 
 func (l *learner) rank(s *config.Settings) settingsync.Rank {
@@ -70,8 +92,34 @@ func (l *learner) rank(s *config.Settings) settingsync.Rank {
 		return settingsync.Joined
 	case l.isOn:
 		return settingsync.LearnsWithBackends
+	case l.node.settings.MeansToDiffer():
+		return settingsync.Apart
 	}
 	return settingsync.Configured
+}
+
+// hasClustersMaxActive reports whether the node's --max-active is that of the cluster's settings.
+func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
+	text, isOwn := l.sync.SettingsInForce()
+	var inForce config.Learned
+	if isOwn || json.Unmarshal(text, &inForce) != nil {
+		return isOwn
+	}
+	value, err := config.ParseMaxActive(cmp.Or(strings.Join(inForce.Values["max-active"], ""), "0"))
+	return err == nil && value == s.Proxy.MaxActive
+}
+
+// conflictGrace is how long a source's keys file may differ from the tenants in force without a finding. Two nodes read the same edit up
+// to 2.2 s apart.
+const conflictGrace = 5 * time.Second
+
+// watchConflict notes since when a source's keys file has not been in force.
+func (l *learner) watchConflict() {
+	if l.sync.TenantsConflict().Followed.Node == "" {
+		l.conflictSince.Store(nil)
+	} else {
+		l.conflictSince.CompareAndSwap(nil, new(time.Now()))
+	}
 }
 
 // keysRequired reports whether any peer has required API keys since this node started.
@@ -161,6 +209,9 @@ func (l *learner) lacksKeys() bool {
 	return l.isOn && l.node.tenants.Load() == nil && l.keysRequired()
 }
 
+// isFetching is what lacksRules says while a peer's offer is on its way.
+const isFetching = "it is fetching its cluster's settings"
+
 // lacksRules says why the node must serve no client, or returns "". It takes no lock once the node has its cluster's settings.
 func (l *learner) lacksRules() string {
 	if l.lacksKeys() {
@@ -176,7 +227,7 @@ func (l *learner) lacksRules() string {
 	switch {
 	case !hasBackends:
 	case !isCurrent:
-		return "it is fetching its cluster's settings"
+		return isFetching
 	case learned.Err != nil:
 		return fmt.Sprintf("it refuses the settings of %s: %s", learned.Source, firstLine(learned.Err))
 	case l.lacksKeys(): // an offer has just told of them
@@ -225,16 +276,21 @@ const peersTimeout = 2 * time.Second
 // models. It returns at once for a node without --join, which can't know whether it has peers.
 func (n *Node) awaitPeers(ctx context.Context) {
 	if len(n.settings.Cluster.Join) == 0 {
+		n.learner.sync.StartDeciding()
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, peersTimeout)
 	defer cancel()
 	pollUntil(ctx, peersTimeout, func() bool {
 		_, hasRosters := n.peers.PeerFleets()
-		return hasRosters && n.learner.sync.IsCurrent()
+		return hasRosters && n.learner.sync.HasHeardPeers()
 	})
+	n.learner.sync.StartDeciding()
+	pollUntil(ctx, peersTimeout, n.learner.sync.IsCurrent)
 	n.peers.ApplyPeers(ctx)
 	if n.settings.LearnsBackends() {
 		pollUntil(ctx, peersTimeout, n.pool.Ready)
 	}
+	// This ends awaitsSettings, so that the first clients don't get 503 for a later offer.
+	pollUntil(ctx, peersTimeout, func() bool { return n.learner.lacksRules() != isFetching })
 }

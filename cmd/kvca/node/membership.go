@@ -35,6 +35,7 @@ func (n *Node) membership() (m proxy.Membership) {
 	if n.current.Load().Access.KeysFile == "" {
 		n.learner.describe(&m, settingsync.Tenants, "tenants")
 	}
+	m.KeysConflict = n.learner.keysConflict()
 	if n.provedAble.Load() && n.settings.LearnsBackends() { // before that, the node is not ready instead
 		m.GuardedModel = n.guardedModel()
 	}
@@ -54,6 +55,19 @@ func (l *learner) describe(m *proxy.Membership, kind settingsync.Kind, name stri
 	if hasLasted(learned.Orphaned, sourceGrace) {
 		m.Orphans = append(m.Orphans, proxy.Orphan{Source: learned.Source, What: name})
 	}
+}
+
+// keysConflict returns the zero value unless a source's keys file has not been in force for conflictGrace.
+func (l *learner) keysConflict() (c proxy.KeysConflict) {
+	if since := l.conflictSince.Load(); since == nil || !hasLasted(*since, conflictGrace) {
+		return c
+	}
+	found := l.sync.TenantsConflict()
+	c = proxy.KeysConflict{Followed: proxy.KeysFile{Node: found.Followed.Node, Path: found.Followed.File}, IsGone: found.IsGone, RevokedKeys: found.RevokedKeys}
+	for _, source := range found.Differing {
+		c.Differing = append(c.Differing, proxy.KeysFile{Node: source.Node, Path: source.File})
+	}
+	return c
 }
 
 // guardedModel is localFleet.guardedModel for any peer.

@@ -87,7 +87,7 @@ func New(s *config.Settings, log *slog.Logger) (*Node, error) { return NewOn(nil
 func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error) {
 	own := *s
 	n := &Node{
-		settings: &own, log: log, network: network, boot: uint64(time.Now().UnixNano()), created: time.Now(),
+		settings: &own, log: log, network: network, boot: bootOn(network), created: time.Now(),
 		failed: make(chan error, maxListeners+1), started: make(chan struct{}), heard: make(chan struct{}),
 		files: followedFiles{log: log}, tenants: keysFile{isSet: make(chan struct{})}, kv: kvIndex{settings: &own, log: log},
 	}
@@ -288,6 +288,14 @@ type Network interface {
 	Dial(ctx context.Context, network, address string) (net.Conn, error)
 	// Gossip opens the port of --gossip.
 	Gossip(address string) memberlist.Transport
+}
+
+// bootOn returns the time by the host's clock, in Unix nanoseconds. A Network with a method Now has a clock of its own.
+func bootOn(network Network) uint64 {
+	if clock, hasOwn := network.(interface{ Now() time.Time }); hasOwn {
+		return uint64(clock.Now().UnixNano())
+	}
+	return uint64(time.Now().UnixNano())
 }
 
 // listen opens a port.

@@ -99,7 +99,7 @@ func (r *reloader) apply(was, next *config.Settings, changes config.Changes) err
 	r.node.current.Store(next)
 	next.WarnIfFileGrew(was, r.node.log)
 	if changes.Touches("max-active") && inForce.MaxActive != next.Proxy.MaxActive {
-		r.node.log.Info("reload: max_active takes effect once the node that has run longest has it too", "node", leader, "in_force", config.FormatMaxActive(inForce.MaxActive))
+		r.node.log.Info("reload: max_active takes effect once the cluster's source has it too", "node", leader, "in_force", config.FormatMaxActive(inForce.MaxActive))
 	}
 	return nil
 }

@@ -61,8 +61,9 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { n.learner.sync.Run(background) })
 		work.Go(func() { n.reportReadiness(background) })
 		work.Go(func() { n.reporter.compareWithPeers(background) })
-		work.Go(func() { n.followMaxActive(background) })
 		n.awaitPeers(ctx)
+		n.reporter.publish(false) // only now does the node know whether its --max-active is the cluster's
+		work.Go(func() { n.followMaxActive(background) })
 	}
 	close(n.heard)
 	if n.discovery != nil {

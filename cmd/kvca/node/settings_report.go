@@ -27,16 +27,18 @@ import (
 type settingsReporter struct {
 	node        *Node
 	differences differences
-	// published and reloaded belong to publish. reloaded has those of the compared settings that only a new version changes.
-	published version
-	reloaded  map[string]string
+
+	// publishing guards what follows, which belongs to publish. reloaded has those of the compared settings that only a new version changes.
+	publishing sync.Mutex
+	published  version
+	reloaded   map[string]string
+	mayLead    bool
 }
 
 // version stands for all that is in force on a node.
 type version struct {
-	settings       *config.Settings
-	tenants        *tenant.Roster
-	awaitsSettings bool
+	settings *config.Settings
+	tenants  *tenant.Roster
 }
 
 // settingsReport tells the findings what only the node knows of its settings.
@@ -211,11 +213,15 @@ func (r *settingsReporter) fleetSettings() map[string]string {
 		return nil
 	}
 	backends := r.listedBackends()
-	sources := slices.DeleteFunc(slices.Sorted(slices.Values(s.Discover)), func(spec string) bool { return strings.HasPrefix(spec, "file:") })
 	return map[string]string{
 		"backends": cluster.HiddenValue(strconv.Itoa(len(backends)), digestOfBackends(backends)),
-		"discover": cluster.HiddenValue("", digestOf(sources)),
+		"discover": cluster.HiddenValue("", digestOf(sourcesWithoutFiles(s))),
 	}
+}
+
+// sourcesWithoutFiles returns the values of --discover that mean the same on every host, sorted.
+func sourcesWithoutFiles(s *config.Settings) []string {
+	return slices.DeleteFunc(slices.Sorted(slices.Values(s.Discover)), func(spec string) bool { return strings.HasPrefix(spec, "file:") })
 }
 
 func digestOf(value any) string {
@@ -229,6 +235,7 @@ func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 	for range timing.Ticks(ctx, followEvery) {
 		isDue := time.Since(compared) >= filewatch.Interval
 		r.publish(isDue)
+		r.node.learner.watchConflict()
 		if isDue {
 			compared = time.Now()
 			r.differences.update(compared, r.node.peers.DifferingSettings())
@@ -239,15 +246,21 @@ func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 // publish tells the peers of a new version. With withFleet it also looks for changes of the listed backends. The settings of SetSettings
 // are compared with all peers. One of SetMoreSettings is compared only with peers that have its name, so that a new release may add some.
 func (r *settingsReporter) publish(withFleet bool) {
+	r.publishing.Lock()
+	defer r.publishing.Unlock()
 	learner := r.node.learner
 	learner.tellKeys()
-	current := version{settings: r.node.current.Load(), awaitsSettings: learner.awaitsSettings.Load()}
+	current := version{settings: r.node.current.Load()}
 	if tenants := r.node.tenants.Load(); tenants != nil {
 		current.tenants = tenants.Roster()
 	}
-	if current == r.published && !withFleet {
+	// Of the nodes that have the cluster's --max-active, the oldest leads. So a node with rules of its own never does.
+	mayLead := learner.hasClustersMaxActive(current.settings)
+	if current == r.published && mayLead == r.mayLead && !withFleet {
 		return
 	}
+	r.mayLead = mayLead
+	learner.offerEngines(current.settings)
 	if current != r.published {
 		r.published = current
 		learner.offerSettings(current.settings)
@@ -256,11 +269,11 @@ func (r *settingsReporter) publish(withFleet bool) {
 		r.reloaded = current.settings.MoreComparedWithPeers()
 		maps.Copy(r.reloaded, r.secretSettings())
 		r.reloaded[followsMaxActive] = ""
-		if current.awaitsSettings {
-			r.reloaded[cluster.AwaitsSettings] = ""
-		}
 	}
 	more := maps.Clone(r.reloaded)
+	if !mayLead {
+		more[cluster.AwaitsSettings] = ""
+	}
 	maps.Copy(more, r.fleetSettings())
 	r.node.peers.SetMoreSettings(more)
 }

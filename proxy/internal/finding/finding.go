@@ -52,6 +52,7 @@ const (
 	SlowNode          = "slow_node"
 	UnknownModel      = "unknown_model"
 	OpenNode          = "open_node"
+	KeysNotInForce    = "keys_not_in_force"
 	NotJoined         = "not_joined"
 	RefusedSettings   = "refused_settings"
 	MissingEngineKey  = "missing_engine_key"
@@ -63,7 +64,7 @@ const (
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
-		OpenNode, NotJoined, RefusedSettings, MissingEngineKey, NoLiveSource,
+		OpenNode, KeysNotInForce, NotJoined, RefusedSettings, MissingEngineKey, NoLiveSource,
 		InvalidCertificate, ExpiringCertificate,
 		SlowNode, OutsideQueue, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,

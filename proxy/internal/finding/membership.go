@@ -16,6 +16,8 @@ import (
 type Membership struct {
 	// OpenNodes serve every client, although another node requires API keys.
 	OpenNodes []string
+	// KeysConflict is set if a source's keys file has not been in force for a while.
+	KeysConflict KeysConflict
 	// JoinFailure is set if the node has long failed to reach --join, and has never had a peer.
 	JoinFailure state.JoinFailure
 	// AwaitsKeys says that the node serves backends of its own to every client, and would take its keys from a peer.
@@ -26,6 +28,28 @@ type Membership struct {
 	Refused []RefusedRules
 	// GuardedModel says which model the node lacks for want of an engine's key or certificate, as a clause that begins with "it lacks".
 	GuardedModel string
+}
+
+// KeysConflict describes the live sources whose keys files are not in force. The zero value is for none.
+type KeysConflict struct {
+	// Followed is the file of the tenants in force. IsGone says that its node is not live.
+	Followed KeysFile
+	IsGone   bool
+	// Differing have other tenants.
+	Differing []KeysFile
+	// RevokedKeys counts the keys of Followed that joined nodes refuse, because an edit has revoked them.
+	RevokedKeys int
+}
+
+// KeysFile is a node's keys file. Path is "" if the node has not told it.
+type KeysFile struct{ Node, Path string }
+
+// String names the file for a sentence, such as "the keys file /etc/kvca/keys.yaml on gw-1".
+func (f KeysFile) String() string {
+	if f.Path == "" {
+		return "the keys file on " + f.Node
+	}
+	return fmt.Sprintf("the keys file %s on %s", printable(f.Path), f.Node)
 }
 
 // Orphan is something learned whose source is gone: either Backends, or What, which is "settings" or "tenants".
@@ -39,7 +63,8 @@ type RefusedRules struct{ What, Source, Error string }
 
 func membershipFaults(f *Fleet) []Finding {
 	m := &f.Settings.Membership
-	return slices.Concat(openNodes(m), unjoinedNode(f.Node, m), refusedRules(f.Node, m), missingEngineKey(f.Node, m), orphans(f.Node, m))
+	return slices.Concat(openNodes(m), differingKeys(&m.KeysConflict), revokedKeys(&m.KeysConflict),
+		unjoinedNode(f.Node, m), refusedRules(f.Node, m), missingEngineKey(f.Node, m), orphans(f.Node, m))
 }
 
 func openNodes(m *Membership) []Finding {
@@ -55,6 +80,42 @@ func openNodes(m *Membership) []Finding {
 		Problem: fmt.Sprintf("%s %s every client without an API key, while other nodes require keys.", listSome(m.OpenNodes), verb),
 		Cost:    "Anyone who reaches such a node gets past the keys, limits and salts of all tenants.",
 		Advice:  "Give each such node keys_file, or restart it with learn_settings: true. If it is open on purpose, restart it with learn_settings: false.",
+	}}
+}
+
+// differingKeys has one finding for all sources with other tenants than the cluster's.
+func differingKeys(c *KeysConflict) []Finding {
+	if len(c.Differing) == 0 {
+		return nil
+	}
+	var files []string
+	for _, file := range c.Differing {
+		files = append(files, file.String())
+	}
+	f := Finding{
+		Kind:    KeysNotInForce,
+		Problem: fmt.Sprintf("The cluster's tenants come from %s, and differ from %s.", c.Followed.Node, listSome(files)),
+		Cost:    "A revoked key may still work at some nodes, and a new one may be refused there.",
+		Advice:  fmt.Sprintf("Edit %s to match %s. To change the cluster's tenants, edit the latter.", listSome(files), c.Followed),
+	}
+	if c.IsGone {
+		f.Problem = fmt.Sprintf("The cluster's tenants come from %s, which is gone, and differ from %s.", c.Followed.Node, listSome(files))
+		f.Advice = fmt.Sprintf("Edit %s while its node runs: the cluster follows that edit. If the file is right as it is, change a key's note.", files[0])
+	}
+	f.Advice += " If a node has tenants of its own on purpose, restart it with learn_settings: false."
+	return []Finding{f}
+}
+
+func revokedKeys(c *KeysConflict) []Finding {
+	if c.RevokedKeys == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind:    KeysNotInForce,
+		Problem: fmt.Sprintf("An earlier edit has revoked %d of the keys in %s.", c.RevokedKeys, c.Followed),
+		Cost:    fmt.Sprintf("%s accepts those keys, and joined nodes refuse them. Access without a key counts as one.", c.Followed.Node),
+		Advice: fmt.Sprintf("Edit %s, and take them out: kvca config running on a joined node shows the keys in force. "+
+			"To allow one again, put it back afterwards while the node runs.", c.Followed),
 	}}
 }
 
@@ -117,7 +178,7 @@ func orphans(node string, m *Membership) (found []Finding) {
 			Kind:    NoLiveSource,
 			Problem: fmt.Sprintf("%s keeps %s that it has learned from %s, and no live node is their source.", node, strings.Join(bySource[source], " and "), source),
 			Cost:    "No edit of a file reaches them, and they are lost when the last node stops.",
-			Advice:  fmt.Sprintf("Start %s or another node with its files. If it runs, check its status, its discovery and its keys_file. kvca backend remove ends a backend that is gone for good.", source),
+			Advice:  fmt.Sprintf("Start %s, or another node with its files or its name. If it runs, check its status, its discovery and its keys_file. kvca backend remove ends a backend that is gone for good.", source),
 		})
 	}
 	return found

@@ -31,7 +31,7 @@ func differingNodes(f *Fleet) (found []Finding) {
 		case slices.Contains(differences, "keys"):
 			cost = "A revoked key may still work at some nodes, and a new one may be refused there."
 		case slices.Contains(differences, "max-active"):
-			cost = "All nodes use the --max-active of the one that has run longest, so the queue may change or turn off when that node stops."
+			cost = "All nodes use the --max-active of the cluster's source, so the other value has no effect."
 		}
 		found = append(found, Finding{
 			Kind:    NodesDiffer,

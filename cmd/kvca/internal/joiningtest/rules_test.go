@@ -120,6 +120,7 @@ func TestNodeThatCannotGetTheKeysRefusesAtEveryDoor(t *testing.T) {
 
 func TestBackendsHandedOnByAnOpenNodeStillNeedKeys(t *testing.T) {
 	inWorld(t, 11, func(w *world) {
+		w.common["cluster_secret_file"] = nil // or else the open node hands on the tenants too
 		a := w.startReady("a", settings{"backend": w.engines("e1"), "keys_file": w.keys("acme")})
 		w.startReady("b", settings{"learn_settings": false}).wantChat("", "m", 200)
 		time.Sleep(time.Second)

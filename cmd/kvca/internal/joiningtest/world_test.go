@@ -85,12 +85,15 @@ func (w *world) write(name string, content any) string {
 }
 
 // keys writes a keys file in which each tenant has nodetest.Key.
-func (w *world) keys(tenants ...string) string {
+func (w *world) keys(tenants ...string) string { return w.keysOf("", tenants...) }
+
+// keysOf is keys for the file of one node.
+func (w *world) keysOf(node string, tenants ...string) string {
 	list := []settings{}
 	for _, name := range tenants {
 		list = append(list, settings{"name": name, "keys": []string{nodetest.KeyHash(name)}, "cache_salt": "salt-of-" + name})
 	}
-	return w.write("keys.yaml", settings{"tenants": list})
+	return w.write(node+"keys.yaml", settings{"tenants": list})
 }
 
 // engine starts a fake engine, and returns its entry in a list of backends. It refuses requests without its key, if it has one.
@@ -141,6 +144,7 @@ func (w *world) takeVisits() []visit {
 type gateway struct {
 	w    *world
 	name string
+	file settings // as it was last written by startOn or reconfigure
 	log  simtest.Log
 	stop context.CancelFunc
 	done chan struct{}
@@ -148,6 +152,16 @@ type gateway struct {
 
 // configure writes a node's file, and returns its path.
 func (w *world) configure(name string, own settings) string {
+	return w.write(name+".yaml", w.fileOf(name, own))
+}
+
+// reconfigure changes some keys of the file that the node has started with.
+func (g *gateway) reconfigure(changes settings) {
+	maps.Copy(g.file, changes)
+	g.w.write(g.name+".yaml", g.file)
+}
+
+func (w *world) fileOf(name string, own settings) settings {
 	var seeds []*simtest.Host
 	for _, seed := range w.seeds {
 		seeds = append(seeds, w.network.Host(seed))
@@ -156,7 +170,7 @@ func (w *world) configure(name string, own settings) string {
 	maps.Copy(file, w.common)
 	maps.Copy(file, own)
 	maps.DeleteFunc(file, func(_ string, value any) bool { return value == nil })
-	return w.write(name+".yaml", file)
+	return file
 }
 
 // start returns as soon as the node's ports are open.
@@ -166,7 +180,7 @@ func (w *world) start(name string, own settings) *gateway {
 
 func (w *world) startOn(name string, own settings, newOn func(node.Network, *config.Settings, *slog.Logger) (*node.Node, error)) *gateway {
 	time.Sleep(1234567 * time.Nanosecond) // no two nodes have the same boot, or timers that are due together
-	g := &gateway{w: w, name: name, done: make(chan struct{})}
+	g := &gateway{w: w, name: name, file: w.fileOf(name, own), done: make(chan struct{})}
 	file := w.configure(name, own)
 	n, err := nodetest.Open(newOn, w.network.Host(name), file, slog.New(slog.NewTextHandler(&g.log, nil)), nil)
 	if err != nil {
@@ -183,6 +197,21 @@ func (w *world) startOn(name string, own settings, newOn func(node.Network, *con
 	defer w.mu.Unlock()
 	w.nodes[name] = g
 	return g
+}
+
+// skewedHost is a host whose clock is off.
+type skewedHost struct {
+	simtest.NodeNetwork
+	skew time.Duration
+}
+
+func (h skewedHost) Now() time.Time { return time.Now().Add(h.skew) }
+
+// startSkewed is start on a host whose clock is ahead, or behind if skew is negative.
+func (w *world) startSkewed(name string, own settings, skew time.Duration) *gateway {
+	return w.startOn(name, own, func(network node.Network, s *config.Settings, log *slog.Logger) (*node.Node, error) {
+		return node.NewOn(skewedHost{network.(simtest.NodeNetwork), skew}, s, log)
+	})
 }
 
 // startReady also waits until the node is ready.
@@ -266,6 +295,16 @@ func (g *gateway) wantChat(tenant, model string, want int) {
 	}
 }
 
+// accepts reports whether a tenant's key, or none for "", gets a client in. It reaches no engine.
+func (g *gateway) accepts(tenant string) bool {
+	key := ""
+	if tenant != "" {
+		key = nodetest.Key(tenant)
+	}
+	status, _ := g.call(http.MethodGet, nodetest.ClientPort+"/v1/models", key, nil)
+	return status == http.StatusOK
+}
+
 func (g *gateway) isReady() bool {
 	status, _ := g.call(http.MethodGet, nodetest.AdminPort+"/readyz", "", nil)
 	return status == http.StatusOK
@@ -307,11 +346,11 @@ func (g *gateway) wantBackends(when, want string) {
 	}
 }
 
-// finding returns the problem of the first finding of a kind, or "".
+// finding returns the problem and the advice of the first finding of a kind, or "".
 func (g *gateway) finding(kind string) string {
 	for _, f := range g.status().Findings {
 		if f.Kind == kind {
-			return f.Problem
+			return f.Problem + " " + f.Advice
 		}
 	}
 	return ""

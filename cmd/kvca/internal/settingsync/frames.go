@@ -13,23 +13,61 @@ import (
 //
 //	SettingsOffer  an offer in JSON
 //	SettingsWant   kind (u8), digest, offset
-//	SettingsPart   kind (u8), digest, offset, up to partBytes of the document from there
+//	SettingsPart   kind (u8), digest, offset, up to partBytes of the document or history from there
 
 const (
-	// maxBytes bounds a document. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
+	// maxBytes bounds a document, and a history. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
 	maxBytes = 16 << 20
 	// partBytes is what one frame carries. A receiver asks for the next part when it has one, so no lane fills.
 	partBytes = 256 << 10
 	// maxOfferBytes bounds an offer.
 	maxOfferBytes = 4 << 10
+	// maxFileBytes is how much of a file's path an offer has.
+	maxFileBytes = 200
 )
+
+// blob names a document or a history.
+type blob struct {
+	// Digest is its SHA-256 in hex, and Bytes its length.
+	Digest string `json:"digest"`
+	Bytes  int    `json:"bytes"`
+}
+
+func blobOf(text []byte) blob { return blob{digestOf(text), len(text)} }
+
+func (b blob) isValid() bool {
+	return b.Bytes > 0 && b.Bytes <= maxBytes && len(b.Digest) == 2*sha256.Size
+}
 
 // offer is what a node tells its peers whenever it changes.
 type offer struct {
+	// Settings and Tenants are for nodes of 0.11.0, which send no Reports.
 	Settings *version `json:"settings,omitempty"`
 	Tenants  *version `json:"tenants,omitempty"`
 	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it has no tenants to offer.
-	KeysRequired bool `json:"keys_required,omitempty"`
+	KeysRequired bool           `json:"keys_required,omitempty"`
+	Reports      *[kinds]report `json:"reports,omitempty"`
+}
+
+// report is what a node tells of one kind of document.
+type report struct {
+	// InForce is the decision that it holds, or nil. It has that document.
+	InForce *decision `json:"in_force,omitempty"`
+	History blob      `json:"history,omitzero"`
+	// Own is the digest of its own document if it is a source of the cluster, and File the path of that.
+	Own  string `json:"own,omitempty"`
+	File string `json:"file,omitempty"`
+	// IsUndecided says that it is starting, and has a document to which it has yet to apply the rule.
+	IsUndecided bool `json:"undecided,omitempty"`
+	// SeesSource says that it has a link to the source of InForce.
+	SeesSource bool `json:"sees_source,omitempty"`
+	// Learns says that it goes by InForce alone.
+	Learns bool `json:"learns,omitempty"`
+}
+
+func (r *report) isValid() bool {
+	d := r.InForce
+	return (r.History == blob{} || r.History.isValid()) && (d == nil || d.isValid() && d.Source != "" && d.Rank <= Joined && len(d.Lineage) <= sha256.Size)
 }
 
 // version returns nil if the offer has no such document.
@@ -42,7 +80,10 @@ func readOffer(body []byte) *offer {
 		return nil
 	}
 	for kind := range Kind(kinds) {
-		if v := o.version(kind); v != nil && (v.Bytes <= 0 || v.Bytes > maxBytes || len(v.Digest) != 2*sha256.Size || v.Source == "") {
+		if v := o.version(kind); v != nil && (!v.isValid() || v.Source == "") {
+			return nil
+		}
+		if o.Reports != nil && !o.Reports[kind].isValid() {
 			return nil
 		}
 	}
@@ -54,7 +95,7 @@ func digestOf(text []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// position is a place in a document. It is the whole of a SettingsWant, and the start of a SettingsPart.
+// position is a place in a document or a history. It is the whole of a SettingsWant, and the start of a SettingsPart.
 type position struct {
 	kind   Kind
 	digest string

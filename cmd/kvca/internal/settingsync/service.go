@@ -1,20 +1,13 @@
-// Package settingsync is the cluster's service that passes settings and tenants to the nodes that learn them.
-//
-// Both are documents whose content the package does not read. Each node offers its peers the digests of those that it has. A node that
-// learns picks the best offer (choice.go), fetches the document in parts (frames.go), puts it in force, and offers it in turn.
-//
-// Say gw-1 and gw-2 have the files, and gw-3 has only --join:
-//
-//   - gw-3 follows gw-1, which has run longest. An edit on gw-2 alone changes nothing at gw-3.
-//   - gw-1 stops, and gw-3 follows gw-2. gw-2 stops too, and gw-3 keeps its copy.
-//   - A new gw-4 takes that copy from gw-3. If nodes have different copies, as after a partition, all take the latest.
-//   - gw-1 starts without a keys file. It offers no tenants, so the copies stay in force.
 package settingsync
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,21 +15,21 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/proxy/tenant"
 	"kvca/state"
 )
 
-// retryEvery is how long a node waits for a part before it asks again. A full lane drops frames.
-const retryEvery = time.Second
+// This file is the service itself: it exchanges offers with the peers, and takes the steps from an offer to a document in force.
 
 // Config describes this node.
 type Config struct {
-	// Node is its name, and Boot its start in Unix nanoseconds.
+	// Node is its name. Boot tells its runs apart, and is its start in Unix nanoseconds.
 	Node string
 	Boot uint64
-	// Secret encrypts the tenants. It must be the same on all nodes, and unknown to event agents.
+	// Secret encrypts the tenants and the histories. It must be the same on all nodes, and unknown to event agents.
 	Secret []byte
 	// Apply puts a document in force. It is nil for a node that learns nothing. It is called on Run's goroutine, whenever the document or
-	// its source changes. An error shows in State, and the document is handed on all the same.
+	// its source changes. Tenants come without the revoked keys. An error shows in State, and the document is handed on all the same.
 	Apply func(kind Kind, source string, text []byte) error
 }
 
@@ -49,90 +42,151 @@ type Service struct {
 	wake         chan struct{}
 	keysRequired atomic.Bool
 
-	mu        sync.Mutex // guards what follows, and each peerState
-	documents [kinds]documentState
-	tellsKeys bool   // offer.KeysRequired
-	offer     []byte // as it is sent
-	// events counts what may change a choice. handled is that count when Run last had nothing left to do.
+	mu         sync.Mutex // guards what follows, and each peerState
+	kinds      [kinds]kindState
+	engines    []string // candidate.engines
+	isDeciding bool     // StartDeciding was called
+	tellsKeys  bool     // offer.KeysRequired
+	offer      []byte   // as it is sent
+	// events counts what may change a decision. handled is that count when Run last had nothing left to do.
 	events, handled uint64
 }
 
 type peerState struct {
-	offer      *offer // nil while there is no link
-	awaitsMore bool   // its link has come up, and its offer has not come yet
-	isOffered  bool   // it has this node's current offer
+	*cluster.Peer
+	offer      *offer            // nil while there is no link
+	awaitsMore bool              // its link has come up, and its offer has not come yet
+	isOffered  bool              // it has this node's current offer
+	candidates [kinds]*candidate // its last own documents, if it runs 0.11.0
 }
 
-// document is immutable.
-type document struct {
-	version
-	text []byte
+// report returns the zero value for a node of 0.11.0. The peer must have an offer.
+func (p *peerState) report(kind Kind) report {
+	if p.offer.Reports == nil {
+		return report{}
+	}
+	return p.offer.Reports[kind]
 }
 
-// documentState is what a node has of one kind.
-type documentState struct {
-	own      *document // from its flags and files
-	held     *document // what it offers
-	download *download // nil unless it fetches a better one
-	err      error     // of Apply
-	isStale  bool      // Reapply was called
-	// orphaned is since when no source has offered held. It is zero while one does.
+// kindState is what a node has of one kind of document.
+type kindState struct {
+	record
+	own        *candidate // nil if its flags and files have none
+	file       string     // Own.File
+	hasDecided bool       // the rule has been applied since StartDeciding
+
+	// openEdits has since when the source has known each of them.
+	openEdits map[openEdit]time.Time
+
+	download      *download       // nil unless it fetches a text
+	sealedHistory document        // as peers fetch it
+	merged        map[string]bool // the digests of histories that add nothing
+
+	applied appliedDocument
+	err     error // of Apply
+	// orphaned is since when no linked source has had the document in force. It is zero while one does.
 	orphaned time.Time
 }
 
-type download struct {
-	version
-	from    *cluster.Peer
-	text    []byte // as far as it has come
-	askedAt time.Time
+// appliedDocument is what was last passed to Config.Apply, or would have been on a node that learns.
+type appliedDocument struct {
+	digest, source string
+	revoked        keySet // of the document's keys
 }
 
-// New returns a service that offers nothing until SetOwn is called.
+// New returns a service that offers nothing of its own until SetOwn and StartDeciding are called.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, sealer: newSealer(cfg.Secret), wake: make(chan struct{}, 1), offer: []byte("{}")}
+	s := &Service{cfg: cfg, sealer: newSealer(cfg.Secret), wake: make(chan struct{}, 1), offer: []byte(`{"reports":[{},{}]}`)}
+	for i := range s.kinds {
+		s.kinds[i].history = newHistory()
+		s.kinds[i].merged = make(map[string]bool)
+	}
+	return s
 }
 
 // Register implements [cluster.Service].
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
-	s.peerOf = cluster.PeerState(host, func(*cluster.Peer) *peerState { return new(peerState) })
+	s.peerOf = cluster.PeerState(host, func(p *cluster.Peer) *peerState { return &peerState{Peer: p} })
 	return cluster.Hooks{
 		Extensions: link.SharedSettings, Kinds: []byte{wire.SettingsOffer, wire.SettingsWant, wire.SettingsPart},
 		Handle: s.handle, LinkUp: s.linkUp, LinkDown: s.linkDown, Resync: s.resync,
 	}
 }
 
-// SetOwn sets the document that this node has from its own flags and files, or nil for none. It keeps text. It does nothing for tenants
-// unless the links are secure. It returns an error for a document of over 16 MiB.
-func (s *Service) SetOwn(kind Kind, rank Rank, text []byte) error {
+// Own is a document that this node has from its own flags and files.
+type Own struct {
+	// Text is nil for none. That of tenants is from tenant.Directory.Export.
+	Text []byte
+	Rank Rank
+	// IsBlank says that the document sets nothing.
+	IsBlank bool
+	// IsPartial says that the node learns most of its rules. Listing an engine of the cluster does not make it a source then.
+	IsPartial bool
+	// File is the path that an operator would edit, for the status of all nodes. It may be "".
+	File string
+}
+
+// SetOwn sets this node's own document, and keeps its text. It does nothing for tenants unless the links are secure. It returns an error
+// for a document of over 16 MiB.
+func (s *Service) SetOwn(kind Kind, own Own) error {
 	if kind == Tenants && !s.host.HasSecureLinks() {
 		return nil
 	}
+	text := own.Text
 	if kind == Tenants && text != nil {
 		text = s.sealer.seal(text)
 	}
 	if len(text) > maxBytes {
 		return fmt.Errorf("they have %d bytes, and at most %d pass between nodes", len(text), maxBytes)
 	}
-	var own *document
+	var next *candidate
 	if text != nil {
-		own = &document{text: text, version: version{
-			Digest: digestOf(text), Bytes: len(text), Source: s.cfg.Node, Boot: s.cfg.Boot, Rank: rank, Stamp: time.Now().UnixMilli(), IsOriginal: true,
-		}}
+		doc := &document{blob: blobOf(text), text: text, keys: s.keysOf(kind, own.Text)}
+		next = &candidate{
+			document: doc, node: s.cfg.Node, boot: s.cfg.Boot, rank: own.Rank, isBlank: own.IsBlank, isPartial: own.IsPartial, stamp: time.Now().UnixMilli(),
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d := &s.documents[kind]
-	if own != nil && d.own != nil && own.Digest == d.own.Digest {
-		own.Stamp = d.own.Stamp
+	k := &s.kinds[kind]
+	if next == nil && k.own == nil {
+		return nil
 	}
-	d.own = own
-	if s.cfg.Apply == nil {
-		d.held = own
-		s.updateOffer()
+	if next != nil && k.own != nil {
+		next.followEdit(k.own)
+	}
+	k.own = next
+	k.file = own.File[max(len(own.File)-maxFileBytes, 0):]
+	if !s.isDeciding {
+		s.updateOffer() // the first link must find it
 	}
 	s.noteEvent()
 	return nil
+}
+
+// SetEngines names what this node's own flags and files list: the IDs of backends, and the sources of discovery.
+func (s *Service) SetEngines(names []string) {
+	engines := make([]string, len(names))
+	for i, name := range names {
+		engines[i] = shortDigestOf(name)
+	}
+	slices.Sort(engines)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Equal(engines, s.engines) {
+		s.engines = engines
+		s.noteEvent()
+	}
+}
+
+// StartDeciding lets the node apply the rule to its own documents. Call it once the node has heard its peers, or has waited for them.
+// Before that it would take a live source for gone.
+func (s *Service) StartDeciding() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isDeciding = true
+	s.noteEvent()
 }
 
 // TellKeysRequired tells all peers, from here on, that this node's backends are for clients with API keys.
@@ -152,44 +206,12 @@ func (s *Service) KeysRequired() bool { return s.keysRequired.Load() }
 func (s *Service) Reapply() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i := range s.documents {
-		s.documents[i].isStale = s.documents[i].err != nil
-	}
-	s.noteEvent()
-}
-
-// State describes the document that a node has learned.
-type State struct {
-	// Source is the node whose document it is, or "" if none was learned.
-	Source string
-	// Err is the error of Config.Apply.
-	Err error
-	// Orphaned is since when no linked node has been its source. It is zero while one is.
-	Orphaned time.Time
-}
-
-// State returns the zero value if the node has learned no such document from a peer.
-func (s *Service) State(kind Kind) State {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	d := &s.documents[kind]
-	if d.held == nil || d.held.IsOriginal {
-		return State{}
-	}
-	return State{Source: d.held.Source, Err: d.err, Orphaned: d.orphaned}
-}
-
-// IsCurrent reports whether every linked peer has made its offer, and the best documents have been passed to Config.Apply.
-func (s *Service) IsCurrent() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, p := range s.host.Peers() {
-		// A peer's backends may have come over a link that broke before its offer came.
-		if s.peerOf(p).awaitsMore && (p.Linked() || s.documents[Settings].held == nil) {
-			return false
+	for i := range s.kinds {
+		if k := &s.kinds[i]; k.err != nil {
+			k.applied.digest = ""
 		}
 	}
-	return s.cfg.Apply == nil || s.handled == s.events
+	s.noteEvent()
 }
 
 // noteEvent wakes Run. s.mu is held.
@@ -198,9 +220,9 @@ func (s *Service) noteEvent() {
 	state.Wake(s.wake)
 }
 
-// Run follows the peers' offers until ctx ends. It returns at once for a node that learns nothing.
+// Run follows the peers' offers and this node's own documents until ctx ends.
 func (s *Service) Run(ctx context.Context) {
-	for s.cfg.Apply != nil {
+	for {
 		var retry <-chan time.Time
 		if !s.followOffers() {
 			retry = time.After(retryEvery)
@@ -214,132 +236,221 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// followOffers takes a step towards the best document of each kind, and reports whether both are in force.
+// followOffers takes a step for each kind of document, and reports whether nothing is left to do.
 func (s *Service) followOffers() (isDone bool) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	events := s.events
-	s.mu.Unlock()
+	isDone = true
 	// Tenants come last. Until a node has them it serves no client of a cluster with keys, so none is served by half of its rules.
-	isDone = s.follow(Settings)
-	isDone = s.follow(Tenants) && isDone
-	if isDone {
-		s.mu.Lock()
-		s.handled = events
-		s.mu.Unlock()
+	for _, kind := range []Kind{Settings, Tenants} {
+		isDone = s.mergeHistories(kind) && s.adoptBest(kind) && s.decide(kind) && isDone
+		s.updateOffer()
+		s.applyInForce(kind)
 	}
-	return isDone
+	if isDone {
+		s.handled = events
+	}
+	return isDone && len(s.kinds[Settings].openEdits)+len(s.kinds[Tenants].openEdits) == 0
 }
 
-// follow reports whether the best document of a kind is in force.
-func (s *Service) follow(kind Kind) (isDone bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	d := &s.documents[kind]
-	best, from := s.choose(kind)
-	if best == nil {
-		d.download = nil
-		return true
+// adoptBest takes the best of the peers' decisions, and reports whether the node has it. s.mu is held.
+func (s *Service) adoptBest(kind Kind) (isDone bool) {
+	k := &s.kinds[kind]
+	best := k.inForce
+	var holder *peerState
+	for peer := range s.offeringPeers() {
+		theirs := peer.report(kind).InForce
+		if theirs == nil {
+			continue
+		}
+		if k.inForce != nil && theirs.Lineage == k.inForce.Lineage {
+			k.inForce.Support = max(k.inForce.Support, theirs.Support)
+		}
+		if best == nil || theirs.isBetter(best, k.history) {
+			best, holder = theirs, peer
+		}
 	}
-	text := s.fetch(kind, best, from)
-	if text == nil {
+	return holder == nil || s.adopt(kind, best, holder)
+}
+
+// adopt takes a peer's decision once the node has its document, and reports whether it has. s.mu is held.
+func (s *Service) adopt(kind Kind, theirs *decision, holder *peerState) (isDone bool) {
+	doc := s.fetchDocument(kind, theirs.blob, holder)
+	if doc == nil {
 		return false
 	}
-	next := &document{text: text, version: *best}
-	isNew := d.held == nil || d.held.Digest != best.Digest || d.held.Source != best.Source || d.isStale
-	if d.held != nil {
-		next.version = best.after(&d.held.version)
+	k, next := &s.kinds[kind], *theirs
+	if k.inForce != nil && k.inForce.Lineage == next.Lineage {
+		next.Support = max(next.Support, k.inForce.Support)
 	}
-	next.IsOriginal = best.IsOriginal && from == nil
-	if isNew {
-		d.isStale = false
-		s.mu.Unlock() // Apply may take half a second, and the links' readers must not wait for it
-		err := s.apply(kind, next)
-		s.mu.Lock()
-		d.err = err
-	}
-	d.held = next
-	if best.IsOriginal {
-		d.orphaned = time.Time{}
-	} else if d.orphaned.IsZero() {
-		d.orphaned = time.Now()
-	}
-	s.updateOffer()
+	k.inForce = &next
+	k.document = doc
 	return true
 }
 
-func (s *Service) apply(kind Kind, d *document) (err error) {
-	text := d.text
-	if kind == Tenants {
-		if text, err = s.sealer.open(text); err != nil {
-			return err
-		}
+// decide applies the rule to this node's document and to those of nodes of 0.11.0. It reports whether it has had them all. s.mu is held.
+func (s *Service) decide(kind Kind) (isDone bool) {
+	if !s.isDeciding {
+		return true
 	}
-	return s.cfg.Apply(kind, d.Source, text)
+	k := &s.kinds[kind]
+	if !s.adoptEarlier(kind) || !s.considerEarlier(kind) {
+		return false
+	}
+	if k.own != nil {
+		k.own.engines = s.engines
+		k.consider(k.own, s.reach(kind))
+	}
+	k.hasDecided = true
+	k.download = nil
+	if k.inForce == nil {
+		return true
+	}
+	s.passOverOthers(kind)
+	switch {
+	case k.inForce.Source == s.cfg.Node:
+	case s.cfg.Apply != nil:
+		k.inForce.Support = byLearner
+	default:
+		k.inForce.Support = max(k.inForce.Support, byPeer)
+	}
+	return true
 }
 
-// choose returns the best version of a kind, or nil if there is none. from is the peer that offers it, or nil for this node. s.mu is held.
-func (s *Service) choose(kind Kind) (best *version, from *cluster.Peer) {
-	d := &s.documents[kind]
-	if d.held != nil {
-		kept := d.held.version
-		kept.IsOriginal = false
-		best = &kept
+// editGrace is how long the source leaves another node's edit open. An operator edits both files, and the source reads its own up to
+// 2.2 s later. If it dies before that, the other node's edit is put in force.
+const editGrace = 3 * time.Second
+
+// openEdit is an edit of another node's document.
+type openEdit struct {
+	node  string
+	count uint64 // in history.Edits
+}
+
+// passOverOthers passes over the other nodes' documents if this node is the source. That proves that the source has outlived them. A
+// source of 0.11.0 can't, so its peers do it. s.mu is held.
+func (s *Service) passOverOthers(kind Kind) {
+	k := &s.kinds[kind]
+	before := k.openEdits
+	k.openEdits = make(map[openEdit]time.Time)
+	if live, isLive := s.sourceNamed(kind, k.inForce.Source); !isLive || live.Node != s.cfg.Node && !live.isEarlier {
+		return
 	}
-	if d.own != nil && (best == nil || d.own.isBetter(best)) {
-		best = &d.own.version
+	for _, node := range slices.Sorted(maps.Keys(k.history.Files)) {
+		edit := openEdit{node, k.history.Edits[node].Count}
+		if since := cmp.Or(before[edit], time.Now()); k.history.hasOpenEdit(node) && time.Since(since) < editGrace {
+			k.openEdits[edit] = since
+		} else {
+			k.history.passOver(node, k.inForce.Digest)
+		}
 	}
-	for _, p := range s.host.Peers() {
-		if o := s.peerOf(p).offer; o != nil {
-			if v := o.version(kind); v != nil && (best == nil || v.isBetter(best)) {
-				best, from = v, p
+}
+
+// reach also counts the followed source as live if only a peer has a link to it. s.mu is held.
+func (s *Service) reach(kind Kind) reach {
+	d := s.kinds[kind].inForce
+	if d == nil || s.seesSource(kind) {
+		return followedIsLive
+	}
+	for peer := range s.offeringPeers() {
+		if r := peer.report(kind); r.SeesSource && r.InForce != nil && r.InForce.Source == d.Source {
+			return followedIsLive
+		}
+	}
+	if _, isLive := s.liveHolder(kind); isLive {
+		return twinIsLive
+	}
+	return noneIsLive
+}
+
+// seesSource reports whether the source of the decision in force is this node or a linked one, and has a document. s.mu is held.
+func (s *Service) seesSource(kind Kind) bool {
+	d := s.kinds[kind].inForce
+	if d == nil {
+		return false
+	}
+	if p := s.peerOf(s.host.Peer(d.Source)); p != nil && (p.awaitsMore && p.Linked() || p.offer != nil && p.report(kind).IsUndecided) {
+		return true
+	}
+	_, isLive := s.sourceNamed(kind, d.Source)
+	return isLive
+}
+
+// applyInForce passes the document in force to Config.Apply if it has changed. s.mu is held, and released during that call.
+func (s *Service) applyInForce(kind Kind) {
+	k := &s.kinds[kind]
+	if k.inForce == nil {
+		return
+	}
+	holder, isLive := s.liveHolder(kind)
+	if isLive {
+		k.orphaned = time.Time{}
+	} else if k.orphaned.IsZero() {
+		k.orphaned = time.Now()
+	}
+	next := appliedDocument{digest: k.inForce.Digest, source: holder, revoked: k.history.revokedAmong(k.document.keys)}
+	if next.digest == k.applied.digest && next.source == k.applied.source && maps.Equal(next.revoked, k.applied.revoked) {
+		return
+	}
+	k.applied = next
+	if s.cfg.Apply == nil {
+		return
+	}
+	text := k.document.text
+	s.mu.Unlock() // Apply may take half a second, and the links' readers must not wait for it
+	err := s.apply(kind, next, text)
+	s.mu.Lock()
+	k.err = err
+}
+
+func (s *Service) apply(kind Kind, d appliedDocument, text []byte) error {
+	text, err := s.open(kind, text)
+	if err != nil {
+		return err
+	}
+	if len(d.revoked) > 0 {
+		text = tenant.ExportWithout(text, func(key string) bool { return d.revoked[shortDigestOf(key)] })
+	}
+	return s.cfg.Apply(kind, d.source, text)
+}
+
+// open returns a document as its source has given it to SetOwn.
+func (s *Service) open(kind Kind, text []byte) ([]byte, error) {
+	if kind == Tenants {
+		return s.sealer.open(text)
+	}
+	return text, nil
+}
+
+// anonymousKey stands in a keySet for the access without a key.
+var anonymousKey = shortDigestOf(tenant.AnonymousKey)
+
+func (s *Service) keysOf(kind Kind, plain []byte) keySet {
+	keys := keySet{}
+	if kind == Tenants {
+		for _, key := range tenant.ExportedKeys(plain) {
+			keys[shortDigestOf(key)] = true
+		}
+	}
+	return keys
+}
+
+// offeringPeers yields the peers that have made an offer, by name. s.mu is held.
+func (s *Service) offeringPeers() iter.Seq[*peerState] {
+	return func(yield func(*peerState) bool) {
+		for _, p := range s.host.Peers() {
+			if peer := s.peerOf(p); peer.offer != nil && !yield(peer) {
+				return
 			}
 		}
 	}
-	return best, from
-}
-
-// fetch returns a version's document. Until the node has all of it, fetch asks a peer for the rest and returns nil. s.mu is held.
-func (s *Service) fetch(kind Kind, v *version, from *cluster.Peer) []byte {
-	d := &s.documents[kind]
-	for _, known := range []*document{d.held, d.own} {
-		if known != nil && known.Digest == v.Digest {
-			d.download = nil
-			return known.text
-		}
-	}
-	if d.download == nil || d.download.Digest != v.Digest || d.download.Bytes != v.Bytes {
-		d.download = &download{version: *v}
-	}
-	load := d.download
-	if len(load.text) == load.Bytes {
-		if digestOf(load.text) == load.Digest {
-			d.download = nil
-			return load.text
-		}
-		load.from.Malformed(wire.SettingsPart)
-		load.text = nil
-	}
-	if load.from != from || time.Since(load.askedAt) >= retryEvery {
-		load.from = from
-		load.askForRest(kind)
-	}
-	return nil
-}
-
-func (d *download) askForRest(kind Kind) {
-	d.askedAt = time.Now()
-	d.from.Send(link.Deltas, wire.SettingsWant, position{kind, d.Digest, len(d.text)}.encode())
 }
 
 // updateOffer tells the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
-	o := offer{KeysRequired: s.tellsKeys}
-	if held := s.documents[Settings].held; held != nil {
-		o.Settings = &held.version
-	}
-	if held := s.documents[Tenants].held; held != nil {
-		o.Tenants = &held.version
-	}
+	o := offer{Settings: s.versionOf(Settings), Tenants: s.versionOf(Tenants), KeysRequired: s.tellsKeys}
+	o.Reports = &[kinds]report{s.ownReport(Settings), s.ownReport(Tenants)}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
 	if string(text) == string(s.offer) {
 		return
@@ -348,6 +459,21 @@ func (s *Service) updateOffer() {
 	for _, p := range s.host.Peers() {
 		s.sendOffer(p)
 	}
+}
+
+// ownReport also seals the history, so that a decision never reaches a peer before the revocations that come with it. s.mu is held.
+func (s *Service) ownReport(kind Kind) report {
+	s.sealHistory(kind)
+	k := &s.kinds[kind]
+	r := report{
+		InForce: k.inForce, History: k.sealedHistory.blob, IsUndecided: k.own != nil && !k.hasDecided,
+		SeesSource: s.seesSource(kind), Learns: s.cfg.Apply != nil && k.own == nil,
+	}
+	if own, isSource := s.ownSource(kind); isSource {
+		r.Own = own.digest
+		r.File = own.File
+	}
+	return r
 }
 
 // sendOffer leaves a frame that can't be sent to resync. s.mu is held.
@@ -400,8 +526,11 @@ func (s *Service) handleOffer(from *cluster.Peer, body []byte) (ok bool) {
 	if o.KeysRequired {
 		s.keysRequired.Store(true)
 	}
-	if !s.host.HasSecureLinks() {
-		o.Tenants = nil // anyone could have sent them
+	if !s.host.HasSecureLinks() { // anyone could have sent tenants
+		o.Tenants = nil
+		if o.Reports != nil {
+			o.Reports[Tenants] = report{}
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -409,41 +538,5 @@ func (s *Service) handleOffer(from *cluster.Peer, body []byte) (ok bool) {
 	peer.offer = o
 	peer.awaitsMore = false
 	s.noteEvent()
-	return true
-}
-
-// handleWant ignores a request for a document that this node no longer holds. Its new offer is on the way.
-func (s *Service) handleWant(from *cluster.Peer, at position) (ok bool) {
-	s.mu.Lock()
-	held := s.documents[at.kind].held
-	s.mu.Unlock()
-	if held == nil || held.Digest != at.digest {
-		return true
-	}
-	if at.offset >= len(held.text) {
-		return false
-	}
-	rest := held.text[at.offset:]
-	from.Send(link.Deltas, wire.SettingsPart, at.encode(), rest[:min(len(rest), partBytes)])
-	return true
-}
-
-// handlePart ignores a part that is not the next one, such as a second answer to a repeated request.
-func (s *Service) handlePart(from *cluster.Peer, at position, part []byte) (ok bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	load := s.documents[at.kind].download
-	if load == nil || load.from != from || load.Digest != at.digest || len(load.text) != at.offset {
-		return true
-	}
-	if len(part) == 0 || len(part) > load.Bytes-at.offset {
-		return false
-	}
-	load.text = append(load.text, part...)
-	if len(load.text) < load.Bytes {
-		load.askForRest(at.kind)
-	} else {
-		s.noteEvent()
-	}
 	return true
 }

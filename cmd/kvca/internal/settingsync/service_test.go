@@ -3,6 +3,7 @@ package settingsync
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -59,7 +60,10 @@ func inPair(t *testing.T, test func(w *simcluster.World[*testNode], source, lear
 		var running sync.WaitGroup
 		defer running.Wait()
 		defer stop()
-		running.Go(func() { w.Nodes[1].service.Run(ctx) })
+		for _, n := range w.Nodes {
+			n.service.StartDeciding()
+			running.Go(func() { n.service.Run(ctx) })
+		}
 		w.Eventually("together", 5*time.Second, w.Together)
 		test(w, w.Nodes[0], w.Nodes[1])
 	})
@@ -69,12 +73,12 @@ func TestLargeDocumentArrivesAcrossABrokenLinkAndAnEdit(t *testing.T) {
 	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
 		w.Net.SetStreams(5*time.Millisecond, 0)
 		first, second := bytes.Repeat([]byte("first"), 3*partBytes/5), bytes.Repeat([]byte("second"), partBytes)
-		source.service.SetOwn(Settings, Configured, first)
+		source.service.SetOwn(Settings, Own{Text: first})
 		time.Sleep(40 * time.Millisecond)
 		if learner.service.IsCurrent() {
 			t.Error("it is current in the midst of a download")
 		}
-		source.service.SetOwn(Settings, Configured, second)
+		source.service.SetOwn(Settings, Own{Text: second})
 		time.Sleep(80 * time.Millisecond)
 		w.Net.CutStreams("n0", "n1")
 		w.Eventually("learned", 5*time.Second, learner.has(Settings, second))
@@ -87,14 +91,15 @@ func TestLargeDocumentArrivesAcrossABrokenLinkAndAnEdit(t *testing.T) {
 func TestTenantsNeitherLeaveNorArriveOverOpenLinks(t *testing.T) {
 	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
 		secret := []byte("salts")
-		source.service.SetOwn(Tenants, Configured, secret)
+		source.service.SetOwn(Tenants, Own{Text: secret})
 		source.service.mu.Lock()
-		if source.service.documents[Tenants].held != nil {
+		if source.service.kinds[Tenants].own != nil {
 			t.Error("any host that asks would get the tenants")
 		}
 		// A host that poses as a node offers them all the same.
 		secret = source.service.sealer.seal(secret)
-		source.service.documents[Tenants].held = &document{version{Digest: digestOf(secret), Bytes: len(secret), Source: "n0", IsOriginal: true}, secret}
+		source.service.kinds[Tenants].own = &candidate{document: &document{blob: blobOf(secret), text: secret}, node: "n0"}
+		source.service.noteEvent()
 		source.service.updateOffer()
 		source.service.mu.Unlock()
 		time.Sleep(5 * time.Second)
@@ -105,7 +110,7 @@ func TestTenantsNeitherLeaveNorArriveOverOpenLinks(t *testing.T) {
 func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
 		source.service.mu.Lock()
-		source.service.documents[Settings].held = &document{version{Digest: digestOf([]byte("right")), Bytes: 5, Source: "n0"}, []byte("wrong")}
+		source.service.kinds[Settings].beginLineage(&candidate{document: &document{blob: blobOf([]byte("right")), text: []byte("wrong")}, node: "n0"})
 		source.service.updateOffer()
 		source.service.mu.Unlock()
 		peer := source.service.host.Peer("n1")
@@ -114,8 +119,43 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		w.Eventually("without settings", 0, learner.has(Settings, nil))
-		source.service.SetOwn(Settings, Configured, []byte("right"))
-		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("right")))
+		source.service.SetOwn(Settings, Own{Text: []byte("other")})
+		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("other")))
+	})
+}
+
+// offerAsEarlier makes n0 pose as a source of 0.11.0, in a run that began at boot.
+func offerAsEarlier(n *testNode, boot uint64, text string) {
+	s := n.service
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	doc := &document{blob: blobOf([]byte(text)), text: []byte(text)}
+	s.kinds[Settings].document = doc
+	frame, _ := json.Marshal(offer{Settings: &version{blob: doc.blob, Source: n.Name, Boot: boot, IsOriginal: true}})
+	s.host.Peer("n1").Send(link.Deltas, wire.SettingsOffer, frame)
+}
+
+func TestSourceOfTheEarlierReleaseIsFollowedAndItsDocumentHandedOnInItsForm(t *testing.T) {
+	simcluster.Test(t, 1, func() *testNode { return new(testNode) }, func(w *simcluster.World[*testNode]) {
+		w.Start(2, 1)
+		source, learner := w.Nodes[0], w.Nodes[1]
+		ctx, stop := context.WithCancel(w.T.Context())
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer stop()
+		learner.service.StartDeciding()
+		running.Go(func() { learner.service.Run(ctx) })
+		w.Eventually("together", 5*time.Second, w.Together)
+		time.Sleep(3 * time.Second) // until n0 has sent its own offer
+		for _, text := range []string{"first", "second", "first"} {
+			offerAsEarlier(source, 1, text)
+			w.Eventually("learned", time.Second, learner.has(Settings, []byte(text)))
+		}
+		learner.service.mu.Lock()
+		defer learner.service.mu.Unlock()
+		if v := readOffer(learner.service.offer).Settings; v == nil || v.blob != blobOf([]byte("first")) || v.Source != "n0" || v.IsOriginal {
+			t.Errorf("it offers %+v", v)
+		}
 	})
 }
 
@@ -130,43 +170,16 @@ func TestTenantsAreOfNoUseWithoutTheSecret(t *testing.T) {
 	}
 	learner := New(Config{Secret: []byte("hash key"), Apply: func(Kind, string, []byte) error { return nil }})
 	for _, forged := range [][]byte{agent.seal(text), text, nil} {
-		if learner.apply(Tenants, &document{text: forged}) == nil {
+		if learner.apply(Tenants, appliedDocument{}, forged) == nil {
 			t.Errorf("%q is put in force", forged)
 		}
-	}
-}
-
-func TestVersionsAreOrderedByRankThenLifeThenAge(t *testing.T) {
-	bestFirst := []version{
-		{Rank: Configured, IsOriginal: true, Boot: 1, Stamp: 1},
-		{Rank: Configured, IsOriginal: true, Boot: 2, Stamp: 9},
-		{Rank: Configured, Boot: 2, Stamp: 20},
-		{Rank: Configured, Boot: 1, Stamp: 10, Digest: "a"},
-		{Rank: Configured, Boot: 1, Stamp: 10, Digest: "b"},
-		{Rank: LearnsWithBackends, IsOriginal: true},
-		{Rank: Joined, IsOriginal: true},
-	}
-	for i := range bestFirst {
-		for j := range bestFirst {
-			if got := bestFirst[i].isBetter(&bestFirst[j]); got != (i < j) {
-				t.Errorf("%+v is better than %+v: %t", bestFirst[i], bestFirst[j], got)
-			}
-		}
-	}
-}
-
-func TestCopyOfTheLastLiveSourceWinsEvenWithAnEarlierStamp(t *testing.T) {
-	missed := version{Digest: "a", Stamp: 100}
-	followed := version{Digest: "b", Stamp: 50, IsOriginal: true}.after(&missed)
-	followed.IsOriginal = false
-	if !followed.isBetter(&missed) {
-		t.Errorf("%+v loses against %+v", followed, missed)
 	}
 }
 
 func FuzzFrames(f *testing.F) {
 	f.Add(position{Tenants, "digest", 300}.encode())
 	f.Add([]byte(`{"settings":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0"},"keys_required":true}`))
+	f.Add([]byte(`{"reports":[{"in_force":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0","rank":3}},{}]}`))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= maxBytes) {
 			t.Errorf("took %+v", at)
