@@ -118,6 +118,25 @@ func (f *factStore) publishFleetChange(id, text string, added bool) {
 	}
 }
 
+// endChange cancels an addition or a removal, unless a later one has come. The end of a removal also clears a drain.
+func (f *factStore) endChange(change member.Fact) {
+	id := change.Subject
+	f.mu.Lock()
+	if f.fleet[id] != change {
+		f.mu.Unlock()
+		return
+	}
+	ended := member.Fact{Kind: member.Fleet, Subject: id, Version: change.Version + 1, Origin: f.cfg.Node, Value: 1}
+	f.fleet[id] = ended
+	isDrained := f.drained[id].Value != 0
+	f.mu.Unlock()
+	f.publish(ended)
+	if isDrained && change.Value == 0 {
+		f.publishDrain(id, false)
+	}
+	state.Wake(f.fleetChanged)
+}
+
 // changes are what operators have added and removed, by backend.
 func (f *factStore) changes() map[string]member.Fact {
 	f.mu.Lock()

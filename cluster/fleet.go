@@ -74,6 +74,10 @@ type Backend struct {
 	// IsGuarded is true for such a backend even before it has listed its models.
 	GuardedModels []string `json:"guarded_models,omitempty"`
 	IsGuarded     bool     `json:"guarded,omitempty"`
+	// IsAdded says that the sender has the backend from an operator's command, and not from its files. The cluster sets it.
+	IsAdded bool `json:"added,omitempty"`
+	// OverrulesFiles is set in the command to add a backend that files list already. The cluster sets it.
+	OverrulesFiles bool `json:"overrules,omitempty"`
 	// KeptFrom is set for a learned backend that the sender keeps although its source is gone. The cluster sets it, not the fleet.
 	KeptFrom ListOrigin `json:"kept_from,omitzero"`
 }
@@ -89,6 +93,7 @@ func (c *Cluster) ApplyPeers(ctx context.Context) { c.fleet.applyNow(ctx) }
 // effect if the description is too long for a fact.
 func (c *Cluster) Added(b Backend) error {
 	b.Health, b.Learned = "", false
+	b.OverrulesFiles = c.fleet.isInAnyFiles(b.ID)
 	text, err := json.Marshal(b)
 	if err != nil {
 		return fmt.Errorf("publish backend %s: %w", b.ID, err)
@@ -101,7 +106,13 @@ func (c *Cluster) Added(b Backend) error {
 }
 
 // Removed publishes that an operator removed a backend, so that every node removes it.
-func (c *Cluster) Removed(id string) { c.facts.publishFleetChange(id, "", false) }
+func (c *Cluster) Removed(id string) {
+	text := ""
+	if added, isAddition := addedBy(c.facts.changes()[id]); isAddition && !added.OverrulesFiles {
+		text = neverListed
+	}
+	c.facts.publishFleetChange(id, text, false)
+}
 
 // Drained publishes that an operator drained or undrained a backend.
 func (c *Cluster) Drained(id string, on bool) { c.facts.publishDrain(id, on) }
@@ -116,19 +127,11 @@ func (c *Cluster) EndRemoval(id string) {
 }
 
 // EndAddition publishes that the nodes' own settings have taken over a backend that an operator added, so that later nodes
-// no longer add it. Running nodes keep it, and its drain. It does nothing for another backend.
+// no longer add it. Running nodes keep it while any node lists it. It does nothing for another backend.
 func (c *Cluster) EndAddition(id string) {
-	f := c.facts
-	f.mu.Lock()
-	added := f.fleet[id]
-	if added.Text == "" {
-		f.mu.Unlock()
-		return
+	if fact := c.facts.changes()[id]; fact.Value != 0 && fact.Text != "" {
+		c.facts.endChange(fact)
 	}
-	ended := member.Fact{Kind: member.Fleet, Subject: id, Version: added.Version + 1, Origin: f.cfg.Node, Value: 1}
-	f.fleet[id] = ended
-	f.mu.Unlock()
-	f.publish(ended)
 }
 
 // RemovalEnded reports whether the last change to a backend was EndRemoval or EndAddition, on any node.

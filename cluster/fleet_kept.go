@@ -49,6 +49,14 @@ type liveRoster struct {
 	backends  []Backend
 	sources   []state.SourceSummary
 	undecided bool
+	// removed is rosterFrame.Removed. tellsRemoved is false for releases up to 0.11.0.
+	removed      []string
+	tellsRemoved bool
+}
+
+// ownRoster returns this node's, as it was last sent.
+func (fs *fleetSync) ownRoster() liveRoster {
+	return liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided, removed: fs.rosterRemoved, tellsRemoved: true}
 }
 
 func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
@@ -58,7 +66,7 @@ func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
 		}
 		p.mu.Lock()
 		if p.hasRoster {
-			rosters = append(rosters, liveRoster{p.name, p, p.roster, p.sources, p.undecided})
+			rosters = append(rosters, liveRoster{p.name, p, p.roster, p.sources, p.undecided, p.removed, p.removed != nil})
 		}
 		p.mu.Unlock()
 	}
@@ -68,7 +76,7 @@ func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
 // isListed reports whether a roster has a backend from its node's settings or discovery. Every node has one that an operator has added,
 // so that says nothing of the node's own list. changes are the operators' additions and removals.
 func isListed(b *Backend, changes map[string]member.Fact) bool {
-	return !b.Learned && changes[b.ID].Text == ""
+	return !b.Learned && !b.IsAdded && changes[b.ID].Text == ""
 }
 
 // knowsItsBackends reports whether a node has a listed backend that is not down. A node that lists none knows that once a discovery
@@ -129,8 +137,7 @@ func (fs *fleetSync) updateLists(rosters []liveRoster) {
 	changes := fs.facts.changes()
 	proven, unproven := newKnownLists(), newKnownLists()
 	fs.liveLists = nil
-	self := liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided}
-	for _, r := range append(slices.Clip(rosters), self) {
+	for _, r := range append(slices.Clip(rosters), fs.ownRoster()) {
 		if r.peer != nil {
 			candidates = append(candidates, groupBackends(r.backends, func(b *Backend) ListOrigin { return b.KeptFrom })...)
 		}

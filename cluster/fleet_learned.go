@@ -19,7 +19,7 @@ import (
 //
 //	Value 0               remove the backend
 //	Value 1 with Text     add the backend that Text describes in JSON
-//	Value 1 without Text  do nothing: the fact only cancels the removal or addition before it
+//	Value 1 without Text  leave the backend to the files: the fact cancels the removal or addition before it (fleet_commands.go)
 
 // SettingsFollower is a Fleet that can change a learned backend while it runs.
 type SettingsFollower interface {
@@ -51,6 +51,8 @@ func (b Backend) settings() Backend {
 	b.Instance = ""
 	b.GuardedModels = nil
 	b.IsGuarded = false
+	b.IsAdded = false
+	b.OverrulesFiles = false
 	b.KeptFrom = ListOrigin{}
 	return b
 }
@@ -133,6 +135,7 @@ func (fs *fleetSync) changeInPlace(own, theirs Backend) (inPlace bool, err error
 // asLearned returns a peer's backend as this node takes it over.
 func asLearned(b Backend) Backend {
 	b.Learned = true
+	b.IsAdded = false
 	b.KeptFrom = ListOrigin{}
 	if b.Health != healthDraining {
 		b.Health = ""
@@ -183,6 +186,7 @@ func (fs *fleetSync) applyChanges(applied map[string]member.Fact) {
 	}
 	changes := fs.facts.changes()
 	maps.DeleteFunc(applied, func(id string, _ member.Fact) bool { _, known := changes[id]; return !known })
+	maps.DeleteFunc(fs.added, func(id string, _ bool) bool { _, known := changes[id]; return !known })
 	for id, fact := range changes {
 		b, there := present[id]
 		// A backend with a Source comes from this node's service discovery. A starting node may discover it after it has applied the
@@ -192,15 +196,25 @@ func (fs *fleetSync) applyChanges(applied map[string]member.Fact) {
 			continue
 		}
 		applied[id] = fact
+		_, isListed := fs.inFiles(id)
 		switch {
-		case cancelsChange(fact): // each node's own source or settings add the backend
-		case fact.Value == 0 && there:
-			fs.applyRemoval(b)
-		case fact.Value != 0 && !there:
-			fs.applyAddition(id, fact.Text)
-		case fact.Value != 0 && backendDiffers(&b, fact.Text):
-			fs.applyRemoval(b)
-			fs.applyAddition(id, fact.Text)
+		case cancelsChange(fact), fs.filesAgree(fact), fact.Text == neverListed && isListed:
+			fs.leaveToFiles(id)
+		case fact.Value == 0:
+			delete(fs.added, id)
+			if there {
+				fs.applyRemoval(b)
+			}
+		default:
+			fs.added[id] = true
+			state.Wake(fs.fleetChanged) // the roster tells of that
+			if there && backendDiffers(&b, fact.Text) {
+				fs.applyRemoval(b)
+				there = false
+			}
+			if !there {
+				fs.applyAddition(id, fact.Text)
+			}
 		}
 	}
 }

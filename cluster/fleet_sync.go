@@ -55,6 +55,9 @@ type rosterFrame struct {
 	Sources []state.SourceSummary `json:"sources,omitempty"`
 	// MoreSettings are in the last part only. Releases up to 0.5.0 skip them.
 	MoreSettings map[string]string `json:"more_settings,omitempty"`
+	// Removed are the backends that the sender's files list and a command has removed, in the last part only. It is nil from releases up
+	// to 0.11.0.
+	Removed []string `json:"removed,omitzero"`
 }
 
 // fleetSync keeps the local backends in step with the peers'.
@@ -68,6 +71,8 @@ type fleetSync struct {
 	passWanted chan chan struct{}
 	// unlisted has the learned backends that no live peer lists, for status.
 	unlisted atomic.Pointer[[]UnlistedBackends]
+	// listed is what Cluster.SetListed has set, by id.
+	listed atomic.Pointer[map[string]Backend]
 
 	// The fields below belong to syncLoop.
 	roster          []Backend // the local backends, as last sent
@@ -78,6 +83,10 @@ type fleetSync struct {
 	rosterSources   []state.SourceSummary
 	rosterSettings  map[string]string
 	rosterMore      map[string]string
+	rosterRemoved   []string
+	added           map[string]bool         // the backends that this node has from a command
+	removals        map[string]*removal     // of the removals in force, by id
+	lastListers     map[string]string       // see awaitsLister
 	roleWaits       RoleWaits               // as last passed to the fleet
 	probed          map[string]string       // the peers' health reports that were acted on
 	disputes        map[dispute]bool        // those that were acted on; bounded by the peers' rosters
@@ -93,6 +102,9 @@ type fleetSync struct {
 // goroutine that changes the fleet.
 func (fs *fleetSync) syncLoop(ctx context.Context) {
 	fs.drains = make(map[string]appliedDrain)
+	fs.added = make(map[string]bool)
+	fs.removals = make(map[string]*removal)
+	fs.lastListers = make(map[string]string)
 	changes := make(map[string]member.Fact)
 	changed := fs.fleetChanged // nil during a pause
 	var pause <-chan time.Time
@@ -112,6 +124,7 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 		fs.applyChanges(changes)
 		fs.applyRosters()
 		fs.applyRoles()
+		fs.endCommands()
 		if done != nil {
 			close(done)
 		}
@@ -133,21 +146,30 @@ func (fs *fleetSync) applyNow(ctx context.Context) {
 	}
 }
 
+func (fs *fleetSync) isStarting() bool {
+	return fs.cfg.FleetKnown != nil && !isClosed(fs.cfg.FleetKnown)
+}
+
 // sendRoster sends the list of backends if it has changed, and over every new link.
 func (fs *fleetSync) sendRoster() {
-	isStarting := fs.cfg.FleetKnown != nil && !isClosed(fs.cfg.FleetKnown)
+	isStarting := fs.isStarting()
 	list, sources := fs.sources.readBackends(fs.cfg.Fleet)
 	markKept(list, fs.keptLists)
+	for i := range list {
+		list[i].IsAdded = fs.added[list[i].ID]
+	}
+	removed := fs.removedFromFiles()
 	fs.hasDecided = fs.hasDecided || knowsItsBackends(list, sources, fs.facts.changes())
 	undecided := isStarting || !fs.hasDecided
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
 	syncing := ready && !fs.readiness.synced.Load()
 	settings, more := fs.facts.localSettings()
 	same := ready == fs.rosterReady && syncing == fs.rosterSyncing && undecided == fs.rosterUndecided &&
-		maps.Equal(settings, fs.rosterSettings) && maps.Equal(more, fs.rosterMore) &&
+		maps.Equal(settings, fs.rosterSettings) && maps.Equal(more, fs.rosterMore) && slices.Equal(removed, fs.rosterRemoved) &&
 		slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
 	fs.rosterSettings = settings
 	fs.rosterMore = more
+	fs.rosterRemoved = removed
 	fs.rosterSources = sources
 	fs.rosterSyncing = syncing
 	fs.rosterUndecided = undecided
@@ -168,6 +190,7 @@ func (fs *fleetSync) sendRoster() {
 			if frame.Last {
 				frame.Sources = sources
 				frame.MoreSettings = more
+				frame.Removed = append([]string{}, removed...)
 			}
 			b, err := json.Marshal(frame)
 			if err != nil || !p.Send(link.Deltas, wire.Roster, b) {
@@ -206,6 +229,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 		p.ready.Store(f.Ready)
 		p.syncing = f.Syncing
 		p.undecided = f.Undecided
+		p.removed = f.Removed[:min(len(f.Removed), maxRoster)]
 		if f.Settings[KeysSetting] != "" {
 			fs.keysRequired.Store(true) // before any of its backends is learned
 		}
@@ -259,7 +283,11 @@ func (fs *fleetSync) applyRosters() {
 	fs.suspectDisputed(backends)
 	for _, b := range backends {
 		own[b.ID] = true
-		if _, isGiven := given[b.ID]; b.Learned && !isGiven {
+		_, isGiven := given[b.ID]
+		if b.Learned && !fs.cfg.LearnBackends {
+			isGiven = fs.awaitsLister(b.ID) || isGiven
+		}
+		if b.Learned && !isGiven {
 			fs.removeLearned(b.ID)
 		}
 		if h := health[b.ID]; h != "" && h != b.Health && fs.probed[b.ID] != h {

@@ -85,9 +85,10 @@ type Peer struct {
 	held []ledger.Held
 	// roster is its last complete list of backends; partialRoster collects the next.
 	roster, partialRoster  []Backend
-	hasRoster              bool // a list has come
-	syncing                bool // see rosterFrame.Syncing
-	undecided              bool // see rosterFrame.Undecided
+	hasRoster              bool     // a list has come
+	syncing                bool     // see rosterFrame.Syncing
+	undecided              bool     // see rosterFrame.Undecided
+	removed                []string // see rosterFrame.Removed
 	sources                []state.SourceSummary
 	settings, moreSettings map[string]string
 	version                string

@@ -62,7 +62,10 @@ func (s localRegistry) Flushed(b *router.Backend) { s.Router.Void(b) }
 
 // poolAdapter lets the cluster read and change the pool. Backends takes no lock that the pool holds while
 // calling the cluster.
-type poolAdapter struct{ pool *backend.Pool }
+type poolAdapter struct {
+	pool     *backend.Pool
+	reloader *reloader
+}
 
 // Backends lists all backends with their local health.
 func (f *poolAdapter) Backends() []cluster.Backend {
@@ -168,6 +171,16 @@ func (f *poolAdapter) FollowSettings(theirs cluster.Backend) (inPlace bool, err 
 }
 
 var _ cluster.SettingsFollower = (*poolAdapter)(nil)
+
+// ApplyFiles makes a backend what the node's files say.
+func (f *poolAdapter) ApplyFiles(id string) error { return f.reloader.applyListed(id) }
+
+// IsSameServer compares two backends' URLs.
+func (*poolAdapter) IsSameServer(url, other string) bool {
+	return backend.Config{URL: url}.Address() == backend.Config{URL: other}.Address()
+}
+
+var _ cluster.FileFleet = (*poolAdapter)(nil)
 
 // SetRoleWaits suspends the roles that some members don't know.
 func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }

@@ -70,7 +70,7 @@ func (n *Node) openPeers() error {
 	if c.Gossip == "" {
 		return nil
 	}
-	p := &peers{fleet: new(poolAdapter)}
+	p := &peers{fleet: &poolAdapter{reloader: &n.reloader}}
 	keys, tls, err := n.openSecrets()
 	if err != nil {
 		return err

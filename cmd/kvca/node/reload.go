@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/cluster"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
@@ -276,6 +277,37 @@ func (r *reloader) putBackend(c backend.Config) error {
 		r.node.peers.EndRemoval(c.ID)
 	}
 	return r.node.pool.Add(c)
+}
+
+// applyListed makes a backend what the files say, once a command for it has ended. One that they don't list becomes a learned one.
+func (r *reloader) applyListed(id string) error {
+	n := r.node
+	n.applying.Lock() // or else a reload that lists the backend may be half done
+	defer n.applying.Unlock()
+	running := n.pool.Get(id)
+	if c, isListed := byID(n.current.Load().Backends)[id]; isListed {
+		if running != nil && reflect.DeepEqual(running.Config(), c) {
+			return nil
+		}
+		return r.putBackend(c)
+	}
+	if running == nil || n.discovery.Manages(id) {
+		return nil
+	}
+	if _, isDiscovered := byID(n.discovery.Listed())[id]; !isDiscovered {
+		return n.pool.MarkLearned(id)
+	}
+	defer n.discovery.Reconcile() // it takes over no backend, and adds one that is missing
+	return n.pool.Drop(id)
+}
+
+// tellListed tells the cluster which backends the node's flags and files list.
+func (n *Node) tellListed() {
+	var list []cluster.Backend
+	for _, c := range slices.Concat(n.discovery.Listed(), n.current.Load().Backends) {
+		list = append(list, toPeer(&c))
+	}
+	n.peers.SetListed(list)
 }
 
 // endAddition leaves a backend that was added by command to the files. Otherwise a node that restarts would take the command's

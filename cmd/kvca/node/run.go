@@ -117,6 +117,7 @@ func (n *Node) addBackends() error {
 // openClients begins to serve clients.
 func (n *Node) openClients(ctx context.Context) {
 	if n.peers != nil {
+		n.reporter.publish(true) // what discovery has found in files
 		// An operator may have drained or removed a backend that discovery has only just found.
 		ctx, cancel := context.WithTimeout(ctx, peersTimeout)
 		defer cancel()

@@ -260,6 +260,7 @@ func (r *settingsReporter) publish(withFleet bool) {
 		return
 	}
 	r.mayLead = mayLead
+	r.node.tellListed()
 	learner.offerEngines(current.settings)
 	if current != r.published {
 		r.published = current
