@@ -46,7 +46,7 @@ func (s *Settings) clusterOptions() []*Option {
 		newOption("link", "address where peers connect to reserve load and share state, TCP").
 			text("HOST:PORT", &s.Cluster.Link, checkAddress).withDefault("127.0.0.1:7947"),
 		newOption("advertise", "address that peers reach this node at, if --gossip or --link binds every interface").
-			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link, else the address that reaches --join, else the only private one"),
+			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link, else the address that reaches --join, else the host's only one, if that is private"),
 		newOption("join", "gossip address of a peer, or a name that resolves to several; retried for ever").
 			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))),
 		newOption("cluster-secret-file", "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change").

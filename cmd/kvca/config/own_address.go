@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -12,7 +13,7 @@ import (
 // This file finds the address that a node tells its peers, if a cluster port binds every interface and --advertise is not given.
 //
 // Say a host has 10.0.0.2 and Docker's 172.17.0.1. With --join 10.0.0.1:7946 it takes 10.0.0.2, since its route to that peer starts
-// there. Without --join it can't choose between the two, and refuses to start.
+// there. Without --join it can't choose between the two, and refuses to start. It does so too if its own address is a public one.
 
 // maxJoinRoutes bounds the addresses of one name in --join whose routes are looked up.
 const maxJoinRoutes = 16
@@ -24,7 +25,21 @@ type network interface {
 	// sourceFor returns the local address of the route to a peer. ok is false if there is no route.
 	sourceFor(ctx context.Context, peer netip.Addr) (local netip.Addr, ok bool)
 	// addresses returns those of the interfaces that are up.
-	addresses() []netip.Addr
+	addresses() ([]hostAddress, error)
+}
+
+// hostAddress is an address with the name of its interface.
+type hostAddress struct {
+	netip.Addr
+	interfaceName string
+}
+
+// localBridges begin the names that Docker, Podman, libvirt, LXC and the plugins of Kubernetes give to bridges which no other host reaches.
+var localBridges = []string{"docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "incusbr", "cni"}
+
+// isSafeToAdvertise is false for a local bridge, and for a public address, which the operator must choose.
+func (a hostAddress) isSafeToAdvertise() bool {
+	return a.IsPrivate() && !slices.ContainsFunc(localBridges, func(prefix string) bool { return strings.HasPrefix(a.interfaceName, prefix) })
 }
 
 // wildcard returns the key and the address of a cluster port that needs findAddress, or "" if none does.
@@ -64,21 +79,33 @@ func (c *Cluster) findAddress(ctx context.Context, host network) (string, error)
 	}
 	_, bound := c.wildcard()
 	prefersIPv6 := strings.HasPrefix(bound, "[")
-	candidates := preferFamily(c.joinRoutes(ctx, host), prefersIPv6)
-	if len(candidates) == 0 {
-		candidates = preferFamily(filterAddresses(host.addresses(), netip.Addr.IsPrivate), prefersIPv6)
+	routes := preferFamily(c.joinRoutes(ctx, host), prefersIPv6)
+	if len(routes) == 1 {
+		return routes[0].String(), nil
 	}
-	if len(candidates) == 1 {
+	problem := fmt.Sprintf("%q binds every interface, so peers can't dial it: want --advertise with this host's address", bound)
+	if len(routes) > 1 {
+		return "", fmt.Errorf("%s; it has %s", problem, listAddresses(routes))
+	}
+	own, err := host.addresses()
+	if err != nil {
+		return "", fmt.Errorf("%s; its interfaces can't be listed (under systemd, RestrictAddressFamilies needs AF_NETLINK): %w", problem, err)
+	}
+	var all []netip.Addr
+	for _, a := range own {
+		if a.IsGlobalUnicast() {
+			all = append(all, a.Addr)
+		}
+	}
+	if candidates := preferFamily(slices.Clone(all), prefersIPv6); len(candidates) == 1 &&
+		slices.ContainsFunc(own, func(a hostAddress) bool { return a.Addr == candidates[0] && a.isSafeToAdvertise() }) {
 		return candidates[0].String(), nil
 	}
-	if len(candidates) == 0 {
-		candidates = filterAddresses(host.addresses(), netip.Addr.IsGlobalUnicast)
-	}
-	choices := "it has none but loopback"
-	if len(candidates) > 0 {
-		choices = "it has " + strings.Trim(strings.ReplaceAll(fmt.Sprint(candidates), " ", ", "), "[]")
-	}
-	return "", fmt.Errorf("%q binds every interface, so peers can't dial it: want --advertise with this host's address; %s", bound, choices)
+	return "", fmt.Errorf("%s; it has %s", problem, cmp.Or(listAddresses(all), "none but loopback"))
+}
+
+func listAddresses(all []netip.Addr) string {
+	return strings.Trim(strings.ReplaceAll(fmt.Sprint(all), " ", ", "), "[]")
 }
 
 // joinRoutes returns the local addresses by which the host reaches --join. Loopback counts only if all of --join says so in so many words,
@@ -137,18 +164,24 @@ func (hostNetwork) sourceFor(ctx context.Context, peer netip.Addr) (netip.Addr, 
 	return local.Addr().Unmap(), err == nil
 }
 
-func (hostNetwork) addresses() (all []netip.Addr) {
-	interfaces, _ := net.Interfaces() // without any, the caller asks for --advertise
+func (hostNetwork) addresses() (all []hostAddress, err error) {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return nil, err
+	}
 	for _, i := range interfaces {
 		if i.Flags&net.FlagUp == 0 || i.Flags&net.FlagRunning == 0 {
 			continue
 		}
-		addresses, _ := i.Addrs()
+		addresses, err := i.Addrs()
+		if err != nil {
+			return nil, err
+		}
 		for _, a := range addresses {
 			if prefix, err := netip.ParsePrefix(a.String()); err == nil {
-				all = append(all, prefix.Addr().Unmap())
+				all = append(all, hostAddress{prefix.Addr().Unmap(), i.Name})
 			}
 		}
 	}
-	return all
+	return all, nil
 }

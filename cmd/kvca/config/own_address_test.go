@@ -2,9 +2,13 @@ package config
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
+	"os"
+	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -31,11 +35,35 @@ func (h fakeHost) sourceFor(_ context.Context, peer netip.Addr) (netip.Addr, boo
 	return netip.Addr{}, false
 }
 
-func (h fakeHost) addresses() (all []netip.Addr) {
+// addresses has Docker's network on Docker's bridge.
+func (h fakeHost) addresses() (all []hostAddress, err error) {
 	for _, own := range h {
-		all = append(all, own.Addr())
+		name := "eth0"
+		if strings.HasPrefix(own.String(), "172.17.") {
+			name = "docker0"
+		}
+		all = append(all, hostAddress{own.Addr(), name})
 	}
-	return all
+	return all, nil
+}
+
+// sandboxedHost may not list its interfaces.
+type sandboxedHost struct{ fakeHost }
+
+func (sandboxedHost) addresses() ([]hostAddress, error) { return nil, syscall.EAFNOSUPPORT }
+
+func TestErrorInListingTheInterfacesIsShown(t *testing.T) {
+	_, err := (&Cluster{Gossip: ":7946", Link: ":7947"}).findAddress(t.Context(), sandboxedHost{})
+	if !errors.Is(err, syscall.EAFNOSUPPORT) || !strings.Contains(err.Error(), "--advertise") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestSystemdUnitLetsTheNodeListItsInterfaces(t *testing.T) {
+	unit, err := os.ReadFile("../../../deploy/kvca.service")
+	if !regexp.MustCompile(`(?m)^RestrictAddressFamilies=.*\bAF_NETLINK\b`).Match(unit) {
+		t.Errorf("the unit does not allow AF_NETLINK; error: %v", err)
+	}
 }
 
 func TestNodeFindsItsOwnAddressOrListsTheCandidates(t *testing.T) {
@@ -47,7 +75,10 @@ func TestNodeFindsItsOwnAddressOrListsTheCandidates(t *testing.T) {
 		{"IPv6", docker + " fd00::2/64", "[::]:7946", "peers:7946", "fd00::2"},
 		{"its own name on loopback", docker, ":7946", "itself:7946 unknown:7946 10.0.0.1:7946", "10.0.0.2"},
 		{"a cluster on one host", docker, ":7946", "localhost:7946 127.0.0.1:7956", "127.0.0.1"},
-		{"the only private one", "10.0.0.2/24 203.0.113.2/24 fd00::2/64", ":7946", "", "10.0.0.2"},
+		{"the only one of its family", "10.0.0.2/24 fd00::2/64", ":7946", "", "10.0.0.2"},
+		{"a private and a public one", "10.0.0.2/24 203.0.113.2/24", ":7946", "", "it has 10.0.0.2, 203.0.113.2"},
+		{"a public one and a bridge", "203.0.113.2/24 172.17.0.1/16", ":7946", "", "it has 203.0.113.2, 172.17.0.1"},
+		{"a bridge beside IPv6", "2001:db8::2/64 172.17.0.1/16", ":7946", "", "it has 2001:db8::2, 172.17.0.1"},
 		{"a name that does not resolve yet", "10.0.0.2/24", ":7946", "unknown:7946", "10.0.0.2"},
 		{"the other port's", docker, "172.17.0.1:7946", "10.0.0.1:7946", "172.17.0.1"},
 		{"two private ones", docker, "0.0.0.0:7946", "", `"0.0.0.0:7946" binds every interface, so peers can't dial it: want --advertise with this host's address; it has 10.0.0.2, 172.17.0.1`},
