@@ -30,7 +30,7 @@ type fileSource struct {
 	path   string
 	read   filewatch.Stamp // at the last read, or nil
 	readAt time.Time
-	bytes  int              // its length
+	text   []byte           // of the last read
 	list   []backend.Config // in effect; nil before the first valid list
 	err    error            // why the file as a whole can't be used; list stays
 	faults error            // of single elements
@@ -62,8 +62,12 @@ func (s *fileSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	stamp := filewatch.Stamp{info}
 	faulty := s.err != nil || s.faults != nil
 	if !stamp.Equal(s.read) || faulty && time.Since(s.readAt) >= rereadFaulty {
-		if s.list == nil || stamp.Settled(ctx, s.path) {
-			if err := s.load(stamp); err != nil {
+		whole, isWhole := filewatch.Version{Stamp: stamp, Contents: make([][]byte, 1)}, s.list == nil // the first list is wanted at once
+		if !isWhole {
+			whole, isWhole = filewatch.ReadChanged(ctx, s.path, maxFileBytes, s.text)
+		}
+		if isWhole {
+			if err := s.load(whole.Stamp, whole.Contents[0]); err != nil {
 				return nil, err
 			}
 		}
@@ -74,16 +78,17 @@ func (s *fileSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	return s.list, s.err
 }
 
-// load reads the file and merges it with the previous list.
-func (s *fileSource) load(stamp filewatch.Stamp) error {
-	text, err := filewatch.Read(s.path, maxFileBytes)
-	if err != nil {
-		return err
+// load merges the file's text with the previous list. It reads the file if text is nil.
+func (s *fileSource) load(stamp filewatch.Stamp, text []byte) (err error) {
+	if text == nil {
+		if text, err = filewatch.Read(s.path, maxFileBytes); err != nil {
+			return err
+		}
 	}
-	if state.NearBound(s.bytes, len(text), maxFileBytes) {
+	if state.NearBound(len(s.text), len(text), maxFileBytes) {
 		s.log.Warn("backends file is near its size limit", "bytes", len(text), "most", maxFileBytes)
 	}
-	s.read, s.readAt, s.bytes = stamp, time.Now(), len(text)
+	s.read, s.readAt, s.text = stamp, time.Now(), text
 	elements, err := readList(s.path, text)
 	if s.err = err; err != nil {
 		return nil

@@ -4,7 +4,7 @@
 // change counts only once the files have stopped changing, since half a file can look like
 // a whole one. A [Watcher] compares contents and suits small files such as secrets. A
 // [Stamp] compares metadata and suits files that are too large or too many to read at every
-// poll.
+// poll. [ReadWhole] reads such files once their stamp has changed.
 package filewatch
 
 import (

@@ -36,7 +36,6 @@ type Directory struct {
 	faultLines []int           // of the last read
 	files      []string        // the files of the last read, successful or not
 	used       filewatch.Stamp // at the last read
-	seen       filewatch.Stamp // at the last poll
 }
 
 // Open reads the keys file. Single entries with faults are logged and not served. A file
@@ -45,7 +44,7 @@ type Directory struct {
 func Open(path string, log *slog.Logger) (*Directory, error) {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics()}
-	s, err := d.read(nil)
+	s, err := d.read(nil, filewatch.Version{})
 	if s == nil {
 		return nil, err
 	}
@@ -87,24 +86,36 @@ func (d *Directory) FaultLines() []int {
 // Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
 	filewatch.Poll(ctx, func() {
-		if !d.changed() {
+		files, hasChanged := d.changedFiles()
+		if !hasChanged {
 			return
 		}
-		if err := d.Reload(); err != nil {
+		// A half-written keys file can look like a valid one, so it must rest for longer than other files.
+		whole, ok := filewatch.ReadWhole(ctx, filewatch.Interval, maxFileBytes, files...)
+		if !ok {
+			return
+		}
+		if err := d.reloadVersion(files, whole); err != nil {
 			d.log.Error("changed keys file is invalid; the previous version stays in force", slog.String("error", err.Error()))
 		}
 	})
 }
 
-// changed reports whether the files have changed and then stayed the same for one poll. A
-// half-written keys file can look like a valid one.
-func (d *Directory) changed() bool {
+// changedFiles returns the keys file and its salts' files, and whether any has changed since the last read.
+func (d *Directory) changedFiles() (files []string, hasChanged bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := filewatch.StampOf(d.files...)
-	still := now.Equal(d.seen)
-	d.seen = now
-	return still && !now.Equal(d.used)
+	return d.files, !filewatch.StampOf(d.files...).Equal(d.used)
+}
+
+// reloadVersion is Reload for what some files have held. It does nothing if the directory has switched to other files meanwhile.
+func (d *Directory) reloadVersion(files []string, v filewatch.Version) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !slices.Equal(files, d.files) {
+		return nil
+	}
+	return d.reload(v)
 }
 
 // Reload reads the file now, and logs what changed and which entries it refused. An error means
@@ -112,11 +123,16 @@ func (d *Directory) changed() bool {
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	return d.reload(filewatch.Version{})
+}
+
+// reload takes v as read does. d.mu is held.
+func (d *Directory) reload(v filewatch.Version) error {
 	if d.path == "" {
 		return nil
 	}
 	before := d.snapshot.Load()
-	s, err := d.read(before)
+	s, err := d.read(before, v)
 	d.metrics.reloaded(err)
 	d.faulty.Store(err != nil)
 	if s == nil {
@@ -153,15 +169,19 @@ func (d *Directory) logFaults(err error) {
 
 // read reads the files and merges them with the previous snapshot (nil at the start). It returns
 // nil if the whole file is refused; the error has all faults. It stamps the files before reading,
-// so a concurrent change causes another read.
-func (d *Directory) read(before *snapshot) (*snapshot, error) {
-	d.used = filewatch.StampOf(d.files...)
+// so a concurrent change causes another read. If v has the keys file, read takes it from there.
+func (d *Directory) read(before *snapshot, v filewatch.Version) (*snapshot, error) {
 	d.faultLines = nil
-	text, err := filewatch.ReadSetting(d.path, maxFileBytes)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", d.path, err)
+	if v.Contents == nil || v.Contents[0] == nil {
+		d.used = filewatch.StampOf(d.files...)
+		text, err := filewatch.ReadSetting(d.path, maxFileBytes)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", d.path, err)
+		}
+		v = filewatch.Version{Stamp: d.used, Contents: [][]byte{text}}
 	}
-	r := readText(d.path, text)
+	d.used = v.Stamp
+	r := readText(d.path, v.Contents[0])
 	if !slices.Equal(r.files, d.files) {
 		d.files = r.files
 		d.used = filewatch.StampOf(d.files...)
@@ -241,7 +261,7 @@ func refusedSalts(s *snapshot) (names []string) {
 // entries, which Open would skip. err joins the faults of a file that Open would reject.
 func Check(path string) (refused, err error) {
 	d := &Directory{path: path, log: slog.New(slog.DiscardHandler), now: time.Now, files: []string{path}}
-	s, faults := d.read(nil)
+	s, faults := d.read(nil, filewatch.Version{})
 	if s == nil {
 		return nil, faults
 	}

@@ -165,12 +165,17 @@ func TestFileBehindAChangedLinkIsTaken(t *testing.T) {
 	}
 	os.Remove(link)
 	os.Symlink("two", link)
-	if d.changed() || !d.changed() {
-		t.Error("want the change seen at the second look")
+	if !d.changed() {
+		t.Error("want the change seen")
 	}
 	if err := d.Reload(); err != nil || !d.has("key-2") {
 		t.Errorf("got %v", err)
 	}
+}
+
+func (d *Directory) changed() bool {
+	_, hasChanged := d.changedFiles()
+	return hasChanged
 }
 
 func TestSaltFilesAreWatchedToo(t *testing.T) {
@@ -184,8 +189,8 @@ func TestSaltFilesAreWatchedToo(t *testing.T) {
 		t.Fatal(err)
 	}
 	rewrite(t, salt, "other")
-	if d.changed() || !d.changed() {
-		t.Error("want the change seen at the second look")
+	if !d.changed() {
+		t.Error("want the change seen")
 	}
 	if err := d.Reload(); err != nil || d.Tenants()[0].CacheSalt != "other" || d.changed() {
 		t.Errorf("got %v, %q", err, d.Tenants()[0].CacheSalt)

@@ -251,7 +251,7 @@ func TestRepairedSaltFileIsTaken(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(filepath.Dir(d.path), "salt"), []byte("new\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if d.changed() || !d.changed() {
+	if !d.changed() {
 		t.Error("the salt's file is not looked at")
 	}
 	if err := d.Reload(); err != nil || d.Tenants()[0].CacheSalt != "new" {

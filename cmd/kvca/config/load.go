@@ -3,6 +3,7 @@ package config
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -119,8 +120,27 @@ type Sources struct {
 	Env func(name string) (string, bool)
 	// File is the name of the configuration file, empty for none.
 	File string
+	// text is that file's content if the caller has read it. See ReadChanged.
+	text []byte
 	// Ignored lists options whose values in the file are not read.
 	Ignored []*Option
+}
+
+// ReadChanged returns sources that have a changed configuration file as it was when it was whole, and the file's stamp of that time. It
+// takes up to eight seconds. ok is false if the file was never whole, or ctx has ended. Calling it on the result of the last call lets it
+// tell half of the same file.
+func (src Sources) ReadChanged(ctx context.Context) (read Sources, stamp filewatch.Stamp, ok bool) {
+	whole, ok := filewatch.ReadChanged(ctx, src.File, maxFileBytes, src.text)
+	if ok {
+		src.text = whole.Contents[0]
+	}
+	return src, whole.Stamp, ok
+}
+
+// WithFileRead returns sources that have the configuration file as it is now. If it can't be read, Load has the error.
+func (src Sources) WithFileRead() Sources {
+	src.text, _ = filewatch.Read(src.File, maxFileBytes)
+	return src
 }
 
 // fileInfo describes a configuration file for the checks of a reload.
@@ -191,9 +211,12 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, fa
 	if src.File == "" {
 		return nil, facts, nil
 	}
-	text, err := filewatch.ReadSetting(src.File, maxFileBytes)
-	if err != nil {
-		return nil, facts, Faults{{origin{place: src.File}, "", err.Error()}}
+	text := src.text
+	if text == nil {
+		var err error
+		if text, err = filewatch.ReadSetting(src.File, maxFileBytes); err != nil {
+			return nil, facts, Faults{{origin{place: src.File}, "", err.Error()}}
+		}
 	}
 	facts = fileInfo{name: src.File, bytes: len(text)}
 	if plain, err := document.Plain(text); err == nil { // Read reports the error

@@ -40,8 +40,10 @@ const retryReloadEvery = 5 * time.Second
 var errStopped = errors.New("the node has stopped")
 
 // reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
-func (r *reloader) reload() (config.Changes, error) {
-	read, err := config.Load(*r.from)
+func (r *reloader) reload() (config.Changes, error) { return r.reloadFrom(*r.from) }
+
+func (r *reloader) reloadFrom(src config.Sources) (config.Changes, error) {
+	read, err := config.Load(src)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +153,7 @@ func (r *reloader) reloadLoop(ctx context.Context, signals chan os.Signal) {
 	defer tick.Stop()
 	retry := time.NewTicker(retryReloadEvery)
 	defer retry.Stop()
-	seen := filewatch.StampOf(r.from.File)
+	seen, lastRead := filewatch.StampOf(r.from.File), r.from.WithFileRead()
 	for {
 		select {
 		case <-ctx.Done():
@@ -165,9 +167,13 @@ func (r *reloader) reloadLoop(ctx context.Context, signals chan os.Signal) {
 			}
 			r.reloadLogged("signal")
 		case <-tick.C:
-			if now := filewatch.StampOf(r.from.File); !now.Equal(seen) && now.Settled(ctx, r.from.File) {
-				seen = now
-				r.reloadLogged("file changed")
+			if filewatch.StampOf(r.from.File).Equal(seen) {
+				continue
+			}
+			if read, stamp, isWhole := lastRead.ReadChanged(ctx); isWhole {
+				seen, lastRead = stamp, read
+				list, err := r.reloadFrom(read)
+				r.reportReload("file changed", list, err)
 			}
 		case <-retry.C:
 			if _, hasFaults := errors.AsType[config.Faults](r.lastReloadError()); hasFaults && filewatch.StampOf(r.from.File).Equal(seen) {

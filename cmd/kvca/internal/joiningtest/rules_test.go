@@ -330,3 +330,21 @@ func TestStudyOfAFullKeysFile(t *testing.T) {
 		}
 	})
 }
+
+func TestFilesThatAJobRewritesOftenAreStillRead(t *testing.T) {
+	inWorld(t, 12, func(w *world) {
+		engines := w.engines("e1", "e2")
+		file := settings{"discover": []string{"file:" + w.write("found.yaml", engines[:1])}, "keys_file": w.keys("acme", "leaked")}
+		a := w.startReady("a", file)
+		file["alias"] = settings{"gpt": "m"}
+		for range 50 {
+			w.keys("acme")
+			w.configure("a", file)
+			w.write("found.yaml", engines)
+			time.Sleep(editTime / 50)
+		}
+		a.wantChat("leaked", "m", 401)
+		a.wantChat("acme", "gpt", 200)
+		a.wantBackends("beside the job", "e1 e2")
+	})
+}
