@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/cluster/link"
-	"kvca/cluster/wire"
 	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/ring"
@@ -110,13 +108,16 @@ func (b *backendTable) all() []*backendState {
 // Open registers a backend in a slot. Call it after the router has taken the slot and before the
 // backend can be chosen.
 func (c *Cluster) Open(s state.Slot, id string) {
-	e := c.backends.open(s, id)
+	e := c.loads.openBackend(s, id)
 	if e == nil {
 		c.cfg.Logger.Error("backend is not shared with the cluster: another one has its key; rename it", "backend", id)
 		return
 	}
 	e.generation.Store(c.facts.generation(id))
 	c.owners.assignOwner(e)
+	if owner := c.owners.view.Load().peer(s); owner != nil && c.cfg.Ledger.Own(s).Active > 0 {
+		c.loads.scheduleHeldSet(owner)
+	}
 	c.FleetChanged()
 	for _, s := range c.services {
 		notify(s.BackendOpened, e.key)
@@ -127,14 +128,11 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	e.requested.Store(true)
 }
 
-// Close removes the backend in a slot. Call it before the router frees the slot.
+// Close removes the backend in a slot. Its running requests go on counting at the peers. Call it before the router frees the slot.
 func (c *Cluster) Close(s state.Slot) {
 	e := c.backends.atSlot(s)
 	if e != nil {
-		// Clear its load at the peers now, since the slot may be reused.
-		none := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
-		c.peers.broadcast(link.Urgent, wire.Subtotals, none)
-		c.backends.close(s)
+		c.loads.closeBackend(e)
 		for _, s := range c.services {
 			notify(s.BackendClosed, e.key)
 		}

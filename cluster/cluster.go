@@ -101,7 +101,7 @@ func newCluster(cfg Config) *Cluster {
 	s.fleetChanged = make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
-	c.loads = &Loads{shared: s, owners: c.owners}
+	c.loads = &Loads{shared: s, owners: c.owners, leftovers: newLeftovers()}
 	c.loads.claims.counts = make(map[claimKey]claimCount)
 	c.loads.turn.Store(ring.Key(cfg.Node))
 	c.loads.unasked.sums = make(map[state.Slot]unaskedSum)
@@ -116,7 +116,7 @@ func newCluster(cfg Config) *Cluster {
 		drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), settings: s.cfg.Settings, digests: make(map[string]uint64),
 	}
 	c.fleet = &fleetSync{
-		shared: s, owners: c.owners, facts: c.facts, readiness: c.readiness,
+		shared: s, owners: c.owners, loads: c.loads, facts: c.facts, readiness: c.readiness,
 		refused: make(map[string]Backend), passWanted: make(chan chan struct{}),
 	}
 	c.readiness.applyPeers = c.fleet.applyNow

@@ -9,7 +9,6 @@ import (
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
 	"kvca/state"
-	"kvca/state/ledger"
 )
 
 // This file keeps peers informed while their link, the direct connection between two nodes, is down. A location says that a backend holds a
@@ -91,11 +90,12 @@ func (g *gossipFallback) send(p *Peer, b *batch) {
 		return
 	}
 	w := packetWriter{shared: g.shared, p: p, to: m}
-	subtotals := g.loads.changedSubtotals
+	subtotals, unlisted := g.loads.changedSubtotals, g.loads.changedLeftovers
 	if p.needsSubtotals.Swap(false) {
 		subtotals = append(g.cfg.Ledger.Subtotals(nil), subtotals...)
+		unlisted = append(g.loads.leftovers.subtotals(), unlisted...)
 	}
-	for _, f := range g.loads.figuresOf(subtotals) {
+	for _, f := range append(g.loads.figuresOf(subtotals), unlisted...) {
 		w.makeRoom(member.UpdateLoadBytes)
 		w.update.Loads = append(w.update.Loads, f)
 	}
@@ -166,7 +166,7 @@ func (g *gossipFallback) apply(u member.Update) {
 		e, last := g.backends.withKey(figure.Key), f.loads[figure.Key]
 		if e != nil && (u.Boot != last.boot || u.Sequence > last.sequence) {
 			f.loads[e.key] = gossipedLoad{u.Boot, u.Sequence, now + lease}
-			g.loads.setPeerLoad(p, e.slot, figure.Load, ledger.Batch{}, ledger.Memory{})
+			g.loads.setPeerLoad(p, e.slot, peerSubtotal{load: figure.Load})
 			g.owners.countReportedLoads(e, now)
 		}
 	}
@@ -187,7 +187,7 @@ func (g *gossipFallback) expireLoads(p *Peer, now time.Duration) {
 		}
 		delete(f.loads, key)
 		if e := g.backends.withKey(key); e != nil {
-			g.loads.setPeerLoad(p, e.slot, ledger.Load{}, ledger.Batch{}, ledger.Memory{})
+			g.loads.setPeerLoad(p, e.slot, peerSubtotal{})
 		}
 	}
 }

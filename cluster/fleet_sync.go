@@ -64,6 +64,7 @@ type rosterFrame struct {
 type fleetSync struct {
 	*shared
 	owners    *ownership
+	loads     *Loads
 	facts     *factStore
 	readiness *readiness
 	sources   localSources
@@ -344,6 +345,9 @@ func (fs *fleetSync) followRoster(p *Peer) {
 	old := p.fleet.Swap(fleet)
 	if old == nil || old.standsIn != fleet.standsIn || !slices.Equal(old.keys, fleet.keys) {
 		fs.owners.rebuildView()
+		if fs.loads.leftovers.count.Load() > 0 { // it may have got their backend just now
+			fs.loads.scheduleHeldSet(p)
+		}
 	}
 	// A peer that has the whole block map is a source, from which a new node can copy it.
 	source := p.ready.Load() && !syncing

@@ -145,6 +145,7 @@ func (pm *peerManager) startLease(p *Peer, l peerLink) {
 			pm.services.expire(p)
 		}
 		p.boot = l.Boot()
+		p.unlistedLoads = nil
 		p.out.takeUnsent() // the new process fetches a snapshot
 	}
 	p.leased, p.lastSeen = true, pm.cfg.Now()

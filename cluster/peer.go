@@ -93,6 +93,8 @@ type Peer struct {
 	settings, moreSettings map[string]string
 	version                string
 	loadsVia               string // the node over whose link its last complete subtotals came
+	// unlistedLoads are its reports of the backends that this node does not list, by key.
+	unlistedLoads map[uint64]peerSubtotal
 
 	// rosterLink is the link over which the last list was sent. It belongs to fleetSync.
 	rosterLink peerLink
@@ -190,6 +192,7 @@ func (p *Peer) expireLease(now time.Duration) bool {
 		return false
 	}
 	p.leased = false
+	p.unlistedLoads = nil
 	return true
 }
 

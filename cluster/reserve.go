@@ -37,6 +37,10 @@ type Loads struct {
 	scratches        sync.Pool
 	count            struct{ refused, degraded atomic.Uint64 }
 	changedSubtotals []ledger.Subtotal // scratch of the flush
+	changedLeftovers []wire.Figure     // likewise
+	leftovers        *leftovers
+	// listing is held for writing while a backend comes or goes, and for reading while a peer's report is booked. It comes before Peer.mu.
+	listing sync.RWMutex
 }
 
 // scratch holds the reusable buffers of one reservation.
@@ -362,7 +366,12 @@ func (l *Loads) Prefilled(id ledger.ID) bool {
 func (l *Loads) Release(id ledger.ID) bool {
 	s, held := l.cfg.Ledger.SlotOf(id)
 	ok := l.cfg.Ledger.Release(id)
-	if held {
+	if l.leftovers.release(id) { // all peers have its hold
+		for _, p := range l.peers.all() {
+			l.queueChange(p, wire.OpReleased, &wire.Hold{ID: id})
+		}
+		state.Wake(l.flushDue)
+	} else if held {
 		l.notifyOwner(s, wire.OpReleased, id)
 	}
 	return ok
@@ -376,6 +385,9 @@ func (l *Loads) MostActive(s state.Slot) int64 { return l.cfg.Ledger.MostActive(
 
 // JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
 func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
+	if l.leftovers.has(id) { // its memory is not booked, so it must count as a request of unknown size
+		return
+	}
 	l.cfg.Ledger.JoinBatch(id, contextBytes, now)
 	if l.HasPeers() {
 		state.Wake(l.flushDue)
@@ -390,7 +402,11 @@ func (l *Loads) PeersWithPrefix(s state.Slot, hash uint64) int {
 }
 
 // SetMemory is ledger.Ledger.SetMemory. The peers are told with the JoinBatch or Release that follows.
-func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) { l.cfg.Ledger.SetMemory(id, m) }
+func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) {
+	if !l.leftovers.has(id) { // m is of the backend as it was before it was dropped, and would replace that of the one listed again
+		l.cfg.Ledger.SetMemory(id, m)
+	}
+}
 
 // Occupancy returns what takes room on a slot in the whole cluster, as known here.
 func (l *Loads) Occupancy(s state.Slot) ledger.Occupancy { return l.cfg.Ledger.Occupancy(s) }
@@ -458,7 +474,7 @@ func (l *Loads) syncHeldSet(p *Peer, now time.Duration) {
 	p.calls.mu.Lock()
 	defer p.calls.mu.Unlock()
 	pending := slices.Collect(maps.Keys(p.calls.waiting))
-	holds := l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p })
+	holds := l.holdsAt(p, v)
 	p.mu.Lock()
 	p.heldDue = now + heldEvery
 	nothing := len(holds) == 0 && !p.sentHolds
@@ -469,7 +485,20 @@ func (l *Loads) syncHeldSet(p *Peer, now time.Duration) {
 	}
 }
 
-func (l *Loads) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID) {
+// holdsAt returns this node's holds on a peer's backends, and those on backends that it no longer lists.
+func (l *Loads) holdsAt(p *Peer, v *View) []wire.Hold {
+	l.listing.RLock()
+	defer l.listing.RUnlock()
+	holds := l.leftovers.holds()
+	for _, h := range l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p }) {
+		if key, isListed := l.backends.keyAt(h.Slot); isListed {
+			holds = append(holds, wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
+		}
+	}
+	return holds
+}
+
+func (l *Loads) sendHeldSet(p *Peer, holds []wire.Hold, pending []ledger.ID) {
 	flags := byte(wire.FirstPart)
 	for {
 		n := min(len(holds), heldPart)
@@ -477,9 +506,8 @@ func (l *Loads) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID) {
 			flags |= wire.LastPart
 		}
 		b := wire.AppendHeldSet(nil, flags, n)
-		for _, h := range holds[:n] {
-			key, _ := l.backends.keyAt(h.Slot)
-			b = wire.AppendHold(b, &wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
+		for i := range n {
+			b = wire.AppendHold(b, &holds[i])
 		}
 		if n == len(holds) {
 			b = wire.AppendIDs(b, pending)

@@ -21,10 +21,11 @@ import (
 // flush calls it.
 func (l *Loads) changedLoads() []byte {
 	l.changedSubtotals = l.cfg.Ledger.Changes(l.changedSubtotals[:0])
-	if len(l.changedSubtotals) == 0 {
+	l.changedLeftovers = l.leftovers.takeChanges()
+	if len(l.changedSubtotals)+len(l.changedLeftovers) == 0 {
 		return nil
 	}
-	return l.encodeSubtotals(l.changedSubtotals, false)
+	return l.encodeSubtotals(l.changedSubtotals, false, l.changedLeftovers...)
 }
 
 func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
@@ -37,7 +38,8 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 	return figures
 }
 
-func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
+// encodeSubtotals also takes the subtotals of backends that this node no longer lists. They have no batch and no memory.
+func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool, unlisted ...wire.Figure) []byte {
 	var figures, batches, memories, prefills, models, windows []byte
 	n := 0
 	anyMemory := func(has func(ledger.Memory) bool) bool {
@@ -47,22 +49,31 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 	hasMemory := anyMemory(func(m ledger.Memory) bool { return m != ledger.Memory{} })
 	hasWindows := hasMemory && anyMemory(func(m ledger.Memory) bool { return m.Windows != ledger.Windows{} })
 	hasModels := hasWindows || hasMemory && anyMemory(func(m ledger.Memory) bool { return m.Models != nil })
+	add := func(f wire.Figure, batch ledger.Batch, memory ledger.Memory) {
+		figures = wire.AppendFigure(figures, &f)
+		batches = wire.AppendBatch(batches, batch)
+		if hasMemory {
+			memories = wire.AppendMemory(memories, memory)
+			prefills = wire.AppendPrefills(prefills, memory)
+		}
+		if hasModels {
+			models = wire.AppendModels(models, memory.Models)
+		}
+		if hasWindows {
+			windows = wire.AppendWindows(windows, memory.Windows)
+		}
+		n++
+	}
+	for _, f := range unlisted {
+		add(f, ledger.Batch{}, ledger.Memory{})
+	}
 	for _, s := range list {
 		if e := l.backends.atSlot(s.Slot); e != nil {
-			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
-			batches = wire.AppendBatch(batches, l.cfg.Ledger.SentBatch(s.Slot))
+			var memory ledger.Memory
 			if hasMemory {
-				memory := l.cfg.Ledger.SentMemory(s.Slot)
-				memories = wire.AppendMemory(memories, memory)
-				prefills = wire.AppendPrefills(prefills, memory)
+				memory = l.cfg.Ledger.SentMemory(s.Slot)
 			}
-			if hasModels {
-				models = wire.AppendModels(models, l.cfg.Ledger.SentMemory(s.Slot).Models)
-			}
-			if hasWindows {
-				windows = wire.AppendWindows(windows, l.cfg.Ledger.SentMemory(s.Slot).Windows)
-			}
-			n++
+			add(wire.Figure{Key: e.key, Load: s.Load}, l.cfg.Ledger.SentBatch(s.Slot), memory)
 		}
 	}
 	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills, models, windows)
@@ -83,11 +94,14 @@ func (l *Loads) resendLoads(p *Peer) {
 // outdated.
 func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
+	l.listing.RLock()
+	defer l.listing.RUnlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var listed map[state.BackendNumber]bool
 	if complete {
 		p.loadsVia = via.name
+		clear(p.unlistedLoads)
 		listed = make(map[state.BackendNumber]bool)
 	} else if via != p && via.name != p.loadsVia {
 		return
@@ -148,8 +162,12 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		if hasWindows {
 			memory.Windows = windows.Windows()
 		}
-		if e := l.backends.withKey(f.Key); e != nil && !windows.Bad() {
-			l.setPeerLoad(p, e.slot, f.Load, batch, memory)
+		switch e := l.backends.withKey(f.Key); {
+		case windows.Bad():
+		case e == nil:
+			p.keepUnlisted(f.Key, peerSubtotal{f.Load, batch, memory})
+		default:
+			l.setPeerLoad(p, e.slot, peerSubtotal{f.Load, batch, memory})
 			if listed != nil {
 				listed[e.slot] = true
 			}
@@ -159,10 +177,10 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.
-func (l *Loads) setPeerLoad(p *Peer, s state.Slot, load ledger.Load, batch ledger.Batch, memory ledger.Memory) {
-	l.cfg.Ledger.SetPeerMemory(p.holder, s, memory)
-	l.cfg.Ledger.SetPeerBatch(p.holder, s, batch, l.cfg.Now())
-	l.cfg.Ledger.SetPeerLoad(p.holder, s, load)
+func (l *Loads) setPeerLoad(p *Peer, s state.Slot, report peerSubtotal) {
+	l.cfg.Ledger.SetPeerMemory(p.holder, s, report.memory)
+	l.cfg.Ledger.SetPeerBatch(p.holder, s, report.batch, l.cfg.Now())
+	l.cfg.Ledger.SetPeerLoad(p.holder, s, report.load)
 }
 
 // handleRelayedLoads applies the loads that one node of 0.2.0 passes on for another. They count only
@@ -182,7 +200,7 @@ func (l *Loads) handleRelayedLoads(relay *Peer, r *wire.Reader) {
 // frame.
 func (l *Loads) sendLoads(p *Peer, changed []byte) {
 	if p.needsSubtotals.Swap(false) {
-		changed = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
+		changed = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true, l.leftovers.subtotals()...)
 	}
 	if changed != nil && !p.Send(link.Urgent, wire.Subtotals, changed) {
 		p.needsSubtotals.Store(true)

@@ -56,7 +56,7 @@
 // pending.
 //
 // Reset makes a slot another backend. Holds of the one before carry an older incarnation: they
-// count for nothing, are never listed, and their release is harmless.
+// count for nothing, are never listed, and their release is harmless. Adopt books such a hold anew.
 //
 // # Bounds
 //

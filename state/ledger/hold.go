@@ -329,6 +329,17 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.updateView(s)
 }
 
+// PeerReport returns what peer h has last reported of slot s.
+func (l *Ledger) PeerReport(h Holder, s state.BackendNumber) (Load, Batch, Memory) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t := l.findHolder(h)
+	if t == nil || h == Self {
+		return Load{}, Batch{}, Memory{}
+	}
+	return at(t.reported, s), at(t.batches, s), at(t.memory, s)
+}
+
 // ClearPeerLoads forgets all loads and batches that peer h has reported. It is not given the time, so Totals lack them since their last
 // reading. KeepPeerLoads avoids that.
 func (l *Ledger) ClearPeerLoads(h Holder) { l.KeepPeerLoads(h, nil, 0) }
