@@ -41,7 +41,9 @@ type Engine struct {
 	Prefill, PendingSequences int64
 	// Sequences counts those of the gateway's requests, and Foreign those of requests that bypass the gateway.
 	Sequences, Foreign int64
-	Pacing             Pacing
+	// Orphans is the part of Foreign that a node has sent which has since fallen silent. Those have had their turn, so they count in full.
+	Orphans int64
+	Pacing  Pacing
 
 	// Learner.Complete sets the rest.
 
@@ -298,10 +300,13 @@ func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 func (e *Engine) KnownSlots() int64 { return cmp.Or(e.Slots, e.untold.ceiling) }
 
 func (e *Engine) foreignSequences() int64 {
-	return min(e.Foreign, int64(maxForeign*float64(e.KnownSlots())))
+	return min(e.Foreign, e.Orphans+int64(maxForeign*float64(e.KnownSlots())))
 }
 
-func (e *Engine) foreignMemory() float64 { return min(e.gauge.foreign, maxForeign*float64(e.Memory)) }
+func (e *Engine) foreignMemory() float64 {
+	ofOrphans := e.gauge.foreign * float64(e.Orphans) / float64(max(e.Foreign, 1))
+	return min(e.gauge.foreign, ofOrphans+maxForeign*float64(e.Memory))
+}
 
 // UsedMemory returns the part of the memory that is in use or booked for prompts, which may exceed 1. It is 0 if the size is unknown.
 func (e *Engine) UsedMemory() float64 {

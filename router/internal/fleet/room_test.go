@@ -151,6 +151,25 @@ func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T
 	}
 }
 
+func TestSilentPeersRequestsKeepAllTheirSlotsUnderAuto(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.SetMaxActive(router.AutoMaxActive)
+	b := g.Members[0]
+	g.DescribeAll(router.Capacity{Slots: router.Count(16, router.FromEngine)})
+	freeAfterScrape := func(running, bypass int64) int {
+		b.ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: min(running, 16), Waiting: max(running-16, 0)}, Bypass: bypass})
+		return g.Room(g.Members, router.AutoMaxActive)
+	}
+	besideForeign := freeAfterScrape(16, 16)
+	g.Ledger.SetRole(0, ledger.Follower)
+	g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 16})
+	freeAfterScrape(32, 16)
+	g.Ledger.Drop(1)
+	if hanging, ended := freeAfterScrape(32, 32), freeAfterScrape(16, 16); besideForeign == 0 || hanging != 0 || ended != besideForeign {
+		t.Errorf("%d slots are free beside foreign requests, %d while a peer hangs too, and %d once its requests have ended", besideForeign, hanging, ended)
+	}
+}
+
 // afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
 func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *router.Request) {
 	question = func(document, number int) *router.Request {

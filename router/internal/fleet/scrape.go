@@ -67,6 +67,7 @@ func recordBypass(b *Backend, s *Scrape) {
 	defer q.mu.Unlock()
 	if q.leastBypass == least { // or else a peer has fallen silent meanwhile
 		q.leastBypass = confirmed
+		q.orphans.Store(max(q.orphans.Load()-(least-confirmed), 0)) // or lasting foreign requests would keep them for ever
 	}
 	b.SetBypass(max(s.Bypass, q.leastBypass))
 }
