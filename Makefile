@@ -119,6 +119,7 @@ slow: ## [sets] Check a release, or a change to routing or admission.
 	$(MAKE) studies
 	$(MAKE) race
 	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
+	$(MAKE) soak-joined
 	$(MAKE) mixed
 	$(MAKE) platforms
 
@@ -255,6 +256,10 @@ soak: build ## [long] Two million distinct prompts, a network partition, and an 
 .PHONY: soak-short
 soak-short: build ## [checks] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
 	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
+
+.PHONY: soak-joined
+soak-joined: build ## [long] Two minutes of restarts, edits and revoked keys in a full cluster with a joined node; SEED=N for another order.
+	$(GO) run ./bench/run endure -joined -max-active 4 -rate 200 -time 2m -seed $(SEED)
 
 .PHONY: operate
 operate: build ## [measure] Test rolling restarts, rate limits over eight nodes, and a saturated node.

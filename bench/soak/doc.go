@@ -20,6 +20,9 @@
 // unchanged. Any other failure breaks a promise, as does a body that reaches a backend changed,
 // or an engine that gets far more requests at once than --max-active allows.
 //
+// A World may have a joined node beside two sources. Its faults are then an operator's too: restarts, edits of the backends, revoked keys
+// and stale files. A revoked key must stay refused.
+//
 // A World belongs to one goroutine, Clients have one each. Failures are kept up to
 // maxFailures, then only counted.
 package soak

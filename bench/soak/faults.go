@@ -26,6 +26,9 @@ import (
 // This file has the faults that the soak test injects, one at a time. A `World` is the real kvca processes ("nodes"), their fake
 // backends and the clients. Its "lab" is a set of network namespaces, which some faults need. An `Event` records one fault.
 
+// nodeStopped is the fault of a node that hangs. It excuses no failure.
+const nodeStopped = "a node is stopped and goes on"
+
 // Fault is one thing that goes wrong.
 type Fault struct {
 	Name string
@@ -35,9 +38,12 @@ type Fault struct {
 
 // faults returns those that this machine allows, and reports the others.
 func (w *World) faults() []Fault {
+	if w.HasJoinedNode {
+		return operatorFaults()
+	}
 	list := []Fault{
 		{NodeKilled, killNode},
-		{"a node is stopped and goes on", stopNode},
+		{nodeStopped, stopNode},
 		{BackendKilled, killBackend},
 		{"a backend is stopped and goes on", stopBackend},
 		{BackendGarbage, serveGarbage},

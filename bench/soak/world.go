@@ -36,6 +36,9 @@ type World struct {
 	Recent time.Duration
 	// MaxActive is the nodes' --max-active; 0 for no queue.
 	MaxActive int
+	// HasJoinedNode gives the last node only --join, and the others keys files. RandomFaults then yields an operator's faults, all backends
+	// have the weight 1, and checkExcess holds them to MaxActive. The clients should only chat and stream.
+	HasJoinedNode bool
 	// Attention is that of the backends' model.
 	Attention engine.Attention
 
@@ -46,8 +49,10 @@ type World struct {
 	log     *Pipe            // the first node's access log
 	version int              // of the configuration file
 	// maxActive and spareURLs, further backends, are in that file. They change while the fleet is replaced.
-	maxActive int
-	spareURLs []string
+	maxActive   int
+	spareURLs   []string
+	unlisted    string // the ID of a backend that the file leaves out
+	revokedKeys int    // how many keys are revoked, from the first on
 	// bodies has the last counts of each engine process that there has been.
 	bodies map[*testbed.Child][]load.BackendStats
 	// life is the context of restarted processes, which outlive the fault.
@@ -115,12 +120,15 @@ func (w *World) startEngines(ctx context.Context, cfg load.FakeConfig) error {
 	return nil
 }
 
+// slowStreamer is the backend whose streams last for seconds.
+const slowStreamer = 1
+
 // unevenDelays gives backend i its delays: every fourth is slow, and one streams for seconds.
 func unevenDelays(i int) (delay, chunkDelay time.Duration) {
 	switch {
 	case i%4 == 3:
 		return 300 * time.Millisecond, 40 * time.Millisecond
-	case i == 1:
+	case i == slowStreamer:
 		return 30 * time.Millisecond, 150 * time.Millisecond
 	}
 	return 30 * time.Millisecond, 15 * time.Millisecond
@@ -142,10 +150,13 @@ func (w *World) startNodes(ctx context.Context, places []testbed.Place) (err err
 	for _, p := range places {
 		w.Clients.Names[p.Client] = p.Name
 	}
-	w.Cluster, err = testbed.StartCluster(ctx, testbed.ClusterConfig{
-		Kvca: w.env.Kvca, Dir: w.env.Dir, Places: places,
-		Flags: append([]string{"--config", w.configFile(), "--max-index-bytes", strconv.Itoa(mapBytes)}, w.env.KvcaFlags...),
-	})
+	flags := append([]string{"--max-index-bytes", strconv.Itoa(mapBytes)}, w.env.KvcaFlags...)
+	if !w.HasJoinedNode {
+		flags = append(flags, "--config", w.configFile())
+	} else if err := w.giveFilesToSources(places); err != nil {
+		return err
+	}
+	w.Cluster, err = testbed.StartCluster(ctx, testbed.ClusterConfig{Kvca: w.env.Kvca, Dir: w.env.Dir, Places: places, Flags: flags})
 	return err
 }
 
@@ -160,7 +171,13 @@ func (w *World) writeConfig() error {
 		text = fmt.Appendf(text, "  - {id: spare-%d, url: %q}\n", i, url)
 	}
 	for i, e := range w.engines {
-		text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", testbed.BackendID(i), e.URLs[0], 1+(w.version+i)%maxWeight)
+		weight := 1 + (w.version+i)%maxWeight
+		if w.HasJoinedNode {
+			weight = 1
+		}
+		if id := testbed.BackendID(i); id != w.unlisted {
+			text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", id, e.URLs[0], weight)
+		}
 	}
 	text = append(text, "fallback:\n"...)
 	for _, model := range w.Clients.OtherModels {
@@ -236,6 +253,9 @@ func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 	w.Clients.History.event(e)
 	if err == nil {
 		err = testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy)
+	}
+	if err == nil && w.HasJoinedNode {
+		err = errors.Join(w.keysFollowed(ctx, w.Cluster.Nodes), w.checkExcess(ctx, e))
 	}
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)
@@ -362,16 +382,25 @@ func (w *World) checkBodies() {
 // the share, by loads that lag while nodes are stopped or parted.
 const peakFactor = 4
 
+// peak returns the most requests that any engine has had at once, as of the last recordBodies.
+func (w *World) peak() (most int64) {
+	for _, backends := range w.bodies {
+		for _, b := range backends {
+			most = max(most, b.Peak)
+		}
+	}
+	return most
+}
+
 // checkPeaks checks the most requests that any engine had at once.
 func (w *World) checkPeaks() {
 	if w.MaxActive == 0 {
 		return
 	}
-	var peak int64
-	for _, backends := range w.bodies {
-		for _, b := range backends {
-			peak = max(peak, b.Peak)
-		}
+	peak := w.peak()
+	if w.HasJoinedNode { // checkExcess has judged each fault
+		w.out.Check(peak >= int64(w.MaxActive), "the clients have filled an engine: it had %d requests at once, with %d slots", peak, w.MaxActive)
+		return
 	}
 	share := int64(w.MaxActive * maxWeight)
 	w.out.Check(peak <= peakFactor*share, "an engine had at most %d requests at once, with %d slots for the greatest weight and %d allowed", peak, share, peakFactor*share)
