@@ -70,7 +70,7 @@
 //
 // Each node also broadcasts subtotals (reserve_subtotals.go): its own load on each backend where that has changed. A new
 // owner uses the greater of these and its own grants for one lease, and a former owner keeps
-// answering for as long.
+// answering for as long. A load counts until its request ends, whichever nodes list the backend (reserve_unlisted.go).
 //
 // A peer's lease lasts until 1.5 s after its last frame, whether its link closed or went silent.
 // Then everything that it held is released. A restart releases it at once.
