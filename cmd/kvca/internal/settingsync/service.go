@@ -57,6 +57,7 @@ type peerState struct {
 	offer      *offer            // nil while there is no link
 	awaitsMore bool              // its link has come up, and its offer has not come yet
 	isOffered  bool              // it has this node's current offer
+	withheld   [kinds]blob       // the history that it has failed to send over this link
 	candidates [kinds]*candidate // its last own documents, if it runs 0.11.0
 }
 
@@ -501,6 +502,7 @@ func (s *Service) linkDown(p *cluster.Peer) {
 	peer := s.peerOf(p)
 	peer.offer = nil
 	peer.isOffered = false
+	peer.withheld = [kinds]blob{}
 	s.noteEvent()
 }
 

@@ -14,7 +14,7 @@ import (
 const (
 	// retryEvery is how long a node waits for a part before it asks again. A full lane drops frames.
 	retryEvery = time.Second
-	// historyTimeout is how long a node waits for the next part of a history before it goes on without that one.
+	// historyTimeout is how long a node waits for the next part of a history before it goes on without that peer's.
 	historyTimeout = 5 * time.Second
 	// maxMerged bounds the digests of the histories that a node remembers having merged. Beyond it, the node forgets them all.
 	maxMerged = 1024
@@ -89,12 +89,17 @@ func (s *Service) mergeHistories(kind Kind) (isDone bool) {
 	}
 	for peer := range s.offeringPeers() {
 		wanted := peer.report(kind).History
-		if wanted.Digest == "" || wanted == k.sealedHistory.blob || k.merged[wanted.Digest] {
+		if wanted.Digest == "" || wanted == k.sealedHistory.blob || k.merged[wanted.Digest] || wanted == peer.withheld[kind] {
 			continue
 		}
 		text := s.fetch(kind, wanted, peer)
 		if text == nil && time.Since(k.download.grewAt) < historyTimeout {
 			return false
+		}
+		if text == nil {
+			peer.withheld[kind] = wanted
+			k.download = nil
+			continue
 		}
 		k.merged[wanted.Digest] = true
 		theirs := new(history)
