@@ -103,12 +103,15 @@ func isCutShort(content, whole []byte) bool {
 	return len(content) < len(whole) && bytes.HasPrefix(whole, content)
 }
 
+// cutShortQuiet is how long a file must rest that has only lost its end. With a poll and SettleTime, a change then takes under 4 s.
+const cutShortQuiet = 1500 * time.Millisecond
+
 // ReadChanged is ReadWhole for one file that should be in force soon. It waits only SettleTime, unless the file looks like the first half
 // of before, which is its last content.
 func ReadChanged(ctx context.Context, path string, maxBytes int64, before []byte) (whole Version, ok bool) {
 	whole, ok = ReadWhole(ctx, SettleTime, maxBytes, path)
 	if ok && whole.Contents[0] != nil && isCutShort(whole.Contents[0], before) {
-		return ReadWhole(ctx, Interval, maxBytes, path)
+		return ReadWhole(ctx, cutShortQuiet, maxBytes, path)
 	}
 	return whole, ok
 }

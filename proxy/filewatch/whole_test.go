@@ -56,10 +56,10 @@ func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
 	}
 }
 
-func TestFileThatLooksCutShortIsReadOnlyAfterAnInterval(t *testing.T) {
+func TestFileThatLooksCutShortMustRestForLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const path = "/in-memory/changed"
-		for content, want := range map[string]time.Duration{"other\n": SettleTime, "first\n": SettleTime + Interval} {
+		for content, want := range map[string]time.Duration{"other\n": SettleTime, "first\n": SettleTime + cutShortQuiet} {
 			memfiles.Write(path, content)
 			began := time.Now()
 			if whole, ok := ReadChanged(t.Context(), path, 100, []byte("first\nsecond\n")); !ok || string(whole.Contents[0]) != content || time.Since(began) != want {
