@@ -109,6 +109,9 @@ func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
 	}
 	e.until = now + handover
 	o.cfg.Ledger.SetRole(e.slot, e.role)
+	if own {
+		o.cfg.Ledger.AwaitHolds(e.slot)
+	}
 }
 
 // countReportedLoads makes an owner rely on subtotals for one more handover, because a peer without a

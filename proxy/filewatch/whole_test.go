@@ -32,8 +32,13 @@ func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
 		period, pause time.Duration
 		hasHeader     bool
 	}{
-		{1000 * ms, 0, false}, {1000 * ms, 600 * ms, false}, {2000 * ms, 1500 * ms, false}, {130 * ms, 60 * ms, false}, {7 * ms, 3 * ms, false},
-		{1000 * ms, 0, true}, {1000 * ms, 500 * ms, true},
+		{1000 * ms, 0, false},
+		{1000 * ms, 600 * ms, false},
+		{2000 * ms, 1500 * ms, false},
+		{130 * ms, 60 * ms, false},
+		{7 * ms, 3 * ms, false},
+		{1000 * ms, 0, true},
+		{1000 * ms, 500 * ms, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			const path = "/in-memory/rewritten"

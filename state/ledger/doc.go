@@ -28,7 +28,7 @@
 //
 //	Owner     what it granted to peers
 //	Learning  the greater of that and what the peers reported: holds that the
-//	          owner before granted are still to be re-asserted
+//	          owner before granted are still to be re-asserted (see AwaitHolds)
 //	Follower  what the owner said with its last answer (a note), for as long
 //	          as two epochs; else what the peers reported
 //

@@ -288,6 +288,10 @@ func (l *Ledger) adoptAll(h Holder, held []Held) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range held {
+		if t, s := l.findHolder(h), held[i].Slot; t != nil && at(t.awaited, s) > 0 {
+			l.setAwaited(t, s, 0)
+			l.updateView(s)
+		}
 		l.adopt(h, &held[i])
 	}
 }
@@ -325,6 +329,7 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.batches[s].totals.Novel += max(sub.Novel-t.reported[s].Novel, 0)
 	r.reported = r.reported.minus(t.reported[s]).plus(sub)
 	t.reported[s] = sub
+	l.setAwaited(t, s, min(at(t.awaited, s), sub.Active))
 	r.note = r.note.greater(r.reported)
 	l.updateView(s)
 }
@@ -356,6 +361,7 @@ func (l *Ledger) KeepPeerLoads(h Holder, listed map[state.BackendNumber]bool, no
 	for s, load := range t.reported {
 		if load != (Load{}) && !listed[state.BackendNumber(s)] {
 			l.rows[s].reported, t.reported[s] = l.rows[s].reported.minus(load), Load{}
+			l.setAwaited(t, state.BackendNumber(s), 0)
 			l.updateView(state.Slot(s))
 		}
 	}
@@ -407,6 +413,7 @@ func (l *Ledger) Others(h Holder, s state.Slot) Load {
 		reported := at(t.reported, s)
 		r.granted = r.granted.minus(at(t.booked, s))
 		r.reported = r.reported.minus(reported)
+		r.awaited -= at(t.awaited, s)
 		r.note = r.note.minus(reported).clamped(maxNote)
 	}
 	return at(l.holders[Self].booked, s).plus(r.others())

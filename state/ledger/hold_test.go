@@ -121,3 +121,27 @@ func TestHoldsAreListedByHolderAndSlot(t *testing.T) {
 		t.Errorf("a stranger holds %+v", got)
 	}
 }
+
+func TestNewOwnerCountsItsGrantsBesideTheHoldsThatItAwaits(t *testing.T) {
+	const peer = 1
+	l := New()
+	l.SetPeerLoad(peer, 0, Load{Active: 2})
+	l.SetRole(0, Learning)
+	l.AwaitHolds(0)
+	want := func(when string, active int64) {
+		t.Helper()
+		if got := l.Load(0).Active; got != active || l.Others(peer, 0).Active != 0 {
+			t.Errorf("%s, %d requests count, want %d; %d are not the peer's", when, got, active, l.Others(peer, 0).Active)
+		}
+	}
+	l.ReserveFor(peer, &Order{ID: ID{3}, Candidates: []Candidate{{Slowness: 1}}}, 1e18)
+	want("after a grant", 3)
+	l.SetPeerLoad(peer, 0, Load{Active: 2})
+	want("after a report from before that grant", 3)
+	l.Replace(peer, []Held{{ID: ID{1}}, {ID: ID{2}}, {ID: ID{3}}}, nil)
+	want("with the peer's holds", 3)
+	l.SetPeerLoad(peer, 0, Load{Active: 5})
+	l.AwaitHolds(0)
+	l.Drop(peer)
+	want("once the peer is gone", 0)
+}

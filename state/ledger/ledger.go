@@ -124,6 +124,7 @@ func (l *Ledger) Reset(s state.Slot) {
 			l.setMemory(t, s, Memory{})
 		}
 	}
+	l.forgetAwaited(s)
 	r.granted, r.reported, r.noteLeft = Load{}, Load{}, 0
 	l.batches[s].Batch = Batch{}
 	r.incarnation++
@@ -211,6 +212,7 @@ var neverSent = Load{-1, -1}
 type row struct {
 	granted     Load   // sum of what peers hold here
 	reported    Load   // sum of what peers reported of themselves
+	awaited     int64  // sum of the peers' holds that are still to come: see AwaitHolds
 	note        Load   // what the owner said of others
 	sent        Load   // Self's subtotal at the last Changes
 	sentBatch   Batch  // and its part of the batch
@@ -230,7 +232,7 @@ func (r *row) others() Load {
 	case r.role == Owner:
 		return r.granted
 	case r.role == Learning:
-		return r.granted.greater(r.reported)
+		return r.granted.plus(Load{Active: r.awaited}).greater(r.reported)
 	case r.noteLeft > 0:
 		return r.note
 	default:
@@ -243,7 +245,42 @@ func (l *Ledger) SetRole(s state.Slot, role Role) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.row(s).role = role
+	if role != Learning {
+		l.forgetAwaited(s)
+	}
 	l.updateView(s)
+}
+
+// AwaitHolds is for a node that has just begun Learning on slot s. The requests that peers report beyond their holds here count beside
+// new grants, until each peer's Replace names the slot. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5
+// until its next report, and those 3 slots would be given away again.
+func (l *Ledger) AwaitHolds(s state.BackendNumber) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.row(s)
+	for _, t := range l.holders[Self+1:] {
+		if t != nil {
+			l.setAwaited(t, s, max(at(t.reported, s).Active-at(t.booked, s).Active, 0))
+		}
+	}
+	l.updateView(s)
+}
+
+// setAwaited sets how many of a holder's holds on slot s, which has a row, are still to come. The caller updates the view.
+func (l *Ledger) setAwaited(t *holder, s state.BackendNumber, holds int64) {
+	if was := at(t.awaited, s); holds != was {
+		t.awaited = grown(t.awaited, s)
+		t.awaited[s] = holds
+		l.rows[s].awaited += holds - was
+	}
+}
+
+func (l *Ledger) forgetAwaited(s state.BackendNumber) {
+	for _, t := range l.holders {
+		if t != nil {
+			l.setAwaited(t, s, 0)
+		}
+	}
 }
 
 // row returns slot s's row, growing the tables; the caller holds the lock.
@@ -277,6 +314,7 @@ type holder struct {
 	holds    map[ID]hold
 	booked   []Load // what the holds add up to, earlier incarnations' left out
 	reported []Load
+	awaited  []int64 // see AwaitHolds
 	batches  []Batch // of the holds for Self, as reported for a peer
 	memory   []Memory
 }
@@ -344,6 +382,7 @@ func (l *Ledger) DropAt(h Holder, now time.Duration) {
 		r := l.row(slot)
 		r.granted = r.granted.minus(at(t.booked, slot))
 		r.reported = r.reported.minus(at(t.reported, slot))
+		l.setAwaited(t, slot, 0)
 		l.updateView(slot)
 	}
 }
