@@ -19,9 +19,9 @@ func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
 	}
 }
 
-func TestAnotherMaxActiveCostsTheQueueWhenANodeStops(t *testing.T) {
+func TestAnotherMaxActiveHasNoEffect(t *testing.T) {
 	found := Diagnose(&Fleet{Node: "a", Differences: map[string][]string{"b": {"max-active"}}})
-	if len(found) != 1 || !strings.Contains(found[0].Cost, "when that node stops") || strings.Contains(found[0].Cost, "node that it reaches") {
+	if len(found) != 1 || !strings.Contains(found[0].Cost, "has no effect") || strings.Contains(found[0].Cost, "node that it reaches") {
 		t.Errorf("got %+v, want a cost that holds although all nodes use one value", found)
 	}
 }
