@@ -204,6 +204,7 @@ func TestSecondSourcesEditCountsOnlyWhileTheFirstIsGone(t *testing.T) {
 	inCluster(t, func(c *cluster) {
 		c.startSource("b", "first", "good", "leaked")
 		c.edit("b", "second", "good", "new")
+		time.Sleep(editTime) // the first leaves the edit open for a while, in case it dies before it reads its own file
 		c.want("beside the first", "first", "good leaked")
 		c.kill("a")
 		c.want("once that has stopped", "first", "good leaked")
