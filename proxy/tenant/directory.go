@@ -279,8 +279,11 @@ var (
 	// ErrUnclearKey is an ErrUnknownKey for an unsupported Authorization scheme. Ignoring the
 	// header would serve an authenticated client as anonymous.
 	ErrUnclearKey = fmt.Errorf("%w: want Authorization: Bearer KEY, not another scheme", ErrUnknownKey)
-	// ErrTwoKeys is for a request with two different keys, since either choice could be wrong.
+	// ErrTwoKeys is for a request with valid keys of two tenants, since either choice could be wrong.
 	ErrTwoKeys = errors.New("the request has two different keys: want one of Authorization, x-api-key and api-key")
+	// errNotAnonymous is ErrUnknownKey where clients without a key are served.
+	errNotAnonymous = fmt.Errorf("%w. To be served as anonymous, send no key. "+
+		"If your client insists on a key, ask the operator to list its placeholder in the keys file", ErrUnknownKey)
 )
 
 // KeyHeaders are the headers that can carry a key (OpenAI's, Anthropic's, Azure's), in canonical
@@ -288,7 +291,8 @@ var (
 var KeyHeaders = [...]string{"Authorization", "X-Api-Key", "Api-Key"}
 
 // Find returns the request's tenant and counts the result. A request without a key belongs to the
-// anonymous tenant, if there is one. A wrong key is always an error.
+// anonymous tenant, if there is one. A wrong key is an error, unless the request has a valid one too: Claude Code sends
+// ANTHROPIC_API_KEY from its user's shell beside the gateway's key.
 func (d *Directory) Find(h http.Header) (*Tenant, error) {
 	t, result, err := d.find(h)
 	d.metrics.auth[result].Inc()
@@ -302,28 +306,46 @@ func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
 }
 
 func (d *Directory) find(h http.Header) (*Tenant, authResult, error) {
-	plain, err := keyOf(h)
-	if err != nil {
-		if errors.Is(err, ErrTwoKeys) {
-			return nil, authAmbiguous, err
-		}
-		return nil, authUnknown, err
-	}
+	var room [maxSentKeys]string
+	sent, err := appendKeys(room[:0], h)
 	s := d.snapshot.Load()
-	if plain == "" {
-		if s.anonymous == nil {
-			return nil, authMissing, ErrNoKey
-		}
-		return s.anonymous, authAnonymous, nil
-	}
-	k := s.key(plain)
 	switch {
-	case k == nil:
-		return nil, authUnknown, ErrUnknownKey
-	case k.expired(d.now()):
-		return nil, authExpired, ErrExpiredKey
+	case errors.Is(err, ErrTwoKeys):
+		return nil, authAmbiguous, err
+	case err != nil:
+		return nil, authUnknown, err
+	case len(sent) > 0:
+		return s.findByKeys(sent, d.now())
+	case s.anonymous == nil:
+		return nil, authMissing, ErrNoKey
 	}
-	return k.tenant, authOK, nil
+	return s.anonymous, authAnonymous, nil
+}
+
+// findByKeys returns the one tenant that the valid keys among the sent ones belong to.
+func (s *snapshot) findByKeys(sent []string, now time.Time) (*Tenant, authResult, error) {
+	var found *Tenant
+	hasExpired := false
+	for _, plain := range sent {
+		switch k := s.key(plain); {
+		case k == nil:
+		case k.expired(now):
+			hasExpired = true
+		case found != nil && found != k.tenant:
+			return nil, authAmbiguous, ErrTwoKeys
+		default:
+			found = k.tenant
+		}
+	}
+	switch {
+	case found != nil:
+		return found, authOK, nil
+	case hasExpired:
+		return nil, authExpired, ErrExpiredKey
+	case s.anonymous != nil:
+		return nil, authUnknown, errNotAnonymous
+	}
+	return nil, authUnknown, ErrUnknownKey
 }
 
 // key looks a client's key up.
@@ -338,10 +360,13 @@ func (s *snapshot) key(plain string) *key {
 	return nil
 }
 
-// keyOf returns the request's key, or "". An empty header is no key, because clients send it either
-// way. An Authorization header with another scheme may be meant for a proxy, so it is an error only
+// maxSentKeys is how many different keys a request may have, so that one request can't try thousands.
+const maxSentKeys = len(KeyHeaders)
+
+// appendKeys appends the request's different keys to an empty list. More than maxSentKeys are ErrTwoKeys. An empty header is no key,
+// because clients send it either way. An Authorization header with another scheme may be meant for a proxy, so it is an error only
 // if no other header has a key.
-func keyOf(h http.Header) (plain string, err error) {
+func appendKeys(keys []string, h http.Header) ([]string, error) {
 	foreign := false
 	for _, name := range KeyHeaders {
 		for _, value := range h[name] {
@@ -355,18 +380,18 @@ func keyOf(h http.Header) (plain string, err error) {
 				value = strings.TrimLeft(token, " \t")
 			}
 			switch {
-			case value == "" || value == plain:
-			case plain == "":
-				plain = value
+			case value == "" || slices.Contains(keys, value):
+			case len(keys) == maxSentKeys:
+				return nil, ErrTwoKeys
 			default:
-				return "", ErrTwoKeys
+				keys = append(keys, value)
 			}
 		}
 	}
-	if plain == "" && foreign {
-		return "", ErrUnclearKey
+	if len(keys) == 0 && foreign {
+		return nil, ErrUnclearKey
 	}
-	return plain, nil
+	return keys, nil
 }
 
 // authResult is the outcome of authenticating a request.
@@ -394,7 +419,7 @@ func newAuthMetrics() *authMetrics {
 	f := collect.With(nil) // see Directory.Register
 	m := &authMetrics{
 		results: f.CounterVec("kvca_auth_total",
-			"Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.", "result"),
+			"Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for keys of two tenants.", "result"),
 		reloads: f.CounterBy("kvca_keys_reload_total",
 			"Readings of a changed keys file by result: ok, or error where the file or an entry of it was refused; failed is an older name for error and counts the same.", "result", "ok", "error", "failed"),
 	}

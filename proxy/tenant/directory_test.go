@@ -313,7 +313,11 @@ func TestKeyIsFoundWhereverClientsPutIt(t *testing.T) {
 		{http.Header{"Authorization": {"Basic dXNlcjpwYXNz"}, "X-Api-Key": {acmeKey}}, "acme", nil},
 		{http.Header{"Authorization": {"Bearer " + acmeKey}, "X-Api-Key": {otherKey}}, "", ErrTwoKeys},
 		{http.Header{"X-Api-Key": {acmeKey, otherKey}}, "", ErrTwoKeys},
-		{http.Header{"X-Api-Key": {acmeKey}, "Api-Key": {"wrong"}}, "", ErrTwoKeys},
+		{http.Header{"X-Api-Key": {acmeKey}, "Api-Key": {"wrong"}}, "acme", nil},
+		{http.Header{"Authorization": {"Bearer wrong"}, "X-Api-Key": {oldKey}, "Api-Key": {otherKey}}, "other", nil},
+		{http.Header{"Authorization": {"Bearer wrong"}, "X-Api-Key": {"other"}}, "", ErrUnknownKey},
+		{http.Header{"Authorization": {"Bearer wrong"}, "X-Api-Key": {oldKey}}, "", ErrExpiredKey},
+		{http.Header{"X-Api-Key": {acmeKey, "a", "b", "c"}}, "", ErrTwoKeys},
 		{http.Header{}, "", ErrNoKey},
 		{http.Header{"Authorization": {"Basic dXNlcjpwYXNz"}}, "", ErrUnclearKey},
 		{http.Header{"Authorization": {acmeKey}}, "", ErrUnclearKey},
@@ -357,6 +361,22 @@ func TestAnonymousIsForRequestsWithoutAKeyOnly(t *testing.T) {
 	}
 }
 
+func TestTwoKeysOfOneTenantNameIt(t *testing.T) {
+	d := open(t, "tenants:\n- name: acme\n  keys: ["+Hash(acmeKey)+", "+Hash(otherKey)+"]\n")
+	if found, err := d.Find(http.Header{"X-Api-Key": {acmeKey}, "Api-Key": {otherKey}}); err != nil || found.Name != "acme" {
+		t.Errorf("got %v, %v", found, err)
+	}
+}
+
+func TestRefusalOfAPlaceholderSaysHowAnonymousClientsGetIn(t *testing.T) {
+	for extra, wantHint := range map[string]bool{"": false, "anonymous: {}\n": true} {
+		_, err := open(t, twoTenants(extra)).Find(http.Header{"Authorization": {"Bearer EMPTY"}})
+		if !errors.Is(err, ErrUnknownKey) || strings.Contains(err.Error(), "anonymous, send no key") != wantHint {
+			t.Errorf("with %q: got %v", extra, err)
+		}
+	}
+}
+
 func TestKeyCountsUntilItExpires(t *testing.T) {
 	d := open(t, "tenants:\n- name: acme\n  keys: [{hash: "+Hash(acmeKey)+", expires: 2027-01-31}]\n")
 	h := http.Header{"X-Api-Key": {acmeKey}}
@@ -378,12 +398,12 @@ func TestEachResultIsCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, h := range []http.Header{
-		{"X-Api-Key": {acmeKey}}, {"X-Api-Key": {otherKey}}, {}, {"X-Api-Key": {"wrong"}}, {"X-Api-Key": {oldKey}}, {"X-Api-Key": {"a", "b"}},
+		{"X-Api-Key": {acmeKey}}, {"X-Api-Key": {otherKey}}, {}, {"X-Api-Key": {"wrong"}}, {"X-Api-Key": {oldKey}}, {"X-Api-Key": {acmeKey, otherKey}},
 	} {
 		d.Find(h)
 	}
 	want := `
-		# HELP kvca_auth_total Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.
+		# HELP kvca_auth_total Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for keys of two tenants.
 		# TYPE kvca_auth_total counter
 		kvca_auth_total{result="ambiguous"} 1
 		kvca_auth_total{result="anonymous"} 0
