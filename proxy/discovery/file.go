@@ -88,6 +88,11 @@ func (s *fileSource) load(stamp filewatch.Stamp, text []byte) (err error) {
 	if state.NearBound(len(s.text), len(text), maxFileBytes) {
 		s.log.Warn("backends file is near its size limit", "bytes", len(text), "most", maxFileBytes)
 	}
+	if !slices.Equal(text, s.text) {
+		for _, warning := range document.FileVariableWarnings(s.path, text) {
+			s.log.Warn("backends file refers to a variable", "warning", warning)
+		}
+	}
 	s.read, s.readAt, s.text = stamp, time.Now(), text
 	elements, err := readList(s.path, text)
 	if s.err = err; err != nil {

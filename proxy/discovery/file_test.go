@@ -181,6 +181,18 @@ func TestLongBackendsFileIsWarnedOf(t *testing.T) {
 	})
 }
 
+func TestVariableInTheFileIsLoggedOnce(t *testing.T) {
+	path := simtest.WriteFile(t, "fleet.yaml", "- url: http://a:1\n  models: [\"${MODEL}\"]\n")
+	simtest.Test(t, func(t *testing.T) {
+		l := new(logs)
+		follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()})).want(t, "a:1")
+		advanceTime(time.Minute)
+		if n := l.count("${MODEL} is taken as written"); n != 1 {
+			t.Errorf("%d warnings, want one:\n%s", n, l)
+		}
+	})
+}
+
 // Half a list can look like a whole one.
 func TestFileThatIsBeingWrittenIsNotReadYet(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fleet.yaml")

@@ -181,6 +181,9 @@ func (d *Directory) read(before *snapshot, v filewatch.Version) (*snapshot, erro
 		v = filewatch.Version{Stamp: d.used, Contents: [][]byte{text}}
 	}
 	d.used = v.Stamp
+	for _, warning := range document.FileVariableWarnings(d.path, v.Contents[0]) {
+		d.log.Warn("keys file refers to a variable", slog.String("warning", warning))
+	}
 	r := readText(d.path, v.Contents[0])
 	if !slices.Equal(r.files, d.files) {
 		d.files = r.files

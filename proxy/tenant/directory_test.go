@@ -220,6 +220,13 @@ func TestOpenFileIsWarnedOf(t *testing.T) {
 	}
 }
 
+func TestVariableInTheKeysFileIsLogged(t *testing.T) {
+	_, log := openLogged(t, "anonymous:\n  cache_salt: ${SALT}\n")
+	if got := log.take(); !strings.Contains(got, "cache_salt: ${SALT} is taken as written") {
+		t.Errorf("logged %q", got)
+	}
+}
+
 func TestSaltsThatVLLMRefusesAreWarnedOf(t *testing.T) {
 	for salt, refused := range map[string]bool{"0123abcd": false, "ab/cd+e=": true, "a@b": true, strings.Repeat("a", 129): true} {
 		_, log := openLogged(t, "anonymous: {cache_salt: \""+salt+"\"}")

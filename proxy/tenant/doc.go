@@ -11,7 +11,7 @@
 //
 // A file that is not a mapping of tenants is refused as a whole, and the previous snapshot stays.
 // Otherwise only the faulty entries are refused (see merger) and the rest takes effect. In
-// particular, removing a key's line revokes it even in a faulty entry. A request with two different keys, a key of another
+// particular, removing a key's line revokes it even in a faulty entry. A request with keys of two tenants, a key of another
 // scheme or a key in its URL is refused, and never counts as anonymous. Likely oversights, such as a tenant without
 // a valid key, are warnings.
 //

@@ -81,6 +81,7 @@ func (s *Settings) checkStart() (faults []error) {
 		}
 	}
 	s.checkDiscoveryFiles()
+	s.checkVariablesInFiles()
 	// A node logs these itself when it opens the files.
 	s.warnIfWorldReadable("cluster secret", s.Cluster.SecretFile)
 	s.warnIfWorldReadable("TLS key", f.ListenTLS.Key)

@@ -69,6 +69,7 @@ func (r *resolver) resolveOption(o *Option, src *Sources, inFile map[string]sour
 	}
 	r.settings.origins[o.key()], r.settings.given[o.key()] = given[0].origin, given[0].items
 	r.apply(o, given[0])
+	r.settings.warnOfVariables(o, given[0])
 	for _, overridden := range given[1:] {
 		r.apply(optionOf(Options(), o.key()), overridden) // into settings that are discarded
 	}

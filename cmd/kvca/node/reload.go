@@ -48,6 +48,9 @@ func (r *reloader) reloadFrom(src config.Sources) (config.Changes, error) {
 		return nil, err
 	}
 	changes, err := r.change(read.AfterReloadOf)
+	if err == nil {
+		read.LogVariables(r.node.log)
+	}
 	if len(changes) > 0 && r.node.learner != nil {
 		r.node.learner.sync.Reapply()
 	}

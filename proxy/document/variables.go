@@ -1,0 +1,86 @@
+package document
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+)
+
+// This file finds ${NAME} in values. Other gateways replace that by an environment variable, and KVCA does not, so a salt that is
+// written ${ACME_SALT} would be this guessable text.
+
+// reference matches the beginning of ${NAME}, and of forms such as ${NAME:-default} and ${env:NAME}.
+var reference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)[}:?.-]`)
+
+// maxVariableWarnings bounds the warnings of one value.
+const maxVariableWarnings = 20
+
+// VariableWarnings returns a warning for each text within the value that refers to a variable, up to 20. place is the file, flag or
+// variable that has the value, and key is the value's own key, if any. A warning quotes only the variable's name, since the rest may
+// be secret.
+func (v Value) VariableWarnings(place, key string) []string {
+	w := variableSearch{place: place}
+	w.visit(v, key)
+	return w.warnings
+}
+
+// FileVariableWarnings is VariableWarnings for the text of a whole file. It finds nothing in a text that can't be read.
+func FileVariableWarnings(path string, text []byte) []string {
+	if !reference.Match(text) {
+		return nil
+	}
+	top, _ := Read(text) // the file's own reader reports the faults
+	return top.VariableWarnings(path, "")
+}
+
+type variableSearch struct {
+	place    string
+	warnings []string
+}
+
+func (w *variableSearch) visit(v Value, key string) {
+	if v.Kind == Scalar {
+		w.check(v.Text, key, v.Line)
+	}
+	for _, element := range v.List {
+		w.visit(element, key)
+	}
+	for _, f := range v.Fields {
+		if w.check(f.Key, key, f.Line) {
+			w.visit(f.Value, key)
+		} else {
+			w.visit(f.Value, f.Key)
+		}
+	}
+}
+
+// check reports whether a text refers to a variable.
+func (w *variableSearch) check(text, key string, line int) bool {
+	match := reference.FindStringSubmatch(text)
+	if match == nil {
+		return false
+	}
+	at := w.place
+	if line > 0 {
+		at += fmt.Sprintf(":%d", line)
+	}
+	if key != "" {
+		at += fmt.Sprintf(": %.64s", key)
+	}
+	warning := fmt.Sprintf("%s: ${%.64s} is taken as written, since KVCA does not expand variables: %s", at, match[1], variableAdvice(key, line > 0))
+	if len(w.warnings) < maxVariableWarnings && !slices.Contains(w.warnings, warning) {
+		w.warnings = append(w.warnings, warning)
+	}
+	return true
+}
+
+// variableAdvice says how to pass a value from outside.
+func variableAdvice(key string, isInFile bool) string {
+	switch {
+	case key == "cache_salt":
+		return "put the salt into a file, and name that in cache_salt_file"
+	case isInFile:
+		return "write the value itself, or generate the file with envsubst"
+	}
+	return `let the shell expand it, in "double quotes", or write $(NAME) in Kubernetes`
+}
