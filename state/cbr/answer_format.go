@@ -21,7 +21,7 @@ func hasNestedFormat(name []byte) bool {
 // formatRenderingModels matches the names of the models whose prompts have the format or the choice of tools, by the renderers of
 // vLLM 0.36 and SGLang 1.0. vLLM passes the format to every Mistral tokenizer, whichever of them print it.
 var formatRenderingModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
-	`c4ai`, `cohere`, `command-?[ar]([^a-z]|$)`, `deepseek-?v4`, `ernie-?5\.5`, `inkling-?2`, `kimi-?k3`, `(mi|mini|magi|dev)stral`,
+	`c4ai`, `cohere`, `command-?[ar]([^a-z]|$)`, `ernie-?5\.5`, `inkling-?2`, `kimi-?k3`, `(mi|mini|magi|dev)stral`, `muse-(glimmer|spark)`,
 }, "|"))
 
 // isNarrowToolChoice reports whether an encoded tool_choice forbids all tools or names some, in the form of any API.
