@@ -5,10 +5,12 @@ metadata:
   labels:
     app.kubernetes.io/name: kvca
     app.kubernetes.io/instance: kvca
-  # For ingress-nginx. Other controllers have annotations of their own for the same.
+  # For ingress-nginx and OpenShift's router. Other controllers have annotations of their own for the same.
   annotations:
     # An answer that is not streamed is silent until it is whole; 60 s is the default.
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
+    # The same on OpenShift, where 30 s is the default.
+    haproxy.router.openshift.io/timeout: 1h
     # Tokens are passed on as they come.
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     # The gateway has a bound of its own (max_body_bytes); 1 MiB is the default here.
