@@ -5,7 +5,6 @@ package ollama
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"sync/atomic"
@@ -63,33 +62,7 @@ const (
 	readTimeout = 2 * time.Second
 	// maxModels bounds a merged list.
 	maxModels = 4096
-	// digestShown is how many characters of a digest Ollama's program prints. It panics on fewer.
-	digestShown = 12
 )
-
-// Model is an entry of /api/tags or /api/ps. It lacks the members that can hold an address or a path.
-type Model struct {
-	Name       string    `json:"name"`
-	Model      string    `json:"model"`
-	ModifiedAt time.Time `json:"modified_at"`
-	Size       int64     `json:"size"` // bytes
-	Digest     string    `json:"digest"`
-	Details    Details   `json:"details"`
-	// Of a loaded model:
-	ExpiresAt     time.Time `json:"expires_at,omitzero"`
-	SizeVRAM      *int64    `json:"size_vram,omitempty"`
-	ContextLength int64     `json:"context_length,omitempty"`
-}
-
-// Details describe a model's weights.
-type Details struct {
-	ParentModel       string   `json:"parent_model"`
-	Format            string   `json:"format"`
-	Family            string   `json:"family"`
-	Families          []string `json:"families"`
-	ParameterSize     string   `json:"parameter_size"`
-	QuantizationLevel string   `json:"quantization_level"`
-}
 
 // List is one of the fleet's lists. It is safe for concurrent use.
 type List struct {
@@ -110,7 +83,7 @@ func (l *List) Read(pool *backend.Pool) map[string]Model {
 	return *l.models.Load() // the gate always allows the first round
 }
 
-// fetch merges the servers' lists. Of a model that several have, the entry that expires last counts.
+// fetch merges the servers' lists.
 func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 	defer cancel()
@@ -126,27 +99,12 @@ func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	merged := make(map[string]Model)
 	for _, answer := range answers {
 		for _, m := range answer.Models {
-			if known, ok := merged[m.Name]; len(merged) < maxModels && (!ok || m.ExpiresAt.After(known.ExpiresAt)) {
+			if known, ok := merged[m.Name]; ok {
+				merged[m.Name] = merge(known, m)
+			} else if len(merged) < maxModels {
 				merged[m.Name] = m
 			}
 		}
 	}
 	return merged
-}
-
-// For returns the entry under the name of a card, and fills in what clients need. The receiver is zero
-// for a model of another engine, whose digest is then that of its name.
-func (m Model) For(card backend.ModelCard) Model {
-	m.Name, m.Model = card.ID, card.ID
-	m.Details.ParentModel = card.Root
-	if m.ModifiedAt.IsZero() {
-		m.ModifiedAt = time.Unix(card.Created, 0).UTC()
-	}
-	if len(m.Digest) < digestShown {
-		m.Digest = fmt.Sprintf("%x", sha256.Sum256([]byte(card.ID)))
-	}
-	if m.Details.Families == nil {
-		m.Details.Families = []string{}
-	}
-	return m
 }
