@@ -501,7 +501,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, unfair_queue, connection_limit, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, open_node, keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, outside_queue, invalid_certificate, expiring_certificate, lost_access_log, lost_log or lost_traces." }
+              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, cut_prompts, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, unfair_queue, connection_limit, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, open_node, keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, outside_queue, invalid_certificate, expiring_certificate, lost_access_log, lost_log or lost_traces." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }

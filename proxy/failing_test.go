@@ -136,10 +136,11 @@ func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
 func TestFailingFallbackComesBeforeALastResort(t *testing.T) {
 	longtest.SkipIfShort(t)
 	atBothDoors(t, "asleep", func(f *virtualFleet) {
-		f.addListing("spare", `{"id":"small"}`, cudaError)
+		spare := f.addListing("spare", `{"id":"small"}`, cudaError)
 		backendStates["asleep"].enter(f, f.start("a", chatAnswer))
-		if failed := f.askInTurn(10, "one"); failed != 10 {
-			f.Errorf("%d requests went to the engine that sleeps", 10-failed)
+		f.askInTurn(10, "one")
+		if spare.served.Load() < 10 {
+			f.Errorf("%d requests went to the engine that sleeps", 10-spare.served.Load())
 		}
 	}, withFallback, twoTenants)
 }

@@ -73,7 +73,7 @@ func TestABusyModelIsStoodInFor(t *testing.T) {
 		t.Errorf("%d %s", resp.StatusCode, text)
 	}
 	g.engines[1].answer(status(503))
-	if text := g.expect(503, "/v1/chat/completions", chat("hi")); !strings.Contains(text, "engine says 503") {
+	if text := g.expect(429, "/v1/chat/completions", chat("hi")); !strings.Contains(text, "engine says 429") {
 		t.Errorf("answer %s", text)
 	}
 }

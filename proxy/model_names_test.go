@@ -122,6 +122,23 @@ func TestRolloutsKeepTheirEngine(t *testing.T) {
 	}
 }
 
+func TestMergedTagsKeepWhatTheGatewayDoesNotKnow(t *testing.T) {
+	inVirtualFleet(t, "an old and a new Ollama, and vLLM", func(f *virtualFleet) {
+		f.addListing("a", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","details":{"format":"gguf"}}]}`))
+		f.addListing("b", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","capabilities":["tools"],"later":1,
+			"remote_host":"https://private","details":{"parent_model":"/private","context_length":2048,"embedding_length":64}}]}`))
+		f.addLimited("c", "m", 9000)
+		r := f.request("GET", "http://gateway/api/tags", "")
+		for member, want := range map[string]int{
+			`"tools"`: 2, `"later": 1`: 2, `"context_length": 2048`: 2, `"embedding_length": 64`: 2, `"context_length": 9000`: 1, "private": 0,
+		} {
+			if got := strings.Count(r.text, member); got != want {
+				f.Errorf("%s stands %d times, want %d, for the model and its alias:\n%s", member, got, want, r.text)
+			}
+		}
+	}, with(func(c *rigConfig) { c.Aliases = map[string]string{"short": "tiny"} }))
+}
+
 func TestOllamasCommandsWorkThroughAFleet(t *testing.T) {
 	inVirtualFleet(t, "two servers", func(f *virtualFleet) {
 		a, b := f.addListing("a", ollamaCards, echoBody), f.addListing("b", ollamaCards, echoBody)

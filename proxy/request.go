@@ -117,7 +117,7 @@ func (r *request) run(ctx context.Context, d door) error {
 			r.try.NoteFailure()
 			if err := r.switchModel(); err != nil || r.model.prompt.Parsed.Model == p.Parsed.Model {
 				r.past.CancelRetry()
-				return r.giveUp(d, nil) // the client gets the failure of the model that it had
+				return r.giveUp(d, nil)
 			}
 		case retry.SameModel:
 		}

@@ -57,7 +57,7 @@ func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
 	})
 }
 
-func TestEarlierRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
+func TestRefusalForLengthBehindACommentGivesWayToTheLongerEnginesFailure(t *testing.T) {
 	const tooLong = `{"error":{"message":"This model's maximum context length is 8192 tokens."}}`
 	inVirtualFleet(t, "the longer engine breaks", func(f *virtualFleet) {
 		var asked atomic.Int64
@@ -73,7 +73,7 @@ func TestEarlierRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
 		api := streamAPIs["responses"]
 		done := f.begin(api.path, api.body("hi"))
 		f.must(f.pool.Undrain("long"))
-		f.want(<-done, 200, `"error":{"code":"context_length_exceeded`)
+		f.want(<-done, 200, `"error":{"code":"backend_failed`)
 		if asked.Load() != 2 {
 			f.Errorf("%d engines were asked, want 2", asked.Load())
 		}

@@ -361,6 +361,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 		w.pool.log.Debug("cannot read backend properties", "backend", w.config.ID, "error", err)
 		return
 	}
+	w.setContexts(&properties, w.modelsAt)
 	w.maySleep = properties.MaySleep
 	w.propertiesFixed = properties.Fixed
 	c := properties.Capacity

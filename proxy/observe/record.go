@@ -74,7 +74,8 @@ type Record struct {
 	PromptTokens, CachedTokens, OutputTokens int64
 	// A count is the engine's unless it is marked here as the gateway's estimate.
 	PromptEstimated, OutputEstimated bool
-	// Uncacheable says that the request has tokens and no use for a cache, as embeddings and reranking. It counts in no hit rate.
+	// Uncacheable says that the request has tokens and no use for a cache, as embeddings, reranking and a prompt that its engine cuts.
+	// It counts in no hit rate.
 	Uncacheable bool
 	// Account says what became of the prompt's tokens. It is zero without an answer, and for an uncacheable request.
 	Account router.Account

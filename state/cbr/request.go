@@ -39,6 +39,11 @@ type Request struct {
 	Background bool
 	// MaxOutputTokens is the limit on the length of each answer, 0 for none.
 	MaxOutputTokens int64
+	// NumCtx is options.num_ctx, the context in tokens that a client of Ollama asks for; 0 for none.
+	NumCtx int64
+	// HasTokenIDs says that the body names tokens by their numbers, in its prompt or elsewhere, or has embeddings in place of
+	// text. Those mean other words to a model with another vocabulary.
+	HasTokenIDs bool
 	// Choices is how many answers the request asks for, over all its prompts; 0 for a single one.
 	Choices int64
 	// Prompts is how many prompts a completion lists; 0 for a single one.
@@ -135,6 +140,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			}
 		default:
 			e.describeOutput(req, e.keyOf(m), value)
+			req.HasTokenIDs = req.HasTokenIDs || hasTokenIDs(e.keyOf(m), value)
 			req.StoredHistory = req.StoredHistory || e.namesStoredText(e.keyOf(m), value)
 			req.PartialPrompt = req.PartialPrompt || isEmbeddedPrompt(e.keyOf(m), value)
 		}
@@ -169,6 +175,42 @@ func idOf(value []byte) string {
 // isEmbeddedPrompt reports whether a top-level member has embeddings in place of a text.
 func isEmbeddedPrompt(name, value []byte) bool {
 	return len(value) > 2 && (string(name) == "prompt_embeds" || string(name) == "input_embeds")
+}
+
+// hasTokenIDs reports whether a top-level member names tokens by their numbers.
+func hasTokenIDs(name, value []byte) bool {
+	if len(value) <= 2 { // a literal, or something empty
+		return false
+	}
+	switch string(name) {
+	case "prompt", "input", "inputs", "input_ids", "token_ids", "tokens", "context", "input_prefix", "input_suffix":
+		return listsNumbers(value)
+	case "logit_bias", "stop_token_ids", "allowed_token_ids", "logprob_token_ids", "token_ids_logprob":
+		return true
+	case "sampling_params":
+		return len(field(value, "logit_bias")) > 2 || len(field(value, "stop_token_ids")) > 2
+	}
+	return isEmbeddedPrompt(name, value)
+}
+
+// listsNumbers reports whether an encoded prompt or list has a number among its elements, or among those of a list within it.
+func listsNumbers(value []byte) bool {
+	if value[0] != tagPrompt && value[0] != tagArray {
+		return false
+	}
+	for rest := value[1:]; len(rest) > 0; {
+		switch rest[0] {
+		case tagNumber:
+			return true
+		case tagString:
+			rest = rest[bytes.IndexByte(rest, tagEnd)+1:]
+		case tagArray, tagEnd:
+			rest = rest[1:]
+		default: // such as a message
+			return false
+		}
+	}
+	return false
 }
 
 // namesStoredText reports whether a top-level member stands for the tokens of earlier requests.
@@ -304,6 +346,7 @@ func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 		req.limitOutput(value)
 	case "options":
 		req.limitOutput(field(value, "num_predict"))
+		req.NumCtx = countOf(field(value, "num_ctx"))
 	case "parameters", "sampling_params":
 		req.limitOutput(field(value, "max_new_tokens"))
 		req.limitOutput(field(value, "max_tokens"))

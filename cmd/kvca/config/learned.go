@@ -25,7 +25,7 @@ var (
 	learnedOptions = []string{
 		"share-responses", "steering", "steering-field", "engine-priority", "trusted-proxy", "allow-origin", "path", "path-prefix",
 		"session-header", "session-wait", "max-active", "time-per-token", "queue-size", "queue-bytes", "queue-wait",
-		"policy", "model-policy", "group-share", "alias", "fallback", "picker-fallbacks", "kv-lease",
+		"policy", "model-policy", "group-share", "alias", "fallback", "same-vocabulary", "picker-fallbacks", "kv-lease",
 		"drop-system-line", "cbr-out", "cbr-in", "cbr-behind", "cbr-order",
 		"max-body-bytes", "upload-idle", "write-idle", "stream-keepalive", "stream-idle", "first-output-timeout",
 		"max-websockets", "websocket-idle", "keep-stream-options",

@@ -151,6 +151,12 @@ func (s *Settings) requestOptions() []*Option {
 				s.Proxy.Fallbacks[model] = append(s.Proxy.Fallbacks[model], other)
 				return again, nil
 			}).reloadable(),
+		newOption("same-vocabulary", "says that token ids mean the same in both models, so that requests with them may use --fallback").
+			pairs("MODEL", "OTHER", true, func(model, other string) (bool, error) {
+				again := slices.Contains(s.Proxy.SameVocabulary[model], other)
+				s.Proxy.SameVocabulary[model] = append(s.Proxy.SameVocabulary[model], other)
+				return again, nil
+			}).reloadable(),
 		newOption("allow-origin", "origin of web pages that may call the client API, such as https://chat.example.com; * for any").
 			list("ORIGIN", func(v string) error {
 				s.Proxy.AllowedOrigins = append(s.Proxy.AllowedOrigins, v)

@@ -75,6 +75,7 @@ func newSettings() *Settings {
 	s.Proxy.Node = hostName()
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
+	s.Proxy.SameVocabulary = make(map[string][]string)
 	s.Proxy.GroupShares = make(map[string]float64)
 	s.Index = KVIndex{
 		Events: make(map[string]string), hashes: make(map[string]blockHashes), Tokenizers: make(map[string]string), LoadOnly: make(map[string]bool),

@@ -351,6 +351,10 @@ func findUnknownModels(s *config.Settings, tenants []*tenant.Tenant, isKnown fun
 		check("--fallback", model)
 		check("--fallback", others...)
 	}
+	for model, others := range s.Proxy.SameVocabulary {
+		check("--same-vocabulary", model)
+		check("--same-vocabulary", others...)
+	}
 	check("--alias", slices.Collect(maps.Values(s.Proxy.Aliases))...)
 	check("--model-policy", slices.Collect(maps.Keys(s.Router.Policies))...)
 	check("a --cbr-* setting", slices.Collect(maps.Keys(s.Proxy.Rules))...)

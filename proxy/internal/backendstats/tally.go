@@ -66,6 +66,8 @@ const (
 	recentLaterTokenLogs
 	recentTimedAnswers
 	recentAnswerLogs
+	// CutPrompts were shortened by the engine to fit its context.
+	CutPrompts
 	counters
 )
 
@@ -141,6 +143,8 @@ type Request struct {
 	Answered bool
 	// Empty says that it had no text, although text was asked for.
 	Empty bool
+	// WasCut says that the engine has shortened its prompt.
+	WasCut bool
 	// LostTokens is what a change of its tools or system text has cost, 0 without one.
 	LostTokens int64
 	// Later gives a stream's time per token.
@@ -184,6 +188,9 @@ func (r *Request) answerTally() (t Tally) {
 	}
 	if r.Empty {
 		t[EmptyAnswers] = 1
+	}
+	if r.WasCut {
+		t[CutPrompts] = 1
 	}
 	if r.isTimed() {
 		t.setTime(TimedAnswers, AnswerMicros, AnswerLogs, r.atBackend(r.Duration))

@@ -47,6 +47,8 @@ type Dialect struct {
 	Name string
 	// CachingAdvice is a sentence that tells an operator how to switch its prefix cache on.
 	CachingAdvice string
+	// ContextAdvice tells an operator how to end the cuts of Properties.CutsPrompts.
+	ContextAdvice string
 	// metricsFlag switches its metrics on, and cachedTokensFlag the count of cached tokens in its answers.
 	metricsFlag, cachedTokensFlag string
 	// IgnoresCacheSalt says that requests with different values of cache_salt share its cache. SaltScope is a phrase that says
@@ -121,6 +123,8 @@ type Dialect struct {
 	DefaultModel string
 	// AssumesModel says that it serves a request without a model.
 	AssumesModel bool
+	// TakesNumCtx says that it loads a model with the context that a request names in options.num_ctx.
+	TakesNumCtx bool
 	// RefusesServiceTier says that a request with the member service_tier fails.
 	RefusesServiceTier bool
 
@@ -162,6 +166,26 @@ type Properties struct {
 	BootstrapPort int
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
+	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.
+	CutsPrompts bool
+	// Contexts has its models by name, loaded or not, if it sets a context at each load. It has up to 2*MaxModels entries.
+	Contexts map[string]ModelContext
+}
+
+// ModelContext is what an engine says of one model's context, in tokens. 0 is unknown.
+type ModelContext struct {
+	// Loaded is that in memory, and Longest the most that the model takes.
+	Loaded, Longest int64
+}
+
+// addContext enters what is known of a model's context, and keeps what is known already.
+func (p *Properties) addContext(model string, c ModelContext) {
+	if p.Contexts == nil {
+		p.Contexts = make(map[string]ModelContext)
+	}
+	if known, ok := p.Contexts[model]; ok || len(p.Contexts) < 2*MaxModels {
+		p.Contexts[model] = ModelContext{Loaded: max(known.Loaded, c.Loaded), Longest: max(known.Longest, c.Longest)}
+	}
 }
 
 // Named returns the dialect with this Name, or Generic.

@@ -7,17 +7,25 @@ var lmStudio = &Dialect{
 	Name:  "lm-studio",
 	owner: "organization_owner",
 
+	ContextAdvice: "Load the model in LM Studio with a longer context, or set its context overflow to stop at the limit.",
+
 	IgnoresCacheSalt: true,
 
 	readProperties: readLMStudioProperties,
 }
 
-// readLMStudioProperties reads which models are loaded. A request may name a model by its key, or by the id of an instance.
+// readLMStudioProperties reads which models are loaded. A request may name a model by its key, or by the id of an instance. LM Studio
+// does not tell whether it is set to cut long prompts, which is its default.
 func readLMStudioProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var page struct {
 		Models []struct {
 			Key       string
-			Instances []struct{ ID string } `json:"loaded_instances"`
+			Instances []struct {
+				ID     string
+				Config struct {
+					Context int32 `json:"context_length"`
+				}
+			} `json:"loaded_instances"`
 		}
 	}
 	if err := get("/api/v1/models", &page); err != nil {
@@ -34,7 +42,16 @@ func readLMStudioProperties(get Getter, _ []ModelCard) (Properties, error) {
 		}
 	}
 	slices.Sort(loaded)
-	return loadsOnDemand(slices.Compact(loaded), running), nil
+	p := loadsOnDemand(slices.Compact(loaded), running)
+	p.CutsPrompts = true
+	for _, model := range page.Models {
+		p.addContext(model.Key, ModelContext{})
+		for _, instance := range model.Instances {
+			p.addContext(model.Key, ModelContext{Loaded: int64(instance.Config.Context)})
+			p.addContext(instance.ID, ModelContext{Loaded: int64(instance.Config.Context)})
+		}
+	}
+	return p, nil
 }
 
 // readOldLMStudioProperties is for versions before 0.4. It returns the zero value if a proxy passes only OpenAI's paths.

@@ -26,7 +26,10 @@ var Ollama = &Dialect{
 	owner:    ollamaNamespace,
 	ownsCard: isOllamaCard,
 
+	ContextAdvice: "Restart Ollama with a larger OLLAMA_CONTEXT_LENGTH. Where a client or a Modelfile sets num_ctx, raise that.",
+
 	IgnoresCacheSalt: true,
+	TakesNumCtx:      true,
 
 	readProperties: readOllamaProperties,
 
@@ -36,6 +39,7 @@ var Ollama = &Dialect{
 
 	signs: Signs{NeverAborts: true},
 	errors: errorWords{
+		tooLong:    []string{"prompt is longer than the context length", "input length exceeds the context length"},
 		badRequest: []string{"required for image input", "image: unknown format"},
 		loadFailed: []string{
 			"process has terminated", "timed out waiting for llama", "error starting llama-server", "error loading model",
@@ -67,7 +71,10 @@ type ollamaModel struct {
 	// RemoteHost is set for a model that runs in Ollama's cloud.
 	RemoteHost   string   `json:"remote_host"`
 	Capabilities []string // at /api/tags, in newer versions
-	Details      struct{ Family string }
+	Details      struct {
+		Family  string
+		Context int32 `json:"context_length"` // the model's limit, in newer versions
+	}
 }
 
 // oneSlotFamilies get one slot whatever OLLAMA_NUM_PARALLEL is, as of August 2026 (server/sched.go).
@@ -81,12 +88,10 @@ func (m *ollamaModel) hasOneSlot() bool {
 	return m.RemoteHost == "" && (onlyEmbeds || slices.Contains(oneSlotFamilies, m.Details.Family))
 }
 
-// readOllamaModelSlots returns the models with one slot. It asks for those that are not loaded too, since a batch often begins with one.
-func readOllamaModelSlots(get Getter, loaded []ollamaModel) map[string]int {
-	var stored struct{ Models []ollamaModel }
-	_ = get("/api/tags", &stored) // the loaded models are known without it
+// ollamaModelSlots returns those of the models that have one slot.
+func ollamaModelSlots(models []ollamaModel) map[string]int {
 	slots := make(map[string]int)
-	for _, model := range slices.Concat(loaded, stored.Models) {
+	for _, model := range models {
 		if model.hasOneSlot() && len(slots) < 2*MaxModels {
 			slots[model.Name] = 1
 			slots[strings.TrimSuffix(model.Name, DefaultTag)] = 1 // a configured name may lack the tag
@@ -95,9 +100,9 @@ func readOllamaModelSlots(get Getter, loaded []ollamaModel) map[string]int {
 	return slots
 }
 
-// readOllamaProperties reads which models are loaded. It returns the zero value if a proxy passes only
+// readOllamaProperties reads which models are loaded, and with which context. It learns neither if a proxy passes only
 // OpenAI's paths. Ollama does not tell its OLLAMA_NUM_PARALLEL, whose default is 1, and which holds for each model.
-func readOllamaProperties(get Getter, _ []ModelCard) (Properties, error) {
+func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	var running struct{ Models []ollamaModel }
 	err := get("/api/ps", &running)
 	_, notJSON := errors.AsType[*json.SyntaxError](err)
@@ -105,22 +110,32 @@ func readOllamaProperties(get Getter, _ []ModelCard) (Properties, error) {
 		return Properties{}, err
 	}
 	if running.Models == nil {
-		return Properties{}, nil
+		return Properties{CutsPrompts: true}, nil
 	}
+	var stored struct{ Models []ollamaModel } // a batch often begins with a model that is not loaded
+	_ = get("/api/tags", &stored)             // the loaded models are known without it
+	models := slices.Concat(running.Models, stored.Models)
 	names := []string{}
 	tokens := 0
 	for _, model := range running.Models[:min(len(running.Models), MaxModels)] {
 		names = append(names, model.Name)
 		tokens += int(model.Context)
 	}
-	return Properties{Capacity: router.Capacity{
+	p := Properties{CutsPrompts: true, Capacity: router.Capacity{
 		Kind:   FromEngine(router.CacheSlots),
 		Slots:  router.Count(1, router.FromDefault),
 		Tokens: router.Count(tokens, router.FromDefault),
 		Loaded: FromEngine(names),
 
 		SlotsPerModel:      true,
-		ModelSlots:         readOllamaModelSlots(get, running.Models),
+		ModelSlots:         ollamaModelSlots(models),
 		KeepsSeveralModels: len(names) > 1,
-	}}, nil
+	}}
+	for _, model := range models {
+		p.addContext(model.Name, ModelContext{Loaded: int64(model.Context), Longest: int64(model.Details.Context)})
+	}
+	for _, card := range cards {
+		p.addContext(card.ID, ModelContext{})
+	}
+	return p, nil
 }

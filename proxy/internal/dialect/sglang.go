@@ -25,6 +25,7 @@ const (
 var sglang = &Dialect{
 	Name:          "sglang",
 	CachingAdvice: "Start it without --disable-radix-cache.",
+	ContextAdvice: "Restart SGLang with a larger --context-length, or without --allow-auto-truncate, so that clients get an error.",
 	owner:         sglangOwner,
 
 	metricsFlag:      "--enable-metrics",
@@ -108,6 +109,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Replicas      uint16 `json:"dp_size"`
 		Groups        uint16 `json:"attn_dp_size"`
 		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
+		CutsPrompts   bool   `json:"allow_auto_truncate"`
 		Schedulers    []struct {
 			Slots uint32 `json:"effective_max_running_requests_per_dp"`
 		} `json:"internal_states"`
@@ -121,6 +123,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Capacity:      router.Capacity{Slots: router.Count(slots, router.FromEngine)},
 		Ranks:         ranks,
 		BootstrapPort: int(info.BootstrapPort),
+		CutsPrompts:   info.CutsPrompts,
 		Fixed:         info.Replicas > 0 || info.BootstrapPort > 0,
 	}, err
 }

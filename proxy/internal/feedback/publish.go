@@ -58,7 +58,9 @@ func (s *Service) countForBackend(r *intake.Record) {
 	answered := r.End == observe.EndWhole
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Backend != nil && r.Work != router.WorkNone {
-		s.backendStats.CountRequest(&backendstats.Request{Record: &r.Record, Answered: answered, Empty: r.Empty, LostTokens: r.LostTokens, Later: r.Later})
+		s.backendStats.CountRequest(&backendstats.Request{
+			Record: &r.Record, Answered: answered, Empty: r.Empty, WasCut: r.WasCut, LostTokens: r.LostTokens, Later: r.Later,
+		})
 		s.countForTrial(r)
 	}
 }

@@ -45,6 +45,7 @@ type Reporter struct {
 	// tokensPerEvent is that of the backend at the stream's first chunk, and 0 before it.
 	tokensPerEvent float64
 	meter          tokentime.Meter
+	cut            prompt.Cut
 }
 
 // NewReporter returns the reporter of the attempt that has the reservation.
@@ -59,6 +60,9 @@ func (f *Reporter) NoteSent(at time.Time) {
 	r.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 1)
 	r.Sent = max(at.Sub(r.Began), 1) // 0 would mean that it was not sent
 	r.LoadsModel = f.service.loads.join(r, f.Reservation.Ticket)
+	if b := f.contextBackend(); b != nil {
+		b.ReportContextAsked(f.Prompt.Request.Model, f.Prompt.NumCtx())
+	}
 	r.Pace = router.UsualPace(f.Reservation.Ticket)
 	r.Choices = f.Prompt.Parsed.Choices
 	r.Backlog = router.Backlog(f.Reservation.Ticket)
@@ -68,6 +72,14 @@ func (f *Reporter) NoteSent(at time.Time) {
 		r.Gateway = at.Sub(r.Began) - r.Queued
 		f.Call.Env.Metrics.ObserveGatewayTime(at.Sub(f.Prompt.ParsedAt) - r.Queued)
 	}
+}
+
+// contextBackend returns the ticket's backend if the request may set or exceed a context there, and else nil.
+func (f *Reporter) contextBackend() *backend.Backend {
+	if !f.Call.Env.Pool.MayCutPrompts() || f.Prompt.Request.Work == router.WorkNone {
+		return nil
+	}
+	return f.servingBackend()
 }
 
 // NoteRetry adds an attempt to the record's failed ones, before the request is routed again.
@@ -154,6 +166,9 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	f.noteBacklog()
 	f.Reservation.Ticket.Begin()
 	f.service.loads.finish(&f.Call.Record)
+	if b := f.contextBackend(); b != nil {
+		b.ReportContextLoaded(f.Prompt.Request.Model, f.Prompt.NumCtx())
+	}
 	if o.Answer.Events {
 		f.Call.Record.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 0)
 	}
@@ -424,6 +439,7 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 		return
 	}
 	r.PromptTokens, r.CachedTokens = u.Prompt, u.Cached
+	f.recordCut()
 	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
 		f.recordChoices(apart)
 	}
@@ -434,6 +450,17 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 	if r.CachedTokens < 0 && r.End == observe.EndWhole && !f.HasUnknownSource() && f.service.backendStats.ReportsCached(backendstats.ComputedOn(&r.Record)) {
 		r.CachedTokens = 0
 	}
+}
+
+// recordCut judges whether the engine has cut the recorded prompt. Such a prompt begins elsewhere with each turn, so no cache helps it.
+func (f *Reporter) recordCut() {
+	r := &f.Call.Record
+	if f.contextBackend() == nil || r.PromptTokens <= 0 {
+		return
+	}
+	f.cut = f.Prompt.JudgeCut(f.Prompt.ContextAt(f.Reservation.Ticket.Backend), r.PromptTokens)
+	r.WasCut = f.cut == prompt.WasCut
+	r.Uncacheable = r.Uncacheable || f.cut != prompt.NotCut
 }
 
 // recordChoices records the usage of an engine that counts each choice apart. In a whole answer, a choice without counts is
@@ -480,6 +507,9 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 		f.Call.Env.Metrics.NoUsage.WithLabelValues(f.Prompt.Parsed.Model).Inc()
 	}
 	if r.PromptEstimated || !f.isMeasuredBy(a) || f.HasUnknownSource() {
+		return
+	}
+	if f.cut != prompt.NotCut { // the counts are of another text than the one that was routed
 		return
 	}
 	prompt, cached := r.PromptTokens/a.Answers(), r.CachedTokens/a.Answers()

@@ -67,6 +67,7 @@ func Kinds() []string {
 		OpenNode, KeysNotInForce, NotJoined, RefusedSettings, MissingEngineKey, NoLiveSource,
 		InvalidCertificate, ExpiringCertificate,
 		SlowNode, OutsideQueue, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
+		CutPrompts,
 		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel, LostAccessLog, LostLog, LostTraces,
@@ -159,7 +160,7 @@ func Diagnose(f *Fleet) []Finding {
 	found := mergeAlike(slices.Concat(
 		membershipFaults(f), certificateFaults(f),
 		slowNodes(f), nodesOutsideQueue(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
-		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f),
+		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f), cutPrompts(f.Backends),
 		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),

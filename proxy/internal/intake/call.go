@@ -214,6 +214,8 @@ type Record struct {
 	InheritsSide bool
 	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
 	LostTokens int64
+	// WasCut says that the engine has shortened the prompt to fit its context.
+	WasCut bool
 
 	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
 	Backend *router.Backend

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 )
 
@@ -53,11 +54,60 @@ func (m *ModelResolver) chooseFallback(model string) string {
 // that fits, or "".
 func (m *ModelResolver) firstFallback(model, except string, fits func(model string) bool) string {
 	for _, other := range m.cfg.Fallbacks[model] {
-		if other != except && m.mayUse(other) && fits(other) {
+		if other != except && m.mayFallBack(model, other) && fits(other) && m.hasContextFor(other) {
 			return other
 		}
 	}
 	return ""
+}
+
+// mayFallBack reports whether the request may go from a model to that fallback, whatever the state of its backends.
+func (m *ModelResolver) mayFallBack(model, other string) bool {
+	return m.mayUse(other) && (!m.usesTokenIDs() || m.cfg.HaveSameVocabulary(model, other))
+}
+
+// usesTokenIDs reports whether the request or its answer names tokens by their numbers.
+func (m *ModelResolver) usesTokenIDs() bool {
+	return m.needs.hasTokenIDs || m.call.Client.Endpoint.Tokenizes
+}
+
+// hasContextFor reports whether a fallback can serve without its backends that are too short for the prompt.
+func (m *ModelResolver) hasContextFor(model string) bool {
+	return m.CanServeWithout(model, func(b *router.Backend) bool { return m.isTooShort(b, model) })
+}
+
+// mayFit reports whether a fallback has a backend that is not too short for the prompt, or has none to judge by.
+func (m *ModelResolver) mayFit(model string) bool {
+	members, _ := m.pool.Model(model)
+	return len(members) == 0 || slices.ContainsFunc(members, func(b *router.Backend) bool { return !m.isTooShort(b, model) })
+}
+
+// whyNoFallback is a sentence for the client of a model whose fallbacks are up and unfit for its request, and else "".
+func (m *ModelResolver) whyNoFallback(model string) string {
+	for _, other := range m.cfg.Fallbacks[model] {
+		switch {
+		case m.noFallback || !m.mayUse(other):
+		case slices.Contains(m.barred.Models, other):
+			return "A fallback model has refused the request."
+		case !m.canServe(other):
+		case !m.mayFallBack(model, other):
+			return "Token ids go to a fallback model only if the operator's --same-vocabulary says that they mean the same there."
+		case !m.hasContextFor(other):
+			return "The fallback model has too little context for this request."
+		}
+	}
+	return ""
+}
+
+// WithFallbackNote returns an error of the model that the client has asked for, and adds why no fallback has served in its place.
+func (p *Prompt) WithFallbackNote(err *apierror.Error) *apierror.Error {
+	why := p.models.whyNoFallback(p.AskedModel())
+	if why == "" {
+		return err
+	}
+	noted := *err
+	noted.Message += " " + why
+	return &noted
 }
 
 // canServe reports whether the model has eligible backends that can answer and whose traffic share is not 0, and has not failed
@@ -97,8 +147,8 @@ func canAnswer(members []*router.Backend, usable func(*router.Backend) bool) boo
 	})
 }
 
-// askedModel is the model that the client has named, whichever one serves it.
-func (p *Prompt) askedModel() string { return cmp.Or(p.models.fallbackFor, p.Parsed.Model) }
+// AskedModel is the model that the client has named, whichever one serves it.
+func (p *Prompt) AskedModel() string { return cmp.Or(p.models.fallbackFor, p.Parsed.Model) }
 
 // maySwitchModel is false for a request that only its current model can serve.
 func (p *Prompt) maySwitchModel() bool {
@@ -107,11 +157,13 @@ func (p *Prompt) maySwitchModel() bool {
 
 // UsableFallbacks lists the fallback models that the request may use, whatever their backends' state.
 func (p *Prompt) UsableFallbacks() []string {
-	all := p.models.cfg.Fallbacks[p.askedModel()]
+	all := p.models.cfg.Fallbacks[p.AskedModel()]
 	if len(all) == 0 || !p.maySwitchModel() {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(model string) bool { return !p.models.mayUse(model) })
+	return slices.DeleteFunc(slices.Clone(all), func(model string) bool {
+		return !p.models.mayFallBack(p.AskedModel(), model) || !p.models.mayFit(model)
+	})
 }
 
 // FallbackFor is the model that the client has asked for if this prompt is for another one, and else "".
@@ -137,7 +189,7 @@ func (p *Prompt) HasBetterModel(bar Barred) bool {
 
 // otherModelFits reports whether the request may switch to a model that fits.
 func (p *Prompt) otherModelFits(fits func(model string) bool) bool {
-	m, asked := &p.models, p.askedModel()
+	m, asked := &p.models, p.AskedModel()
 	if !p.maySwitchModel() {
 		return false
 	}

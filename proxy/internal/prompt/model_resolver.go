@@ -28,6 +28,7 @@ type ModelResolver struct {
 	call   *intake.Call
 	caller *intake.Caller
 	barred Barred
+	needs  needs
 
 	fallbackFor string // the model that was asked for, if another serves the request
 	unknownName string // the start of a name that no backend serves, for the request's record
@@ -37,6 +38,14 @@ type ModelResolver struct {
 // NewModelResolver returns the resolver of a call that has had no attempt.
 func NewModelResolver(c *intake.Call) *ModelResolver {
 	return &ModelResolver{pool: c.Env.Pool, cfg: c.Config, call: c, caller: &c.Caller}
+}
+
+// needs is what a call asks of any model that serves it. It is the zero value until the body has been parsed.
+type needs struct {
+	isRead      bool
+	length      length
+	numCtx      int64 // see Prompt.NumCtx
+	hasTokenIDs bool
 }
 
 // resolveModel returns the model for a name, which may be empty, and the rules of its CBR. An
@@ -54,6 +63,9 @@ func (m *ModelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 		model = other
 	}
 	if _, known := m.pool.Model(model); !known {
+		if why := m.whyNoFallback(model); why != "" && m.mayUse(model) { // the operator has named the model, so it may come back
+			return "", nil, apierror.Unavailable("no_backend", "No backend serves the model at the moment. "+why)
+		}
 		return "", nil, m.unknownModelError(name)
 	}
 	if !m.mayUse(model) {

@@ -96,14 +96,6 @@ func (p *Prompt) Kind() backend.RequestKind {
 	return backend.RequestKind{Model: q.Model, Path: p.Call.Client.Endpoint.Path, Stream: !q.Unstreamed, Tools: p.hasTools, Media: q.Media}
 }
 
-// ContextLength is that of the request's model at a backend, in tokens; 0 if unknown.
-func (p *Prompt) ContextLength(facts *router.Backend) int64 {
-	if b := p.models.pool.Of(facts); b != nil {
-		return b.ContextLength(p.Request.Model)
-	}
-	return 0
-}
-
 // NameInRecord makes the call's record name this prompt's model and work.
 func (p *Prompt) NameInRecord() {
 	r := &p.Call.Record

@@ -91,6 +91,7 @@ func (p *Prompt) ReadFallback(s *Service, previous *Prompt, bar Barred) error {
 	defer r.releaseParser()
 	p.ParsedAt = previous.ParsedAt
 	p.models.barred = bar
+	p.models.needs = previous.models.needs // so that all models are judged alike
 	if err := r.body.RestoreModel(); err != nil {
 		return err
 	}
@@ -254,8 +255,7 @@ func (r *reader) identifyBody() error {
 	if lacksModel(err) && e.NeedsModel {
 		parsed, err = r.parseWithDefaultModel(err)
 	}
-	if parsed.PreviousResponseID != "" && r.models.fallbackFor != "" {
-		r.models.noFallback = true // another model does not have the stored response
+	if err == nil && r.readNeeds(&parsed) {
 		parsed, err = r.parse()
 	}
 	if err != nil {
@@ -287,6 +287,23 @@ func (r *reader) identifyBody() error {
 		return r.body.ReplaceModel(parsed.ModelSpan, quoted)
 	}
 	return nil
+}
+
+// readNeeds tells the resolver what the body needs of a model, and reports whether that changes the choice of a fallback. The parser
+// has had to choose before it read the prompt.
+func (r *reader) readNeeds(parsed *cbr.Request) (choosesAgain bool) {
+	m := &r.models
+	if !m.needs.isRead {
+		m.needs = needs{isRead: true, length: r.measure(parsed), hasTokenIDs: parsed.HasTokenIDs}
+		if r.client.Endpoint.Style == apierror.Ollama { // its other APIs ignore the option
+			m.needs.numCtx = parsed.NumCtx
+		}
+	}
+	if m.fallbackFor == "" {
+		return false
+	}
+	m.noFallback = parsed.PreviousResponseID != "" // another model does not have the stored response
+	return m.chooseFallback(m.fallbackFor) != parsed.Model
 }
 
 // headBytes is the length of all that stands before a prompt's messages, in bytes of CBR, and at least 1.

@@ -305,12 +305,20 @@ func ClientError(p *prompt.Prompt, err error) error {
 	if own, ok := err.(*apierror.Error); ok {
 		return own
 	}
-	if errors.Is(err, router.ErrNoBackend) {
-		if p.Call.Record.Attempts > 0 {
-			return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it answered. Try again."}
-		}
-		list, _ := p.Call.Env.Pool.Model(p.Parsed.Model)
-		return prompt.NoBackend(list)
+	switch {
+	case !errors.Is(err, router.ErrNoBackend):
+		return p.WithFallbackNote(attemptError(err))
+	case p.Call.Record.Attempts > 0:
+		return p.WithFallbackNote(&apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it answered. Try again."})
+	}
+	list, _ := p.Call.Env.Pool.Model(p.Parsed.Model)
+	return p.WithFallbackNote(prompt.NoBackend(list))
+}
+
+// attemptError is the client's error for an attempt that got no response.
+func attemptError(err error) *apierror.Error {
+	if own, ok := err.(*apierror.Error); ok {
+		return own
 	}
 	if err == attempt.ErrStopped {
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: stoppedMessage}

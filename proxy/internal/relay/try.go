@@ -73,7 +73,7 @@ func (t *Try) Result() retry.Result {
 
 // ChooseFailure settles what the client gets when no further attempt follows. noGrant is the reason why a retry got no backend,
 // or nil if the try's own failure is the last one. If the last failure has no response, or only shows that its backend is unfit,
-// an earlier backend's refusal says more.
+// an earlier backend's refusal says more. A fallback's failure gives way to that of the client's own model.
 func (t *Try) ChooseFailure(noGrant error) {
 	o := &t.Outcome
 	if noGrant == nil {
@@ -86,6 +86,14 @@ func (t *Try) ChooseFailure(noGrant error) {
 		t.setEnd(attempt.Aborted)
 		return
 	}
+	switch withheld := t.past.WithheldRefusal(); {
+	case noGrant != nil:
+	case t.Prompt.FallbackFor() != "":
+		t.replaceFallbackFailure()
+	case withheld != nil:
+		o.Close()
+		o.Err = withheld
+	}
 	if refusal := t.past.LastRefusal(); refusal != nil && (o.Response == nil || o.Unfit) {
 		o.Close()
 		o.Response = refusal.Response
@@ -96,6 +104,25 @@ func (t *Try) ChooseFailure(noGrant error) {
 	}
 	if t.past.HasCrashedEngines(t.Call) {
 		o.ForbidRetry()
+	}
+}
+
+// replaceFallbackFailure gives the client the error of the model that it has asked for. A fallback's 400 would blame a request that
+// its own model takes, and clients don't repeat such a request.
+func (t *Try) replaceFallbackFailure() {
+	asked := t.Prompt.FallbackFor()
+	members, _ := t.Call.Env.Pool.Model(asked)
+	own := prompt.NoBackend(members)
+	if err := t.past.LastError(); err != nil {
+		own = attemptError(err)
+	}
+	noted := *own
+	noted.Message += " A fallback model has not served the request either."
+	t.Outcome.Close()
+	t.Outcome.Err = &noted
+	t.Call.Record.Model = asked
+	if t.Call.Record.Alias == asked {
+		t.Call.Record.Alias = ""
 	}
 }
 

@@ -2,7 +2,9 @@ package retry
 
 import (
 	"cmp"
+	"math"
 	"slices"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
@@ -22,14 +24,12 @@ var (
 	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
 	excludedLost       = router.Exclusion{Why: "may still work on the request"}
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
+	excludedCutting    = router.Exclusion{Why: "may cut the prompt to fit its context"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
 	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
 	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
 )
-
-// maxBytesPerToken is more bytes of CBR than a token of ordinary text has.
-const maxBytesPerToken = 6
 
 // Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
 // among them, so a new reason to exclude a backend is one more filter in ReadFleet or ReadPreferred.
@@ -70,6 +70,9 @@ func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
 // other backend can.
 func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 	c.ReadFleet(notAsFallback...)
+	if c.prompt.Call.Env.Pool.MayCutPrompts() && c.Request.Work != router.WorkNone {
+		c.applyContexts() // first, since the other reasons cost only time
+	}
 	c.excludeAvoided()
 	c.keepAtRefuser()
 	c.excludeRefusing()
@@ -136,6 +139,30 @@ func (c *Candidates) excludeWithoutPath() {
 	}
 }
 
+// applyContexts excludes the backends that may cut the prompt while another has a longer context, and tells the router which would
+// load the model again. An unknown context counts as the longest. If the prompt clearly fits nowhere, the backends that cut are alike.
+func (c *Candidates) applyContexts() {
+	contexts := make([]backend.Context, len(c.Backends))
+	var longest int64
+	c.Request.Reloads = make(map[*router.Backend]time.Duration)
+	for i, b := range c.Backends {
+		contexts[i] = c.prompt.ContextAt(b)
+		if c.isEligible(b) {
+			longest = max(longest, cmp.Or(contexts[i].Tokens, math.MaxInt64))
+		}
+		if contexts[i].Reloads {
+			c.Request.Reloads[b] = time.Since(contexts[i].UsedAt)
+		}
+	}
+	var cutting []*router.Backend
+	for i, b := range c.Backends {
+		if c.prompt.MayBeCut(contexts[i]) && (contexts[i].Tokens < longest || c.prompt.ClearlyExceeds(longest)) {
+			cutting = append(cutting, b)
+		}
+	}
+	c.exclude(c.replaceable(cutting...), excludedCutting)
+}
+
 // excludeAvoided excludes the backends that have just refused similar requests.
 func (c *Candidates) excludeAvoided() {
 	pool := c.prompt.Call.Env.Pool
@@ -161,7 +188,7 @@ func (c *Candidates) excludeAvoided() {
 // exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
 func (c *Candidates) exceedsContext(b *router.Backend) bool {
 	length := c.prompt.ContextLength(b)
-	return len(c.Request.Chain) > 0 && length > 0 && c.Request.Bytes/maxBytesPerToken > length
+	return len(c.Request.Chain) > 0 && length > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
 }
 
 // avoidance is the exclusion of a backend that one of the scopes avoids.

@@ -73,6 +73,7 @@ type failedAttempt struct {
 	causedAvoidance bool // the refusal made the pool steer similar requests away from source
 	movedOn         bool // the request went to another engine, to show whose fault the refusal was
 
+	err     error           // why the attempt has no response for the client, if so
 	refusal *EarlierRefusal // nil if the attempt left no error response
 }
 
@@ -118,7 +119,7 @@ func (h *History) Barred() (bar prompt.Barred) {
 			bar.Backends = append(bar.Backends, f.tried...)
 		}
 	}
-	bar.IsRetry = h.countedAttempts() > 0 || h.LastRefusal() != nil
+	bar.IsRetry = h.countedAttempts() > 0 || h.latest(func(f *failedAttempt) bool { return f.refusal != nil || f.tooShort != nil }) != nil
 	return bar
 }
 
@@ -159,10 +160,26 @@ func (h *History) FollowsLateFailure(b *backend.Backend) bool {
 // CancelRetry notes that the latest failed attempt is the last one after all, so its response is no earlier refusal.
 func (h *History) CancelRetry() { h.failures[len(h.failures)-1].refusal = nil }
 
-// LastRefusal returns the latest error response after which the request was tried again, or nil.
+// LastRefusal returns the latest error response of the client's own model after which the request was tried again, or nil.
 func (h *History) LastRefusal() *EarlierRefusal {
-	if f := h.latest(func(f *failedAttempt) bool { return f.refusal != nil }); f != nil {
+	if f := h.latest(func(f *failedAttempt) bool { return f.refusal != nil && f.prompt.FallbackFor() == "" }); f != nil {
 		return f.refusal
+	}
+	return nil
+}
+
+// LastError returns why the latest attempt at the client's own model got no response, or nil if there is no such attempt.
+func (h *History) LastError() error {
+	if f := h.latest(func(f *failedAttempt) bool { return f.err != nil && f.prompt.FallbackFor() == "" }); f != nil {
+		return f.err
+	}
+	return nil
+}
+
+// WithheldRefusal returns the error that the client gets in place of the latest attempt's response, or nil.
+func (h *History) WithheldRefusal() error {
+	if n := len(h.failures); n > 0 && h.failures[n-1].err == errLongerContextAway {
+		return errLongerContextAway
 	}
 	return nil
 }

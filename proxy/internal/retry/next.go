@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
+	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -82,6 +84,13 @@ func (h *History) Next(r Result) Step {
 		return SameModel
 	}
 	next := d.decide()
+	if next == GiveUp && d.lacksLongerContext() {
+		d.failure.err = errLongerContextAway
+	}
+	if next == GiveUp && d.leavesModel() {
+		d.failure.endsModel = true
+		next = OtherModel
+	}
 	if next != GiveUp {
 		d.keepRefusal()
 	}
@@ -102,6 +111,7 @@ func (h *History) addFailure(r Result) *decision {
 		prompt: r.Prompt, source: r.Outcome.Source, hadRank: r.HadRank, wasSplit: r.Ticket.Prefill != nil, endsSplitting: r.Recovery.EndsSplitting,
 	})
 	d := &decision{Result: r, call: r.Prompt.Call, past: h, failure: &h.failures[len(h.failures)-1]}
+	d.failure.err = r.Outcome.Err
 	d.fleet.Open(r.Prompt, h)
 	return d
 }
@@ -145,6 +155,38 @@ func (d *decision) decide() Step {
 	return d.moveOn(suspected)
 }
 
+// errLongerContextAway stands in for a refusal for length, which would make the client drop a prompt that the model takes.
+var errLongerContextAway = apierror.Unavailable("no_backend",
+	"The backends with enough context for this request can't take it at the moment. Try again shortly.")
+
+// lacksLongerContext reports whether an engine has refused the prompt for its length, while one that may take it is out of service or
+// has failed the request.
+func (d *decision) lacksLongerContext() bool {
+	o := d.Outcome
+	if o.Cause != backend.TooLong || o.Source == nil || o.Spent {
+		return false
+	}
+	length := d.Prompt.ContextLength(o.Source.Facts())
+	d.fleet.ReadFleet()
+	return length > 0 && slices.ContainsFunc(d.fleet.Backends, func(b *router.Backend) bool {
+		other := d.Prompt.ContextAt(b)
+		mayTake := other.Tokens > length && !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.IsLikelyCut(other)
+		return mayTake && waiting.SameRole(b, o.Source.Facts()) && (!prompt.IsAvailable(b) || slices.Contains(d.fleet.Request.Tried, b))
+	})
+}
+
+// leavesModel reports whether a refusal that is final for one model lets the request go on to another. That holds for any refusal of a
+// fallback, since the fault may be that model's alone, such as a short context or no support for images. A refusal of the request
+// costs the engine nothing, and so needs no budget.
+func (d *decision) leavesModel() bool {
+	o := d.Outcome
+	isModelsFault := d.Prompt.FallbackFor() != "" || d.failure.err == errLongerContextAway
+	if !isModelsFault || o.End() != attempt.Refused || o.Retryable() || o.Spent || d.past.trail.AtLimit() {
+		return false
+	}
+	return d.fleet.hasOtherModel() && (o.EngineFailure() == backend.NoFailure || d.spendRetry(true))
+}
+
 // sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a
 // request is sent bare once.
 func (d *decision) sendBare() Step {
@@ -164,7 +206,10 @@ func (d *decision) moveToLongerContext() Step {
 		return GiveUp
 	}
 	d.fleet.ReadFleet()
-	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool { return d.Prompt.ContextLength(b) > length })
+	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool {
+		other := d.Prompt.ContextAt(b)
+		return other.Tokens > length && !d.Prompt.IsLikelyCut(other) // the refusal is better than a cut
+	})
 	short = d.fleet.replaceable(short...)
 	if !slices.Contains(short, refusing) {
 		return GiveUp
@@ -242,10 +287,11 @@ func (d *decision) spendRetry(first bool) bool {
 	return allowed
 }
 
-// keepRefusal copies the attempt's error response. The refusal of a rank is left out, since the client has named none.
+// keepRefusal copies the attempt's error response. The refusal of a rank is left out, since the client has named none. So
+// is one for length: the request goes on only to a longer context, whose failure says more.
 func (d *decision) keepRefusal() {
 	o := d.Outcome
-	if o.Response == nil || o.Cause == backend.NoSuchRank {
+	if o.Response == nil || o.Cause == backend.NoSuchRank || o.Cause == backend.TooLong {
 		return
 	}
 	if copied := backend.CopyError(o.Response); copied != nil {

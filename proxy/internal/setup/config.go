@@ -83,6 +83,9 @@ type Config struct {
 	// Fallbacks are, for a model's own name, other models that answer in its place
 	// while none of its backends can, in order. Their answers say so in X-KVCA-Model.
 	Fallbacks map[string][]string
+	// SameVocabulary lists, for a model's own name, the models in which its token ids mean the same. It holds in both directions.
+	// A request with token ids falls back only to those.
+	SameVocabulary map[string][]string
 	// GroupShares gives the backends of a group, by its name, a percentage of each model's conversations, whatever
 	// the load. The other backends get the rest. They add up to 100 at most. Nodes with other shares send some
 	// conversations back and forth.
@@ -261,6 +264,11 @@ func (c *Config) allSessionHeaders() (names []string) {
 
 // Shares returns the groups' shares of each model's conversations.
 func (c *ActiveConfig) Shares() group.Shares { return c.GroupShares }
+
+// HaveSameVocabulary reports whether the operator says that two models' token ids mean the same.
+func (c *ActiveConfig) HaveSameVocabulary(a, b string) bool {
+	return slices.Contains(c.SameVocabulary[a], b) || slices.Contains(c.SameVocabulary[b], a)
+}
 
 // ResolveAlias is the name that backends know a model by.
 func (c *ActiveConfig) ResolveAlias(name string) string { return cmp.Or(c.Aliases[name], name) }

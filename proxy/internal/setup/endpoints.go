@@ -43,8 +43,8 @@ func init() {
 		{Path: "/v1/embeddings", Computes: true, PromptOnly: true, NeedsModel: true},
 		{Path: "/v1/rerank", Computes: true, PromptOnly: true, NeedsModel: true},
 		{Path: "/v1/score", Computes: true, PromptOnly: true, NeedsModel: true},
-		{Path: "/tokenize"},
-		{Path: "/detokenize"},
+		{Path: "/tokenize", Tokenizes: true},
+		{Path: "/detokenize", Tokenizes: true},
 
 		{Path: "/v1/audio/transcriptions", Computes: true, Form: true},
 		{Path: "/v1/audio/translations", Computes: true, Form: true},
@@ -58,8 +58,8 @@ func init() {
 		{Path: "/v1/systemone", Computes: true, PromptOnly: true},
 		{Path: "/v2/embed", Computes: true, PromptOnly: true},
 		{Path: "/v1/classify", Computes: true, PromptOnly: true},
-		{Path: "/v1/tokenize"},
-		{Path: "/v1/detokenize"},
+		{Path: "/v1/tokenize", Tokenizes: true},
+		{Path: "/v1/detokenize", Tokenizes: true},
 		{Path: "/v2/rerank", Computes: true, PromptOnly: true},
 		{Path: "/rerank", Computes: true, PromptOnly: true},
 		{Path: "/score", Computes: true, PromptOnly: true},
@@ -201,7 +201,9 @@ type Endpoint struct {
 	Computes bool
 	// PromptOnly says that the engine computes the prompt and generates nothing.
 	PromptOnly bool
-	streams    streaming
+	// Tokenizes says that the path turns text into token ids, or back.
+	Tokenizes bool
+	streams   streaming
 	// NeedsModel says whether a body without a model is refused; else the only
 	// model there is answers.
 	NeedsModel bool

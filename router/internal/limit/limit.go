@@ -238,7 +238,7 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 // denyOthers marks all backends as full except the chosen ones, and those that hold much more of the prompt than any of them. It denies
 // none if no chosen backend has the model loaded.
 func (l *Limits) denyOthers(m *fleet.Model, chosen []int) {
-	if !slices.ContainsFunc(chosen, func(i int) bool { return fleet.HasLoaded(l.set.Backends[i], l.req.Model) }) {
+	if !slices.ContainsFunc(chosen, func(i int) bool { return query.FindsModelLoaded(&l.req.Request, l.set.Backends[i]) }) {
 		return
 	}
 	var held int64

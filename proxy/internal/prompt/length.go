@@ -1,0 +1,191 @@
+package prompt
+
+import (
+	"unicode/utf8"
+
+	"kvca/proxy/backend"
+	"kvca/router"
+	"kvca/state/cbr"
+)
+
+// This file compares a prompt with a backend's context. Only the engine counts tokens, so there are three estimates.
+//
+// Take 12,000 bytes of English. They are at least 2,000 tokens, usually 3,000, and at most about 4,200. An engine that refuses long
+// prompts is ruled out by the lowest figure, since it judges near cases itself. An engine that cuts them is avoided by the highest.
+
+const (
+	// MaxBytesPerToken is more bytes of CBR than a token of ordinary text has.
+	MaxBytesPerToken = 6
+	// minBytesPerToken stands in for a count of the text where the body has media, whose encoding is no text.
+	minBytesPerToken = 3
+)
+
+// length is the size of a call's prompt, whichever model gets it. Of several prompts or inputs it is the mean. The zero value is
+// unknown, and fits everywhere.
+type length struct {
+	bytes int64 // of CBR
+	// mostTokens is 0 while no engine cuts prompts.
+	mostTokens int64
+	// hasMedia says that bytes has media at a fixed rate, which may be far from the model's.
+	hasMedia bool
+}
+
+// measure returns the length of a parsed body.
+func (r *reader) measure(parsed *cbr.Request) length {
+	e, parts := r.client.Endpoint, max(parsed.Prompts, parsed.Inputs, 1)
+	l := length{bytes: parsed.Bytes / parts, hasMedia: parsed.Media}
+	switch {
+	case !e.Computes, e.CBR == cbr.Other && !e.PromptOnly:
+		return length{}
+	case parsed.HasTokenIDs && e.CBR != cbr.Chat: // a token takes more bytes as a number than as text
+		return length{}
+	case e.CBR == cbr.Other:
+		l.bytes = int64(r.jsonWork(parsed)) / parts
+	}
+	switch {
+	case !r.models.pool.MayCutPrompts():
+	case parsed.Media:
+		l.mostTokens = l.bytes / minBytesPerToken
+	default:
+		l.mostTokens = mostTokens(r.body.Data) / parts
+	}
+	return l
+}
+
+// clearlyExceeds reports whether even the lowest estimate is above a context of so many tokens. It is false for an unknown context.
+func (l length) clearlyExceeds(tokens int64) bool {
+	return tokens > 0 && !l.hasMedia && l.bytes/MaxBytesPerToken > tokens
+}
+
+// mostTokens is a high estimate of the tokens in a JSON text. The JSON around a message stands for the chat template's tokens.
+//
+// Texts differ more than vocabularies do: a token has four bytes of English, and one of a table of numbers. So each digit counts as a
+// token, as do three letters of a word, two signs, and two bytes of another script. A capital letter begins a word.
+func mostTokens(text []byte) (tokens int64) {
+	var kind byteKind
+	var room int // for further bytes of that kind in the last token
+	for i := 0; i < len(text); i++ {
+		c := text[i]
+		next := kindOf(c)
+		switch {
+		case c == '\\' && i+1 < len(text) && text[i+1] == 'u': // two or three bytes of another script
+			i += len(`u0000`)
+			tokens++
+			room = 0
+		case c == ' ' && i+1 < len(text) && kindOf(text[i+1]) == letter: // part of the word's first token
+			room = 0
+		case next == kind && room > 0 && (c < 'A' || c > 'Z'):
+			room--
+		default:
+			tokens++
+			room = bytesPerTokenOf[next] - 1
+		}
+		kind = next
+	}
+	return tokens
+}
+
+// byteKind tells apart the bytes that tokenizers don't join.
+type byteKind uint8
+
+const (
+	sign byteKind = iota
+	letter
+	digit
+	space
+	otherScript
+)
+
+var bytesPerTokenOf = [...]int{sign: 2, letter: 3, digit: 1, space: 4, otherScript: 2}
+
+func kindOf(c byte) byteKind {
+	switch {
+	case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z':
+		return letter
+	case c >= '0' && c <= '9':
+		return digit
+	case c == ' ':
+		return space
+	case c >= utf8.RuneSelf:
+		return otherScript
+	}
+	return sign
+}
+
+// contextAt returns what the request would find at a backend with a model. It is the zero value for a backend that was removed.
+func (m *ModelResolver) contextAt(facts *router.Backend, model string) backend.Context {
+	if b := m.pool.Of(facts); b != nil {
+		return b.ContextFor(model, m.needs.numCtx)
+	}
+	return backend.Context{}
+}
+
+// usualTokens estimates the prompt by the model's earlier answers.
+func (m *ModelResolver) usualTokens(model string) int64 {
+	return m.call.Env.Router.Tokens(model, m.needs.length.bytes)
+}
+
+// mayBeCut reports whether an engine with that context may cut the prompt. It leaves a margin of 10 % above the usual estimate, for
+// a vocabulary that is even smaller than mostTokens assumes.
+func (m *ModelResolver) mayBeCut(c backend.Context, model string) bool {
+	return c.Cuts && c.Tokens > 0 && max(m.needs.length.mostTokens, m.usualTokens(model)*11/10) > c.Tokens
+}
+
+// isTooShort reports whether a backend would clearly refuse the prompt for its length, or may cut it.
+func (m *ModelResolver) isTooShort(b *router.Backend, model string) bool {
+	c := m.contextAt(b, model)
+	return m.needs.length.clearlyExceeds(c.Tokens) || m.mayBeCut(c, model)
+}
+
+// ContextAt returns what the request would find at a backend.
+func (p *Prompt) ContextAt(b *router.Backend) backend.Context {
+	return p.models.contextAt(b, p.Request.Model)
+}
+
+// ContextLength is that of the request at a backend, in tokens; 0 if unknown.
+func (p *Prompt) ContextLength(b *router.Backend) int64 { return p.ContextAt(b).Tokens }
+
+// NumCtx is the context that the request asks Ollama for, in tokens; 0 for none.
+func (p *Prompt) NumCtx() int64 { return p.models.needs.numCtx }
+
+// ClearlyExceeds reports whether even the lowest estimate of the prompt is above a known context of so many tokens.
+func (p *Prompt) ClearlyExceeds(tokens int64) bool {
+	return p.models.needs.length.clearlyExceeds(tokens)
+}
+
+// MayBeCut reports whether an engine with that context would cut the prompt, by the highest estimate.
+func (p *Prompt) MayBeCut(c backend.Context) bool { return p.models.mayBeCut(c, p.Request.Model) }
+
+// IsLikelyCut is MayBeCut by the usual estimate.
+func (p *Prompt) IsLikelyCut(c backend.Context) bool {
+	return p.MayBeCut(c) && p.models.usualTokens(p.Request.Model) > c.Tokens
+}
+
+// Cut says whether an engine has read the whole prompt.
+type Cut uint8
+
+// The verdicts.
+const (
+	NotCut Cut = iota
+	// PerhapsCut is for a prompt so near the context that the estimate's error may explain the engine's count.
+	PerhapsCut
+	WasCut
+)
+
+// JudgeCut compares the prompt with the tokens that an engine with that context has counted. An engine counts only what it has kept:
+// it either fills the context, or drops whole messages.
+func (p *Prompt) JudgeCut(c backend.Context, counted int64) Cut {
+	counted /= max(p.Parsed.Prompts, p.Parsed.Inputs, 1)
+	if !p.MayBeCut(c) || counted > c.Tokens { // a greater count shows that the context has grown
+		return NotCut
+	}
+	usual := p.models.usualTokens(p.Request.Model)
+	lacksAFifth, lacksMost := 5*counted < 4*usual, 3*counted < usual
+	switch {
+	case counted == c.Tokens, !p.Parsed.Media && (lacksMost || usual > c.Tokens && lacksAFifth):
+		return WasCut
+	case usual > c.Tokens:
+		return PerhapsCut
+	}
+	return NotCut
+}

@@ -1,0 +1,22 @@
+package prompt
+
+import "testing"
+
+func TestMostTokensFollowsTheKindOfText(t *testing.T) {
+	for text, want := range map[string]int64{
+		"":             0,
+		"the cat":      2,
+		"understand":   4,
+		"getUserId":    4,
+		"1250 37":      7,
+		`"},{"`:        3,
+		"        x":    3,
+		"日本語":          5,
+		`\u65e5\u672c`: 2,
+		`\u`:           1,
+	} {
+		if got := mostTokens([]byte(text)); got != want {
+			t.Errorf("%q: got %d, want %d", text, got, want)
+		}
+	}
+}
