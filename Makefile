@@ -430,8 +430,9 @@ versus-admission: build ## [versus] Unstreamed batches under --max-active auto a
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-ollama
-versus-ollama: build ## [versus] Real Ollama with two loaded models answers for one while the other is busy; takes a minute.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" ollama model
+versus-ollama: build ## [versus] Real Ollama: two models on one server, and servers with different contexts; takes five minutes.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" ollama small-models
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_contexts.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-probes

@@ -3,6 +3,7 @@ turns. It runs in a network namespace that has loopback only; each agent has an 
 What is kept of a request is where it went, never its text."""
 
 import argparse
+import hashlib
 import http.client
 import json
 import os
@@ -14,7 +15,7 @@ from urllib.parse import urlsplit
 
 from checks import Checks, until, want
 from node import Node, Process
-from relays import SlowEngine
+from relays import LimitedEngine, SlowEngine
 
 SESSIONS, ENGINES = 3, 4
 KEY = "dummy"
@@ -185,15 +186,15 @@ class Session:
         self.folder = f"{homes}/{agent.name}-{number}"
         write(f"{self.folder}/project/notes.txt", "Nothing of note.\n")
 
-    def say(self, steps: str, base: str = "") -> None:
-        """Has the agent act on one text of the user, at that URL or else through the other node than before."""
+    def say(self, steps: str, base: str = "", **variables: str) -> None:
+        """Has the agent act on one text of the user, at that URL or else through the other node than before. variables override its own."""
         base = base or self.fleet.nodes[(self.number + self.runs) % 2].base
         home, project = f"{self.folder}/home", f"{self.folder}/project"
         os.makedirs(home, exist_ok=True)
         self.agent.settings(home, base)
         command, env = self.agent.run(base, f"SCRIPT {project} {steps}", self.runs > 0)
         self.runs += 1
-        env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "TERM": "dumb", "LANG": "C.UTF-8", "HOME": home, **env}
+        env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "TERM": "dumb", "LANG": "C.UTF-8", "HOME": home, **env, **variables}
         with open(f"{self.fleet.work}/{self.agent.name}-{self.number}-{self.runs}.log", "w") as log:
             code = subprocess.run(command, cwd=project, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=90).returncode
         want(code == 0, f"{self.agent.name} ended with {code}: see {log.name}")
@@ -272,6 +273,51 @@ def late(session: Session) -> str:
     return "a call of a tool and an answer, without a retry"
 
 
+def through_dead_model(session: Session, listed: bool) -> str:
+    """Claude Code's model is down, its first fallback is too short, and its shell has the vendor's key beside the gateway's.
+
+    listed says whether the fallbacks list their contexts. If not, the first one has to refuse.
+    """
+    work, port = session.fleet.work, urlsplit(next(iter(session.fleet.names))).port
+    ours, vendors = "gateway-key", "sk-ant-vendor-key"
+    write(f"{work}/agent-keys.yaml", json.dumps({"tenants": [{"name": "acme", "keys": ["sha256:" + hashlib.sha256(ours.encode()).hexdigest()]}]}))
+    node = Node(work, "node-fallback", session.fleet.nodes[0].kvca)
+    with (
+        LimitedEngine(port, "large", 131072) as dead,
+        LimitedEngine(port, "short", 4096, listed) as short,
+        LimitedEngine(port, "coder", 131072, listed) as long,
+    ):
+        backends = [word for engine in (dead, short, long) for word in ("--backend", engine.url)]
+        try:
+            node.run(*backends, "--fallback", "large=short", "--fallback", "large=coder", "--keys-file", f"{work}/agent-keys.yaml").ready()
+            dead.server_close()
+            models = {"ANTHROPIC_MODEL": "large", "ANTHROPIC_DEFAULT_HAIKU_MODEL": "large"}
+            session.say("read run write", node.base, ANTHROPIC_AUTH_TOKEN=ours, ANTHROPIC_API_KEY=vendors, **models)
+        finally:
+            node.end()
+    turns = len(session.turns())
+    want(turns >= 4, f"only {turns} turns came: the agent did not go through its steps")
+    want(bool(short.refusals) != listed, f"the short fallback refused {short.refusals} requests")
+    want(not any(key in text for text in short.headers + long.headers for key in (ours, vendors)), "a client's key reached an engine")
+    return f"{turns} turns at the second fallback, after {short.refusals} refusals of the first"
+
+
+def on_short_context(session: Session) -> str:
+    """The manual's settings let Claude Code work where prompt and max_tokens together must fit into 40,960 tokens."""
+    fleet = session.fleet
+    node = Node(fleet.work, "node-short", fleet.nodes[0].kvca)
+    settings = {"CLAUDE_CODE_MAX_CONTEXT_TOKENS": "40960", "CLAUDE_CODE_MAX_OUTPUT_TOKENS": "4096", "ENABLE_TOOL_SEARCH": "false"}
+    with LimitedEngine(urlsplit(next(iter(fleet.names))).port, "coder", 40960) as engine:
+        try:
+            node.run("--backend", engine.url, "--alias", "small=coder").ready()
+            session.say("read run write", node.base, **settings)
+        finally:
+            node.end()
+    turns = len(session.turns())
+    want(turns >= 4 and not engine.refusals, f"{turns} turns and {engine.refusals} refusals")
+    return f"{turns} turns without a refusal"
+
+
 def unfailed(fleet):
     """No request of an agent may have failed. Paths that no engine has are left out: Claude Code asks for one at each start."""
     lines = [r for r in fleet.served() if r["endpoint"] != "other" and not r["request_id"].startswith(LongAnswer.mark)]
@@ -300,6 +346,11 @@ def main():
             checks.run(f"{name} on `{api}`, {SESSIONS} sessions at once, idle engines", idle, sessions, seconds=300)
             checks.run(f"{name}, a long answer streams from the sessions' engines", busy, sessions, seconds=200)
             checks.run(f"{name}, keep-alives before each answer", late, Session(agent, fleet, homes, SESSIONS), seconds=120)
+            if name == "claude":
+                skips, refused, short = (Session(agent, fleet, homes, SESSIONS + i) for i in (1, 2, 3))
+                checks.run("claude with two keys, a dead model and two fallbacks", through_dead_model, skips, True, seconds=120)
+                checks.run("claude, the same with fallbacks that list no context", through_dead_model, refused, False, seconds=120)
+                checks.run("claude, a context of 40,960 that counts max_tokens", on_short_context, short, seconds=120)
     checks.run("no failed request", unfailed, fleet)
     want(all(fleet.end()), "a process did not end by itself")
     sys.exit(bool(checks.failed))

@@ -58,19 +58,25 @@ def create_ollama_model(bed: Testbed, port: int, name: str, weights: Path) -> No
     greet(port, name)
 
 
-def start_ollama(bed: Testbed, cores: str) -> Engine:
-    """Start Ollama with its default of one slot. Only its debug log has the counts."""
+def serve_ollama(bed: Testbed, context: int, *launcher: str) -> tuple[int, Process]:
+    """Start Ollama without a model, and return its port and process. context is in tokens."""
     port = next(PORTS)
     program = bed.tools / "ollama/bin/ollama"
     variables = {
         "OLLAMA_HOST": f"{HOST}:{port}",
         "OLLAMA_MODELS": str(bed.scratch / f"models-{port}"),
-        "OLLAMA_CONTEXT_LENGTH": "8192",
+        "OLLAMA_CONTEXT_LENGTH": str(context),
         "OLLAMA_NO_CLOUD": "1",
         "OLLAMA_DEBUG": "1",
     }
-    server = bed.start("taskset", "-c", cores, program, "serve", **variables)
+    server = bed.start(*launcher, program, "serve", **variables)
     server.wait_until(lambda: fetch(port, "/api/version"))
+    return port, server
+
+
+def start_ollama(bed: Testbed, cores: str) -> Engine:
+    """Start Ollama with its default of one slot. Only its debug log has the counts."""
+    port, server = serve_ollama(bed, 8192, "taskset", "-c", cores)
     create_ollama_model(bed, port, MODEL, bed.tools / "model/model.gguf")
     line = r"loading cache slot.*remaining=(\d+)"
     return Engine(port, lambda: total(line, server.log.read_text(errors="replace")))
