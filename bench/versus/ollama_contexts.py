@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,7 +25,7 @@ SHORT, LONG = 256, 2048  # tokens
 PATHS = ("/api/chat", "/v1/chat/completions")
 WORDS = """the river town keeps a small market where farmers sell bread and apples
     while children walk to school along an old stone bridge every morning""".split()
-MAX_LOADS = 4
+MAX_LOADS = 4  # for each node, since nodes see each other's loads only after seconds
 FINDING_SECONDS = 20
 dice = random.Random(1)
 
@@ -46,7 +47,7 @@ class Server:
 
     def loads(self) -> int:
         """Return how often it has loaded a model."""
-        return self.count(r"runner started in")
+        return self.count(r'msg="finished setting up"')
 
     def chats(self) -> int:
         """Return how many chats it has answered."""
@@ -80,7 +81,10 @@ def start_server(bed: Testbed, context: int) -> Server:
     """Start Ollama with a default context in tokens, and load the model."""
     port, process = serve_ollama(bed, context)
     create_ollama_model(bed, port, MODEL, bed.tools / "small-models/chat.gguf")
-    return Server(port, process)
+    server = Server(port, process)
+    if server.loads() != 1:
+        raise process.failure(f"logs {server.loads()} loads: want one")
+    return server
 
 
 def start_fleet(bed: Testbed, servers: list[Server], nodes: int) -> Fleet:
@@ -133,10 +137,10 @@ def check_growing_chats(fleet: Fleet, path: str) -> bool:
 
 
 def check_short_chats(fleet: Fleet) -> bool:
-    """Each server gets at least a quarter of the short chats."""
+    """Each server gets at least a quarter of the short chats of four clients."""
     before = [server.chats() for server in fleet.servers]
-    for n in range(60):
-        fleet.ask(PATHS[n % 2], [prose(20)])
+    with ThreadPoolExecutor(4) as clients:
+        list(clients.map(fleet.ask, PATHS * 30, [[prose(20)] for _ in range(60)]))
     got = [s.chats() - was for s, was in zip(fleet.servers, before, strict=True)]
     return report(min(got) >= 15, f"the servers got {got} of 60 short chats")
 
@@ -177,7 +181,7 @@ def check_loads(fleet: Fleet, values: tuple[int, int]) -> bool:
         fleet.ask("/api/chat", [prose(20)], dice.choice(values))
     loads = fleet.total(Server.loads) - before
     text = f"num_ctx {values}, nodes {len(fleet.ports)}: {loads} loads in 60 requests"
-    return report(0 < loads <= MAX_LOADS, text)
+    return report(0 < loads <= MAX_LOADS * len(fleet.ports), text)
 
 
 def main() -> int:

@@ -60,7 +60,7 @@ func (l length) clearlyExceeds(tokens int64) bool {
 // mostTokens is a high estimate of the tokens in a JSON text. The JSON around a message stands for the chat template's tokens.
 //
 // Texts differ more than vocabularies do: a token has four bytes of English, and one of a table of numbers. So each digit counts as a
-// token, as do three letters of a word, two signs, and two bytes of another script. A capital letter begins a word.
+// token, as do three letters of a word, two signs, and up to two bytes of a character of another script.
 func mostTokens(text []byte) (tokens int64) {
 	var kind byteKind
 	var room int // for further bytes of that kind in the last token
@@ -68,13 +68,16 @@ func mostTokens(text []byte) (tokens int64) {
 		c := text[i]
 		next := kindOf(c)
 		switch {
-		case c == '\\' && i+1 < len(text) && text[i+1] == 'u': // two or three bytes of another script
-			i += len(`u0000`)
+		case c == '\\' && i+len(`u0000`) < len(text) && text[i+1] == 'u':
 			tokens++
+			if string(text[i+2:i+4]) >= "08" { // three bytes in UTF-8
+				tokens++
+			}
+			i += len(`u0000`)
 			room = 0
 		case c == ' ' && i+1 < len(text) && kindOf(text[i+1]) == letter: // part of the word's first token
 			room = 0
-		case next == kind && room > 0 && (c < 'A' || c > 'Z'):
+		case next == kind && room > 0 && !beginsToken(c):
 			room--
 		default:
 			tokens++
@@ -97,6 +100,11 @@ const (
 )
 
 var bytesPerTokenOf = [...]int{sign: 2, letter: 3, digit: 1, space: 4, otherScript: 2}
+
+// beginsToken is true for a capital letter, and for the first byte of a character beyond ASCII.
+func beginsToken(c byte) bool {
+	return c >= 'A' && c <= 'Z' || c >= utf8.RuneSelf && utf8.RuneStart(c)
+}
 
 func kindOf(c byte) byteKind {
 	switch {

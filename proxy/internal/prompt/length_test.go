@@ -11,9 +11,10 @@ func TestMostTokensFollowsTheKindOfText(t *testing.T) {
 		"1250 37":      7,
 		`"},{"`:        3,
 		"        x":    3,
-		"日本語":          5,
-		`\u65e5\u672c`: 2,
-		`\u`:           1,
+		"日本語":          6,
+		`\u65e5\u672c`: 4,
+		`\u0434\u0430`: 2,
+		`\u`:           2,
 	} {
 		if got := mostTokens([]byte(text)); got != want {
 			t.Errorf("%q: got %d, want %d", text, got, want)

@@ -10,7 +10,6 @@ import (
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/waiting"
 	"kvca/router"
 )
 
@@ -70,6 +69,7 @@ func (h *History) Next(r Result) Step {
 	d.noteFailedBackend()
 	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
 		d.countVictim()
+		d.withholdMisleadingRefusal()
 		return GiveUp
 	}
 	if d.recoverPair() {
@@ -84,12 +84,8 @@ func (h *History) Next(r Result) Step {
 		return SameModel
 	}
 	next := d.decide()
-	if next == GiveUp && d.lacksLongerContext() {
-		d.failure.err = errLongerContextAway
-	}
-	if next == GiveUp && d.leavesModel() {
-		d.failure.endsModel = true
-		next = OtherModel
+	if next == GiveUp {
+		next = d.decideAfterModel()
 	}
 	if next != GiveUp {
 		d.keepRefusal()
@@ -155,6 +151,23 @@ func (d *decision) decide() Step {
 	return d.moveOn(suspected)
 }
 
+// decideAfterModel decides what follows a failure after which the prompt's model gets no further attempt.
+func (d *decision) decideAfterModel() Step {
+	d.withholdMisleadingRefusal()
+	if !d.leavesModel() {
+		return GiveUp
+	}
+	d.failure.endsModel = true
+	return OtherModel
+}
+
+// withholdMisleadingRefusal keeps a refusal for length from the client if another engine of the model may take the prompt later.
+func (d *decision) withholdMisleadingRefusal() {
+	if d.lacksLongerContext() {
+		d.failure.err = errLongerContextAway
+	}
+}
+
 // errLongerContextAway stands in for a refusal for length, which would make the client drop a prompt that the model takes.
 var errLongerContextAway = apierror.Unavailable("no_backend",
 	"The backends with enough context for this request can't take it at the moment. Try again shortly.")
@@ -171,7 +184,7 @@ func (d *decision) lacksLongerContext() bool {
 	return length > 0 && slices.ContainsFunc(d.fleet.Backends, func(b *router.Backend) bool {
 		other := d.Prompt.ContextAt(b)
 		mayTake := other.Tokens > length && !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.IsLikelyCut(other)
-		return mayTake && waiting.SameRole(b, o.Source.Facts()) && (!prompt.IsAvailable(b) || slices.Contains(d.fleet.Request.Tried, b))
+		return mayTake && (!prompt.IsAvailable(b) || slices.Contains(d.fleet.Request.Tried, b))
 	})
 }
 

@@ -27,7 +27,7 @@ func drawGroups(s *scenario, d dice) {
 	}
 	shares := []int{10, 50, 90}
 	if !slices.ContainsFunc(s.features, func(name string) bool {
-		return strings.HasPrefix(name, "engine-") || slices.Contains([]string{"outage", "short-context", "missing-path", "fallback", "roles"}, name)
+		return strings.HasPrefix(name, "engine-") || slices.Contains([]string{"outage", "contexts", "short-context", "short-fallback", "missing-path", "fallback", "roles"}, name)
 	}) {
 		shares = append(shares, 0, 100)
 	}

@@ -47,6 +47,7 @@ func (w *world) checkHistory() {
 		w.checkLogged(r)
 		w.checkOutcome(r)
 		w.checkWhole(r)
+		w.checkLength(r)
 		w.checkExactUsage(r)
 		w.checkLoggedUser(r)
 		w.checkMovedOn(r)

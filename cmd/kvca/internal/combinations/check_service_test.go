@@ -104,12 +104,12 @@ func (w *world) realModel(name string) string {
 	return name
 }
 
-// modelsFor returns the request's model, and the fallback that it may use.
+// modelsFor returns the request's model, and the fallbacks that it may use.
 func (w *world) modelsFor(r *request) []string {
 	models := []string{w.realModel(r.model)}
 	fallbacks, _ := w.settings["fallback"].([]string)
 	for _, entry := range fallbacks {
-		if model, other, _ := strings.Cut(entry, "="); model == models[0] && mayUse(r.tenant, other) {
+		if model, other, _ := strings.Cut(entry, "="); model == models[0] && mayUse(r.tenant, other) && w.mayCrossVocabulary(r, model, other) {
 			models = append(models, other)
 		}
 	}
@@ -122,9 +122,9 @@ func (e *engineSpec) serves(model string) bool {
 
 // fits reports whether a healthy engine has the request's path, and room for its prompt.
 func (e *engineSpec) fits(r *request) bool {
-	const overhead = 100 // tokens of the template and the answer
+	const overhead = 100 // tokens of the template and a short answer
 	hasPath := e.lacks != r.path && (r.api == nil || r.api.only == "" || r.api.only == "sglang" && e.sglang)
-	tokens := len(r.body)/4 + overhead
+	tokens := len(r.body)/4 + overhead + r.maxTokens()
 	if r.pinned {
 		tokens += 400
 	}

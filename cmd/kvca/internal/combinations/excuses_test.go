@@ -126,10 +126,10 @@ func (w *world) enginesExcuse(r *request) excuse {
 		return excuse{"only one engine has the stored response", faults}
 	case begun != nil && (slices.Contains(troubled, begun.engine) || begun.engine.role != "" && len(troubled) > 0):
 		return excuse{"the engine had begun its work", faults}
+	case slices.Contains(r.refusals, http.StatusBadRequest) && len(models) > 1 && !w.canServe(r, models[0], troubled):
+		return excuse{"only the request's own model may find fault with it", faults}
 	case !w.canServe(r, models[0], nil):
 		return excuse{"no engine of the model has the path or the context", faults}
-	case r.endedAsTooLong() && !w.canServe(r, models[0], r.exceptLastEngine(troubled)):
-		return excuse{"a prompt that is too long for the healthy engines does not fall back", faults}
 	case !slices.ContainsFunc(models, func(model string) bool { return w.canServe(r, model, troubled) }):
 		return excuse{"no healthy engine could serve it", faults}
 	case len(faults) > 0 && len(models) > 1 && r.tenant != nil && r.tenant.PerModel != nil && w.wasNearLimit(r):
@@ -183,21 +183,6 @@ func (r *request) faultsMet(faults []fault) []fault {
 	return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
 		return !r.visited(f.engine, forever) && (!hasLostAttempt || f.incident == nil)
 	})
-}
-
-// endedAsTooLong reports whether the request's last engine has refused it for the length of its context.
-func (r *request) endedAsTooLong() bool {
-	if len(r.visits) == 0 {
-		return false
-	}
-	last := r.visits[len(r.visits)-1]
-	return last.status == http.StatusBadRequest && !last.engine.fits(r)
-}
-
-// exceptLastEngine leaves out the engine of the last visit, which was in service whatever its incidents.
-func (r *request) exceptLastEngine(engines []*engineHost) []*engineHost {
-	last := r.visits[len(r.visits)-1].engine
-	return slices.DeleteFunc(slices.Clone(engines), func(e *engineHost) bool { return e == last })
 }
 
 func (r *request) attempts() int {

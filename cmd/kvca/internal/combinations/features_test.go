@@ -27,7 +27,11 @@ var fleetFeatures = []feature{
 	{"fallback", 3, func(s *scenario, d dice) {
 		s.addSpareModel(d)
 		s.set(d, "fallback", []string{"main=spare"}, []string{"main=spare", "spare=main"})
+		if d.chance(0.5) {
+			s.set(d, "same-vocabulary", []string{"main=spare"}, []string{"spare=main"})
+		}
 	}},
+	{"short-fallback", 1.5, drawShortFallback},
 	{"adapters", 1, func(s *scenario, d dice) {
 		for i, e := range s.engines {
 			if e.model == mainModel && (i == 0 || d.chance(0.5)) {
@@ -94,6 +98,7 @@ var fleetFeatures = []feature{
 		}
 	}},
 	{"groups", 2, drawGroups},
+	{"contexts", 1.5, drawContexts},
 	{"short-context", 1, func(s *scenario, d dice) { oneOf(d, s.engines...).context = 2000 }},
 	{"missing-path", 1, func(s *scenario, d dice) {
 		oneOf(d, s.engines...).lacks = oneOf(d, chatAPI.path, "/v1/responses", "/v1/messages")

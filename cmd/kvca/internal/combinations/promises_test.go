@@ -21,6 +21,7 @@ var (
 	promiseOnce        = newPromise("every request is logged and counted once")
 	promiseService     = newPromise("a request succeeds if an engine could serve it")
 	promiseFallback    = newPromise("a fallback model serves when the request's own can't")
+	promiseLength      = newPromise("no prompt is called too long while its own model would take it")
 	promiseWhole       = newPromise("an answer without an error is whole")
 	promiseMovesOn     = newPromise("a request without output moves on from an engine that stops")
 	promiseRetry       = newPromise("a retry goes to another engine")
