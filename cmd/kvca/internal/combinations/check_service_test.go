@@ -200,6 +200,12 @@ func (w *world) checkIdleFleet(r *request) {
 	}
 }
 
+// stepsWith reports whether two engines are the same, or are paced as one because they take each step together.
+func (e *engineHost) stepsWith(other *engineHost) bool {
+	name := e.keys["lockstep"]
+	return e == other || name != nil && name != "host" && name == other.keys["lockstep"]
+}
+
 // busyEngine returns what may have kept a request waiting throughout a span, or nil. That is a request on a healthy
 // engine of its model. It is an incident only if the request may have had no healthy engine: on its side, in a role
 // that it needs, or with its stored response.
@@ -219,7 +225,7 @@ func (w *world) busyEngine(r *request, s span) fmt.Stringer {
 	}
 	for _, other := range w.requests {
 		for _, v := range other.visits {
-			if v.overlaps(s) && slices.Contains(healthy, v.engine) {
+			if v.overlaps(s) && slices.ContainsFunc(healthy, v.engine.stepsWith) {
 				return v
 			}
 		}
