@@ -17,7 +17,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from engines import create_ollama_model, serve_ollama
-from processes import HOST, MODEL, PORTS, Process, Testbed, executable, fetch, testbed
+from processes import (
+    HOST,
+    MODEL,
+    PORTS,
+    Process,
+    Testbed,
+    executable,
+    fetch,
+    greet,
+    testbed,
+)
 from routers import SETTLE_SECONDS, start_kvca
 from timed_fleet import require_own_network
 
@@ -88,7 +98,9 @@ def start_server(bed: Testbed, context: int) -> Server:
 
 
 def start_fleet(bed: Testbed, servers: list[Server], nodes: int) -> Fleet:
-    """Start a cluster before the servers."""
+    """Start a cluster before the servers, each with the model in its default context."""
+    for server in servers:
+        greet(server.port)  # Ollama unloads a model after five idle minutes
     ports = [next(PORTS) for _ in range(nodes)]
     flags = [f"--backend=http://{HOST}:{server.port}" for server in servers]
     admins = start_kvca(bed, "kvca", flags, ports)
