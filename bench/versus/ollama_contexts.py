@@ -129,7 +129,8 @@ def check_documents(fleet: Fleet, path: str) -> bool:
     before = fleet.total(Server.cuts)
     documents = [prose(words) for words in (240, 270, 300, 400, 600, 600)]
     documents += [" ".join(str(dice.randrange(10**4)) for _ in range(60))]
-    documents += [dice.randbytes(150).hex(), "".join(dice.choices("河町市場橋朝", k=130))]
+    documents.append(dice.randbytes(150).hex())
+    documents.append("".join(dice.choices("河町市場橋朝", k=130)))
     for document in documents:
         fleet.ask(path, about(document))
     cuts = fleet.total(Server.cuts) - before
