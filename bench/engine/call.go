@@ -92,6 +92,8 @@ func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
 	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) { return map[string]bool{"success": s.clearIfIdle()}, nil }))
 	mux.HandleFunc("POST /abort_requests", s.plain((*call).abort))
+	mux.HandleFunc("POST "+tokenIDsPath, s.inference(&s.faults, scheduled((*call).generateTokenIDs)))
+	s.addMooncakeRoutes(mux)
 	s.addSleepRoutes(mux)
 	s.addPauseRoutes(mux)
 }

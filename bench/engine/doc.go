@@ -86,8 +86,8 @@
 //
 // # Split requests
 //
-// Servers that share a Fabric take the legs of split requests: by vLLM's NIXL connector, pull or push, or by
-// SGLang's rooms (transfer.go). They are stricter than real engines. Where those would answer wrongly, hang or die, these
+// Servers that share a Fabric take the legs of split requests: by vLLM's NIXL connector, pull or push, by its Mooncake
+// connector, or by SGLang's rooms (transfer.go). They are stricter than real engines. Where those would answer wrongly, hang or die, these
 // refuse the request and record a violation, which Fabric.Check returns to the test. A transfer takes the time of the whole
 // prompt, and leased blocks are not pinned in the prefill engine's cache.
 //

@@ -28,7 +28,7 @@ type transferCounts struct {
 	tokens, failed atomic.Uint64
 }
 
-// transferFamilies are the metrics of vLLM's NIXL connector. They are counted for the whole server and shown at the first rank.
+// transferFamilies are the metrics of vLLM's KV connector. They are counted for the whole server and shown at the first rank.
 func (s *Server) transferFamilies(r *rank) []family {
 	if s.cfg.Transfer.Fabric == nil {
 		return nil
@@ -37,8 +37,12 @@ func (s *Server) transferFamilies(r *rank) []family {
 	if r != s.rank {
 		counts = new(transferCounts)
 	}
+	failed := "vllm:nixl_num_failed_transfers_total"
+	if s.cfg.Transfer.Fabric.cfg.Protocol == Mooncake {
+		failed = "vllm:mooncake_num_failed_transfers_total"
+	}
 	return []family{
-		one("vllm:nixl_num_failed_transfers_total", "counter", "Transfers that failed.", float64(counts.failed.Load())),
+		one(failed, "counter", "Transfers that failed.", float64(counts.failed.Load())),
 		{"vllm:prompt_tokens_by_source_total", "counter", "Prompt tokens, by where their KV cache came from.", []sample{
 			{`,source="external_kv_transfer"`, float64(counts.tokens.Load())},
 		}},

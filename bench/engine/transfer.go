@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -78,7 +79,7 @@ func (c *call) receiveLeg() error {
 	if f.cfg.Protocol == SGLangRooms {
 		c.leg, err = f.receiveRoomLeg(c, body, raw)
 	} else {
-		c.leg, err = f.receiveNIXLLeg(c, body)
+		c.leg, err = f.receiveVLLMLeg(c, body)
 	}
 	if c.leg == nil && err == nil {
 		f.add(&f.stats.Plain, 1)
@@ -88,8 +89,7 @@ func (c *call) receiveLeg() error {
 
 // generates reports whether the endpoint is one that takes transfer parameters.
 func (c *call) generates() bool {
-	path := c.r.URL.Path
-	return path == "/v1/chat/completions" || path == "/v1/completions" || path == responsesPath || path == "/v1/messages" || path == generatePath
+	return slices.Contains([]string{"/v1/chat/completions", "/v1/completions", responsesPath, "/v1/messages", tokenIDsPath, generatePath}, c.r.URL.Path)
 }
 
 // runLeg has the call's rank compute a leg. See driver.follow for step.
@@ -152,6 +152,7 @@ type lease struct {
 	source    *Server
 	params    json.RawMessage // as given out
 	requestID string          // the prefill leg's X-Request-Id
+	engineID  string          // with Mooncake, of the rank that has the blocks
 	digest    uint64          // of the prompt
 	cached    int             // tokens that the source found in its cache
 	lost      bool            // the transfer is to fail
@@ -168,13 +169,15 @@ const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_
 // pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even longer.
 const pushTimeout = 480 * time.Second
 
-// receiveNIXLLeg returns the leg that body is, or nil for a plain request.
-func (f *Fabric) receiveNIXLLeg(c *call, body members) (leg, error) {
+// receiveVLLMLeg returns the leg that body is, or nil for a plain request.
+func (f *Fabric) receiveVLLMLeg(c *call, body members) (leg, error) {
 	var params struct {
 		RemoteDecode  bool   `json:"do_remote_decode"`
 		RemotePrefill bool   `json:"do_remote_prefill"`
 		RequestID     string `json:"remote_request_id"`
+		TransferID    string `json:"transfer_id"`
 	}
+	sampling := samplingMembers(c.r.URL.Path, body)
 	raw, role := body["kv_transfer_params"], c.s.cfg.Transfer.Role
 	switch {
 	case !body.has("kv_transfer_params"):
@@ -185,8 +188,11 @@ func (f *Fabric) receiveNIXLLeg(c *call, body members) (leg, error) {
 		return nil, nil
 	case params.RemoteDecode && role == RoleDecode, params.RemotePrefill && role == RolePrefill:
 		return nil, f.violation(http.StatusBadRequest, "a %s engine got the other leg", role)
-	case body.has("prompt_logprobs"), body.is("echo", "true"), body.has("previous_response_id"):
+	case sampling.has("prompt_logprobs"), body.is("echo", "true"), body.has("previous_response_id"):
 		return nil, f.violation(http.StatusBadRequest, "a request with prompt_logprobs, echo or previous_response_id was split")
+	case params.RemotePrefill && f.cfg.Protocol == Mooncake:
+		f.add(&f.stats.DecodeLegs, 1)
+		return f.receiveMooncakeDecode(params.TransferID, raw)
 	case params.RemotePrefill:
 		f.add(&f.stats.DecodeLegs, 1)
 		return f.receiveNIXLDecode(c, params.RequestID, raw)
@@ -195,17 +201,26 @@ func (f *Fabric) receiveNIXLLeg(c *call, body members) (leg, error) {
 	if fault := prefillBodyFault(c.r.URL.Path, body); fault != "" {
 		return nil, f.violation(http.StatusBadRequest, "prefill leg: %s", fault)
 	}
-	return nixlPrefill{f, body.is("ignore_eos", "true")}, nil
+	return vllmPrefill{f, sampling.is("ignore_eos", "true"), params.TransferID}, nil
+}
+
+// samplingMembers returns the members among which a request for the path has its limits of output.
+func samplingMembers(path string, body members) (sampling members) {
+	if path != tokenIDsPath {
+		return body
+	}
+	_ = json.Unmarshal(body["sampling_params"], &sampling) // the endpoint refuses what is no object
+	return sampling
 }
 
 // prefillBodyFault says why a body does not ask for one token in one piece, or returns "".
 func prefillBodyFault(path string, body members) string {
-	limit := "max_tokens"
+	limit, sampling := "max_tokens", samplingMembers(path, body)
 	if path == "/v1/responses" {
 		limit = "max_output_tokens"
 	}
 	switch {
-	case !body.is(limit, "1"):
+	case !sampling.is(limit, "1"):
 		return limit + " is not 1"
 	case body.has("max_completion_tokens") && !body.is("max_completion_tokens", "1"):
 		return "max_completion_tokens is not 1"
@@ -213,7 +228,7 @@ func prefillBodyFault(path string, body members) string {
 		return "it asks for a stream"
 	case body.has("stream_options"):
 		return "it has stream_options"
-	case body.has("min_tokens"):
+	case sampling.has("min_tokens"):
 		return "it has min_tokens"
 	}
 	return ""
@@ -230,7 +245,7 @@ func (f *Fabric) receiveNIXLDecode(c *call, id string, params []byte) (leg, erro
 	case f.cfg.Protocol == NIXLPush && (requestID == "" || requestID != l.requestID):
 		return nil, f.violation(status, "decode leg: X-Request-Id is %.80q, and was %.80q on the prefill leg", requestID, l.requestID)
 	}
-	return nixlDecode{f, l}, nil
+	return vllmDecode{f, l}, nil
 }
 
 // grantLease completes l and keeps it for the decode leg.
@@ -241,10 +256,16 @@ func (f *Fabric) grantLease(l *lease, promptTokens int) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.expireLeases()
 	f.lastLease++
 	id := fmt.Sprintf("lease-%d", f.lastLease)
-	l.params, l.expires = fmt.Appendf(nil, leaseFormat, id, promptTokens, mode, l.cached), time.Now().Add(f.cfg.Lease)
+	l.params = fmt.Appendf(nil, leaseFormat, id, promptTokens, mode, l.cached)
+	f.hold(id, l)
+}
+
+// hold begins a lease. The caller holds mu.
+func (f *Fabric) hold(id string, l *lease) {
+	f.expireLeases()
+	l.expires = time.Now().Add(f.cfg.Lease)
 	f.leases[id] = l
 }
 
@@ -269,18 +290,19 @@ func (f *Fabric) expireLeases() {
 	}
 }
 
-// nixlPrefill is a prefill leg at a vLLM engine.
-type nixlPrefill struct {
-	fabric    *Fabric
-	ignoreEOS bool
+// vllmPrefill is a prefill leg at a vLLM engine.
+type vllmPrefill struct {
+	fabric     *Fabric
+	ignoreEOS  bool
+	transferID string // with Mooncake, which keeps no blocks without one
 }
 
-func (nixlPrefill) begin(_ *call, j *job) error {
+func (vllmPrefill) begin(_ *call, j *job) error {
 	j.endAfterFirstToken()
 	return nil
 }
 
-func (p nixlPrefill) end(c *call, j *job, err error) {
+func (p vllmPrefill) end(c *call, j *job, err error) {
 	switch {
 	case err != nil, j.bad, c.legFault == failNoParams:
 	case c.legFault == failEndToken && !p.ignoreEOS:
@@ -289,25 +311,30 @@ func (p nixlPrefill) end(c *call, j *job, err error) {
 		l := &lease{
 			source: c.s, requestID: c.r.Header.Get("X-Request-Id"), digest: j.digest, cached: j.cached, lost: c.legFault == failTransfer,
 		}
-		p.fabric.grantLease(l, len(j.prompt))
-		j.transferParams = l.params
+		if p.fabric.cfg.Protocol != Mooncake {
+			p.fabric.grantLease(l, len(j.prompt))
+			j.transferParams = l.params
+		} else if p.transferID != "" {
+			l.engineID = c.s.mooncakeEngineID(c.rank)
+			p.fabric.holdForMooncake(p.transferID, l)
+		}
 	}
 }
 
-// nixlDecode is a decode leg at a vLLM engine.
-type nixlDecode struct {
+// vllmDecode is a decode leg at a vLLM engine.
+type vllmDecode struct {
 	fabric *Fabric
 	lease  *lease
 }
 
-func (d nixlDecode) begin(c *call, j *job) error {
+func (d vllmDecode) begin(c *call, j *job) error {
 	if j.digest != d.lease.digest {
 		return d.fabric.violation(http.StatusInternalServerError, "decode leg: the parameters are for another prompt, model or cache salt")
 	}
 	if !d.lease.lost && d.lease.source.driver.running() {
 		return c.fetch(j, d.lease.cached)
 	}
-	if d.lease.lost && d.fabric.cfg.Protocol == NIXLPush {
+	if d.lease.lost && d.fabric.cfg.Protocol != NIXLPull {
 		if _, err := c.await(nil, pushTimeout); err != nil {
 			return err
 		}
@@ -315,7 +342,7 @@ func (d nixlDecode) begin(c *call, j *job) error {
 	return c.failTransfer()
 }
 
-func (nixlDecode) end(*call, *job, error) {}
+func (vllmDecode) end(*call, *job, error) {}
 
 const (
 	// roomTimeout is how long an SGLang leg waits for the other one.
@@ -456,6 +483,7 @@ const (
 	NIXLPull    Protocol = iota // vLLM: the prefill leg's answer has the parameters for the decode leg
 	NIXLPush                    // as NIXLPull, and both legs need the same X-Request-Id
 	SGLangRooms                 // SGLang: both legs have one body, and meet by its bootstrap_room
+	Mooncake                    // vLLM: both legs have one transfer_id, and the decode leg an engine id from the prefill engine's /query
 )
 
 // FabricConfig describes the network between engines that transfer KV cache.
@@ -489,7 +517,7 @@ type Fabric struct {
 	mu         sync.Mutex
 	stats      FabricStats
 	violations []error           // the first maxViolations
-	leases     map[string]*lease // by remote_request_id, until claimed or expired
+	leases     map[string]*lease // by remote_request_id or transfer_id, until claimed or expired
 	lastLease  int
 	rooms      map[int64]*room // the last maxRooms
 	roomOrder  []int64         // oldest first
