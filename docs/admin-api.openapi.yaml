@@ -501,7 +501,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, cut_prompts, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, changing_prompt, thrashing, unfair_queue, connection_limit, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, open_node, keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, outside_queue, invalid_certificate, expiring_certificate, lost_access_log, lost_log or lost_traces." }
+              kind: { type: string, description: "crashing_request, engine_errors, cut_streams, empty_answers, cut_prompts, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, balancer_backend, cache_salt_ignored, prefix_caching_off, slow_engine, idle_prefill, changing_prompt, thrashing, unfair_queue, connection_limit, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, open_node, keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, outside_queue, invalid_certificate, expiring_certificate, lost_access_log, lost_log or lost_traces." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -668,7 +668,7 @@ components:
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
-        bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
+        bootstrap_port: { type: integer, description: "Where a prefill engine with Mooncake or SGLang meets its decode engines." }
         transfers_paused: { type: boolean, description: "It gets no prefill legs, because its transfers fail." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
@@ -794,7 +794,7 @@ components:
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
-        bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
+        bootstrap_port: { type: integer, description: "Where a prefill engine with Mooncake or SGLang meets its decode engines." }
         transfers_paused: { type: boolean }
         waiting_for_connection: { type: integer, description: "Requests of this node beyond --max-connections." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }

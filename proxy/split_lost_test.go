@@ -54,8 +54,11 @@ func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
 
 func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		for _, stream := range []bool{false, true} {
-			g := newSplitRig(t, engine.NIXLPush, "p0 d0", inMemory(t), func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
+		for _, c := range []struct {
+			protocol engine.Protocol
+			stream   bool
+		}{{engine.NIXLPush, false}, {engine.NIXLPush, true}, {engine.Mooncake, false}, {engine.Mooncake, true}} {
+			g := newSplitRig(t, c.protocol, "p0 d0", inMemory(t), func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
 				pc.HealthInterval = time.Second
 			})
 			g.order("p0", "lose-transfer")
@@ -64,7 +67,7 @@ func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
 				defer time.AfterFunc(20*time.Second, func() { g.kill("d0") }).Stop() // ends a test that fails
 				e.ServeHTTP(w, r)
 			}})
-			text := g.expect(200, chatPath, splitChat(1, stream))
+			text := g.expect(200, chatPath, splitChat(1, c.stream))
 			if calls := g.settle(); kinds(calls) != "P D plain" || !wroteIt(calls, text) {
 				t.Errorf("engines got %s, the client %s", kinds(calls), text)
 			}

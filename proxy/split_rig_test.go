@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -21,10 +22,10 @@ import (
 
 const chatPath = "/v1/chat/completions"
 
-var protocols = map[string]engine.Protocol{"pull": engine.NIXLPull, "push": engine.NIXLPush, "sglang": engine.SGLangRooms}
+var protocols = map[string]engine.Protocol{"pull": engine.NIXLPull, "push": engine.NIXLPush, "sglang": engine.SGLangRooms, "mooncake": engine.Mooncake}
 
 // splitRig is a gateway that splits whatever it can, in front of simulated engines that check it.
-// Backends whose ID begins with p prefill, the others decode.
+// Backends whose ID begins with p prefill, the others decode. One whose ID ends in "ranks" has three.
 type splitRig struct {
 	*rig
 	fabric  *engine.Fabric
@@ -80,16 +81,26 @@ func newSplitRig(t *testing.T, protocol engine.Protocol, ids string, options ...
 		if protocol == engine.SGLangRooms {
 			c.Role = "" // the engine says it
 		}
-		e := engine.NewServer(engine.ServerConfig{Model: "m", Speedup: 200, Transfer: transfer})
+		ranks := 1
+		if strings.HasSuffix(id, "ranks") {
+			ranks = 3
+		}
+		e := engine.NewServer(engine.ServerConfig{Model: "m", Speedup: 200, Transfer: transfer, Ranks: ranks})
 		e.Start(t.Context())
 		g.servers[id] = g.startServer(g.record(id, e))
 		g.stop[id] = sync.OnceFunc(e.Close)
 		t.Cleanup(func() { g.kill(id); g.servers[id].Close() })
 		c.URL = g.servers[id].URL
+		if protocol == engine.Mooncake {
+			c.BootstrapPort, _ = strconv.Atoi(c.URL[strings.LastIndex(c.URL, ":")+1:])
+		}
 		if err := g.pool.Add(c); err != nil {
 			t.Fatal(err)
 		}
 		g.await(id+" available", func() bool { return g.facts(id).Standing() == router.Available })
+		if protocol == engine.Mooncake {
+			g.await(id+"'s connector", func() bool { return g.pool.Of(g.facts(id)).Status().KVTransfer == backend.TransferMooncake })
+		}
 	}
 	return g
 }

@@ -82,6 +82,11 @@ var alertStates = []alertState{
 			n.Chat(t, fmt.Sprintf(`{"model":"sim","max_tokens":1,"messages":[{"role":"system","content":"It is %d."},%s]}`, len(turns), turns))
 		})
 	}},
+	{name: "no request can be split", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
+		n := run(t, flagValues{"prefill": {stubEngine(t, answerAfter(0)).URL}, "decode": {stubEngine(t, answerAfter(0)).URL}})
+		watch(n)
+		n.repeatUntil(t, `kvca_findings{kind="idle_prefill"}`, func() { n.Chat(t, strings.Replace(aChat, "{", `{"n":2,`, 1)) })
+	}},
 	{name: "a share names no backend's group", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
 		watch(run(t, flagValues{"simulate": {"1"}, "group-share": {"next=10"}}))
 	}},

@@ -45,7 +45,7 @@ func backendCommand() *cli.Command {
 					&cli.IntFlag{Name: "cache-tokens", Usage: "size of its KV cache in tokens, `N`", DefaultText: "what the engine reports"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
-					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
+					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl, mooncake or sglang, in place of the detected one"},
 					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
 					&cli.StringFlag{Name: "group", Usage: "`NAME` of its group, for --group-share"},
 					&cli.StringFlag{Name: "lockstep", Usage: "`NAME` of the ranks that it steps together with, or host"},

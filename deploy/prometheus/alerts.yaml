@@ -219,7 +219,7 @@ groups:
     rules:
       - alert: KVCAFinding
         # The other kinds have alerts of their own.
-        expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"keys_not_in_force|slow_node|outside_queue|prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|cut_prompts|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m])) > 0.5
+        expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"keys_not_in_force|slow_node|outside_queue|prefix_caching_off|slow_engine|idle_prefill|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|cut_prompts|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m])) > 0.5
         for: 2m
         labels: { severity: warning }
         annotations:

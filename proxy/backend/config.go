@@ -108,12 +108,13 @@ type Config struct {
 	// what an SGLang engine says of itself, else both.
 	Role string `json:"role,omitempty"`
 
-	// KVTransfer is the protocol by which the engine sends or receives a KV cache: nixl or sglang.
-	// Default: sglang for SGLang, and nixl for another engine that has a Role or NIXL's metrics.
+	// KVTransfer is the protocol by which the engine sends or receives a KV cache: nixl, mooncake or sglang.
+	// Default: sglang for SGLang, mooncake for an engine that has a Role and Mooncake's metrics, and nixl for another
+	// that has a Role or NIXL's metrics.
 	KVTransfer string `json:"kv_transfer,omitempty"`
 
-	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port. Default: what the
-	// engine says, else 8998. With a wrong one its decode engines never get a prompt.
+	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port, or a vLLM one's
+	// VLLM_MOONCAKE_BOOTSTRAP_PORT. Default: what the engine says, else 8998. With a wrong one its decode engines never get a prompt.
 	BootstrapPort int `json:"bootstrap_port,omitempty"`
 
 	// Instance tells one engine from the next under the same ID, where something

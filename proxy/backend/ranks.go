@@ -99,6 +99,14 @@ func (b *Backend) RankNumber(r router.Rank) int {
 	return r.Local
 }
 
+// RankAt returns the engine's rank with this Local number.
+func (b *Backend) RankAt(local int) router.Rank {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	own := b.engine.ranks()
+	return router.Rank{Local: local, Reported: own.first + local, Count: own.count}
+}
+
 // SharesRankNumber reports whether a request that names a rank of other may be sent to b unchanged.
 func (b *Backend) SharesRankNumber(other *Backend, r router.Rank) bool {
 	b.mu.Lock()

@@ -1,7 +1,8 @@
 // Package kvtransfer writes and reads the bodies by which a prefill engine hands a prompt's KV cache
 // to a decode engine. It does no network I/O: package proxy sends the two legs.
 //
-//	nixl.go        vLLM: the prefill leg answers with parameters, which the decode leg carries
+//	nixl.go        vLLM's NIXL: the prefill leg answers with parameters, which the decode leg carries
+//	mooncake.go    vLLM's Mooncake: the gateway makes the parameters of both legs
 //	sglang.go      SGLang: both legs get one body, which names a room
 //	splittable.go  which requests each protocol can split
 //	guard.go       keeps clients' own transfer fields from engines
@@ -11,5 +12,5 @@
 // with. If they are not, it answers from another prompt's cache, with status 200. So every doubt
 // here ends in a request that is not split.
 //
-// Edits change top-level members only, and keep all other bytes.
+// Edits change top-level members and those of sampling_params only, and keep all other bytes.
 package kvtransfer

@@ -13,7 +13,7 @@ import (
 var fields = []string{paramsField, "ec_transfer_params", "bootstrap_*", "routed_dp_rank", "data_parallel_rank", "disagg_prefill_dp_rank"}
 
 // carriers are the members whose own members vLLM passes to its connector.
-var carriers = []string{"vllm_xargs", "sampling_params", "extra_args"}
+var carriers = []string{"vllm_xargs", samplingField, "extra_args"}
 
 // carrierDepth is how deeply carriers nest: sampling_params holds extra_args.
 const carrierDepth = 2

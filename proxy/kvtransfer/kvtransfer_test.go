@@ -36,6 +36,7 @@ func TestWhichRequestsCanBeSplit(t *testing.T) {
 		{generatePath, `"sampling_params":[{"n":1},{"n":2}]`, false, false},
 		{generatePath, `"return_logprob":true`, false, true},
 		{generatePath, `"return_logprob":true,"logprob_start_len":0`, false, false},
+		{tokensPath, `"sampling_params":{"n":1,"prompt_logprobs":null,"logprobs":0},"features":null`, true, false},
 		{"/v1/embeddings", ``, false, false},
 	} {
 		body := []byte("{" + c.members + "}")
@@ -50,6 +51,55 @@ func TestThePrefillLegAsksForOneToken(t *testing.T) {
 	want := `{"seed":1.50,"kv_transfer_params":` + keepBlocks + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
 	if string(got) != want {
 		t.Errorf("got %s, %v", got, err)
+	}
+}
+
+func TestObstacleNamesThePathOrTheMember(t *testing.T) {
+	for _, c := range []struct{ path, members, want string }{
+		{"/skyrl/v1/generate", ``, "the path /skyrl/v1/generate"},
+		{chatPath, `"n":1,"best_of":2`, "the member best_of"},
+		{chatPath, `"n":`, "a body that is not valid JSON"},
+		{responsesPath, `"previous_response_id":"secret"`, "the member previous_response_id"},
+		{tokensPath, `"sampling_params":{"n":2}`, "the member sampling_params.n"},
+		{tokensPath, `"sampling_params":{"prompt_logprobs":0}`, "the member sampling_params.prompt_logprobs"},
+		{tokensPath, `"sampling_params":{"skip_reading_prefix_cache":true}`, "the member sampling_params.skip_reading_prefix_cache"},
+		{tokensPath, `"sampling_params":{},"features":{}`, "the member features"},
+		{tokensPath, `"sampling_params":{},"content_parts":[]`, "the member content_parts"},
+		{tokensPath, `"sampling_params":{},"sampling_params":{"n":2}`, "the member sampling_params, which is not one object"},
+		{tokensPath, `"sampling_params":[]`, "the member sampling_params, which is not one object"},
+		{tokensPath, ``, "the member sampling_params, which is not one object"},
+	} {
+		if got := VLLMObstacle(c.path, []byte("{"+c.members+"}")); got != c.want {
+			t.Errorf("%s %s: got %q, want %q", c.path, c.members, got, c.want)
+		}
+	}
+}
+
+func TestPrefillLegOfTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
+	got, err := PrefillBody(tokensPath, []byte(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
+	want := `{"token_ids":[1],"kv_transfer_params":` + keepBlocks + `,"stream":false,"sampling_params":{"top_p":0.50,"max_tokens":1,"ignore_eos":true}}`
+	if string(got) != want {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
+
+func TestMooncakeHasParametersOnlyAfterALegThatKeptItsBlocks(t *testing.T) {
+	for _, c := range []struct {
+		path, answer string
+		kept         bool
+	}{
+		{tokensPath, `{"choices":[{"finish_reason":"length"}]}`, true},
+		{chatPath, `{"choices":[{"finish_reason":"tool_calls"}]}`, true},
+		{chatPath, `{"choices":[{"finish_reason":"abort"}]}`, false},
+		{chatPath, `{"choices":[`, false},
+		{responsesPath, `{"status":"incomplete"}`, true},
+		{responsesPath, `{"status":"cancelled"}`, false},
+		{messagesPath, `{"stop_reason":"max_tokens"}`, true},
+		{messagesPath, `{"stop_reason":"end_turn"}`, false},
+	} {
+		if _, err := (Mooncake{}).Params(c.path, []byte(c.answer)); (err == nil) != c.kept {
+			t.Errorf("%s %s: %v", c.path, c.answer, err)
+		}
 	}
 }
 

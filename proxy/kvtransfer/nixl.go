@@ -24,17 +24,34 @@ func literal(name, value string) bodyfilter.Member {
 // PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
 // That token must end the answer by its length, or some versions keep no blocks.
 func PrefillBody(path string, body []byte) ([]byte, error) {
+	return prefillBody(path, body, keepBlocks)
+}
+
+// earlyEnds are the members that could end an answer before its limit, or that contradict a limit of one token.
+var earlyEnds = []string{"min_tokens", "stop", "stop_token_ids", "stop_sequences"}
+
+// oneToken asks for an answer of one token, whatever that token is.
+var oneToken = []bodyfilter.Member{literal("max_tokens", "1"), literal("ignore_eos", "true")}
+
+// prefillBody is PrefillBody with params as its kv_transfer_params.
+func prefillBody(path string, body []byte, params string) ([]byte, error) {
 	rules := bodyfilter.Rules{
-		Strip: []string{"stream_options", "min_tokens", "stop", "stop_token_ids", "stop_sequences"},
-		Set:   []bodyfilter.Member{literal(paramsField, keepBlocks), literal("stream", "false")},
+		Strip: append([]string{"stream_options"}, earlyEnds...),
+		Set:   []bodyfilter.Member{literal(paramsField, params), literal("stream", "false")},
 	}
 	switch path {
 	case responsesPath:
 		rules.Set = append(rules.Set, literal("max_output_tokens", "1"), literal("store", "false"), literal("ignore_eos", "true"))
 	case messagesPath:
 		rules.Set = append(rules.Set, literal("max_tokens", "1"))
+	case tokensPath:
+		sampling, err := prefillSampling(body)
+		if err != nil {
+			return nil, err
+		}
+		rules.Set = append(rules.Set, literal(samplingField, string(sampling)))
 	default:
-		rules.Set = append(rules.Set, literal("max_tokens", "1"), literal("ignore_eos", "true"))
+		rules.Set = append(rules.Set, oneToken...)
 		if !allAre(body, []string{"max_completion_tokens"}) {
 			rules.Set = append(rules.Set, literal("max_completion_tokens", "1"))
 		}
@@ -43,7 +60,18 @@ func PrefillBody(path string, body []byte) ([]byte, error) {
 	return out, err
 }
 
-// Params are a prefill engine's transfer parameters.
+// prefillSampling returns a body's sampling_params for one token.
+func prefillSampling(body []byte) ([]byte, error) {
+	sampling, ok := samplingParams(body)
+	if !ok {
+		return nil, errors.New("the request has no sampling_params: want one object")
+	}
+	rules := bodyfilter.Rules{Strip: earlyEnds, Set: oneToken}
+	out, _, err := rules.Apply(sampling)
+	return out, err
+}
+
+// Params are the transfer parameters of a decode leg.
 type Params struct {
 	// Host is where the decode engine will look for the prefill engine.
 	Host string
@@ -57,7 +85,7 @@ type Params struct {
 func ReadParams(answer []byte) (Params, error) {
 	found, err := bodyfilter.Find(answer, paramsField)
 	if err != nil || len(found) != 1 || found[0][0] != '{' {
-		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector")
+		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector, or set kv_transfer: mooncake if it has MooncakeConnector")
 	}
 	var p struct {
 		Prefill bool              `json:"do_remote_prefill"`

@@ -2,14 +2,15 @@ package kvtransfer
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"slices"
 
 	"kvca/proxy/bodyfilter"
 )
 
-// This file says which requests can be split between a prefill engine and a decode engine, by vLLM's NIXL protocol or by SGLang's. A room
-// is the number by which two SGLang engines find each other.
+// This file says which requests can be split between a prefill engine and a decode engine, by vLLM's protocols or by SGLang's, and
+// names the obstacle of the others. A room is the number by which two SGLang engines find each other.
 
 // The paths whose requests can be split.
 const (
@@ -17,56 +18,131 @@ const (
 	completionsPath = "/v1/completions"
 	responsesPath   = "/v1/responses"
 	messagesPath    = "/v1/messages"
-	generatePath    = "/generate" // SGLang only
+	tokensPath      = "/inference/v1/generate" // vLLM only
+	generatePath    = "/generate"              // SGLang only
 )
 
-// NIXLCanSplit reports whether both vLLM engines would see the same single prompt, and use the
-// transfer parameters once.
-func NIXLCanSplit(path string, body []byte) bool {
+// samplingField holds the limits of output at tokensPath and generatePath.
+const samplingField = "sampling_params"
+
+// NIXLCanSplit reports whether VLLMObstacle finds none.
+func NIXLCanSplit(path string, body []byte) bool { return VLLMObstacle(path, body) == "" }
+
+// VLLMObstacle names what keeps a request from being split between vLLM engines, such as "the path /v1/embeddings" or "the member n".
+// It returns "" if both engines would see the same single prompt, and use the transfer parameters once. The text has nothing
+// that the body has chosen.
+func VLLMObstacle(path string, body []byte) string {
 	switch path {
 	case chatPath, messagesPath:
 	case completionsPath:
 		if batchSize(body, "prompt") != 0 {
-			return false
+			return "the list in the member prompt"
 		}
 	case responsesPath:
-		if !isSelfContained(body) || hasBuiltInTools(body) {
-			return false
+		if obstacle := storedResponseObstacle(body); obstacle != "" {
+			return obstacle
 		}
+		if hasBuiltInTools(body) {
+			return "a built-in tool in the member tools"
+		}
+	case tokensPath:
+		return tokensObstacle(body)
 	default:
-		return false
+		return "the path " + path
 	}
-	// Where a prompt is truncated depends on the limit of output tokens, which the legs differ in.
-	return allAre(body, []string{"echo", "prompt_logprobs", "prompt_embeds", "use_beam_search", "truncate_prompt_tokens", "truncation"}, "false", `"disabled"`) &&
-		allAre(body, []string{"n", "best_of"}, "1")
+	return vllmSamplingObstacle("", body)
 }
 
-// SGLangCanSplit reports whether the path takes a room, and the decode engine's answer would be
-// complete. It lacks the log probabilities of the prompt. Engines with a role refuse several choices,
-// and themselves refuse the built-in tools that they would have to run.
-func SGLangCanSplit(path string, body []byte) bool {
-	if !wantsOneChoice(body) {
-		return false
+// tokensObstacle is VLLMObstacle for tokensPath.
+func tokensObstacle(body []byte) string {
+	sampling, ok := samplingParams(body)
+	if !ok {
+		return "the member " + samplingField + ", which is not one object"
 	}
+	return cmp.Or(
+		memberObstacle("", body, []string{"features", "content_parts"}), // media
+		vllmSamplingObstacle(samplingField+".", sampling),
+	)
+}
+
+// samplingParams returns a body's sampling_params, or false unless those are one object.
+func samplingParams(body []byte) (object []byte, ok bool) {
+	found, err := bodyfilter.Find(body, samplingField)
+	if err != nil || len(found) != 1 || found[0][0] != '{' {
+		return nil, false
+	}
+	return found[0], true
+}
+
+// vllmSwitches must be off in a request that is split. Most make the decode engine compute the prompt itself. Where a prompt is
+// truncated depends on the limit of output tokens, which the legs differ in.
+var vllmSwitches = []string{
+	"echo", "prompt_logprobs", "prompt_logprob_token_ids", "skip_reading_prefix_cache", "prompt_embeds", "use_beam_search",
+	"truncate_prompt_tokens", "truncation",
+}
+
+// vllmSamplingObstacle looks at the object that has a request's sampling parameters. prefix leads to that object from the body.
+func vllmSamplingObstacle(prefix string, object []byte) string {
+	return cmp.Or(
+		memberObstacle(prefix, object, vllmSwitches, "false", `"disabled"`),
+		memberObstacle(prefix, object, []string{"n", "best_of"}, "1"),
+	)
+}
+
+// memberObstacle names the first member for which allAre is false, or returns "".
+func memberObstacle(prefix string, object []byte, names []string, values ...string) string {
+	if allAre(object, names, values...) {
+		return ""
+	}
+	if _, err := bodyfilter.Find(object); err != nil {
+		return "a body that is not valid JSON"
+	}
+	i := slices.IndexFunc(names, func(name string) bool { return !allAre(object, []string{name}, values...) })
+	return "the member " + prefix + names[i]
+}
+
+// SGLangCanSplit reports whether SGLangObstacle finds none.
+func SGLangCanSplit(path string, body []byte) bool { return SGLangObstacle(path, body) == "" }
+
+// SGLangObstacle is VLLMObstacle for SGLang. It returns "" if the path takes a room, and the decode engine's answer would be
+// complete. That answer lacks the log probabilities of the prompt. Engines with a role refuse several choices,
+// and themselves refuse the built-in tools that they would have to run.
+func SGLangObstacle(path string, body []byte) string {
+	const largeBatch = "a batch of too many prompts"
 	switch path {
 	case chatPath, messagesPath:
-		return true
 	case completionsPath:
-		return batchSize(body, "prompt") <= maxBatch && (allAre(body, []string{"echo"}, "false") || allAre(body, []string{"logprobs"}))
+		if batchSize(body, "prompt") > maxBatch {
+			return largeBatch
+		}
+		if !allAre(body, []string{"echo"}, "false") && !allAre(body, []string{"logprobs"}) {
+			return "the member echo, together with logprobs"
+		}
 	case generatePath:
-		return batchSize(body, "text", "input_ids") <= maxBatch &&
-			(allAre(body, []string{"return_logprob"}, "false") || allAre(body, []string{"logprob_start_len"}, "-1"))
+		if batchSize(body, "text", "input_ids") > maxBatch {
+			return largeBatch
+		}
+		if !allAre(body, []string{"return_logprob"}, "false") && !allAre(body, []string{"logprob_start_len"}, "-1") {
+			return "the member logprob_start_len"
+		}
 	case responsesPath:
-		return isSelfContained(body)
+		if obstacle := storedResponseObstacle(body); obstacle != "" {
+			return obstacle
+		}
+	default:
+		return "the path " + path
 	}
-	return false
+	if !wantsOneChoice(body) {
+		return "the member n"
+	}
+	return ""
 }
 
 // wantsOneChoice reports whether n is 1, also in the sampling_params of /generate, which may be a list.
 func wantsOneChoice(body []byte) bool {
 	isOne := func(object []byte) bool { return allAre(object, []string{"n"}, "1") }
 	one := isOne(body)
-	params, _ := bodyfilter.Find(body, "sampling_params") // isOne has met the same error
+	params, _ := bodyfilter.Find(body, samplingField) // isOne has met the same error
 	for _, p := range params {
 		one = one && isOne(p)
 		bodyfilter.EachElement(p, func(element []byte) bool {
@@ -77,16 +153,15 @@ func wantsOneChoice(body []byte) bool {
 	return one
 }
 
-// isSelfContained reports whether a request of the Responses API holds its whole prompt, and ends with
-// its connection.
-func isSelfContained(body []byte) bool {
-	return allAre(body, []string{"background", "previous_response_id", "conversation"}, "false")
+// storedResponseObstacle returns "" if a request of the Responses API holds its whole prompt, and ends with its connection.
+func storedResponseObstacle(body []byte) string {
+	return memberObstacle("", body, []string{"background", "previous_response_id", "conversation"}, "false")
 }
 
 // hasBuiltInTools reports whether a request of the Responses API may have a tool that the engine runs
 // itself. After that tool vLLM would use the transfer's fields again.
 func hasBuiltInTools(body []byte) bool {
-	lists, _ := bodyfilter.Find(body, "tools") // isSelfContained meets the same error
+	lists, _ := bodyfilter.Find(body, "tools") // storedResponseObstacle meets the same error
 	for _, list := range lists {
 		var tools []json.RawMessage
 		if json.Unmarshal(list, &tools) != nil {

@@ -307,7 +307,7 @@ spec:
           at their start and defeat the cache, or a trial is worse or misses its share.
         runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#findings
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"keys_not_in_force|slow_node|outside_queue|prefix_caching_off|slow_engine|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|cut_prompts|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"keys_not_in_force|slow_node|outside_queue|prefix_caching_off|slow_engine|idle_prefill|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|cut_prompts|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
         > 0.5
       for: 2m
       labels:

@@ -68,6 +68,8 @@ const (
 	recentAnswerLogs
 	// CutPrompts were shortened by the engine to fit its context.
 	CutPrompts
+	// UnsplittableAnswers are the Answers whose requests had a Request.SplitObstacle.
+	UnsplittableAnswers
 	counters
 )
 
@@ -149,6 +151,8 @@ type Request struct {
 	LostTokens int64
 	// Later gives a stream's time per token.
 	Later tokentime.Later
+	// SplitObstacle names what has kept it from its model's prefill engines, or is "".
+	SplitObstacle string
 }
 
 // promptTally counts the request for the backend that computed its prompt. The router's decision has found MatchedBlocks of the prompt's
@@ -185,6 +189,9 @@ func (r *Request) answerTally() (t Tally) {
 	t[OutputTokens], t[ContextTokens] = output, output*max(r.PromptTokens, 0)
 	if r.Answered {
 		t[Answers] = 1
+	}
+	if r.Answered && r.SplitObstacle != "" {
+		t[UnsplittableAnswers] = 1
 	}
 	if r.Empty {
 		t[EmptyAnswers] = 1

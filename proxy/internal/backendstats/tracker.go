@@ -36,6 +36,7 @@ type history struct {
 	number [sliceCount]int64 // of each slice, since the tracker's start
 	// tokensPerEvent is a mean over so many streams.
 	tokensPerEvent, streams float64
+	obstacle                usualObstacle
 }
 
 // Tracker counts for each backend, by its id. It is safe for concurrent use.
@@ -49,14 +50,15 @@ type Tracker struct {
 	// TimeLimits has the attempts of this node that a proxy may have cut off.
 	TimeLimits TimeLimits
 
-	mu           sync.Mutex
-	own          map[string]*history
-	groups       map[Group]*Tally // since the start; those of the backends in own
-	peers        map[string]Tally // their sum; replaced, never changed
-	missing      []string
-	refusedFiles map[string]RefusedFiles // by peer; replaced, never changed
-	nodeFaults   map[string]NodeFaults   // likewise
-	lags         map[string]reportedLag  // by peer; only those that can't keep up
+	mu            sync.Mutex
+	own           map[string]*history
+	groups        map[Group]*Tally // since the start; those of the backends in own
+	peers         map[string]Tally // their sum; replaced, never changed
+	missing       []string
+	refusedFiles  map[string]RefusedFiles // by peer; replaced, never changed
+	nodeFaults    map[string]NodeFaults   // likewise
+	peerObstacles map[string]string       // by backend; see SplitObstacles
+	lags          map[string]reportedLag  // by peer; only those that can't keep up
 }
 
 // NewTracker returns a Tracker that has counted nothing.
@@ -88,6 +90,9 @@ func (t *Tracker) CountRequest(r *Request) {
 	}
 	t.add(computedOn, &prompt)
 	t.add(r.Decision.Backend, &answer)
+	if answer[UnsplittableAnswers] > 0 && t.own[r.Decision.Backend] != nil {
+		t.own[r.Decision.Backend].obstacle.count(r.SplitObstacle)
+	}
 }
 
 // CountError counts an attempt that failed at the backend.
@@ -214,12 +219,16 @@ type report struct {
 	Refusals RefusedFiles `json:"refusals,omitempty"`
 	Lag      Lag          `json:"lag,omitzero"`
 	Faults   NodeFaults   `json:"faults,omitzero"`
+	// SplitObstacles is by backend. Earlier releases send none.
+	SplitObstacles map[string]string `json:"split_obstacles,omitempty"`
 }
 
 // Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
 // and 2 kB for each group. The files that the node has refused, its lag and its faults go along, for the peers' findings.
 func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byte {
-	text, _ := json.Marshal(report{t.ownMinute(), t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag, faults}) // numbers and strings can't fail
+	minute := t.ownMinute()
+	r := report{minute, t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag, faults, t.ownSplitObstacles(minute)}
+	text, _ := json.Marshal(r) // numbers and strings can't fail
 	return text
 }
 
@@ -230,6 +239,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	refusedFiles := make(map[string]RefusedFiles)
 	lags := make(map[string]Lag)
 	nodeFaults := make(map[string]NodeFaults)
+	obstacles := make(map[string]string)
 	var missing []string
 	var trials []trial.Report
 	for node, text := range reports {
@@ -239,6 +249,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 			continue
 		}
 		addNode(sum, r.Backends)
+		addSplitObstacles(obstacles, &r)
 		trials = append(trials, r.Trials)
 		lags[node] = r.Lag
 		nodeFaults[node] = r.Faults
@@ -253,6 +264,7 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	t.peers, t.missing = sum, missing
 	t.refusedFiles = refusedFiles
 	t.nodeFaults = nodeFaults
+	t.peerObstacles = obstacles
 	t.setLags(lags, missing)
 }
 

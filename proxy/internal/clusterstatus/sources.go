@@ -289,6 +289,9 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	for _, c := range notes.PrefixChanges {
 		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where, Cause: c.Cause, LostTokens: c.LostTokens})
 	}
+	if s.Pool.MayHaveRoles() && !s.Router.SplitsNever() {
+		fleet.SplitObstacles = s.Stats.SplitObstacles()
+	}
 	fleet.UnfairQueues = s.unfairQueues(fleet.Backends)
 	return finding.Diagnose(&fleet)
 }

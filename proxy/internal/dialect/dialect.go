@@ -370,6 +370,8 @@ func (d *Dialect) Signs(owner string) Signs {
 const (
 	// TransferNIXL has the decode engine fetch the cache after the prefill engine has answered.
 	TransferNIXL = "nixl"
+	// TransferMooncake has the prefill engine send the cache when the decode engine asks for it, after the prefill engine has answered.
+	TransferMooncake = "mooncake"
 	// TransferBootstrap has both engines meet at the prefill engine's bootstrap port.
 	TransferBootstrap = "sglang"
 )
@@ -384,6 +386,7 @@ type Connector uint8
 const (
 	NoConnector Connector = iota
 	OtherConnector
+	MooncakeConnector
 	NIXLConnector
 )
 

@@ -305,6 +305,8 @@ func readVLLMConnector(s *scraper, name []byte) {
 	switch {
 	case has("vllm:nixl_"):
 		s.load.Connector = NIXLConnector
+	case has("vllm:mooncake_xfer_"), has("vllm:mooncake_num_"): // Mooncake's store, which splits nothing, has other metrics
+		s.load.Connector = max(s.load.Connector, MooncakeConnector)
 	case has("vllm:kv_offload"), has("vllm:simple_kv_offload"), has("lmcache:"):
 		s.noteTierConnector()
 	case has("vllm:mooncake_"), has("vllm:hf3fs_"):

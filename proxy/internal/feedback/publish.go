@@ -59,7 +59,7 @@ func (s *Service) countForBackend(r *intake.Record) {
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Backend != nil && r.Work != router.WorkNone {
 		s.backendStats.CountRequest(&backendstats.Request{
-			Record: &r.Record, Answered: answered, Empty: r.Empty, WasCut: r.WasCut, LostTokens: r.LostTokens, Later: r.Later,
+			Record: &r.Record, Answered: answered, Empty: r.Empty, WasCut: r.WasCut, LostTokens: r.LostTokens, Later: r.Later, SplitObstacle: r.SplitObstacle,
 		})
 		s.countForTrial(r)
 	}

@@ -539,7 +539,8 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	if f.Prompt.Request.Work != router.WorkAnswer || !f.isMeasuredBy(a) {
 		return
 	}
-	f.Call.Record.Empty = a.LacksText() && f.Prompt.Request.MaxOutputTokens != 1
+	wantsText := f.Prompt.Request.MaxOutputTokens != 1 && f.Call.Client.Endpoint.CBR != cbr.TokenIDs
+	f.Call.Record.Empty = wantsText && a.LacksText()
 	choices := max(f.Prompt.Parsed.Choices, a.Answers())
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Reservation.Ticket.ObserveOutput(tokens)

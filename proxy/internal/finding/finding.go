@@ -33,6 +33,7 @@ const (
 	Thrashing         = "thrashing"
 	UnfairQueue       = "unfair_queue"
 	ConnectionLimit   = "connection_limit"
+	IdlePrefill       = "idle_prefill"
 	BlockMapFull      = "block_map_full"
 	BackendAvoided    = "backend_avoided"
 	EngineErrors      = "engine_errors"
@@ -68,7 +69,7 @@ func Kinds() []string {
 		InvalidCertificate, ExpiringCertificate,
 		SlowNode, OutsideQueue, CrashingRequest, EngineErrors, CutStreams, EmptyAnswers, ProxyTimeLimit, RepeatedRestarts, LostWeights, LostAdapter,
 		CutPrompts,
-		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
+		Thrashing, UnfairQueue, ConnectionLimit, PrefixCachingOff, BalancerBackend, SlowEngine, IdlePrefill, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 		GroupModelDiffers, WorseGroup, BetterGroup, GroupShareMissed, RefusedFile, NodesDiffer, CacheSaltIgnored,
 		TokenGoalMissed, SlowTokens, StaleMetrics, UnknownModel, LostAccessLog, LostLog, LostTraces,
 	}
@@ -101,6 +102,8 @@ type Fleet struct {
 	Overloads []Overload
 	// UnfairQueues are the backends in which requests wait, out of the reach of their tenants' classes and weights.
 	UnfairQueues []string
+	// SplitObstacles names, by backend, what has kept most of its UnsplittableAnswers from being split. It is nil under --split never.
+	SplitObstacles map[string]string
 	// Paces are the tenants' times per token. IsAuto says that --max-active is auto.
 	Paces  []Pace
 	IsAuto bool
@@ -161,7 +164,7 @@ func Diagnose(f *Fleet) []Finding {
 		membershipFaults(f), certificateFaults(f),
 		slowNodes(f), nodesOutsideQueue(f), crashingRequests(f.Suspects), failingEngines(f.Backends), proxyTimeLimit(f.TimeLimit),
 		restartingEngines(f.Backends, balancing), lostWeights(f), lostAdapters(f), cutPrompts(f.Backends),
-		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow,
+		thrashing(f, missing), unfairQueues(f), connectionLimits(f), missing, slow, idlePrefills(f),
 		changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 		differingGroupModels(f), worseSides(f), missedShares(f), refusedFiles(f), differingNodes(f), ignoredSalts(f),
 		missedTokenGoals(f), slowTokens(f, slow), staleMetrics(f.Backends), unknownModels(f), lostOutputs(f),

@@ -216,6 +216,8 @@ type Record struct {
 	LostTokens int64
 	// WasCut says that the engine has shortened the prompt to fit its context.
 	WasCut bool
+	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the member n", or is "".
+	SplitObstacle string
 
 	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
 	Backend *router.Backend

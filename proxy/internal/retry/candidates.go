@@ -272,31 +272,43 @@ func (c *Candidates) hasTriedAll() bool {
 	return q.BestEligibility(c.Backends) != router.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
 }
 
-// CheckSplitting finds out whether the router may split the prompt among the backends that were read last.
-func (c *Candidates) CheckSplitting() { c.Request.MaySplit = c.maySplit() }
+// CheckSplitting finds out whether the router may split the prompt among the backends that were read last. The call's record
+// gets the obstacle, if there is one.
+func (c *Candidates) CheckSplitting() {
+	c.Request.MaySplit, c.prompt.Call.Record.SplitObstacle = c.maySplit()
+}
 
-// maySplit reports whether the model has prefill engines, and their protocols can split the request.
-func (c *Candidates) maySplit() bool {
+// maySplit reports whether the model has prefill engines, and their protocols can split the request. obstacle names what keeps it from
+// those engines. It is "" where the request is whole on purpose.
+func (c *Candidates) maySplit() (ok bool, obstacle string) {
 	p := c.prompt
-	if !p.Call.Env.Pool.MayHaveRoles() || p.Hasher == nil || p.Request.Pin != nil || p.Call.OutOfReach != nil { // a data plane sends one request
-		return false
+	if !p.Call.Env.Pool.MayHaveRoles() {
+		return false, ""
 	}
-	var nixl, sglang bool
+	var vllm, sglang bool
 	for _, b := range c.Backends {
 		role, transfer := b.Role()
 		sglang = sglang || transfer.Required
-		nixl = nixl || role == router.RolePrefill && !transfer.Required
+		vllm = vllm || role == router.RolePrefill && !transfer.Required
 	}
 	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Data, &p.Call.Caller
 	switch {
-	case !nixl && !sglang:
-		return false
-	case cl.Trusted && (kvtransfer.HasFields(body) || bodyfilter.HasRoutingHeaders(p.Call.Client.Request.Header)):
-		return false // the client routes by itself
-	case nixl && p.Parsed.Media:
-		return false // each engine fetches them, and may get others
-	case nixl && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
-		return false // a push pairs legs by this id, which is unique only if the gateway has just made it
+	case !vllm && !sglang:
+		return false, ""
+	case cl.Trusted && (p.Hasher != nil && kvtransfer.HasFields(body) || bodyfilter.HasRoutingHeaders(p.Call.Client.Request.Header)):
+		return false, "" // the client routes by itself
+	case p.Call.OutOfReach != nil:
+		return false, "the endpoint picker, whose proxy sends each request to one engine"
+	case vllm && p.Parsed.Media: // each engine fetches them, and may get others
+		return false, "media in the prompt"
+	case vllm && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
+		return false, "the member request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
 	}
-	return (!nixl || kvtransfer.NIXLCanSplit(path, body)) && (!sglang || kvtransfer.SGLangCanSplit(path, body))
+	if vllm {
+		obstacle = kvtransfer.VLLMObstacle(path, body)
+	}
+	if sglang && obstacle == "" {
+		obstacle = kvtransfer.SGLangObstacle(path, body)
+	}
+	return obstacle == "" && p.Hasher != nil && p.Request.Pin == nil, obstacle
 }

@@ -11,10 +11,11 @@
 //     messages are sent whole instead.
 //   - It answers 429 or 5xx, or can't be reached: one other is tried, and then the request is sent whole.
 //   - It refuses in another way, breaks off, is too slow, or gives no complete kv_transfer_params: sent whole.
+//   - With Mooncake, its bootstrap server gives no engine id, or its leg does not end by length: sent whole.
 //   - The decode engine can't be reached: the leg goes to another one.
 //   - It fails or reports a lost transfer before its first output: sent whole, once. Later, the stream ends with an
 //     error event.
-//   - With push, the prefill engine turns unhealthy, restarts or is removed before the first output: the decode leg,
+//   - With a push, by NIXL or Mooncake, the prefill engine turns unhealthy, restarts or is removed before the first output: the decode leg,
 //     which would wait without end, is cancelled, and the request is sent whole.
 //   - Five transfers of one prefill engine fail in a row, and the whole requests succeed: it gets no legs for 30 s, and
 //     again after the next failure.

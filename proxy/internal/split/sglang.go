@@ -108,7 +108,7 @@ func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		*o, result = run.result.Outcome, splitPrefillFailed
 	} else if o.Began() {
 		s.ticket.Prefill.Begin() // the decode engine has the prompt from there
-		s.count(backend.TransferSGLang, splitOK, nil)
+		s.count(splitOK, nil)
 		return attempt.Recovery{}
 	}
 	s.endPrefill(0)
@@ -130,10 +130,10 @@ func (*sglangPair) Close() {}
 // recoverPair says what follows a failed leg: both legs are sent again with a new room, or the client gets the failure.
 func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.Recovery {
 	if o.BlamesRequest() {
-		s.count(backend.TransferSGLang, splitRejected, nil)
+		s.count(splitRejected, nil)
 		return attempt.Recovery{}
 	}
-	s.count(backend.TransferSGLang, result, o.Why())
+	s.count(result, o.Why())
 	if s.client.Err() != nil || o.Failure == backend.HeaderTimeout || !s.hasPrefillLeft() {
 		// The request counts as exhausted, so the ordinary retry rules send it to no further engine of this model either.
 		s.decodes = maxLegs

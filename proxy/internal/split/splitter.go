@@ -27,13 +27,13 @@ import (
 	"kvca/state/ratelog"
 )
 
-// This file has what both protocols for split requests share: NIXL, which is vLLM's, and SGLang's own. A split request is sent as two
+// This file has what the protocols for split requests share: vLLM's NIXL and Mooncake, and SGLang's own. A split request is sent as two
 // legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which writes the answer. A transfer moves the KV
 // cache between them. A ticket is the router's reservation of a backend.
 //
-// With NIXL the prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
+// With vLLM the prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
 // the prefill engine pushes them. With SGLang both legs run at once, and its engines have router.Transfer.Required set. A plain request is
-// the whole request, sent to one engine. If a NIXL transfer seems lost, a plain request follows, and its success blames the prefill engine.
+// the whole request, sent to one engine. If vLLM's transfer seems lost, a plain request follows, and its success blames the prefill engine.
 
 // maxLegs is how often engines may get each leg of a split request. A plain request in place of
 // the decode leg counts as one.
@@ -42,16 +42,17 @@ const maxLegs = 2
 // Splitter sends a request whose ticket names two engines, and says how to recover from the failures that only a pair has. It
 // is for one model, and belongs to the request's goroutine.
 type Splitter struct {
-	service *Service
-	client  context.Context
-	request Request
-	ticket  *router.Ticket // of the current attempt
+	service  *Service
+	client   context.Context
+	request  Request
+	ticket   *router.Ticket // of the current attempt
+	protocol string         // of the current pair, as metrics name it
 
 	prefills, decodes int // legs so far
 
-	unsent   *transfer        // NIXL: what no decode engine has received yet
-	suspect  *backend.Backend // NIXL: the prefill engine whose transfer seems lost
-	fallback *answer.Reader   // NIXL: to the plain request after that
+	unsent   *transfer        // vLLM: what no decode engine has received yet
+	suspect  *backend.Backend // vLLM: the prefill engine whose transfer seems lost
+	fallback *answer.Reader   // vLLM: to the plain request after that
 	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
 }
 
@@ -70,10 +71,11 @@ func (s *Splitter) Begin(ticket *router.Ticket) (isPair bool) {
 func (s *Splitter) NewPair(kind router.Transfer, out attempt.Request) Pair {
 	unsent := s.unsent
 	s.unsent = nil
+	s.protocol = backend.ProtocolOf(kind)
 	if kind.Required && s.ticket.Prefill != nil {
 		return &sglangPair{splitter: s, out: out}
 	}
-	return &nixlPair{splitter: s, out: out, transfer: unsent}
+	return &vllmPair{splitter: s, out: out, transfer: unsent}
 }
 
 // NoteWhole takes the outcome of a request that was sent whole, after its first output or its failure.
@@ -289,7 +291,7 @@ const (
 	splitOK            splitResult = "ok"             // the decode engine began its answer
 	splitRejected      splitResult = "rejected"       // an engine found fault with the request
 	splitPrefillFailed splitResult = "prefill_failed" // the prefill engine refused or failed
-	splitNoParams      splitResult = "no_params"      // its answer had no usable transfer parameters
+	splitNoParams      splitResult = "no_params"      // it gave no usable transfer parameters
 	splitLate          splitResult = "late"           // the lease was about to end
 	splitDecodeFailed  splitResult = "decode_failed"  // the decode engine or the transfer failed
 	splitCancelled     splitResult = "cancelled"      // the client left
@@ -317,12 +319,12 @@ func NewService(pool *backend.Pool, log *slog.Logger, reg prometheus.Registerer)
 }
 
 // count records the result of an attempt. Clients notice few failures, so their cause is logged.
-func (s *Splitter) count(protocol string, result splitResult, cause error) {
+func (s *Splitter) count(result splitResult, cause error) {
 	if cause != nil && s.client.Err() != nil {
 		result, cause = splitCancelled, nil
 	}
 	s.request.Record.Split = string(result)
-	s.service.results.WithLabelValues(protocol, string(result)).Inc()
+	s.service.results.WithLabelValues(s.protocol, string(result)).Inc()
 	if cause != nil && s.service.warnings.Allow("failure", time.Now()) {
 		s.service.log.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
 			"prefill", s.ticket.Decision.Prefill, "decode", s.ticket.Backend.ID, "request_id", s.request.ID)

@@ -117,7 +117,7 @@ func (e *engineHost) observe(server *engine.Server) http.Handler {
 		if err != nil {
 			return
 		}
-		if !e.takesKey(r) {
+		if r.URL.Path != "/query" && !e.takesKey(r) { // Mooncake's bootstrap server has no key
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}

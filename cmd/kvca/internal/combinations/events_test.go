@@ -43,10 +43,10 @@ func (w *world) refuseForAWhile(d dice, e *engineHost) {
 	if e.sglang {
 		modes = append(modes, "full-queue", "waiting-timeout")
 	}
-	if e.role == engine.RolePrefill {
+	if e.role == engine.RolePrefill && w.protocol != engine.Mooncake { // whose answers never have parameters
 		modes = append(modes, "no-params")
 	}
-	if e.role == engine.RolePrefill && w.protocol != engine.NIXLPush { // vLLM waits eight minutes for a push that is lost
+	if e.role == engine.RolePrefill && w.protocol != engine.NIXLPush && w.protocol != engine.Mooncake { // vLLM waits eight minutes for a push that is lost
 		modes = append(modes, "lose-transfer")
 	}
 	w.failAs(d, e, oneOf(d, modes...))

@@ -46,7 +46,7 @@ var fleetFeatures = []feature{
 		}
 	}},
 	{"roles", 1.5, func(s *scenario, d dice) {
-		s.protocol = oneOf(d, engine.NIXLPull, engine.NIXLPush)
+		s.protocol = oneOf(d, engine.NIXLPull, engine.NIXLPush, engine.Mooncake)
 		if s.has("sglang") {
 			s.protocol = engine.SGLangRooms
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/simenvoy"
 	"kvca/cmd/kvca/config"
@@ -127,6 +128,9 @@ func (e *engineHost) entry() map[string]any {
 	entry := map[string]any{"id": e.id, "url": fmt.Sprintf("http://%s:%d", e.frontHost().IP(), enginePort)}
 	if e.role != "" {
 		entry["role"] = string(e.role)
+	}
+	if e.role != "" && e.w.protocol == engine.Mooncake {
+		entry["kv_transfer"], entry["bootstrap_port"] = "mooncake", enginePort
 	}
 	maps.Copy(entry, e.keys)
 	return entry

@@ -149,12 +149,20 @@ func problemsOf(b *proxy.BackendStatus) (lines []string) {
 		lines = append(lines, fmt.Sprintf("%s is %s here, but %s", b.ID, b.Health, strings.Join(views, ", ")))
 	}
 	if b.TransfersPaused {
-		lines = append(lines, b.ID+" gets no prefill legs, because its transfers fail: check its NIXL connector and side channel")
+		lines = append(lines, b.ID+" gets no prefill legs, because its transfers fail: "+transferAdvice(b.KVTransfer))
 	}
 	if len(b.RoleWaitsFor) > 0 {
 		lines = append(lines, fmt.Sprintf("the role %s of %s waits for members that don't know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
 	}
 	return lines
+}
+
+// transferAdvice says what to check at a prefill engine whose transfers fail. KVCA assumes NIXL where it can't tell the connector.
+func transferAdvice(protocol string) string {
+	if protocol == backend.TransferMooncake {
+		return "check its Mooncake connector and its bootstrap_port"
+	}
+	return "check its NIXL connector and side channel, or set kv_transfer: mooncake if it has that connector; others are not supported"
 }
 
 // whyUnused says why a backend gets no requests. It returns "" if it is fine or draining.

@@ -16,7 +16,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file splits a request by vLLM's NIXL protocol. The prefill leg has one engine compute the prompt. The decode leg then has another
+// This file splits a request between vLLM engines. The prefill leg has one engine compute the prompt. The decode leg then has another
 // engine take over those KV blocks and write the answer. The lease is how long the prefill engine keeps the blocks.
 //
 // The decode engine usually fetches the blocks. With a push, the prefill engine sends them instead. A failure returns an attempt.Recovery,
@@ -44,9 +44,9 @@ func (t *transfer) fits(b *router.Backend) bool {
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
 
-// nixlPair is the two legs of one attempt, of which the decode leg follows the prefill leg. The caller calls Prefill, Decode,
+// vllmPair is the two legs of one attempt, of which the decode leg follows the prefill leg. The caller calls Prefill, Decode,
 // PrepareAnswer, Finish and Close, in this order. The splitter's ticket is the router's reservation of both engines.
-type nixlPair struct {
+type vllmPair struct {
 	splitter *Splitter
 	out      attempt.Request
 	transfer *transfer // an earlier attempt's, or made by Prefill
@@ -54,6 +54,9 @@ type nixlPair struct {
 	prefill *leg // nil unless this attempt has sent one
 	result  prefillResult
 	badBody error // why the body gives no prefill leg
+
+	mooncake   *kvtransfer.Mooncake // nil with NIXL
+	noEngineID error                // why Mooncake has no prefill leg
 
 	decoding  context.Context // of the decode leg
 	isLate    bool            // the lease was over before the decode engine had its leg
@@ -64,55 +67,83 @@ type nixlPair struct {
 //
 // The lease begins when the prefill engine finishes, and nothing says how long its answer took to get
 // here. So the deadline counts from this call. The lease's last third is for the decode engine to take over.
-func (p *nixlPair) Prefill(ctx context.Context) {
+func (p *vllmPair) Prefill(ctx context.Context) {
 	if p.transfer != nil {
 		return
 	}
 	s, unique := p.splitter, rand.Text()
 	p.transfer = &transfer{id: s.request.ID + "-" + unique, deadline: time.Now().Add(s.request.Lease * 2 / 3)}
 	_, p.transfer.group = s.ticket.Backend.Role()
-	out := attempt.Request{Header: p.out.Header}
-	p.out.Body, p.badBody = kvtransfer.WithResponseID(s.request.Path, p.out.Body, unique)
-	if p.badBody == nil {
-		out.Body, p.badBody = kvtransfer.PrefillBody(s.request.Path, p.out.Body)
-	}
-	if p.badBody != nil {
-		return
-	}
-	p.prefill = s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
 	limited, cancel := context.WithDeadline(ctx, p.transfer.deadline)
 	defer cancel()
+	if p.out.Body, p.badBody = kvtransfer.WithResponseID(s.request.Path, p.out.Body, unique); p.badBody != nil {
+		return
+	}
+	if s.protocol == backend.TransferMooncake {
+		p.prefill = p.newMooncakePrefill(limited, unique)
+	} else {
+		p.prefill = p.newNIXLPrefill()
+	}
+	if p.prefill == nil {
+		return
+	}
 	s.prefills++
 	p.result = p.prefill.prefill(limited)
 	s.notePrefill(p.prefill, &p.result)
 }
 
+// newNIXLPrefill returns the prefill leg, or sets badBody and returns nil.
+func (p *vllmPair) newNIXLPrefill() *leg {
+	s, out := p.splitter, attempt.Request{Header: p.out.Header}
+	if out.Body, p.badBody = kvtransfer.PrefillBody(s.request.Path, p.out.Body); p.badBody != nil {
+		return nil
+	}
+	return s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
+}
+
+// params returns the decode leg's parameters, after a prefill leg that has succeeded.
+func (p *vllmPair) params() (kvtransfer.Params, error) {
+	if p.mooncake != nil {
+		return p.mooncake.Params(p.splitter.request.Path, p.result.text)
+	}
+	return kvtransfer.ReadParams(p.result.text)
+}
+
+// sendWholeWithoutParams gives up a split for which the prefill engine has not given what a decode leg needs.
+func (s *Splitter) sendWholeWithoutParams(o *attempt.Outcome, cause error) attempt.Recovery {
+	s.count(splitNoParams, cause)
+	if !errors.Is(cause, kvtransfer.ErrBlocksDropped) && !errors.Is(cause, errNoRank) { // a client can cause these two
+		s.suspect = s.service.pool.Of(s.ticket.Prefill.Backend)
+	}
+	o.Err = cause
+	return attempt.SendWhole()
+}
+
 // completeTransfer makes the decode leg from the prefill engine's answer. If ok is false, o has the failure.
-func (p *nixlPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, ok bool) {
+func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, ok bool) {
 	s, t := p.splitter, p.transfer
 	switch {
 	case p.badBody != nil:
 		o.Err = p.badBody
 		return attempt.SendWhole(), false
+	case p.noEngineID != nil:
+		return s.sendWholeWithoutParams(o, p.noEngineID), false
 	case p.prefill == nil:
 		return attempt.Recovery{}, true
 	case !time.Now().Before(t.deadline), ctx.Err() != nil:
-		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
+		s.count(splitLate, errLeaseOver)
 		o.Err = errLeaseOver
 		return attempt.SendWhole(), false
 	case !p.result.ok:
 		*o = p.result.Outcome
 		return s.recoverPrefill(o), false
 	}
-	params, err := kvtransfer.ReadParams(p.result.text)
+	params, err := p.params()
 	if err == nil {
 		t.Body, err = params.DecodeBody(p.out.Body)
 	}
 	if err != nil {
-		s.count(backend.TransferNIXL, splitNoParams, err)
-		s.suspect = p.prefill.backend
-		o.Err = err
-		return attempt.SendWhole(), false
+		return s.sendWholeWithoutParams(o, err), false
 	}
 	t.prefill = p.prefill.backend
 	t.Header = p.out.Header
@@ -140,13 +171,13 @@ func (s *Splitter) rankAttempt(ticket *router.Ticket, b *backend.Backend) rank.A
 // recoverPrefill says what follows a failed prefill leg: another prefill engine, the decode engine alone, or the client's error.
 func (s *Splitter) recoverPrefill(o *attempt.Outcome) attempt.Recovery {
 	if o.BlamesRequest() {
-		s.count(backend.TransferNIXL, splitRejected, nil)
-		if api := cbr.EndpointOf(s.request.Path); api == cbr.Chat || api == cbr.Completions {
+		s.count(splitRejected, nil)
+		if api := cbr.EndpointOf(s.request.Path); api == cbr.Chat || api == cbr.Completions || api == cbr.TokenIDs {
 			return attempt.Recovery{EndsSplitting: true}
 		}
 		return attempt.SendWhole() // the other APIs may refuse the leg's limit of one token: a thinking budget must be below it
 	}
-	s.count(backend.TransferNIXL, splitPrefillFailed, o.Why())
+	s.count(splitPrefillFailed, o.Why())
 	// A request is given up after it may have crashed two engines. So after a broken connection it goes whole to an engine that can
 	// answer it, and not to another prefill engine.
 	if (o.Retryable() || o.Failure == backend.BadStatus) && !o.BrokeUnderRequest() && s.hasPrefillLeft() {
@@ -156,7 +187,7 @@ func (s *Splitter) recoverPrefill(o *attempt.Outcome) attempt.Recovery {
 }
 
 // Decode spends the transfer, unless no connection is made.
-func (p *nixlPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
+func (p *vllmPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
 	if failure, ok := p.completeTransfer(ctx, o); !ok {
 		return failure, false
 	}
@@ -173,7 +204,7 @@ func (p *nixlPair) Decode(ctx context.Context, o *attempt.Outcome) (failure atte
 }
 
 // PrepareAnswer removes the transfer parameters from the response. It reports whether the caller should read that up to its first output.
-func (p *nixlPair) PrepareAnswer(o *attempt.Outcome) bool {
+func (p *vllmPair) PrepareAnswer(o *attempt.Outcome) bool {
 	if p.isLate {
 		return false
 	}
@@ -184,25 +215,25 @@ func (p *nixlPair) PrepareAnswer(o *attempt.Outcome) bool {
 	return o.Status()/100 == 2 && o.Response.Header.Get("Content-Encoding") == ""
 }
 
-func (p *nixlPair) Finish(o *attempt.Outcome) attempt.Recovery {
+func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 	s, t := p.splitter, p.transfer
 	p.stopWatch()
 	switch {
 	case p.isLate:
-		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
+		s.count(splitLate, errLeaseOver)
 		return attempt.SendWhole(s.ticket.Backend)
 	case context.Cause(p.decoding) == errPusherGone:
 		o.Close()
 		o.Err = errPusherGone
-		s.count(backend.TransferNIXL, splitPrefillFailed, errPusherGone)
+		s.count(splitPrefillFailed, errPusherGone)
 		return attempt.SendWhole()
 	case o.Began():
 		o.Answer.PrefillUsage = t.usage
 		t.prefill.ReportTransfer(true)
-		s.count(backend.TransferNIXL, splitOK, nil)
+		s.count(splitOK, nil)
 		return attempt.Recovery{}
 	case o.BlamesRequest(): // the error may quote the parameters, so the plain request asks for another
-		s.count(backend.TransferNIXL, splitRejected, nil)
+		s.count(splitRejected, nil)
 		return attempt.SendWhole()
 	}
 	return s.recoverDecode(o, t)
@@ -210,7 +241,7 @@ func (p *nixlPair) Finish(o *attempt.Outcome) attempt.Recovery {
 
 // recoverDecode says what follows a failed decode leg.
 func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recovery {
-	s.count(backend.TransferNIXL, splitDecodeFailed, o.Why())
+	s.count(splitDecodeFailed, o.Why())
 	switch {
 	case o.Failure == backend.ConnectFailure:
 		s.unsent = t // no decode engine has got the leg, so the next attempt may use the transfer
@@ -223,7 +254,7 @@ func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recove
 	return attempt.Recovery{EndsSplitting: true}
 }
 
-func (p *nixlPair) Close() {
+func (p *vllmPair) Close() {
 	if p.stopWatch != nil {
 		p.stopWatch()
 	}
