@@ -18,7 +18,9 @@ const otherProgramsFlags = `
 --router-decode-active-request-weight --router-mode --router-prefill-load-scale --router-queue-threshold
 --router-replica-sync --routing-logic --scheduling-policy --served-model-name --session-key --shutdown-timeout
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage
---trust-request-chat-template`
+--trust-request-chat-template
+--client-cert-path --decode-selector --enable-return-routed-experts --epd-config --pd-pair --prefill-selector --selector
+--service-discovery --session-affinity`
 
 func TestManualNamesFlagsThatExist(t *testing.T) {
 	const flag = `--[a-z][a-z0-9-]+`

@@ -36,6 +36,7 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 		r.settings.warn("%s has %d bytes of at most %d: move the backends to a separate file, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
 	}
 	r.reportForeignFlags(src)
+	r.checkConnector(src)
 	for _, o := range table {
 		r.resolveOption(o, src, inFile)
 	}

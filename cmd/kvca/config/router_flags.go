@@ -2,11 +2,13 @@ package config
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"path"
 	"slices"
 	"strings"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/document"
 	"kvca/router"
 )
@@ -20,7 +22,7 @@ type routerFlag struct {
 	placeholder string // one that ends in ... or ] takes several words
 	option      string
 	// convert returns the option's values for the words of one use of the flag. It is nil for the flags
-	// of routerAddresses.
+	// of routerAddresses, and for connectorFlag.
 	convert func(words []string) []document.Value
 }
 
@@ -33,15 +35,21 @@ var routerFlags = []routerFlag{
 	{"worker-urls", "URL...", "backend", scalars},
 	{"prefill", "URL [BOOTSTRAP_PORT]", "backend", backendsWithRole("prefill")},
 	{"decode", "URL", "backend", backendsWithRole("decode")},
+	{connectorFlag, "NAME", "backend", nil},
 	{"max-payload-size", "BYTES", "max-body-bytes", scalars},
 	{"cors-allowed-origins", "ORIGIN...", "allow-origin", scalars},
 	{"health-check-interval-secs", "SECONDS", "health-interval", seconds},
 	{"request-timeout-secs", "SECONDS", "header-timeout", seconds},
 	{"queue-timeout-secs", "SECONDS", "queue-wait", seconds},
+	{"sse-forward-stall-timeout-secs", "SECONDS", "write-idle", seconds},
 	{"shutdown-grace-period-secs", "SECONDS", "drain-timeout", seconds},
 	{"tls-cert-path", "FILE", "tls-cert", scalars},
 	{"tls-key-path", "FILE", "tls-key", scalars},
 }
+
+// connectorFlag names the KV connector of the backends of --prefill and --decode. Only mooncake comes here: nixl is one of
+// redundantValues.
+const connectorFlag = "kv-connector"
 
 // routerAddresses has, by option, the prefix of the routers' flags for host and port, and their port.
 var routerAddresses = map[string]struct{ prefix, port string }{
@@ -51,7 +59,7 @@ var routerAddresses = map[string]struct{ prefix, port string }{
 
 // routerPolicies has the policy that comes closest to each of the routers' own.
 var routerPolicies = map[string]string{
-	"cache_aware": "cost", "kv_aware": "cost", "round_robin": "round-robin", "power_of_two": "p2c",
+	"cache_aware": "cost", "kv_aware": "cost", "round_robin": "round-robin", "power_of_two": "p2c", "least_load": "least-request",
 	// These keep a session on its engine, as cost does.
 	"consistent_hash": "cost", "manual": "cost", "sticky_least_loaded": "cost",
 }
@@ -75,6 +83,14 @@ var foreignFlags = []struct {
 		"cache-threshold balance-*-threshold bucket-adjust-* assignment-mode max-idle-secs router-temperature kv-aware-* kv-penalty-*",
 		true, "the policy cost weighs cache against load without thresholds; see docs/routing.md",
 	},
+	{"pd-bypass-*", true, "a request is split only if that is expected to be faster; see --split and --transfer-rate"},
+	{"*session-affinity*", true, "the policy cost keeps a session on its engine unless another answers sooner; see docs/sessions.md"},
+	{"prefix-preparation-timeout-ms", true, "routing asks no engine for tokens, unless the KV index is on; see docs/kv-index.md"},
+	{"kv-hybrid-layout", true, "each engine's cache layout is read from its metrics; see docs/caches.md"},
+	{"mooncake-store-events", true, "routing goes by each engine's own cache, and not by a shared store; see docs/worth-it.md"},
+	{"worker-canary-interval-secs", true, "an engine that seems stuck gets a test request without a flag; see docs/failures.md"},
+	{"worker-metric-label", true, "metrics name each backend by its id; see docs/metrics.md"},
+	{"listen-backlog", true, "the backlog is the kernel's net.core.somaxconn"},
 	{"eviction-interval* max-tree-size", true, "bound the block map with --ttl and --max-index-bytes"},
 	{"worker-startup-*", true, "a backend is used whenever it is healthy; wait for GET /readiness"},
 	{
@@ -82,18 +98,20 @@ var foreignFlags = []struct {
 		true, "retries, breakers and health checks are always on; see docs/failures.md",
 	},
 	{"log-dir", true, "the log goes to standard error; see also --access-log"},
-	{"request-id-headers", true, "the request's id is in X-Request-Id"},
+	{"request-id-headers", true, "the request's id is in X-Request-Id; X-Session-Id and each --session-header name its session"},
 	{"prometheus-duration-buckets", true, "the buckets are fixed; see docs/metrics.md"},
 	{"model-path tokenizer-path tokenizer-cache-* chat-template", true, "routing needs no tokenizer; the KV index can use --tokenizer"},
 
 	{"api-key api-key-validation-urls", false, "list clients' keys in --keys-file, and give each backend its own with api_key_file in --config"},
 	{"control-plane-* jwt-*", false, "protect the admin API with --admin-token-file or --admin-tls-client-ca"},
 	{"ca-cert-paths client-cert-path client-key-path", false, "give backends ca_file, client_cert_file and client_key_file in --config"},
-	{"service-discovery* *selector vllm-discovery-address", false, "give the pods a Service, and use --discover k8s://NAMESPACE/SERVICE"},
+	{"service-discovery* *selector vllm-discovery-address", false, "give the pods a Service with that selector, and use --discover k8s://NAMESPACE/SERVICE; see docs/migrate.md"},
 	{"max-concurrent-requests", false, "set --max-active, which counts for each backend"},
 	{"rate-limit-tokens-per-second", false, "set limits in --keys-file"},
 	{"kv-event-* pd-kv-events", false, "use --events ID=ENDPOINT"},
-	{"kv-connector", false, "only nixl is supported"},
+	{"pd-pair", false, "leave it out if every prefill engine of a model can reach every decode engine; otherwise run a gateway for each set of engines"},
+	{"epd-config", false, "leave it out, and let prefill or decode engines encode media themselves"},
+	{"allow-plaintext-grpc-worker-auth", false, "leave it out, and list the engines' HTTP ports: gRPC workers are not supported"},
 	{"enable-trace otlp-traces-endpoint", false, "use --trace-endpoint with the collector's OTLP/HTTP URL"},
 	{"reasoning-parser tool-call-parser mcp-config-path", false, "set it at the engines: answers pass unchanged"},
 	{"history-backend oracle-* postgres-* redis-*", false, "leave it out, and let the engines store responses"},
@@ -114,16 +132,17 @@ func seconds(words []string) []document.Value {
 	return scalars([]string{strings.Join(words, " ") + "s"})
 }
 
+func scalarField(key, text string) document.Field {
+	return document.Field{Key: key, Value: document.Value{Kind: document.Scalar, Text: text}}
+}
+
 // backendsWithRole converts a URL, and the bootstrap port or "none" behind it.
 func backendsWithRole(role string) func([]string) []document.Value {
-	field := func(key, text string) document.Field {
-		return document.Field{Key: key, Value: document.Value{Kind: document.Scalar, Text: text}}
-	}
 	return func(words []string) []document.Value {
 		url, port, _ := strings.Cut(strings.Join(words, " "), " ")
-		fields := []document.Field{field("url", url), field("role", role)}
+		fields := []document.Field{scalarField("url", url), scalarField("role", role)}
 		if port != "" && !strings.EqualFold(port, "none") {
-			fields = append(fields, field("bootstrap_port", port))
+			fields = append(fields, scalarField("bootstrap_port", port))
 		}
 		return []document.Value{{Kind: document.Mapping, Fields: fields}}
 	}
@@ -144,13 +163,22 @@ const RouterFlagsTitle = "Flags of sglang-router and vllm-router"
 // RouterOptions describes the aliases. They are flags only: no variables, and no keys of a file.
 func RouterOptions() (list []*Option) {
 	for _, f := range routerFlags {
-		list = append(list, &Option{Name: f.name, Placeholder: f.placeholder, Usage: "sets --" + f.option, Repeats: f.repeats()})
+		list = append(list, &Option{Name: f.name, Placeholder: f.placeholder, Usage: f.usage(), Repeats: f.repeats()})
 	}
 	return list
 }
 
+func (f routerFlag) usage() string {
+	if f.name == connectorFlag {
+		return "nixl or mooncake; mooncake sets kv_transfer for --prefill and --decode"
+	}
+	return "sets --" + f.option
+}
+
 func (f routerFlag) takesWords() bool { return strings.ContainsAny(f.placeholder, ".]") }
-func (f routerFlag) repeats() bool    { return f.takesWords() || f.option == "backend" }
+func (f routerFlag) repeats() bool {
+	return f.takesWords() || f.option == "backend" && f.convert != nil
+}
 
 // JoinRouterArguments rewrites the arguments of a command that takes Flags, so that each of the routers'
 // flags is one argument. Theirs may be followed by any number of words, which package flag can't parse.
@@ -209,6 +237,32 @@ func (r *resolver) reportForeignFlags(src *Sources) {
 	}
 }
 
+// checkConnector refuses a KV connector that no request can be split over, and warns where the flag misses backends.
+func (r *resolver) checkConnector(src *Sources) {
+	for _, name := range src.Flags[connectorFlag] {
+		switch {
+		case name != backend.TransferMooncake:
+			text := fmt.Sprintf("%.40q is not supported: want nixl or mooncake, and engines with vLLM's connector of that name", name)
+			r.faults = append(r.faults, fault{origin{place: "--" + connectorFlag}, "", text})
+		case src.Flags["prefill"] == nil || src.Flags["decode"] == nil || src.Flags["discover"] != nil:
+			r.settings.warn("--%s applies only to --prefill and --decode: give other backends kv_transfer: %s", connectorFlag, name)
+		}
+	}
+}
+
+// withConnector adds kv_transfer to the backends that have a role, if the start line asks for Mooncake.
+func (src *Sources) withConnector(backends []document.Value) []document.Value {
+	if !slices.Contains(src.Flags[connectorFlag], backend.TransferMooncake) {
+		return backends
+	}
+	for i := range backends {
+		if b := &backends[i]; b.Kind == document.Mapping { // only backendsWithRole makes those
+			b.Fields = append(b.Fields, scalarField("kv_transfer", backend.TransferMooncake))
+		}
+	}
+	return backends
+}
+
 // flagValues returns what an option's own flag and its aliases give it; the place is "" if none is given.
 func (src *Sources) flagValues(o *Option) (given sourceValues) {
 	var places []string
@@ -217,7 +271,7 @@ func (src *Sources) flagValues(o *Option) (given sourceValues) {
 	}
 	var address []document.Value
 	for _, f := range routerFlags {
-		if f.option != o.Name || src.Flags[f.name] == nil {
+		if f.option != o.Name || src.Flags[f.name] == nil || f.name == connectorFlag {
 			continue
 		}
 		places = append(places, "--"+f.name)
@@ -232,7 +286,7 @@ func (src *Sources) flagValues(o *Option) (given sourceValues) {
 			}
 		}
 	}
-	given.place, given.items = strings.Join(places, ", "), append(given.items, address...)
+	given.place, given.items = strings.Join(places, ", "), append(src.withConnector(given.items), address...)
 	return given
 }
 
