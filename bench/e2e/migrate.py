@@ -2,12 +2,20 @@
 
 import json
 from contextlib import suppress
+from pathlib import Path
 from urllib.parse import quote
 
 from checks import Checks, until, want
 from engines import start_ollama
 from fleet import WAIT_SECONDS, StubEngine, call, run_part, start_cluster
 from processes import HOST, MODEL, PORTS, Testbed, fetch
+from trainers import SKYRL_PATH, drive_trainers
+
+# Each router's program, below the folder of the tools.
+SGLANG_ROUTER = "sglang-router/bin/sglang-router"
+VLLM_ROUTER = "vllm-router-0.2/bin/vllm-router"
+# What a test of package main tries each flag of.
+SAVED_HELP = Path("cmd/kvca/testdata/vllm-router-help.txt")
 
 
 def drive_router(port: int) -> str:
@@ -43,12 +51,12 @@ def drive_router(port: int) -> str:
     return "2 workers added, listed, used and flushed; 1 removed; 48 of 48 answered"
 
 
-def drive_rival(bed: Testbed, name: str, *command: str) -> str:
+def drive_rival(bed: Testbed, program: str, *command: str) -> str:
     """Run the script against a real router."""
     port = next(PORTS)
     options = f"""--host {HOST} --port {port} --policy round_robin --prometheus-host {HOST}
         --prometheus-port {next(PORTS)} --worker-startup-check-interval 1""".split()
-    bed.start(bed.tools / name / "bin" / name, *command, *options, HF_HUB_OFFLINE="1")
+    bed.start(bed.tools / program, *command, *options, HF_HUB_OFFLINE="1")
     return drive_router(port)
 
 
@@ -57,6 +65,15 @@ def drive_kvca(bed: Testbed) -> str:
     port = next(PORTS)
     start_cluster(bed, [], [f"--trusted-listen {HOST}:{port} --policy round_robin"])
     return drive_router(port)
+
+
+def check_saved_help(bed: Testbed) -> str:
+    """Compare the saved usage of vllm-router with the real one."""
+    process = bed.start(bed.tools / VLLM_ROUTER, "--help", COLUMNS="80")
+    process.finish(WAIT_SECONDS)
+    usage = process.log.read_text().partition("\n\n")[0]
+    want(usage.split() == SAVED_HELP.read_text().split(), SAVED_HELP, "differs:", usage)
+    return f"{usage.count('[--')} flags"
 
 
 def drive_ollama(bed: Testbed) -> str:
@@ -88,9 +105,16 @@ def drive_ollama(bed: Testbed) -> str:
 
 def main(bed: Testbed, checks: Checks) -> None:
     """Run all checks."""
-    for rival in (["sglang-router", "launch"], ["vllm-router"]):
-        checks.run(f"the script on {rival[0]}", drive_rival, bed, *rival, seconds=180)
+    for rival in ([SGLANG_ROUTER, "launch"], [VLLM_ROUTER]):
+        name = Path(rival[0]).name
+        checks.run(f"the script on {name}", drive_rival, bed, *rival, seconds=180)
     checks.run("the script on KVCA", drive_kvca, bed, seconds=120)
+    checks.run("vllm-router's flags", check_saved_help, bed, seconds=120)
+    kvca = [bed.kvca, "serve", "--gossip=off", "--split=always", "--path", SKYRL_PATH]
+    for name, command in (("vllm-router", [bed.tools / VLLM_ROUTER]), ("KVCA", kvca)):
+        for is_split in (False, True):
+            title = f"prime-rl and SkyRL on {name}, {'split' if is_split else 'whole'}"
+            checks.run(title, drive_trainers, bed, command, is_split, seconds=180)
     checks.run("Ollama's program", drive_ollama, bed, seconds=360)
 
 

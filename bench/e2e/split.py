@@ -1,4 +1,4 @@
-"""Part F: requests split between real vLLM engines by NIXL, pull and push, behind two nodes.
+"""Part F: requests split between real vLLM engines by NIXL, pull and push, and by Mooncake over TCP, behind two nodes.
 
 One engine first answers all conversations alone, with greedy sampling. Its cache is then emptied, and every answer that comes
 through the gateway must be the same text."""
@@ -20,8 +20,19 @@ from node import Node, Process, ports
 
 MODEL = "tiny-qwen3"
 CHAT = "/v1/chat/completions"
+TOKENS = "/inference/v1/generate"
+ROLLOUTS = 50
 CONVERSATIONS, TURNS, ANSWER_TOKENS, CLIENTS = 50, 3, 12, 8
 WORDS = "river stone cloud iron maple seven north glass tiger bread violin winter harbor copper lantern meadow".split()
+CONNECTORS = {
+    "pull": {"kv_connector": "NixlConnector"},
+    "push": {"kv_connector": "NixlPushConnector"},
+    "mooncake": {
+        "kv_connector": "MooncakeConnector",
+        "kv_connector_module_path": "mooncake_on_cpu",
+        "kv_connector_extra_config": {"mooncake_protocol": "tcp"},
+    },
+}
 
 client = httpx.Client(timeout=60, trust_env=False, limits=httpx.Limits(keepalive_expiry=1))
 
@@ -31,18 +42,19 @@ Turn = collections.namedtuple("Turn", "body text")
 
 
 class Engine(Process):
-    """A vLLM engine with a NIXL connector."""
+    """A vLLM engine with a KV connector. side_channel is NIXL's port of that name, or Mooncake's bootstrap port."""
 
     def __init__(self, args, name, role, connector):
         super().__init__(args.work, name)
-        port, side_channel = ports(2)
+        port, self.side_channel = ports(2)
         self.role, self.url = role, f"http://127.0.0.1:{port}"
-        transfer = {"kv_connector": connector, "kv_role": "kv_producer" if role == "prefill" else "kv_consumer", "kv_buffer_device": "cpu"}
+        transfer = {**connector, "kv_role": "kv_producer" if role == "prefill" else "kv_consumer", "kv_buffer_device": "cpu"}
         # With 16 bits, rounding depends on what else is in a batch, and that alone would change answers.
         self.start(
             [*args.vllm, str(port), "--dtype", "float32", "--kv-transfer-config", json.dumps(transfer)],
             WEIGHTS="safetensors", UCX_TLS="tcp,self", UCX_NET_DEVICES="lo", GLOO_SOCKET_IFNAME="lo",
-            VLLM_NIXL_SIDE_CHANNEL_HOST="127.0.0.1", VLLM_NIXL_SIDE_CHANNEL_PORT=str(side_channel),
+            VLLM_NIXL_SIDE_CHANNEL_HOST="127.0.0.1", VLLM_NIXL_SIDE_CHANNEL_PORT=str(self.side_channel),
+            VLLM_MOONCAKE_BOOTSTRAP_PORT=str(self.side_channel), PYTHONPATH=os.path.dirname(os.path.abspath(__file__)),
         )
 
     def answers(self):
@@ -61,7 +73,7 @@ class Fleet:
     """A prefill engine, decode engines, and two nodes that split every request."""
 
     def __init__(self, args, mode, decoders):
-        connector = {"pull": "NixlConnector", "push": "NixlPushConnector"}[mode]
+        connector = CONNECTORS[mode]
         self.args, self.mode, self.nodes = args, mode, []
         self.prefill = Engine(args, f"{mode}-p", "prefill", connector)
         self.decoders = [Engine(args, f"{mode}-d{i}", "decode", connector) for i in range(decoders)]
@@ -71,10 +83,15 @@ class Fleet:
         took, _ = until(lambda: all(e.answers() for e in self.engines), 400, "an engine does not answer", pause=0.5)
         return f"{len(self.engines)} engines after {took:.0f} s"
 
+    def entry(self, engine: Engine) -> dict[str, object]:
+        """The engine in a node's configuration. This version of vLLM has no metrics by which a node could detect Mooncake."""
+        mooncake = {"kv_transfer": "mooncake", "bootstrap_port": engine.side_channel} if self.mode == "mooncake" else {}
+        return {"id": engine.name, "url": engine.url, "role": engine.role, **mooncake}
+
     def start_nodes(self):
         config = os.path.join(self.args.work, self.mode + ".yaml")
         with open(config, "w") as f:
-            json.dump({"backend": [{"id": e.name, "url": e.url, "role": e.role} for e in self.engines]}, f)
+            json.dump({"backend": [self.entry(e) for e in self.engines]}, f)
         self.nodes = [Node(self.args.work, f"{self.mode}-n{i}", self.args.kvca) for i in range(2)]
         self.nodes[0].run("--config", config, "--split", "always").ready()
         self.nodes[1].run("--config", config, "--split", "always", "--join", f"127.0.0.1:{self.nodes[0].gossip}").ready()
@@ -92,6 +109,10 @@ class Fleet:
             source: int(sum(metric(e.url, "vllm:prompt_tokens_by_source_total", source=source) for e in self.decoders))
             for source in ("external_kv_transfer", "local_cache_hit", "local_compute")
         })
+
+    def splits(self) -> int:
+        """The successful splits so far. Headers don't show all: a stream's keep-alive sends them before the engines are known."""
+        return int(sum(node.admin.metric("kvca_splits_total", result="ok") for node in self.nodes))
 
     def play(self, script, results):
         """Holds the conversations, each turn at the other node, and appends (turn, answer) to results as they come."""
@@ -127,10 +148,11 @@ def chat(messages, **more):
 
 
 def ask(base, body):
+    """Sends a chat, or a rollout if the body has token_ids. A rollout's text is its token ids, each with a space behind it."""
     text, error, headers = "", "the answer has no end", {}
     deadline = time.monotonic() + 60  # the gateway's keep-alives would put off a read timeout for ever
     try:
-        with client.stream("POST", base + CHAT, json=body) as response:
+        with client.stream("POST", base + (TOKENS if "token_ids" in body else CHAT), json=body) as response:
             headers = response.headers
             for line in lines_of(response):
                 want(time.monotonic() < deadline, "no whole answer within 60 s")
@@ -142,7 +164,10 @@ def ask(base, body):
                     error = f"{response.status_code}: {part['error']}"
                     break
                 for choice in part["choices"]:
-                    text += choice.get("message", choice.get("delta")).get("content") or ""
+                    if "token_ids" in body:
+                        text += "".join(f"{token} " for token in choice["token_ids"] or [])
+                    else:
+                        text += choice.get("message", choice.get("delta")).get("content") or ""
                     if choice["finish_reason"] in ("length", "stop"):
                         error = None
     except httpx.TransportError as fault:
@@ -182,6 +207,27 @@ def write_script(engine, script):
     return f"{len(script)} conversations of {TURNS} turns, half of them streamed; {len(set(texts))} different answers of {len(texts)}"
 
 
+def write_rollouts(engine: Engine, rollouts: list[list[Turn]]) -> str:
+    """Fills rollouts with one engine's answers to token ids, each prompt streamed and not. As in write_script, all prompts end alike."""
+    ending = random.Random("ending").choices(range(1000, 50000), k=40)
+
+    def roll_out(i: int) -> list[list[Turn]]:
+        rng = random.Random(i)
+        tokens = rng.choices(range(1000, 50000), k=rng.randrange(100, 400)) + ending
+        sampling = {"temperature": 0, "max_tokens": ANSWER_TOKENS, "min_tokens": 4, "logprobs": 1, "stop_token_ids": [7]}
+        body = {"model": MODEL, "token_ids": tokens, "sampling_params": sampling}
+        answer = ask(engine.url, body)
+        want(not answer.error, answer)
+        # The salt keeps the second request from finding the first one's blocks on the decode engine.
+        return [[Turn(body, answer.text)], [Turn({**body, "stream": True, "cache_salt": "streamed"}, answer.text)]]
+
+    for both in side_by_side(roll_out, range(ROLLOUTS)):
+        rollouts += both
+    different = len({turns[0].text for turns in rollouts})
+    want(different >= 0.95 * ROLLOUTS, "only", different, "different answers: equal answers would prove little")
+    return f"{ROLLOUTS} prompts, each to be streamed and not; {different} different answers"
+
+
 def want_right(results):
     """A whole answer must be the single engine's, and one that broke off a beginning of it."""
     wrong = [(turn.text, a) for turn, a in results if not (turn.text.startswith(a.text) if a.error else turn.text == a.text)]
@@ -190,11 +236,13 @@ def want_right(results):
 
 def undisturbed(fleet, script):
     fleet.empty_caches()
-    before = fleet.decoder_tokens()
+    before, splits_before = fleet.decoder_tokens(), fleet.splits()
     results = fleet.play(script, [])
     want_right(results)
-    others = [a for _, a in results if a.error or a.prefill != fleet.prefill.name]
-    want(not others, len(others), "answers failed or were not split, such as", others[:1])
+    failed = [a for _, a in results if a.error]
+    want(not failed, len(failed), "answers failed, such as", failed[:1])
+    splits = fleet.splits() - splits_before
+    want(splits == len(results), splits, "of", len(results), "answers were split")
     tokens = fleet.decoder_tokens() - before
     want(tokens["local_compute"] == 0 and tokens["external_kv_transfer"] > 0, "the decode engines' prompt tokens:", tokens)
     fleet.empty_caches()
@@ -258,6 +306,23 @@ def killed(fleet, script):
     )
 
 
+def killed_under_rollouts(fleet: Fleet, rollouts: list[list[Turn]]) -> str:
+    """Kills the prefill engine after a third of the rollouts, while it has requests."""
+    fleet.empty_caches()
+    results: list[tuple[Turn, Answer]] = []
+    admin = fleet.nodes[0].admin
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        playing = pool.submit(fleet.play, rollouts, results)
+        until(lambda: len(results) >= len(rollouts) // 3 and admin.backend(fleet.prefill.name)["active"], 120, "the prefill engine has no work")
+        fleet.prefill.kill()
+        playing.result()
+    want_right(results)
+    failed = [a for _, a in results if a.error]
+    want(not failed, len(failed), "requests failed, such as", failed[:1])
+    split = sum(1 for _, a in results if a.prefill)
+    return f"0 failed and 0 wrong of {len(results)}: {split} split, {len(results) - split} by a decode engine alone"
+
+
 def killed_between_legs(fleet, turn):
     """Kills the prefill engine while the decode engine waits for its blocks. Stopping each in turn makes that moment last."""
     fleet.empty_caches()
@@ -279,7 +344,7 @@ def killed_between_legs(fleet, turn):
     return f"the decode engine alone gave the same answer, {took:.1f} s after the kill"
 
 
-def check_fleet(checks, fleet, script):
+def check_fleet(checks, fleet, script, rollouts):
     def passes(name, check, *args, seconds=180):
         before = checks.failed
         checks.run(f"{fleet.mode}: {name}", check, *args, seconds=seconds)
@@ -289,15 +354,20 @@ def check_fleet(checks, fleet, script):
         return
     if not script and not passes("one engine answers alone", write_script, fleet.decoders[0], script):
         return
+    if not rollouts and not passes("one engine answers token ids alone", write_rollouts, fleet.decoders[0], rollouts):
+        return
     if not passes("both nodes split", fleet.start_nodes):
         return
     passes("split answers equal a single engine's", undisturbed, fleet, script)
+    passes(f"split answers at {TOKENS} equal a single engine's", undisturbed, fleet, rollouts)
     passes("the other endpoints", other_endpoints, fleet)
     passes("a client's transfer parameters reach no engine", client_parameters, fleet, script[0][0])
     if len(fleet.decoders) > 1:
         passes("a decode and the prefill engine are killed", killed, fleet, script)
-    else:
+    elif fleet.mode == "push":
         passes("the prefill engine is killed between the legs", killed_between_legs, fleet, script[0][0])
+    else:
+        passes("the prefill engine is killed under rollouts", killed_under_rollouts, fleet, rollouts)
     passes("no load is left", fleet.settled)
 
 
@@ -305,13 +375,16 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     for name in ("kvca", "work", "report"):
         parser.add_argument("--" + name, required=True)
+    parser.add_argument("--mooncake", action="store_true", help="whether the engines have Mooncake's transfer engine")
     parser.add_argument("--vllm", nargs=argparse.REMAINDER, required=True, help="the command that starts an engine, without its port")
     args = parser.parse_args()
-    checks, script = Checks(args.report), []
-    for mode, decoders in (("pull", 2), ("push", 1)):
+    checks, script, rollouts = Checks(args.report), [], []
+    # Each fleet ends with the kill of its prefill engine, so each kind of kill needs its own.
+    fleets = [("pull", 2), ("pull", 1), ("push", 1)] + [("mooncake", 1)] * args.mooncake
+    for mode, decoders in fleets:
         fleet = Fleet(args, mode, decoders)
         try:
-            check_fleet(checks, fleet, script)
+            check_fleet(checks, fleet, script, rollouts)
         finally:
             fleet.end()
     return checks.failed
