@@ -168,16 +168,20 @@ func TestIdlePrefillEnginesAreFoundWithTheirObstacle(t *testing.T) {
 	}
 }
 
-// A prefill leg never counts as empty, so the decode engine would stand out.
+// The finding compares like engines, so one of them gets the rollouts and the other chats.
 func TestAnswerInTokenIDsIsNotEmpty(t *testing.T) {
-	const answer = `{"choices":[{"finish_reason":"length","token_ids":[1,2,3]}],"usage":{"prompt_tokens":801,"completion_tokens":3},` +
-		`"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e","remote_host":"h","remote_port":1,"remote_block_ids":[1]}}`
+	const answer = `{"choices":[{"finish_reason":"length","token_ids":[1,2,3]}],"usage":{"prompt_tokens":801,"completion_tokens":3}}`
 	inDiagnosedFleet(t, "", func(d *diagnosed) {
-		d.addPair(tokensPath, answersJSON(answer))
-		for i := range 50 {
+		d.add("a", chatAnswer).route(tokensPath, answersJSON(answer))
+		for i := range 40 {
 			d.want(d.ask(tokensPath, rollout(i, false, "")), 200)
 			time.Sleep(time.Second)
 		}
+		d.add("b", answersJSON(`{"choices":[{"message":{"content":"Hello"},"finish_reason":"stop"}]}`))
+		d.pool.Drain("a")
+		for range 60 {
+			d.want(d.ask(chatPath, chat("hi")), 200)
+		}
 		d.wantNone(4 * time.Second)
-	}, func(_ *rigConfig, rc *router.Config, _ *poolConfig) { rc.Split.Mode = router.SplitAlways })
+	})
 }
