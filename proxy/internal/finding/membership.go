@@ -37,8 +37,8 @@ type KeysConflict struct {
 	IsGone   bool
 	// Differing have other tenants.
 	Differing []KeysFile
-	// RevokedKeys counts the keys of Followed that joined nodes refuse, because an edit has revoked them.
-	RevokedKeys int
+	// RevokedKeys has the beginnings of the hashes in Followed that joined nodes refuse, because an edit has revoked them.
+	RevokedKeys []string
 }
 
 // KeysFile is a node's keys file. Path is "" if the node has not told it.
@@ -63,7 +63,7 @@ type RefusedRules struct{ What, Source, Error string }
 
 func membershipFaults(f *Fleet) []Finding {
 	m := &f.Settings.Membership
-	return slices.Concat(openNodes(m), differingKeys(&m.KeysConflict), revokedKeys(&m.KeysConflict),
+	return slices.Concat(openNodes(m), revokedKeys(&m.KeysConflict), differingKeys(&m.KeysConflict),
 		unjoinedNode(f.Node, m), refusedRules(f.Node, m), missingEngineKey(f.Node, m), orphans(f.Node, m))
 }
 
@@ -98,6 +98,9 @@ func differingKeys(c *KeysConflict) []Finding {
 		Cost:    "A revoked key may still work at some nodes, and a new one may be refused there.",
 		Advice:  fmt.Sprintf("Edit %s to match %s. To change the cluster's tenants, edit the latter.", listSome(files), c.Followed),
 	}
+	if len(c.RevokedKeys) > 0 { // or the revoked keys would spread
+		f.Advice = fmt.Sprintf("First take the revoked keys out of %s. ", c.Followed) + f.Advice
+	}
 	if c.IsGone {
 		f.Problem = fmt.Sprintf("The cluster's tenants come from %s, which is gone, and differ from %s.", c.Followed.Node, listSome(files))
 		f.Advice = fmt.Sprintf("Edit %s while its node runs: the cluster follows that edit. If the file is right as it is, change a key's note.", files[0])
@@ -107,15 +110,15 @@ func differingKeys(c *KeysConflict) []Finding {
 }
 
 func revokedKeys(c *KeysConflict) []Finding {
-	if c.RevokedKeys == 0 {
+	if len(c.RevokedKeys) == 0 {
 		return nil
 	}
 	return []Finding{{
 		Kind:    KeysNotInForce,
-		Problem: fmt.Sprintf("An earlier edit has revoked %d of the keys in %s.", c.RevokedKeys, c.Followed),
+		Problem: fmt.Sprintf("An earlier edit has revoked %d of the keys in %s.", len(c.RevokedKeys), c.Followed),
 		Cost:    fmt.Sprintf("%s accepts those keys, and joined nodes refuse them. Access without a key counts as one.", c.Followed.Node),
-		Advice: fmt.Sprintf("Edit %s, and take them out: kvca config running on a joined node shows the keys in force. "+
-			"To allow one again, put it back afterwards while the node runs.", c.Followed),
+		Advice: fmt.Sprintf("Edit %s, and take out what begins with %s. To allow a key again, put it back afterwards while the node runs.",
+			c.Followed, listSome(c.RevokedKeys)),
 	}}
 }
 

@@ -128,7 +128,7 @@ func TestRevokedKeyStaysRevokedInAFileThatWasNeverSeen(t *testing.T) {
 		c.want("after its start", "first", "good")
 		c.edit("b", "first", "good", "leaked", "new")
 		c.want("after an edit of another key", "first", "good new")
-		c.wantFault("has revoked 1 of the keys", "/bkeys.yaml on b")
+		c.wantFault("has revoked 1 of the keys", "/bkeys.yaml on b", "take out what begins with sha256:")
 		c.edit("b", "first", "good", "new")
 		c.wantFault()
 		c.edit("b", "first", "good", "leaked", "new")

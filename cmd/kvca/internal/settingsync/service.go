@@ -92,7 +92,8 @@ type kindState struct {
 // appliedDocument is what was last passed to Config.Apply, or would have been on a node that learns.
 type appliedDocument struct {
 	digest, source string
-	revoked        keySet // of the document's keys
+	revoked        keySet   // of the document's keys
+	revokedLabels  []string // for Conflict.RevokedKeys
 }
 
 // New returns a service that offers nothing of its own until SetOwn and StartDeciding are called.
@@ -394,6 +395,7 @@ func (s *Service) applyInForce(kind Kind) {
 	if next.digest == k.applied.digest && next.source == k.applied.source && maps.Equal(next.revoked, k.applied.revoked) {
 		return
 	}
+	next.revokedLabels = s.labelKeys(k.document, next.revoked)
 	k.applied = next
 	if s.cfg.Apply == nil {
 		return
@@ -435,6 +437,20 @@ func (s *Service) keysOf(kind Kind, plain []byte) keySet {
 		}
 	}
 	return keys
+}
+
+// labelKeys returns the first four digits of the hashes of some keys of the tenants. They find a key in its file, and tell too little to guess it.
+func (s *Service) labelKeys(tenants *document, keys keySet) (labels []string) {
+	if len(keys) == 0 {
+		return nil
+	}
+	plain, _ := s.open(Tenants, tenants.text) // a document that has keys was opened before
+	for _, hash := range tenant.ExportedKeys(plain) {
+		if keys[shortDigestOf(hash)] {
+			labels = append(labels, hash[:min(len(hash), len("sha256:")+4)])
+		}
+	}
+	return labels
 }
 
 // offeringPeers yields the peers that have made an offer, by name. s.mu is held.

@@ -138,8 +138,8 @@ type Conflict struct {
 	IsGone   bool
 	// Differing are the sources with other tenants.
 	Differing []Source
-	// RevokedKeys counts the keys of the followed file that stay revoked. It is 0 while no live node learns the tenants.
-	RevokedKeys int
+	// RevokedKeys has the beginnings of the hashes in the followed file that stay revoked. It is empty while no live node learns the tenants.
+	RevokedKeys []string
 }
 
 // TenantsConflict compares the live sources with the tenants in force.
@@ -157,9 +157,9 @@ func (s *Service) TenantsConflict() (c Conflict) {
 		isLearned = isLearned || peer.report(Tenants).Learns
 	}
 	if isLearned && isLive {
-		c.RevokedKeys = len(k.applied.revoked)
+		c.RevokedKeys = k.applied.revokedLabels
 	}
-	if len(c.Differing) == 0 && c.RevokedKeys == 0 || !isLearned && !isLive { // the latter are in force nowhere
+	if len(c.Differing) == 0 && len(c.RevokedKeys) == 0 || !isLearned && !isLive { // the latter are in force nowhere
 		return Conflict{}
 	}
 	c.Followed, _ = s.sourceNamed(Tenants, holder)
