@@ -20,7 +20,7 @@ const otherProgramsFlags = `
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage
 --trust-request-chat-template
 --client-cert-path --decode-selector --enable-return-routed-experts --epd-config --pd-pair --prefill-selector --selector
---service-discovery --session-affinity --exclude-tools-when-tool-choice-none`
+--service-discovery --session-affinity`
 
 func TestManualNamesFlagsThatExist(t *testing.T) {
 	const flag = `--[a-z][a-z0-9-]+`
