@@ -283,7 +283,7 @@ var (
 	// header would serve an authenticated client as anonymous.
 	ErrUnclearKey = fmt.Errorf("%w: want Authorization: Bearer KEY, not another scheme", ErrUnknownKey)
 	// ErrTwoKeys is for a request with valid keys of two tenants, since either choice could be wrong.
-	ErrTwoKeys = errors.New("the request has two different keys: want one of Authorization, x-api-key and api-key")
+	ErrTwoKeys = errors.New("the request has keys of two tenants: want one of Authorization, x-api-key and api-key")
 	// errNotAnonymous is ErrUnknownKey where clients without a key are served.
 	errNotAnonymous = fmt.Errorf("%w. To be served as anonymous, send no key. "+
 		"If your client insists on a key, ask the operator to list its placeholder in the keys file", ErrUnknownKey)

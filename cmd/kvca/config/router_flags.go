@@ -75,7 +75,7 @@ var foreignFlags = []struct {
 	ignored  bool
 	advice   string
 }{
-	{"pd-disaggregation vllm-pd-disaggregation mini-lb", true, "requests are split once backends have roles, as by --prefill and --decode"},
+	{"pd-disaggregation vllm-pd-disaggregation mini-lb", true, "with --prefill and --decode, requests are split where that saves time; --split always splits all"},
 	{"enable-igw", true, "several models are always served"},
 	{"dp-aware intra-node-data-parallel-size", true, "each engine's data-parallel ranks are found and used without a flag"},
 	{"prefill-policy decode-policy", true, "one decision chooses both engines; see --policy and --split"},
