@@ -101,7 +101,7 @@ func newCluster(cfg Config) *Cluster {
 	s.fleetChanged = make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
-	c.loads = &Loads{shared: s, owners: c.owners, leftovers: newLeftovers()}
+	c.loads = &Loads{shared: s, owners: c.owners, leftovers: newLeftovers(), catchUp: &catchUp{shared: s}}
 	c.loads.claims.counts = make(map[claimKey]claimCount)
 	c.loads.turn.Store(ring.Key(cfg.Node))
 	c.loads.unasked.sums = make(map[state.Slot]unaskedSum)
@@ -243,12 +243,14 @@ const BeatEvery = 50 * time.Millisecond
 func (c *Cluster) beatLoop(ctx context.Context) {
 	tick := time.NewTicker(BeatEvery)
 	defer tick.Stop()
+	defer c.loads.catchUp.lastBeat.Store(0)
 	for n := uint64(1); ; n++ {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
+		c.loads.catchUp.recordBeat()
 		c.beat(n, c.cfg.Now())
 	}
 }
@@ -415,6 +417,8 @@ type peerLink interface {
 	Flush()
 	Silence() time.Duration
 	RTT() time.Duration
+	Ping()
+	Lag() time.Duration
 	Close(reason error)
 }
 

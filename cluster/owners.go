@@ -126,6 +126,16 @@ func (o *ownership) countReportedLoads(e *backendState, now time.Duration) {
 	}
 }
 
+// awaitHolds is countReportedLoads for a peer whose held set is still to come, so that its requests count beside new grants.
+func (o *ownership) awaitHolds(e *backendState, now time.Duration) {
+	o.countReportedLoads(e, now)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if e.role == ledger.Learning {
+		o.cfg.Ledger.AwaitHolds(e.slot)
+	}
+}
+
 // finishHandovers turns Learning into Owner once the handover is over.
 func (o *ownership) finishHandovers(now time.Duration) {
 	o.mu.Lock()

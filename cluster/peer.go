@@ -39,6 +39,8 @@ type Peer struct {
 	link atomic.Pointer[attached]
 	// factsLink is the last link over which all facts were sent. A roster follows them, so a peer that has the roster has the facts too.
 	factsLink atomic.Pointer[attached]
+	// loadsLink is the last link over which all its subtotals came, and nil once its lease has ended.
+	loadsLink atomic.Pointer[attached]
 	// loggedMalformed is whether a malformed frame of it was logged.
 	loggedMalformed atomic.Bool
 	// ready is the peer's own report of its readiness.
@@ -140,6 +142,12 @@ func (p *Peer) hasFactsOver(l peerLink) bool {
 	return at != nil && at.peerLink == l
 }
 
+// hasLoadsOver reports whether all its subtotals have come over a link, and still count.
+func (p *Peer) hasLoadsOver(l peerLink) bool {
+	at := p.loadsLink.Load()
+	return at != nil && at.peerLink == l
+}
+
 // supports reports whether the peer is linked and has a feature.
 func (p *Peer) supports(feature link.Features) bool {
 	l := p.connected()
@@ -192,6 +200,7 @@ func (p *Peer) expireLease(now time.Duration) bool {
 		return false
 	}
 	p.leased = false
+	p.loadsLink.Store(nil)
 	p.unlistedLoads = nil
 	return true
 }

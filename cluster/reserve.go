@@ -39,6 +39,7 @@ type Loads struct {
 	changedSubtotals []ledger.Subtotal // scratch of the flush
 	changedLeftovers []wire.Figure     // likewise
 	leftovers        *leftovers
+	catchUp          *catchUp
 	// listing is held for writing while a backend comes or goes, and for reading while a peer's report is booked. It comes before Peer.mu.
 	listing sync.RWMutex
 }
@@ -69,6 +70,8 @@ type scratch struct {
 //   - Ask: an owner chooses and books if its score is within a bound. If it refuses, another one is
 //     asked. See attempt.spread and attempt.backOff.
 //   - Degraded: an owner is unavailable, so this node chooses from what it knows.
+//
+// After a hang of this node, an order with limits first waits for the peers' loads, for up to 3 s: see reserve_woken.go.
 func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	g, _ := l.ReserveUpTo(ctx, o, math.MaxInt64, func() {})
 	return g
@@ -80,6 +83,9 @@ func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 // After a pause it calls reprice, which may rewrite the order's candidates. A grant that is Full comes
 // with true.
 func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64, reprice func()) (ledger.Grant, bool) {
+	if hasLimits(o) && l.catchUp.wait(ctx) {
+		reprice()
+	}
 	v := l.owners.view.Load()
 	if v.alone() {
 		g := l.cfg.Ledger.Reserve(o)
@@ -182,6 +188,7 @@ func (a *attempt) reserveWithOwner(ctx context.Context, place int, bound float64
 	case why == "":
 		return g, done
 	case a.limited:
+		a.loads.catchUp.wait(ctx) // the call may have failed because this node hung
 		return a.reserveDegradedSlot(why)
 	}
 	return a.reserveDegraded(why), true

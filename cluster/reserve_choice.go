@@ -57,6 +57,9 @@ func (a *attempt) backOff(ctx context.Context, outdated bool) {
 	}
 	jitter := time.Duration(cfg.Rand() % uint64(maxJitter))
 	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff)+jitter)
+	if a.limited {
+		a.loads.catchUp.wait(ctx)
+	}
 	a.reprice()
 	a.copyOrder()
 	clear(a.reported[:])

@@ -47,6 +47,9 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 		p.Malformed(wire.Reserve)
 		return
 	}
+	if hasLimits(&p.order) && l.catchUp.isBehind() { // it answers as no owner, so the peer decides by its own, newer loads
+		p.order.Candidates, p.keys = p.order.Candidates[:0], p.keys[:0]
+	}
 	kind, answer := l.reserveForPeer(p, &ask)
 	l.sendAnswer(p, conn, kind, &answer)
 }

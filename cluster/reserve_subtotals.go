@@ -94,6 +94,27 @@ func (l *Loads) resendLoads(p *Peer) {
 // outdated.
 func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
+	figures := *r
+	l.bookPeerLoads(p, via, r, n, complete)
+	if via != p {
+		return
+	}
+	// A peer with a new link, or one that is no member here, may have booked this node's backends without asking it.
+	if complete || !l.owners.isLive(p.name) {
+		for range n {
+			f := figures.Figure()
+			if e := l.backends.withKey(f.Key); e != nil && f.Load.Active > 0 && !figures.Bad() {
+				l.owners.awaitHolds(e, l.cfg.Now())
+			}
+		}
+	}
+	if complete {
+		p.loadsLink.Store(p.link.Load())
+	}
+}
+
+// bookPeerLoads enters the n subtotals of a frame in the ledger. If they are complete, the peer has no other load.
+func (l *Loads) bookPeerLoads(p, via *Peer, r *wire.Reader, n int, complete bool) {
 	l.listing.RLock()
 	defer l.listing.RUnlock()
 	p.mu.Lock()

@@ -191,6 +191,8 @@ func (l *simLink) Hello() link.Hello      { return l.hello }
 func (l *simLink) Queued(link.Lane) int   { return 0 }
 func (l *simLink) Hold()                  {}
 func (l *simLink) Flush()                 {}
+func (l *simLink) Ping()                  {}
+func (l *simLink) Lag() time.Duration     { return 0 }
 func (l *simLink) RTT() time.Duration     { return l.s.env.RTT(l.hello.Node) }
 func (l *simLink) Silence() time.Duration { return l.s.cfg.Now() - l.heard }
 func (l *simLink) Close(error)            { l.s.env.CloseLink(l.hello.Node) }

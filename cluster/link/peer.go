@@ -33,7 +33,8 @@ type Peer struct {
 	lastFrame atomic.Int64
 	lastSent  atomic.Int64
 	rtt       atomic.Int64
-	bursts    atomic.Bool // see noteBurst
+	answered  atomic.Int64 // when the latest ping with a pong was sent
+	bursts    atomic.Bool  // see noteBurst
 	// confirmed: membership knows this process.
 	confirmed atomic.Bool
 
@@ -167,7 +168,7 @@ const (
 
 // heartbeatLoop sends pings, enforces the lease, and closes the connection when the link ends.
 func (p *Peer) heartbeatLoop() {
-	p.ping()
+	p.Ping()
 	probed := p.elapsed()
 	wait := heartbeatEvery
 	timer := time.NewTimer(wait)
@@ -204,7 +205,7 @@ func (p *Peer) tick(now int64, probed *int64) time.Duration {
 	p.observeQueue()
 	quiet := time.Duration(now - p.lastSent.Load())
 	if quiet >= heartbeatEvery || time.Duration(now-*probed) >= probeEvery {
-		p.ping()
+		p.Ping()
 		*probed, quiet = now, 0
 	}
 	return min(Lease-silent, heartbeatEvery-quiet)
@@ -298,20 +299,27 @@ func (p *Peer) dispatch(kind byte, body []byte) *closeError {
 // A ping carries the sender's own clock, which its pong brings back.
 const pingSize = 8
 
-func (p *Peer) ping() {
+// Ping asks the peer for an answer, which renews RTT and Lag. It does not block.
+func (p *Peer) Ping() {
 	var b [pingSize]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(p.elapsed()))
 	p.send(Urgent, kindPing, [][]byte{b[:]})
 }
 
+// Lag returns how long ago the latest answered ping was sent, or else the link was made. All urgent frames that the peer had sent by then
+// have been handled.
+func (p *Peer) Lag() time.Duration { return time.Duration(p.elapsed() - p.answered.Load()) }
+
 func (p *Peer) pong(body []byte) {
 	if len(body) != pingSize {
 		return
 	}
-	rtt := p.elapsed() - int64(binary.LittleEndian.Uint64(body))
+	sent := int64(binary.LittleEndian.Uint64(body))
+	rtt := p.elapsed() - sent
 	if rtt < 0 || rtt > int64(2*Lease) {
 		return
 	}
+	p.answered.Store(sent)
 	p.rtt.Store(max(rtt, 1))
 	p.m.rtt.Observe(time.Duration(rtt).Seconds())
 }

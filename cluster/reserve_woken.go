@@ -1,0 +1,110 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// This file keeps a node that wakes from a hang from giving away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s.
+// The others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first: it
+// books no backend with a limit, for itself or for a peer, until it has each peer's present loads.
+
+const (
+	// shortestHang is the time without a beat that counts as a hang.
+	shortestHang = 4 * BeatEvery
+	// maxCatchUp bounds the wait for peers, since one may be gone. It leaves time to become a member again and to get new links. After a
+	// shorter hang the node waits only for as long as it hung.
+	maxCatchUp = 2 * lease
+)
+
+// catchUp notices this node's hangs, and knows whether it has heard its peers since. It is safe for concurrent use.
+type catchUp struct {
+	*shared
+	lastBeat atomic.Int64 // by Config.Now; 0 without a beatLoop, as in a SimNode
+	deadline atomic.Int64 // by Config.Now; 0 unless the node is catching up
+
+	mu     sync.Mutex // serializes changes of deadline, and guards the fields below. It comes before the locks of the peer table and the links.
+	wokeAt time.Duration
+	// awaited are the peers at wokeAt. One that gossip drops afterwards may only have seemed silent because of the hang.
+	awaited []*Peer
+}
+
+// recordBeat notes that the node runs.
+func (c *catchUp) recordBeat() {
+	now := c.cfg.Now()
+	c.isBehind()
+	c.lastBeat.Store(int64(now))
+}
+
+// sinceBeat returns the time since the last beat, or 0 if there are no beats.
+func (c *catchUp) sinceBeat() time.Duration {
+	last := time.Duration(c.lastBeat.Load())
+	if last == 0 {
+		return 0
+	}
+	return c.cfg.Now() - last
+}
+
+// isBehind reports whether the node has hung and still waits for a peer's loads. It notices a hang itself, since a request may run before
+// the first beat after it.
+func (c *catchUp) isBehind() bool {
+	if c.sinceBeat() < shortestHang && c.deadline.Load() == 0 {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if hang := c.sinceBeat(); hang >= shortestHang {
+		c.begin(hang)
+	}
+	if c.cfg.Now() >= time.Duration(c.deadline.Load()) || c.hasHeardAll() {
+		c.deadline.Store(0)
+		c.awaited = nil
+		return false
+	}
+	return true
+}
+
+// begin starts to catch up after a hang of that length. The caller holds mu.
+func (c *catchUp) begin(hang time.Duration) {
+	c.wokeAt = c.cfg.Now()
+	c.deadline.Store(max(c.deadline.Load(), int64(c.wokeAt+min(hang, maxCatchUp))))
+	c.lastBeat.Store(int64(c.wokeAt))
+	c.awaited = c.peers.all()
+	for _, p := range c.awaited {
+		if l := p.connected(); l != nil {
+			l.Ping()
+		}
+	}
+}
+
+// hasHeardAll reports whether each peer's link has brought all its loads, and was read up to the end of the hang. That frames arrive
+// proves nothing, since they may have waited in the socket. The caller holds mu.
+func (c *catchUp) hasHeardAll() bool {
+	for _, p := range slices.Concat(c.awaited, c.peers.all()) {
+		if p = c.peers.get(p.name); p == nil {
+			return false
+		}
+		l := p.connected()
+		if l == nil || !p.hasLoadsOver(l) {
+			return false
+		}
+		if lag := l.Lag(); lag > c.cfg.Now()-c.wokeAt {
+			return false
+		}
+	}
+	return true
+}
+
+// wait returns once the node is not behind, ctx has ended, or maxCatchUp is over. It reports whether the node was behind.
+func (c *catchUp) wait(ctx context.Context) (wasBehind bool) {
+	if !c.isBehind() {
+		return false
+	}
+	for end := c.cfg.Now() + maxCatchUp; c.cfg.Now() < end && ctx.Err() == nil && c.isBehind(); {
+		c.waiter.wait(ctx, nil, c.cfg.FlushEvery)
+	}
+	return true
+}

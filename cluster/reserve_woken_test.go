@@ -1,0 +1,150 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/cluster/member"
+	"kvca/state"
+	"kvca/state/ledger"
+)
+
+const wokenTestSlots = 8
+
+// beatStopper is a service that holds up its node's beats, which a paused host alone does not.
+type beatStopper struct{ until atomic.Pointer[time.Time] }
+
+func (s *beatStopper) Register(*Host) Hooks {
+	return Hooks{Tick: func(uint64, time.Duration) {
+		if until := s.until.Load(); until != nil {
+			time.Sleep(time.Until(*until))
+		}
+	}}
+}
+
+// startStoppable starts three nodes with one backend. hang stops a node for a time, and calls meanwhile shortly before that is over.
+func (w *world) startStoppable() (hang func(n *testNode, length time.Duration, meanwhile func())) {
+	stoppers := make(map[string]*beatStopper)
+	w.net.SetStreams(time.Millisecond, 0)
+	w.start(3, 1, func(c *Config) {
+		stoppers[c.Node] = new(beatStopper)
+		c.Services = []Service{stoppers[c.Node]}
+	})
+	w.eventually("together", 5*time.Second, w.together)
+	time.Sleep(2 * handover)
+	return func(n *testNode, length time.Duration, meanwhile func()) {
+		end := time.Now().Add(length)
+		stoppers[n.name].until.Store(&end)
+		n.host.Pause()
+		time.Sleep(length - 250*time.Millisecond)
+		meanwhile()
+		time.Sleep(time.Until(end))
+		n.host.Resume()
+	}
+}
+
+// takeSlots asks for count slots of the first backend at once, and returns how many the node got.
+func (n *testNode) takeSlots(count int) int {
+	var granted atomic.Int64
+	var all sync.WaitGroup
+	for range count {
+		o := n.order(1, 0)
+		o.Candidates[0].MaxActive = wokenTestSlots
+		all.Go(func() {
+			if !n.loads.Reserve(n.w.t.Context(), o).Full {
+				granted.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	return int(granted.Load())
+}
+
+// Each node hangs in turn, so that it is the backend's owner once. Its links outlast only the first two hangs.
+func TestWokenNodeGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
+	for _, length := range []time.Duration{400 * time.Millisecond, time.Second, 2 * time.Second, 4 * time.Second, 10 * time.Second} {
+		for i := range 3 {
+			t.Run(fmt.Sprint("n", i, " for ", length), func(t *testing.T) {
+				inBubble(t, 141, func(w *world) {
+					hang := w.startStoppable()
+					woken, busy := w.nodes[i], w.nodes[(i+1)%3]
+					taken := 0
+					hang(woken, length, func() { taken = busy.takeSlots(5) })
+					if got := woken.takeSlots(wokenTestSlots); taken != 5 || got != 3 {
+						t.Errorf("of 8 slots, %s got %d during the hang and %s got %d after it, want 5 and 3", busy.name, taken, woken.name, got)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestWokenNodeWaitsForALostPeerOnlyUntilItsDeadlineAndOnlyUnderALimit(t *testing.T) {
+	for _, length := range []time.Duration{400 * time.Millisecond, 10 * time.Second} {
+		inBubble(t, 142, func(w *world) {
+			hang := w.startStoppable()
+			woken := w.nodes[0]
+			hang(woken, length, w.nodes[1].host.Pause)
+			began := time.Now()
+			if woken.reserve(1, 0); time.Since(began) > 0 {
+				t.Errorf("a request without a limit waited for %v", time.Since(began))
+			}
+			got := woken.takeSlots(1)
+			if took, most := time.Since(began), min(length, maxCatchUp)+100*time.Millisecond; got != 1 || took > most {
+				t.Errorf("after a hang of %v it got %d slots in %v, want 1 within %v", length, got, took, most)
+			}
+		})
+	}
+}
+
+// ownerAndPeers returns the nodes of startStoppable, with the backend's owner first.
+func (w *world) ownerAndPeers() (owner, second, third *testNode) {
+	i := w.nodes[0].c.owners.view.Load().owner(w.nodes[0].fleet.slot(backendID(0)))
+	return w.nodes[i], w.nodes[(i+1)%3], w.nodes[(i+2)%3]
+}
+
+func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
+	inBubble(t, 143, func(w *world) {
+		hang := w.startStoppable()
+		owner, silent, asking := w.ownerAndPeers()
+		hang(owner, 500*time.Millisecond, silent.host.Pause)
+		asking.c.peers.get(owner.name).connected().Ping() // or a ping from during the hang makes the owner seem too far to ask
+		time.Sleep(10 * time.Millisecond)
+		for _, isBehind := range []bool{true, false} {
+			o := asking.order(1, 0)
+			o.Candidates[0].MaxActive = wokenTestSlots
+			if g := asking.loads.Reserve(w.t.Context(), o); g.Full || g.Degraded != isBehind {
+				t.Errorf("the grant is %+v, want a slot with Degraded %v", g, isBehind)
+			}
+			time.Sleep(600 * time.Millisecond)
+		}
+	})
+}
+
+// While two nodes disagree about the members, each books without the other, and only its subtotals tell of that.
+func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) {
+	for name, disturb := range map[string]func(owner, busy *testNode){
+		"new link": func(owner, busy *testNode) { busy.c.peers.get(owner.name).needsSubtotals.Store(true) },
+		"no member": func(owner, busy *testNode) {
+			owner.c.live.Store(new(slices.DeleteFunc(slices.Clone(*owner.c.live.Load()), func(m member.Member) bool { return m.Name == busy.name })))
+		},
+	} {
+		inBubble(t, 144, func(w *world) {
+			w.startStoppable()
+			owner, busy, asking := w.ownerAndPeers()
+			disturb(owner, busy)
+			for range 5 {
+				busy.l.Adopt(ledger.Self, ledger.Held{ID: busy.order(1, 0).ID, Slot: busy.fleet.slot(backendID(0))})
+			}
+			state.Wake(busy.c.flushDue)
+			time.Sleep(10 * time.Millisecond)
+			if got := asking.takeSlots(wokenTestSlots); got != 3 {
+				t.Errorf("%s: %s got %d of 8 slots beside the 5 of %s, want 3", name, asking.name, got, busy.name)
+			}
+		})
+	}
+}
