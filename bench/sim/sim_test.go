@@ -127,7 +127,7 @@ func TestSameSeedSameResult(t *testing.T) {
 		if again := run(1); again != first {
 			t.Errorf("%s: %s\nthen %s", policy, first, again)
 		}
-		if policy == "cost" && run(2) == first {
+		if policy == "random" && run(2) == first {
 			t.Errorf("%s: another seed changes nothing", policy)
 		}
 	}

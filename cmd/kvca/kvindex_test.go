@@ -139,10 +139,11 @@ func TestEventsOfASimulatedHybridPredictItsHits(t *testing.T) {
 		r.eventually(t, "told by the engine", func() bool { return r.live(t) == 1 })
 		whole, half := conversation(20_000, false), conversation(10_000, false)
 		r.Chat(t, whole)
-		predicted := r.predicts(t, whole)
-		if _, text := r.Chat(t, whole); !strings.Contains(text, `"cached_tokens":`+strconv.Itoa(predicted)+",") {
-			t.Errorf("%s: %d tokens are predicted for %s", attention, predicted, text)
-		}
+		_, text := r.Chat(t, whole)
+		r.eventually(t, "predicting the hit of "+text, func() bool { // the events of the groups arrive one by one
+			predicted := r.explained(t, whole)
+			return predicted > 0 && strings.Contains(text, `"cached_tokens":`+strconv.Itoa(predicted)+",")
+		})
 		if got := r.explained(t, half); got != 0 {
 			t.Errorf("%s: %d tokens are predicted for half of the prompt, which has no checkpoint", attention, got)
 		}

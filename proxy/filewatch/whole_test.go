@@ -5,11 +5,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"kvca/internal/memfiles"
 	"kvca/proxy/timing"
+
+	"kvca/bench/simtest"
 )
 
 // rewriteInHalves writes a file in place until ctx ends. It pauses after the first half for a part of each period.
@@ -40,7 +41,7 @@ func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
 		{1000 * ms, 0, true},
 		{1000 * ms, 500 * ms, true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			const path = "/in-memory/rewritten"
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
@@ -62,7 +63,7 @@ func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
 }
 
 func TestFileThatLooksCutShortMustRestForLonger(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		const path = "/in-memory/changed"
 		for content, want := range map[string]time.Duration{"other\n": SettleTime, "first\n": SettleTime + cutShortQuiet} {
 			memfiles.Write(path, content)

@@ -151,9 +151,9 @@ func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
 
 func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
 	longtest.SkipIfShort(t)
-	small := Engines{CacheTokens: 60_000}
+	small := Engines{CacheTokens: 60_000, PrefillSpeed: 20_000} // holding pays only if a miss takes time
 	p, text := mustPlan(t, agents(t), Options{Engines: small, Throughput: 0.9, Compare: []string{"smg"}, SessionWait: time.Minute})
-	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate <= p.Shortage[0].HitRate {
+	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate < p.Shortage[0].HitRate+0.1 {
 		t.Errorf("on too few engines: %+v\n%s", p.Shortage, text)
 	}
 	if !strings.Contains(text, "KVCA without --session-wait serves") {
