@@ -12,7 +12,7 @@ const otherProgramsFlags = `
 --admin-api-key --allow-auto-truncate --api-key --append --cache-ram --context-shift --ctx-size --custom-dataset-type --data-parallel-external-lb
 --data-parallel-size --default-chat-template-kwargs --disable-radix-cache --disaggregation-bootstrap-port --dp-size --enable-cache-report
 --enable-feature --enable-hierarchical-cache --enable-metrics --enable-prefix-caching --enable-priority-scheduling
---enable-prompt-tokens-details --enable-response-store --enable-scale-out --kv-offloading-size --kv-unified
+--enable-prompt-tokens-details --enable-response-store --enable-scale-out --exclude-tools-when-tool-choice-none --kv-offloading-size --kv-unified
 --long-prefill-token-threshold --lora-modules --lora-paths --metrics --migration-limit --models-dir --models-preset --no-models-autoload
 --no-router-kv-events --out --parallel --prefix-match-unit --reset-then-reuse-values
 --router-decode-active-request-weight --router-mode --router-prefill-load-scale --router-queue-threshold
