@@ -145,3 +145,15 @@ func TestNewOwnerCountsItsGrantsBesideTheHoldsThatItAwaits(t *testing.T) {
 	l.Drop(peer)
 	want("once the peer is gone", 0)
 }
+
+func TestAwaitingHoldsAgainKeepsThoseThatAreAwaited(t *testing.T) {
+	l := New()
+	l.SetPeerLoad(1, 0, Load{Active: 5})
+	l.SetRole(0, Learning)
+	l.AwaitHolds(0)
+	l.Adopt(1, Held{ID: ID{1, 1}})
+	l.AwaitHolds(0)
+	if got := l.Load(0).Active; got != 6 {
+		t.Errorf("5 reported requests and a later grant count as %d, want 6", got)
+	}
+}

@@ -253,14 +253,14 @@ func (l *Ledger) SetRole(s state.Slot, role Role) {
 
 // AwaitHolds is for a node that has just begun Learning on slot s. The requests that peers report beyond their holds here count beside
 // new grants, until each peer's Replace names the slot. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5
-// until its next report, and those 3 slots would be given away again.
+// until its next report, and those 3 slots would be given away again. A further call never lowers what is awaited.
 func (l *Ledger) AwaitHolds(s state.BackendNumber) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.row(s)
 	for _, t := range l.holders[Self+1:] {
 		if t != nil {
-			l.setAwaited(t, s, max(at(t.reported, s).Active-at(t.booked, s).Active, 0))
+			l.setAwaited(t, s, max(at(t.reported, s).Active-at(t.booked, s).Active, at(t.awaited, s)))
 		}
 	}
 	l.updateView(s)
