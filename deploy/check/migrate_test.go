@@ -9,8 +9,10 @@ import (
 )
 
 func TestValuesForProductionStackWithAnAPIKeyRender(t *testing.T) {
+	_, section, _ := strings.Cut(string(read(t, "../../docs/migrate.md")), "\n## From production-stack\n")
+	section, _, _ = strings.Cut(section, "\n## ")
 	var text string
-	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?) *```").FindAllStringSubmatch(string(read(t, "../../docs/migrate.md")), -1) {
+	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?) *```").FindAllStringSubmatch(section, -1) {
 		text += block[1]
 	}
 	var values map[string]any

@@ -135,10 +135,9 @@ ingress:
   # A secret with a certificate for them. Empty: HTTP.
   tlsSecret: ""
   # These are for ingress-nginx, which by default cuts an answer that is silent for 60 s
-  # and refuses bodies over 1 MiB, and for OpenShift's router, which cuts after 30 s.
-  # Other controllers have their own for the same.
+  # and refuses bodies over 1 MiB. Other controllers have their own for the same.
+  # The chart adds haproxy.router.openshift.io/timeout: 1h, unless it is given here.
   annotations:
-    haproxy.router.openshift.io/timeout: 1h
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-body-size: "0"

@@ -25,7 +25,6 @@ A value added to values.yaml must either be empty by default or be filled in her
 {{- define "kvca.laterDefaults" -}}
 ingress:
   annotations:
-    haproxy.router.openshift.io/timeout: 1h
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-body-size: "0"

@@ -4,7 +4,8 @@
 {{- if not .Values.ingress.hosts }}
 {{- fail "ingress.hosts is empty: want the names that clients use, such as [llm.example.com]" }}
 {{- end }}
-{{- $annotations := deepCopy .Values.ingress.annotations }}
+{{- /* OpenShift's router cuts after 30 s. This is no default in values.yaml, which helm upgrade --reuse-values would miss. */}}
+{{- $annotations := merge (deepCopy (.Values.ingress.annotations | default dict)) (dict "haproxy.router.openshift.io/timeout" "1h") }}
 {{- if .Values.tls.secret }}
 {{- $annotations = merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 {{- end }}
