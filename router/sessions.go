@@ -34,7 +34,38 @@ type Applicant struct {
 	// pool gets another name keeps its place.
 	Pool  string
 	Owner session.Owner
+	// Auto says that the session wait is AutoSessionWait.
+	Auto bool
 }
+
+const (
+	// AutoSessionWait is the session wait that holds turns only after thrashing was measured, and only those of agents whose
+	// clients will wait. See Router.TakesTurns.
+	AutoSessionWait time.Duration = -1
+	// MaxAutoWait bounds a hold under AutoSessionWait.
+	MaxAutoWait = 4 * time.Minute
+	// MinAutoTimeout is the least Request.FirstTokenTimeout of a request that is held under AutoSessionWait.
+	MinAutoTimeout = 5 * time.Minute
+)
+
+// Turns is what AutoSessionWait does for one model.
+type Turns struct {
+	// Active says that its agents take turns.
+	Active bool
+	// Gain estimates how many times as long the engines would work for the same turns otherwise. It is 0 if that is unknown.
+	Gain float64
+	// DurationHoldsMore says that the model thrashes, and that a duration would hold requests which AutoSessionWait lets pass.
+	DurationHoldsMore bool
+}
+
+// TakesTurns reports whether a model's requests ask for places under AutoSessionWait. It is cheap enough for each request.
+func (r *Router) TakesTurns(model string) bool {
+	o := r.Overload(model)
+	return o.Overloaded && o.HoldingPays || r.PlaceCounts(model).Waiters > 0
+}
+
+// Turns returns what AutoSessionWait does for a model.
+func (r *Router) Turns(model string) Turns { return Turns{Active: r.TakesTurns(model)} }
 
 // AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
 // a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
@@ -43,11 +74,15 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	if req.Work != WorkAnswer || req.SkipsCache || req.PartialPrompt || len(req.Chain) == 0 {
 		return nil
 	}
+	if a.Auto && !r.TakesTurns(req.Model) {
+		return nil
+	}
 	// A prompt without messages has no conversation.
 	conversation := cmp.Or(req.Conversation, req.Session.Key, a.Owner.Tenant)
 	return r.places.Ask(a.Pool, members, &holding.Request{
 		ID: r.tables.Rand(), Conversation: conversation, Session: req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
 		Owner: a.Owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
+		NeverWaits: a.Auto && !(req.Session.Agent && req.FirstTokenTimeout >= MinAutoTimeout),
 	})
 }
 

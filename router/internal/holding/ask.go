@@ -40,7 +40,9 @@ type Request struct {
 	Conversation, Session, Parent session.Key
 	// Agent says that more turns are expected: the client has named the session, or offers tools.
 	Agent bool
-	Owner session.Owner
+	// NeverWaits says that the turn takes its place even if there is no room.
+	NeverWaits bool
+	Owner      session.Owner
 	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
 	Chain     []uint64
 	BlockSize int
@@ -77,7 +79,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if t.home == nil {
 		t.moveTo(t.roomiest(f))
 	}
-	if t.mayRun(f, isLate) {
+	if req.NeverWaits || t.mayRun(f, isLate) {
 		p.Stage = session.Running
 	}
 	f.Table.Record(*p)
