@@ -153,6 +153,18 @@ func (h *Host) Generation(slot state.Slot) uint64 { return h.c.cfg.Map.Generatio
 // HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
 func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }
 
+// IsLinked reports whether a peer has a link.
+func (h *Host) IsLinked(p *Peer) bool { return p.connected() != nil }
+
+// DiffersIn reports whether a peer has reported another value for a setting of SetMoreSettings.
+func (h *Host) DiffersIn(p *Peer, setting string) bool {
+	_, more := h.c.facts.localSettings()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	there, reported := p.moreSettings[setting]
+	return reported && there != more[setting]
+}
+
 // Supports reports whether a peer is linked and knows an addition to the protocol.
 func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
 

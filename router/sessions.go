@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/router/internal/holding"
+	"kvca/router/internal/place"
 	"kvca/router/internal/query"
 	"kvca/state/session"
 )
@@ -43,29 +44,31 @@ const (
 	// clients will wait. See Router.TakesTurns.
 	AutoSessionWait time.Duration = -1
 	// MaxAutoWait bounds a hold under AutoSessionWait.
-	MaxAutoWait = 4 * time.Minute
+	MaxAutoWait = place.MaxAutoWait
 	// MinAutoTimeout is the least Request.FirstTokenTimeout of a request that is held under AutoSessionWait.
-	MinAutoTimeout = 5 * time.Minute
+	MinAutoTimeout = place.MinAutoTimeout
 )
 
 // Turns is what AutoSessionWait does for one model.
-type Turns struct {
-	// Active says that its agents take turns.
-	Active bool
-	// Gain estimates how many times as long the engines would work for the same turns otherwise. It is 0 if that is unknown.
-	Gain float64
-	// DurationHoldsMore says that the model thrashes, and that a duration would hold requests which AutoSessionWait lets pass.
-	DurationHoldsMore bool
-}
+//
+// See [place.Turns] for its fields.
+type Turns = place.Turns
 
 // TakesTurns reports whether a model's requests ask for places under AutoSessionWait. It is cheap enough for each request.
 func (r *Router) TakesTurns(model string) bool {
-	o := r.Overload(model)
-	return o.Overloaded && o.HoldingPays || r.PlaceCounts(model).Waiters > 0
+	return r.places.Auto(model).IsActive() && r.PolicyOf(model) == placingPolicy
 }
 
+// placingPolicy is the only policy that sends a session to a cache with room for it.
+const placingPolicy = "cost"
+
 // Turns returns what AutoSessionWait does for a model.
-func (r *Router) Turns(model string) Turns { return Turns{Active: r.TakesTurns(model)} }
+func (r *Router) Turns(model string) Turns {
+	if r.PolicyOf(model) != placingPolicy {
+		return Turns{}
+	}
+	return r.places.Auto(model).Turns()
+}
 
 // AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
 // a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
@@ -79,11 +82,15 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	}
 	// A prompt without messages has no conversation.
 	conversation := cmp.Or(req.Conversation, req.Session.Key, a.Owner.Tenant)
-	return r.places.Ask(a.Pool, members, &holding.Request{
+	turn := &holding.Request{
 		ID: r.tables.Rand(), Conversation: conversation, Session: req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
 		Owner: a.Owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
-		NeverWaits: a.Auto && !(req.Session.Agent && req.FirstTokenTimeout >= MinAutoTimeout),
-	})
+	}
+	if !a.Auto {
+		return r.places.Ask(a.Pool, members, turn)
+	}
+	turn.Unheld = !query.IsHoldable(req)
+	return r.places.AskAuto(a.Pool, members, turn, place.Client{Model: req.Model, Timeout: req.FirstTokenTimeout})
 }
 
 // FinishSession frees the place of a session on all nodes, and reports whether it had one.
@@ -113,14 +120,12 @@ func (r *Router) endSession(key session.Key) {
 // PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or
 // gives way to newer sessions. It counts as no load. Peers take it only if they know the backend b.
 func (r *Router) PutNote(hash uint64, b *Backend) {
-	r.tables.Sessions.Record(session.Turn{Key: session.NoteKey(hash), Slot: b.Slot, Generation: r.tables.Locations.Generation(b.Slot), At: r.tables.Now()})
+	r.tables.PutNote(session.NoteKey(hash), b.Slot)
 }
 
 // FindNote reports whether any node has put that note, and how long ago that last happened.
 func (r *Router) FindNote(hash uint64) (age time.Duration, found bool) {
-	now := r.tables.Now()
-	last, found := r.tables.Sessions.Last(session.NoteKey(hash), now)
-	return now - last.At, found
+	return r.tables.NoteAge(session.NoteKey(hash))
 }
 
 // PlaceCounts returns the sums of a pool. They are 0 unless AskPlace is called.

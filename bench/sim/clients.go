@@ -145,7 +145,8 @@ func (c *clients) send(j *job) {
 	j.number, j.sent = c.lastJob, c.sim.loop.now
 	c.live[j] = struct{}{}
 	j.conversation = conversationOf(j, c.sim.tenantOf(j))
-	c.sim.resend(j)
+	j.timeout = c.sim.timeoutOf(j)
+	c.sim.try(j)
 }
 
 // resend sends a request to some node, the first time and whenever that node turns out to be down. Raising j.leg cancels the events that
@@ -210,7 +211,9 @@ func (s *simulation) over(j *job) {
 	c.follow(j.session, j.index)
 	if j.session.left--; j.session.left == 0 {
 		c.open--
-		s.figures.sessions.add((s.loop.now - j.session.began).Seconds())
+		took := s.loop.now - j.session.began
+		s.figures.sessions.add(took.Seconds())
+		s.figures.slowestSession = max(s.figures.slowestSession, took)
 		c.ended()
 	}
 }

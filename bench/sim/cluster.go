@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/cluster"
@@ -130,6 +131,10 @@ func (m *productCluster) route(j *job, answer decided) {
 }
 
 func (m *productCluster) nodeAt(number int) *node { return m.nodes[number].node }
+
+func (m *productCluster) firstLive() *node {
+	return m.nodes[slices.IndexFunc(m.nodes, func(l *clusterNode) bool { return l != nil })].node
+}
 
 func (m *productCluster) run(j *job, code func()) {
 	m.wake()

@@ -69,9 +69,11 @@ type Config struct {
 	// Tenants take turns at the trace's sessions: the first sends the first session, and so on. Only the
 	// product's queues and places tell them apart. A tenant with the name of a trace.Request.Client sends those requests. Nil is one tenant.
 	Tenants []Tenant
-	// SessionWait is the product's flag of this name, for a run in which nothing fails; 0 holds no session.
-	// For ThunderAgent's rule it replaces the limit of 30 minutes. Other rivals ignore it.
+	// SessionWait is the product's flag of this name; 0 holds no session. See also router.AutoSessionWait.
+	// For ThunderAgent's rule a duration replaces the limit of 30 minutes, in a run without faults. Other rivals ignore it.
 	SessionWait time.Duration
+	// Timeouts take turns at the trace's sessions, as Tenants do. With nil, no client leaves, and each names ten minutes as Claude Code does.
+	Timeouts []Timeout
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
 	// TTL is how long a location is believed in without use, 24 hours where 0.
@@ -215,8 +217,13 @@ func (c Config) Validate() error {
 	hasFaults := slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind.isFault() })
 	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && !hasFaults,
 		"max active: %d: want 0, or auto or more with a policy of the product, in a run whose only disturbances add or flush backends", c.MaxActive)
-	want(c.SessionWait == 0 || c.SessionWait > 0 && !hasFaults,
-		"session wait: %v: want 0s, or more in a run whose only disturbances add or flush backends", c.SessionWait)
+	want(c.SessionWait >= 0 || c.SessionWait == router.AutoSessionWait, "session wait: %v: want auto, or 0s or more", c.SessionWait)
+	want(c.SessionWait <= 0 || c.isProduct() || !hasFaults, "session wait: %v: want 0s for another router's rule in a run with faults", c.SessionWait)
+	want(len(c.Timeouts) == 0 || c.Policy != rival.ThunderAgentName && c.PrefillEngines == 0,
+		"timeouts: clients can't leave ThunderAgent's rule or prefill engines here: want none, or another policy without them")
+	for _, t := range c.Timeouts {
+		want(t.After >= 0 && t.Named >= 0, "timeout %+v: want 0s or more", t)
+	}
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)
 	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q can't split requests: want one of KVCA's own, such as cost", c.Policy)
 	want(c.PrefillEngines <= 0 || len(c.Disturb) == 0, "prefill engines: %d: want 0 in a run that adds backends or has faults", c.PrefillEngines)

@@ -191,6 +191,9 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r.Unstreamed = n.cfg.unstreamed
 	r.MaxOutputTokens = int64(j.request.MaxOutputTokens)
 	r.Place = j.place
+	if !r.Unstreamed {
+		r.FirstTokenTimeout = j.timeout.Named
+	}
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
 		r.Conversation = j.conversation
@@ -227,7 +230,9 @@ func end(j *job) {
 		t.ObserveOutput(int64(j.request.OutputTokens))
 	}
 	t.Close()
-	j.place.Close(j.answered)
+	if j.answered {
+		j.closePlace()
+	}
 }
 
 // How often a node vacuums its map, and how much it takes at a time: as the
@@ -346,6 +351,7 @@ func (p *product) begin(j *job)                  { begin(j) }
 func (p *product) end(j *job)                    { end(j) }
 
 func (p *product) nodeAt(int) *node        { return p.node }
+func (p *product) firstLive() *node        { return p.node }
 func (p *product) run(_ *job, code func()) { code() }
 func (p *product) settle(*job)             {}
 

@@ -12,9 +12,9 @@ import (
 	"kvca/router"
 )
 
-// This file runs KVCA's two queues in the simulator: requests that wait for an engine (--max-active), and sessions' turns that wait
-// for a "place", which is room in a cache (--session-wait). The "product" is KVCA's own code. A `job` is one request on its way. A
-// "grant" names the engines that the scheduler lets a request book, and "units" measure the room that it takes there.
+// This file runs KVCA's queue in the simulator, in which requests wait for an engine (--max-active). The "product" is KVCA's own code.
+// A `job` is one request on its way. A "grant" names the engines that the scheduler lets a request book, and "units" measure the room
+// that it takes there.
 //
 // A waiter's "demand" tells the scheduler how much room it needs, and names its "homes": the engines on which it would start sooner,
 // such as those that have its prompt cached.
@@ -25,6 +25,8 @@ const pollInterval = 20 * time.Millisecond
 // productNodes are the nodes of the product, one or many. Node 0 schedules the waiters of all.
 type productNodes interface {
 	nodeAt(number int) *node
+	// firstLive is node 0, or the next one that lives. Call it only while one does.
+	firstLive() *node
 	// run runs code on j's node that may wait for peers.
 	run(j *job, code func())
 	// settle lets j's node tell its peers what has changed. It is unrelated to Pending.Settle, which ends a grant in the scheduler.
@@ -33,14 +35,15 @@ type productNodes interface {
 
 func (s *simulation) clock() time.Time { return time.Unix(0, int64(s.loop.now)) }
 
-// newWaiter describes a request that begins to wait. No request times out in the simulator. Nor is a message to the scheduler lost, so
+// newWaiter sets j.waiter for a request that begins to wait. The gateway refuses none for that. Nor is a message to the scheduler lost, so
 // AlwaysSettles is set: a grant needs no timeout, and ends only with Pending.Settle.
 func (s *simulation) newWaiter(j *job, headStart time.Duration) *admission.Waiter {
 	t := s.tenantOf(j)
-	return &admission.Waiter{
+	j.waiter = &admission.Waiter{
 		Entry: waitlist.Entry{Pool: model, Group: model, Tenant: t.Name, Class: t.Class, Weight: t.weight(), Since: s.clock(), HeadStart: headStart},
 		ID:    admission.WaiterID{Number: j.number + 1}, AlwaysSettles: true, Request: j,
 	}
+	return j.waiter
 }
 
 // afterMessage calls do once a message has passed between j's node and the scheduler on node 0. A message that reports a load also waits
@@ -72,8 +75,8 @@ type queue struct {
 
 // openQueues gives the product the queues that its settings ask for.
 func (s *simulation) openQueues(nodes productNodes) {
-	if s.cfg.SessionWait > 0 {
-		s.held = &heldTurns{sim: s, nodes: nodes, scheduler: admission.NewScheduler(admission.NoEngines{}, s.cfg.SessionWait)}
+	if s.cfg.SessionWait != 0 {
+		s.held = newHeldTurns(s, nodes)
 	}
 	if s.cfg.MaxActive == 0 {
 		return
@@ -270,6 +273,14 @@ func (q *queue) release(j *job) {
 	q.sim.afterMessage(j, true, q.schedule)
 }
 
+// withdraw forgets a request whose client has left.
+func (q *queue) withdraw(j *job) {
+	if j.waiter != nil && !j.isHeld() {
+		q.scheduler.Drop(j.waiter)
+	}
+	q.release(j)
+}
+
 // pacesStreams reports whether the product times streams. Engines then have to report each token, which is slow.
 func (c *Config) pacesStreams() bool {
 	return c.MaxActive == router.AutoMaxActive && slices.ContainsFunc(c.Tenants, func(t Tenant) bool { return t.Class != c.Tenants[0].Class })
@@ -281,105 +292,6 @@ func (q *queue) noteTokens(j *job, tokens int) {
 	if t := j.ticket.(*router.Ticket); t.TimesEvents() {
 		t.NoteEvents(int64(j.tokens))
 		q.nodes.settle(j)
-	}
-}
-
-// heldPollEvery is how often held turns look for room besides when a request ends. The product does so
-// more often, which makes no difference to turns of seconds.
-const heldPollEvery = 100 * time.Millisecond
-
-// releaseDelay is the time after which a held turn notices that it needs no room. The product wakes it at once; one look for all
-// turns of a burst keeps the simulation fast.
-const releaseDelay = 250 * time.Millisecond
-
-// heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
-// when the next may go, by what it has heard from the others.
-type heldTurns struct {
-	sim                *simulation
-	nodes              productNodes
-	scheduler          *admission.Scheduler
-	polling, releasing bool
-}
-
-// admit routes a request once it has a place, or has waited for Config.SessionWait.
-func (h *heldTurns) admit(j *job) {
-	s, n := h.sim, h.nodes.nodeAt(j.node)
-	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: s.tenantOf(j).owner()})
-	h.nodes.settle(j)
-	if j.place == nil || !j.place.Waits() {
-		s.enqueue(j)
-		return
-	}
-	w := s.newWaiter(j, waitlist.HeadStart(j.place.Precedence(), s.cfg.SessionWait))
-	w.Room = func() int { return h.room(j) }
-	h.scheduler.Add(w, s.clock())
-	s.later(j, s.cfg.SessionWait, func() {
-		if h.scheduler.List.Drop(&w.Entry) {
-			h.enter(j)
-		}
-	})
-	h.poll()
-}
-
-// enter ends a turn's wait for a place, whether or not there is room, and passes it on to the queue for engines.
-func (h *heldTurns) enter(j *job) {
-	j.place.Enter(h.nodes.nodeAt(j.node).present)
-	h.sim.figures.held.add((h.sim.loop.now - j.arrived).Seconds())
-	h.nodes.settle(j)
-	h.sim.enqueue(j)
-	h.releaseSharers()
-}
-
-// releaseSharers lets turns go out of order that need no room any more, because a session that has entered holds nearly all of their
-// prompt.
-func (h *heldTurns) releaseSharers() {
-	if h.releasing {
-		return
-	}
-	h.releasing = true
-	h.sim.loop.after(releaseDelay, func() {
-		for _, e := range h.scheduler.List.Entries(model) {
-			if j := e.Owner.(*admission.Waiter).Request.(*job); j.place.NeedsNoRoom() && h.scheduler.List.Drop(e) {
-				h.enter(j)
-			}
-		}
-		h.releasing = false
-	})
-}
-
-// poll looks for room for as long as turns wait.
-func (h *heldTurns) poll() {
-	if h.polling || h.scheduler.List.Len() == 0 {
-		return
-	}
-	h.polling = true
-	h.sim.loop.after(heldPollEvery, func() {
-		h.polling = false
-		h.poll()
-	})
-	h.admitNext()
-}
-
-// room lets one turn enter at a time, since the deciding node must first hear where it went.
-func (h *heldTurns) room(j *job) int {
-	if first := h.nodes.nodeAt(0); first.router.HasPlace(model, first.present, j.place.Bytes()) {
-		return 1
-	}
-	return 0
-}
-
-// admitNext lets the next turn go if there is room.
-func (h *heldTurns) admitNext() {
-	s := h.sim
-	for _, a := range h.scheduler.Schedule(model, s.clock(), nil) {
-		j := a.Request.(*job)
-		s.afterMessage(j, false, func() {
-			h.enter(j)
-			s.afterMessage(j, true, func() {
-				h.scheduler.Pending.Settle(model, a.ID)
-				h.admitNext()
-			})
-		})
 	}
 }
 

@@ -46,6 +46,8 @@ type Result struct {
 	RequestsPerS float64 `json:"requests_per_s"`
 	// SessionS is the mean time from a session's start to its last answer.
 	SessionS float64 `json:"session_s"`
+	// SlowestSessionS is the longest such time.
+	SlowestSessionS float64 `json:"slowest_session_s"`
 	// Held is how many turns waited for a place in a cache, and HeldS their mean wait.
 	Held  int     `json:"held"`
 	HeldS float64 `json:"held_s"`
@@ -71,6 +73,8 @@ type Result struct {
 	Tenants []TenantResult `json:"tenants,omitempty"`
 	// Clients are the kinds of client of a trace that names them, by their names.
 	Clients map[string]ClientResult `json:"clients,omitempty"`
+	// Timeouts are the kinds of client of Config.Timeouts.
+	Timeouts []TimeoutResult `json:"timeouts,omitempty"`
 	// Stages are the stages of a trace that has several.
 	Stages []Stage `json:"stages,omitempty"`
 	// TTFTs are all times to the first token in seconds, ascending.
@@ -112,6 +116,8 @@ func (s *simulation) result() *Result {
 	}
 	r.Tenants = f.tenantResults()
 	r.Clients = f.clients.results()
+	r.Timeouts = f.timeoutResults()
+	r.SlowestSessionS = f.slowestSession.Seconds()
 	r.AnswerS = r.LastToken.Mean
 	for i := range f.stages {
 		p := &f.stages[i]
@@ -159,8 +165,10 @@ type figures struct {
 	overdue        int
 	samples        int
 
-	lastTokensOf map[string][]float64 // lastTokens by tenant, if there are tenants
-	clients      clientFigures
+	lastTokensOf   map[string][]float64 // lastTokens by tenant, if there are tenants
+	clients        clientFigures
+	timeouts       []TimeoutResult // by the index in Config.Timeouts
+	slowestSession time.Duration
 }
 
 // tokens are prompt tokens, and those of them that engines had cached.
@@ -197,6 +205,7 @@ func (f *figures) stageOf(j *job) *stage {
 // over counts a request that has come to its end.
 func (f *figures) over(j *job) {
 	f.ended++
+	f.countTimeout(j)
 	if j.answered {
 		seconds := (f.sim.loop.now - j.arrived).Seconds()
 		f.lastTokens = append(f.lastTokens, seconds)

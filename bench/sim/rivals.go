@@ -134,7 +134,7 @@ func (t *thunderAgent) route(j *job, decided decided) {
 	if sent {
 		return
 	}
-	s.loop.after(cmp.Or(s.cfg.SessionWait, rival.ThunderAgentWait), func() {
+	s.loop.after(cmp.Or(max(s.cfg.SessionWait, 0), rival.ThunderAgentWait), func() {
 		if !sent {
 			t.rule.ForceResume(programOf(j))
 		}

@@ -11,6 +11,7 @@ import (
 	"kvca/bench/engine"
 	"kvca/bench/rival"
 	"kvca/bench/trace"
+	"kvca/internal/admission"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -130,6 +131,12 @@ type job struct {
 	number   uint64 // in the order of sending, unique
 	// conversation is the name that the proxy would derive from its tenant and its first message.
 	conversation sessions.Key
+	timeout      Timeout
+	gaveUp       int // how often its client has left
+	holds        int // how often it has waited for a place
+	// waiter is its entry in a queue of the product, nil unless it has waited there. heldSince is when its wait for a place began.
+	waiter    *admission.Waiter
+	heldSince time.Duration
 
 	node    int // where it was sent last
 	backend int // where that node sent it; none until then
@@ -156,6 +163,12 @@ type job struct {
 	cached     int           // prompt tokens that the engine had
 	reported   int           // the same as its answer says, -1 if that does not
 	loaded     int           // prompt tokens that came from a CPU tier
+}
+
+// closePlace ends the request's turn in a cache, if it has one.
+func (j *job) closePlace() {
+	j.place.Close(j.answered)
+	j.place = nil
 }
 
 // hop is the time between client and gateway, and between gateway and engine, one
@@ -295,9 +308,7 @@ func (s *simulation) broken(j *job) {
 // orphaned is a request whose node was killed. Its client sends it again, unless
 // it has had a part of the answer.
 func (s *simulation) orphaned(j *job) {
-	j.leg++
-	s.end(j)
-	s.engines.cancel(j)
+	s.withdraw(j)
 	if j.begun || j.failed {
 		s.fail(j)
 		return
@@ -305,11 +316,27 @@ func (s *simulation) orphaned(j *job) {
 	s.later(j, hop, func() { s.resend(j) })
 }
 
+// withdraw takes a request out of its gateway and its engine, wherever it is.
+func (s *simulation) withdraw(j *job) {
+	j.leg++
+	s.end(j)
+	s.engines.cancel(j)
+	if s.queue != nil {
+		s.queue.withdraw(j)
+	}
+	if s.held != nil {
+		s.held.withdraw(j)
+	}
+}
+
 // fail tells the client that there will be no answer, or no more of it.
 func (s *simulation) fail(j *job) {
 	if !j.failed {
 		j.failed = true
 		s.figures.failed++
+	}
+	if s.held != nil {
+		s.held.withdraw(j)
 	}
 	s.later(j, hop, func() { s.over(j) })
 }

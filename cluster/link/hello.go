@@ -65,6 +65,8 @@ const (
 	Observations Extensions = 1 << iota
 	// SharedSettings means that the node offers its settings and tenants to peers that learn them.
 	SharedSettings
+	// AutoTurns means that the node knows --session-wait auto: it takes places when a peer has measured thrashing.
+	AutoTurns
 )
 
 // Role is what a side of a link is.

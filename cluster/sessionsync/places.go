@@ -50,7 +50,7 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
-		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
+		Extensions: link.AutoTurns, Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
 		// An empty frame tells the peer what this node can read.
 		LinkUp: func(p *cluster.Peer) { s.send(p, 0, s.encoder(nil)) },
 		LinkDown: func(p *cluster.Peer) {
@@ -58,6 +58,18 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 			s.DropOpen(p.Name(), host.Now())
 		},
 	}
+}
+
+// waitSetting is the name under which nodes compare their --session-wait.
+const waitSetting = "session-wait"
+
+// AllTakePlaces reports whether all linked peers follow this node's --session-wait auto. Any other peer's turns would fill the caches
+// unseen, and evict the sessions that have waited for them.
+func (s *Places) AllTakePlaces() bool {
+	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
+		follows := s.host.HasExtension(p, link.AutoTurns) && s.host.SharesLocations(p) && !s.host.DiffersIn(p, waitSetting)
+		return s.host.IsLinked(p) && !follows
+	})
 }
 
 // Record stores a place here and at all peers.

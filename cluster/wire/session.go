@@ -46,12 +46,20 @@ type Place struct {
 	Backend uint64 // the backend's key
 }
 
+// unheldBit is set in the byte of a place's class if it is Unheld. A node takes such places only while all peers have link.AutoTurns. Any
+// other peer reads a class behind all others.
+const unheldBit = 0x80
+
 // AppendPlace appends one element of a Places frame.
 func AppendPlace(b []byte, p *Place) []byte {
 	for _, key := range []uint64{p.ID, uint64(p.Model), uint64(p.Conversation), uint64(p.Session), uint64(p.Owner.Tenant), p.Probe.Hash, p.Backend} {
 		b = appendU64(b, key)
 	}
-	b = appendF64(append(b, byte(p.Stage), byte(p.Evidence), p.Owner.Class), p.Owner.Weight)
+	class := p.Owner.Class
+	if p.Unheld {
+		class |= unheldBit
+	}
+	b = appendF64(append(b, byte(p.Stage), byte(p.Evidence), class), p.Owner.Weight)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Turn)), uint64(p.Stay))
 	b = binary.AppendUvarint(b, uint64(p.Rank))
 	b = appendAmount(appendAmount(appendAmount(b, int64(p.Probe.Index)), p.PromptBytes), p.Bytes)
@@ -69,7 +77,9 @@ func (r *Reader) Place() (p Place) {
 	}
 	p.Probe.Hash, p.Backend = r.U64(), r.U64()
 	p.Stage, p.Evidence = session.Stage(r.U8()), session.Evidence(r.U8())
-	p.Owner.Class, p.Owner.Weight = r.U8(), r.F64()
+	class := r.U8()
+	p.Owner.Class, p.Unheld = class&^unheldBit, class&unheldBit != 0
+	p.Owner.Weight = r.F64()
 	p.Turn, p.Stay = uint32(r.bounded(math.MaxUint32)), uint32(r.bounded(math.MaxUint32))
 	p.Rank = r.bounded(session.MaxRanks - 1)
 	p.Probe.Index, p.PromptBytes, p.Bytes = r.bounded(math.MaxInt32), r.Amount(), r.Amount()

@@ -31,6 +31,8 @@ type modelPlaces struct {
 	prompts promptUnion
 	// questions are those residents and waiters that are questions.
 	questions tenantPlaces
+	// unheld are the residents with Place.Unheld.
+	unheld Usage
 	// afterTurn are the pauses of sessions that have come back before, or have just done so. afterQuestion are those that
 	// follow a question. afterOpening has those that follow an opening, for maxOpeningTenants tenants at most.
 	afterTurn, afterQuestion Pauses
@@ -76,6 +78,9 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	m.add(p, sign)
 	if p.IsQuestion() {
 		m.questions.add(p, sign)
+	}
+	if p.Unheld {
+		m.unheld.add(p, sign)
 	}
 	if p.Stage != Waiting {
 		m.prompts.add(p, sign)
@@ -177,6 +182,8 @@ type ModelState struct {
 	Residents, Waiters Usage
 	// Questions are the residents that are not known to be sessions, and WaitingQuestions such waiters.
 	Questions, WaitingQuestions Usage
+	// Unheld are the residents with Place.Unheld.
+	Unheld Usage
 	// Share is how much of each cache the residents may take.
 	Share float64
 	// Keep is for how long a paused session should keep its place, 0 if that does not pay. Until their pauses are
@@ -198,7 +205,7 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	}
 	s := ModelState{
 		Residents: m.residents, Waiters: m.waiters, Questions: m.questions.residents, WaitingQuestions: m.questions.waiters,
-		Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
+		Unheld: m.unheld, Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
 	return s

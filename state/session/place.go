@@ -29,6 +29,8 @@ type Place struct {
 	// Opens says that this is a first turn whose client has announced more, by a session's name or by tools. Peers are not
 	// told it.
 	Opens bool
+	// Unheld says that the turn can't be held, so it takes its place even if there is no room.
+	Unheld bool
 
 	Probe     Probe
 	Landmarks Landmarks

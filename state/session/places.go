@@ -415,7 +415,7 @@ func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []C
 	return dst
 }
 
-// UsageAhead sums up the residents of p's cache that keep their place in preference to p: questions, which can't
+// UsageAhead sums up the residents of p's cache that keep their place in preference to p: questions and unheld turns, which can't
 // give way, and those that have stayed less long for their size. So each session's stay is in proportion to what
 // its return costs. A prefix that p shares counts too, so the result With p.Bytes is what p and they take together.
 func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
@@ -430,7 +430,7 @@ func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	var prompts promptUnion
 	u.Bytes = prompts.add(p, 1) - p.Bytes
 	for _, e := range t.placesOf(p.Cache).residents {
-		if e.ID != p.ID && (e.IsQuestion() || cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(ranked)), cmp.Compare(e.ID, p.ID)) < 0) {
+		if e.ID != p.ID && (e.IsQuestion() || e.Unheld || cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(ranked)), cmp.Compare(e.ID, p.ID)) < 0) {
 			u = u.With(prompts.add(&e.Place, 1))
 		}
 	}

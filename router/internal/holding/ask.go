@@ -40,9 +40,9 @@ type Request struct {
 	Conversation, Session, Parent session.Key
 	// Agent says that more turns are expected: the client has named the session, or offers tools.
 	Agent bool
-	// NeverWaits says that the turn takes its place even if there is no room.
-	NeverWaits bool
-	Owner      session.Owner
+	// Unheld is as in session.Place.
+	Unheld bool
+	Owner  session.Owner
 	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
 	Chain     []uint64
 	BlockSize int
@@ -57,7 +57,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	t := &Turn{table: f.Table, cacheBytes: f.meanBytes}
 	p := &t.place
 	*p = session.Place{
-		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner,
+		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner, Unheld: req.Unheld,
 		Landmarks: session.LandmarksOf(req.Chain, req.BlockSize), PromptBytes: req.Bytes, At: f.Now, Since: f.Now,
 	}
 	isLate := false
@@ -79,7 +79,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if t.home == nil {
 		t.moveTo(t.roomiest(f))
 	}
-	if req.NeverWaits || t.mayRun(f, isLate) {
+	if req.Unheld || t.mayRun(f, isLate) {
 		p.Stage = session.Running
 	}
 	f.Table.Record(*p)

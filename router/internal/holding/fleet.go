@@ -155,6 +155,14 @@ func (f *Fleet) WaitersPrefill() time.Duration {
 	return prefillTime(float64(f.state.Waiters.Bytes)/float64(max(len(f.Caches), 1)), f.PrefillRate)
 }
 
+// HasWaiters reports whether any node holds a turn.
+func (f *Fleet) HasWaiters() bool { return f.state.Waiters.Sessions > 0 }
+
+// UnheldShare is how much of the residents' room belongs to turns that can't be held, 0 to 1.
+func (f *Fleet) UnheldShare() float64 {
+	return float64(f.state.Unheld.Bytes) / float64(max(f.state.Residents.Bytes, 1))
+}
+
 // isShort reports whether so many bytes of CBR take no room worth waiting for, in caches of cacheBytes or of
 // an unknown size.
 func isShort(bytes int64, cacheBytes float64) bool { return bytes < shortBelow(cacheBytes) }

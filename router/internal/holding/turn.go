@@ -53,6 +53,16 @@ func (t *Turn) Cache() session.Cache { return t.place.Cache }
 // Pays reports whether the model had sessions, and they were worth holding, when the turn asked.
 func (t *Turn) Pays() bool { return t.pays }
 
+// SavedPrefill estimates how much time the turn has saved each engine of f by keeping its place. If the waiters ran too, and evicted
+// prompts at random, it would have lost as large a share of its prompt as they have of all prompts.
+func (t *Turn) SavedPrefill(f *Fleet) time.Duration {
+	if t.home == nil || t.Waits() {
+		return 0
+	}
+	lost := float64(f.state.Waiters.Bytes) / float64(max(f.state.Waiters.Bytes+f.state.Residents.Bytes, 1))
+	return prefillTime(lost*float64(t.place.Bytes)/float64(len(f.Caches)), f.PrefillRate)
+}
+
 // NeedsNoRoom reports whether residents have come to hold nearly all of a waiter's prompt, as when another sample
 // of its group has entered. It may then enter out of order.
 func (t *Turn) NeedsNoRoom(now time.Duration) bool {
@@ -162,6 +172,9 @@ func (t *Turn) ExpectedBytes(generation uint64) int64 {
 	}
 	return t.expectedBytes
 }
+
+// ExpectNoHit says that a miss of this turn would show nothing of the residents' share.
+func (t *Turn) ExpectNoHit() { t.expectedBytes = 0 }
 
 // Pause ends a turn that was answered at a time. The session keeps its place for as long as that pays.
 // prefillRate is as in Fleet: a new gateway knows it only from the first answers on.

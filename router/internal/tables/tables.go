@@ -71,6 +71,24 @@ func (t *Tables) NodeCount() int {
 	return 1
 }
 
+// AllTakePlaces reports whether every peer would take places under --session-wait auto when this node does, as far as the Places say.
+func (t *Tables) AllTakePlaces() bool {
+	cluster, ok := t.Places.(interface{ AllTakePlaces() bool })
+	return !ok || cluster.AllTakePlaces()
+}
+
+// PutNote puts a session.NoteKey among the sessions of all nodes that know backend s.
+func (t *Tables) PutNote(key session.Key, s state.BackendNumber) {
+	t.Sessions.Record(session.Turn{Key: key, Slot: s, Generation: t.Locations.Generation(s), At: t.Now()})
+}
+
+// NoteAge returns how long ago any node last put a note, and whether one has.
+func (t *Tables) NoteAge(key session.Key) (age time.Duration, found bool) {
+	now := t.Now()
+	last, found := t.Sessions.Last(key, now)
+	return now - last.At, found
+}
+
 // NewID returns a random ID for a reservation.
 func (t *Tables) NewID() ledger.ID { return ledger.ID{t.Rand(), t.Rand()} }
 

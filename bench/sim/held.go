@@ -1,0 +1,156 @@
+package sim
+
+import (
+	"time"
+
+	"kvca/internal/admission"
+	"kvca/internal/waitlist"
+	"kvca/router"
+)
+
+// This file runs --session-wait in the simulator: sessions' turns wait for a "place", which is room in a cache. The "product" is KVCA's
+// own code, and a `job` is one request on its way.
+
+// heldPollEvery is how often held turns look for room besides when a request ends. The product does so
+// more often, which makes no difference to turns of seconds.
+const heldPollEvery = 100 * time.Millisecond
+
+// releaseDelay is the time after which a held turn notices that it needs no room. The product wakes it at once; one look for all
+// turns of a burst keeps the simulation fast.
+const releaseDelay = 250 * time.Millisecond
+
+// limitEvery is how often a held turn reads its limit under router.AutoSessionWait.
+const limitEvery = time.Second
+
+// heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
+// when the next may go, by what it has heard from the others.
+type heldTurns struct {
+	sim                *simulation
+	nodes              productNodes
+	scheduler          *admission.Scheduler
+	polling, releasing bool
+	isAuto             bool
+	longestWait        time.Duration
+}
+
+func newHeldTurns(s *simulation, nodes productNodes) *heldTurns {
+	h := &heldTurns{sim: s, nodes: nodes, isAuto: s.cfg.SessionWait == router.AutoSessionWait, longestWait: s.cfg.SessionWait}
+	if h.isAuto {
+		h.longestWait = router.MaxAutoWait
+	}
+	h.scheduler = admission.NewScheduler(admission.NoEngines{}, h.longestWait)
+	return h
+}
+
+func (j *job) isHeld() bool { return j.place != nil && j.place.Waits() }
+
+// admit routes a request once it has a place, or has waited for as long as it may.
+func (h *heldTurns) admit(j *job) {
+	s, n := h.sim, h.nodes.nodeAt(j.node)
+	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: s.tenantOf(j).owner(), Auto: h.isAuto})
+	h.nodes.settle(j)
+	if !j.isHeld() {
+		s.enqueue(j)
+		return
+	}
+	j.holds++
+	j.heldSince = s.loop.now
+	w := s.newWaiter(j, waitlist.HeadStart(j.place.Precedence(), h.longestWait))
+	w.Room = func() int { return h.room(j) }
+	h.scheduler.Add(w, s.clock())
+	h.watchLimit(j, w)
+	h.poll()
+}
+
+// watchLimit ends a turn's wait at its limit.
+func (h *heldTurns) watchLimit(j *job, w *admission.Waiter) {
+	if !w.Waits() {
+		return
+	}
+	limit, pause := h.longestWait, h.longestWait
+	if h.isAuto {
+		limit, pause = j.place.MaxWait(), limitEvery
+	}
+	if left := j.heldSince + limit - h.sim.loop.now; left > 0 {
+		h.sim.loop.after(min(left, pause), func() { h.watchLimit(j, w) })
+		return
+	}
+	h.scheduler.List.Drop(&w.Entry)
+	h.enter(j)
+}
+
+// withdraw frees the place of a turn that will not be answered, or ends its wait for one.
+func (h *heldTurns) withdraw(j *job) {
+	if j.isHeld() {
+		h.scheduler.List.Drop(&j.waiter.Entry)
+	}
+	j.waiter = nil
+	j.closePlace()
+	if j.node != none {
+		h.nodes.settle(j)
+	}
+}
+
+// enter ends a turn's wait for a place, whether or not there is room, and passes it on to the queue for engines.
+func (h *heldTurns) enter(j *job) {
+	j.place.Enter(h.nodes.nodeAt(j.node).present)
+	h.sim.figures.held.add((h.sim.loop.now - j.heldSince).Seconds())
+	h.nodes.settle(j)
+	h.sim.enqueue(j)
+	h.releaseSharers()
+}
+
+// releaseSharers lets turns go out of order that need no room any more, because a session that has entered holds nearly all of their
+// prompt.
+func (h *heldTurns) releaseSharers() {
+	if h.releasing {
+		return
+	}
+	h.releasing = true
+	h.sim.loop.after(releaseDelay, func() {
+		for _, e := range h.scheduler.List.Entries(model) {
+			if j := e.Owner.(*admission.Waiter).Request.(*job); j.place.NeedsNoRoom() && h.scheduler.List.Drop(e) {
+				h.enter(j)
+			}
+		}
+		h.releasing = false
+	})
+}
+
+// poll looks for room for as long as turns wait.
+func (h *heldTurns) poll() {
+	if h.polling || h.scheduler.List.Len() == 0 {
+		return
+	}
+	h.polling = true
+	h.sim.loop.after(heldPollEvery, func() {
+		h.polling = false
+		h.poll()
+	})
+	h.admitNext()
+}
+
+// room lets one turn enter at a time, since the deciding node must first hear where it went.
+func (h *heldTurns) room(j *job) int {
+	if first := h.nodes.firstLive(); first.router.HasPlace(model, first.present, j.place.Bytes()) {
+		return 1
+	}
+	return 0
+}
+
+// admitNext lets the next turn go if there is room.
+func (h *heldTurns) admitNext() {
+	s := h.sim
+	for _, a := range h.scheduler.Schedule(model, s.clock(), nil) {
+		j := a.Request.(*job)
+		s.afterMessage(j, false, func() {
+			if j.waiter == a.Waiter { // or its node was killed meanwhile
+				h.enter(j)
+			}
+			s.afterMessage(j, true, func() {
+				h.scheduler.Pending.Settle(model, a.ID)
+				h.admitNext()
+			})
+		})
+	}
+}

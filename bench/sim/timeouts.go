@@ -1,0 +1,105 @@
+package sim
+
+import (
+	"slices"
+	"time"
+)
+
+// This file lets simulated clients leave when their first token takes too long, and ask again. A `job` is one request on its way.
+
+// Timeout is how long one kind of client waits for a first token.
+type Timeout struct {
+	// After is when it leaves and asks again, 0 for never. A request fails once it has been left MaxTries times.
+	After time.Duration
+	// Named is the timeout that it tells the gateway, 0 for none. A proxy on the way may make After shorter.
+	Named time.Duration
+}
+
+// MaxTries is how often a client sends one request, about as often as Claude Code does.
+const MaxTries = 10
+
+// patient is the client of a run without Config.Timeouts.
+var patient = Timeout{Named: 10 * time.Minute}
+
+// TimeoutResult is what became of the requests of the clients with one Timeout.
+type TimeoutResult struct {
+	AfterS float64 `json:"after_s"`
+	NamedS float64 `json:"named_s"`
+	// Requests have ended, and Failed of them without a whole answer. GaveUp is how often a client left, and Held how often one was held.
+	Requests int `json:"requests"`
+	Failed   int `json:"failed"`
+	GaveUp   int `json:"gave_up"`
+	Held     int `json:"held"`
+	// AnswerS is the mean time from a request's first arrival to its end.
+	AnswerS float64 `json:"answer_s"`
+}
+
+func (s *simulation) timeoutOf(j *job) Timeout {
+	if len(s.cfg.Timeouts) == 0 {
+		return patient
+	}
+	return s.cfg.Timeouts[j.session.number%uint64(len(s.cfg.Timeouts))]
+}
+
+// try sends a request, and leaves it at its client's timeout.
+func (s *simulation) try(j *job) {
+	s.resend(j)
+	if j.timeout.After == 0 {
+		return
+	}
+	s.loop.after(j.timeout.After, func() { s.leave(j) })
+}
+
+// isInTransit reports whether the product is about to answer a question of the request's, such as for a backend.
+func (s *simulation) isInTransit(j *job) bool {
+	return s.cfg.isProduct() && j.node != none && !j.reserved && (j.waiter == nil || !j.waiter.Waits())
+}
+
+// leave gives up a request that has had no first token, and sends it again.
+func (s *simulation) leave(j *job) {
+	if j.begun || j.failed {
+		return
+	}
+	if s.isInTransit(j) {
+		s.loop.after(hop, func() { s.leave(j) })
+		return
+	}
+	j.place.NoteClientLeft()
+	s.withdraw(j)
+	j.gaveUp++
+	if j.gaveUp == MaxTries {
+		s.fail(j)
+		return
+	}
+	s.try(j)
+}
+
+// countTimeout adds a request that has ended to the figures of its kind of client.
+func (f *figures) countTimeout(j *job) {
+	kinds := f.sim.cfg.Timeouts
+	if len(kinds) == 0 {
+		return
+	}
+	if f.timeouts == nil {
+		f.timeouts = make([]TimeoutResult, len(kinds))
+	}
+	r := &f.timeouts[slices.Index(kinds, j.timeout)]
+	r.Requests++
+	r.GaveUp += j.gaveUp
+	r.Held += j.holds
+	if j.failed {
+		r.Failed++
+	}
+	r.AnswerS += ((f.sim.loop.now - j.arrived).Seconds() - r.AnswerS) / float64(r.Requests)
+}
+
+// timeoutResults has each Timeout once, in the order of Config.Timeouts.
+func (f *figures) timeoutResults() (results []TimeoutResult) {
+	for i, r := range f.timeouts {
+		if r.Requests > 0 {
+			r.AfterS, r.NamedS = f.sim.cfg.Timeouts[i].After.Seconds(), f.sim.cfg.Timeouts[i].Named.Seconds()
+			results = append(results, r)
+		}
+	}
+	return results
+}

@@ -1,0 +1,231 @@
+package place
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/router/internal/fleet"
+	"kvca/router/internal/holding"
+	"kvca/router/internal/tables"
+	"kvca/state"
+	"kvca/state/ring"
+	"kvca/state/session"
+)
+
+// This file decides when a model's agents take turns under --session-wait auto, and for how long one may be held.
+//
+// Say 40 agents need twice the cache that the engines have. At first no request asks for a place. Then one node measures that the engines
+// thrash, and puts a note that all nodes find. From then on every request takes a place, and agents wait for theirs. Each hold renews the
+// note, so the agents take turns until an hour after the last one.
+//
+// Two other notes stop that where it harms. Requests that can't be held may take the places, so that the agents only wait. Or held clients
+// may leave, such as behind a proxy with a short timeout. A note is a hash in the table of sessions, whose age all nodes know.
+
+const (
+	// MaxAutoWait bounds a hold. Holds of a minute gain next to nothing, and Codex leaves after five.
+	MaxAutoWait = 4 * time.Minute
+	// MinAutoTimeout is the shortest timeout of a client that is held.
+	MinAutoTimeout = 5 * time.Minute
+	// holdShare is how much of its client's timeout a hold may take. The rest is for the first token, which can take minutes at a full engine.
+	// A share that fell as the engines' queues grow would let more turns in, and so make those queues longer still.
+	holdShare = 0.4
+	// settlesIn is how long it takes until the requests from before the turns have left the caches. They have no place, so a miss in that
+	// time does not show that the residents take too much.
+	settlesIn = 4 * time.Minute
+
+	// reviewEvery is how often a node looks at a model's measurements and notes.
+	reviewEvery = time.Second
+	// renewEvery is how often a note is put again while its cause lasts.
+	renewEvery = time.Minute
+
+	// minHoldable is the share of the repeated prompts that must belong to agents which can be held, or turns do not begin.
+	minHoldable = 0.5
+	// nearlyAllHoldable is the share from which a duration would hold no more.
+	nearlyAllHoldable = 0.9
+	// Turns stop once requests that can't be held have had over maxUnheld of the places for crowdedFor, while agents wait.
+	maxUnheld  = 0.5
+	crowdedFor = 30 * time.Second
+	// Turns stop once maxLeavers of about the last leaverMemory held clients have left.
+	maxLeavers   = 3
+	leaverMemory = 100
+	// Clients that leave within leaveTogether count as one, such as those of a job that is stopped.
+	leaveTogether = 2 * time.Second
+	// gainMemory is the time in which the prefill that places have saved fades to 37 %.
+	gainMemory = 5 * time.Minute
+)
+
+// noteKind is what a note says of its subject. Nodes must agree on the salts.
+type noteKind struct {
+	salt  session.Key
+	lasts time.Duration
+}
+
+var (
+	// noteNeeded says that a model has thrashed, or that one of its turns was held.
+	noteNeeded = noteKind{session.NameKey("turns are needed"), time.Hour}
+	// noteCrowded says that requests which can't be held have taken a model's places.
+	noteCrowded = noteKind{session.NameKey("turns are crowded out"), 10 * time.Minute}
+	// noteLeft says that held clients of a model have left, or that the client of a session has.
+	noteLeft = noteKind{session.NameKey("held clients leave"), time.Hour}
+)
+
+func (k noteKind) key(subject session.Key) session.Key {
+	return session.NoteKey(ring.Mix(uint64(k.salt ^ subject)))
+}
+
+// Turns is what --session-wait auto does for one model.
+type Turns struct {
+	// Active says that its requests take places, and that its agents wait when the caches are full.
+	Active bool
+	// Gain estimates how many times as long the engines would work for the same turns otherwise. It is 0 if that is unknown.
+	Gain float64
+	// DurationHoldsMore says that the model thrashes, and that a duration would hold requests which auto lets pass.
+	DurationHoldsMore bool
+}
+
+// Auto is the state of --session-wait auto for one model. It is safe for concurrent use.
+type Auto struct {
+	tables *tables.Tables
+	fleet  *fleet.Fleet
+	model  string
+	key    session.Key
+
+	reviewAt atomic.Int64 // a time.Duration
+	isActive atomic.Bool
+
+	mu sync.Mutex
+	// crowdedSince is when requests that can't be held began to keep agents waiting, if isCrowded.
+	crowdedSince time.Duration
+	isCrowded    bool
+	// leavers is the fading count of held clients that have left, the last of them at leftAt.
+	leavers float64
+	leftAt  time.Duration
+	// saved is the prefill that places have saved each engine since activeSince, in seconds.
+	saved       fading
+	activeSince time.Duration
+}
+
+// fading is a value that fades to 37 % in gainMemory. The zero value is 0.
+type fading struct {
+	value float64
+	at    time.Duration
+}
+
+func (f fading) read(now time.Duration) float64 {
+	return f.value * math.Exp(-float64(now-f.at)/float64(gainMemory))
+}
+
+// IsActive reports whether the model's agents take turns. Between reviews it only reads the clock.
+func (a *Auto) IsActive() bool {
+	now := a.tables.Now()
+	if due := a.reviewAt.Load(); int64(now) >= due && a.reviewAt.CompareAndSwap(due, int64(now+reviewEvery)) {
+		a.review(now)
+	}
+	return a.isActive.Load()
+}
+
+// review tells all nodes if this one measures thrashing, and follows their notes.
+func (a *Auto) review(now time.Duration) {
+	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable >= minHoldable {
+		a.putNote(noteNeeded, a.key, t.Backend)
+	}
+	isActive := a.hasNote(noteNeeded, a.key) && !a.hasNote(noteCrowded, a.key) && !a.hasNote(noteLeft, a.key) && a.tables.AllTakePlaces()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if wasActive := a.isActive.Swap(isActive); isActive && !wasActive {
+		a.isCrowded = false
+		a.saved = fading{at: now}
+		a.activeSince = now
+	}
+}
+
+func (a *Auto) thrashing(now time.Duration) fleet.Thrashing {
+	return a.fleet.Model(a.model).Thrashing(a.tables.NodeCount(), now)
+}
+
+func (a *Auto) hasNote(kind noteKind, subject session.Key) bool {
+	age, found := a.tables.NoteAge(kind.key(subject))
+	return found && age < kind.lasts
+}
+
+// putNote does nothing if the note is fresh. Peers take it only if they know the backend.
+func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.BackendNumber) {
+	if age, found := a.tables.NoteAge(kind.key(subject)); !found || age >= renewEvery {
+		a.tables.PutNote(kind.key(subject), backend)
+	}
+}
+
+// Turns returns the model's state for people.
+func (a *Auto) Turns() Turns {
+	now := a.tables.Now()
+	turns := Turns{Active: a.IsActive()}
+	if t := a.thrashing(now); t.HoldingWouldCure && !a.hasNote(noteLeft, a.key) {
+		turns.DurationHoldsMore = !turns.Active || t.Holdable < nearlyAllHoldable
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if turns.Active && a.saved.value > 0 && now-a.activeSince >= renewEvery {
+		seconds := gainMemory.Seconds() * (1 - fading{1, a.activeSince}.read(now)) // that have passed, faded alike
+		turns.Gain = 1 + a.saved.read(now)/seconds
+	}
+	return turns
+}
+
+// hasLeft reports whether a session's client has left a held turn. Its next tries are not held.
+func (a *Auto) hasLeft(client session.Key) bool { return a.hasNote(noteLeft, client) }
+
+// countTurn learns from a turn that has asked f for a place.
+func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
+	if t.Waits() {
+		a.putNote(noteNeeded, a.key, t.Cache().Slot)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if f.Now-a.activeSince < settlesIn {
+		t.ExpectNoHit()
+	}
+	if saved := t.SavedPrefill(f).Seconds() * float64(a.tables.NodeCount()); saved > 0 {
+		a.saved = fading{a.saved.read(f.Now) + saved, f.Now}
+	}
+	isCrowded := f.HasWaiters() && f.UnheldShare() > maxUnheld
+	if isCrowded && !a.isCrowded {
+		a.crowdedSince = f.Now
+	}
+	a.isCrowded = isCrowded
+	if isCrowded && f.Now-a.crowdedSince >= crowdedFor {
+		a.putNote(noteCrowded, a.key, t.Cache().Slot)
+	}
+}
+
+// countStayer learns from a held turn that was answered.
+func (a *Auto) countStayer() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.leavers *= 1 - 1.0/leaverMemory
+}
+
+// countLeaver learns from a client that has left a held turn before its first token.
+func (a *Auto) countLeaver(client session.Key, backend state.BackendNumber) {
+	a.putNote(noteLeft, client, backend)
+	now := a.tables.Now()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if now-a.leftAt >= leaveTogether {
+		a.leavers++
+	}
+	a.leftAt = now
+	if math.Round(a.leavers) >= maxLeavers {
+		a.leavers = 0
+		a.putNote(noteLeft, a.key, backend)
+	}
+}
+
+// maxWait is the longest hold of a client with that timeout.
+func (a *Auto) maxWait(timeout time.Duration) time.Duration {
+	if !a.IsActive() {
+		return 0
+	}
+	return min(time.Duration(holdShare*float64(timeout)), MaxAutoWait)
+}
