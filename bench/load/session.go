@@ -121,7 +121,16 @@ type SessionClient struct {
 	Salt uint64
 	// Members are further members of each body, as JSON, each with a comma behind it.
 	Members string
+	// Timeout is after how long without a first token the client leaves and asks again, up to maxAsks times in all. It names that time
+	// as OpenAI's SDKs do. With 0 it names none, and never leaves.
+	Timeout time.Duration
 }
+
+// maxAsks is how often OpenAI's SDKs send a request by default.
+const maxAsks = 3
+
+// errNoFirstToken is for a turn whose client has left at SessionClient.Timeout.
+var errNoFirstToken = errors.New("no first token within the client's timeout")
 
 // Outcome is what came of one turn that was sent.
 type Outcome struct {
@@ -185,13 +194,40 @@ func (c *SessionClient) send(ctx context.Context, turn *Turn, t *transcript) Out
 		o.Previous = t.earlier.answer
 	}
 	began := time.Now()
-	o.Answer, o.Err = streamChat(ctx, c.HTTP, c.URLs[rand.IntN(len(c.URLs))], header, body)
+	for range maxAsks {
+		lost := time.Since(began)
+		o.Answer, o.Err = c.askOnce(ctx, header.Clone(), body)
+		if o.Err == nil && o.Answer.TTFT > 0 {
+			o.Answer.TTFT += lost
+		}
+		if o.Err != errNoFirstToken {
+			break
+		}
+	}
 	o.Elapsed = time.Since(began)
 	if o.Err == nil && o.Answer.TTFT == 0 { // its tokens had no text
 		o.Answer.TTFT = o.Elapsed
 	}
 	t.answer = o.Answer
 	return o
+}
+
+// askOnce sends a body, and returns errNoFirstToken if it leaves at the timeout.
+func (c *SessionClient) askOnce(ctx context.Context, header http.Header, body []byte) (*StreamAnswer, error) {
+	url := c.URLs[rand.IntN(len(c.URLs))]
+	if c.Timeout == 0 {
+		return streamChat(ctx, c.HTTP, url, header, body, nil)
+	}
+	header.Set("X-Stainless-Timeout", strconv.FormatFloat(c.Timeout.Seconds(), 'f', -1, 64))
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(c.Timeout, func() { cancel(errNoFirstToken) })
+	defer timer.Stop()
+	answer, err := streamChat(ctx, c.HTTP, url, header, body, timer)
+	if err != nil && context.Cause(ctx) == errNoFirstToken {
+		return nil, errNoFirstToken
+	}
+	return answer, err
 }
 
 func (c *SessionClient) body(turn *Turn, t *transcript) []byte {
@@ -240,10 +276,11 @@ func (e *StatusError) Error() string {
 
 // StreamChat sends one turn and reads its stream to the end.
 func StreamChat(ctx context.Context, client *http.Client, url string, body []byte) (*StreamAnswer, error) {
-	return streamChat(ctx, client, url, make(http.Header), body)
+	return streamChat(ctx, client, url, make(http.Header), body, nil)
 }
 
-func streamChat(ctx context.Context, client *http.Client, url string, header http.Header, body []byte) (*StreamAnswer, error) {
+// streamChat stops the timer timeout at the first token, unless that is nil.
+func streamChat(ctx context.Context, client *http.Client, url string, header http.Header, body []byte, timeout *time.Timer) (*StreamAnswer, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/chat/completions", bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("make a request: %w", err)
@@ -260,7 +297,7 @@ func streamChat(ctx context.Context, client *http.Client, url string, header htt
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the status is the error
 		return nil, &StatusError{resp.StatusCode, resp.Header.Get(headerBackend), string(bytes.TrimSpace(text))}
 	}
-	r := streamReader{began: began, answer: StreamAnswer{Backend: resp.Header.Get(headerBackend)}}
+	r := streamReader{began: began, timeout: timeout, answer: StreamAnswer{Backend: resp.Header.Get(headerBackend)}}
 	if err := r.read(resp.Body); err != nil {
 		return nil, fmt.Errorf("read the answer of %s: %w", cmp.Or(r.answer.Backend, url), err)
 	}
@@ -270,6 +307,7 @@ func streamChat(ctx context.Context, client *http.Client, url string, header htt
 // streamReader puts an answer together from its stream.
 type streamReader struct {
 	began   time.Time
+	timeout *time.Timer // see streamChat
 	text    strings.Builder
 	counted bool // usage has come
 	answer  StreamAnswer
@@ -344,6 +382,9 @@ func (r *streamReader) readEvent(data []byte) error {
 	for _, choice := range c.Choices {
 		if d := choice.Delta; cmp.Or(d.Content, d.Reasoning, d.ReasoningContent) != "" && r.answer.TTFT == 0 {
 			r.answer.TTFT = time.Since(r.began)
+			if r.timeout != nil {
+				r.timeout.Stop()
+			}
 		}
 		r.text.WriteString(choice.Delta.Content)
 	}

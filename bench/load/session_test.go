@@ -1,9 +1,14 @@
 package load
 
 import (
+	"context"
 	"errors"
+	"io"
+	"net/http"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -81,5 +86,42 @@ func TestReasoningIsAFirstTokenButNoText(t *testing.T) {
 		if err != nil || r.answer.TTFT == 0 || r.answer.Text != "" {
 			t.Errorf("%s: %+v, %v", member, r.answer, err)
 		}
+	}
+}
+
+// lateServer keeps the first requests waiting for good, and answers the next one slowly, with a first token after a second.
+type lateServer struct {
+	unanswered int
+	named      []string // the timeout of each request
+}
+
+func (s *lateServer) RoundTrip(r *http.Request) (*http.Response, error) {
+	s.named = append(s.named, r.Header.Get("X-Stainless-Timeout"))
+	body, w := io.Pipe()
+	stop := context.AfterFunc(r.Context(), func() { w.CloseWithError(r.Context().Err()) })
+	if len(s.named) > s.unanswered {
+		time.AfterFunc(time.Second, func() { io.WriteString(w, textEvent) })
+		time.AfterFunc(time.Hour, func() {
+			io.WriteString(w, usageEvent+doneEvent)
+			stop()
+			w.Close()
+		})
+	}
+	return &http.Response{StatusCode: http.StatusOK, Body: body}, nil
+}
+
+func TestClientLeavesAtItsTimeoutAndAsksAgain(t *testing.T) {
+	for unanswered, wantErr := range []error{nil, nil, nil, errNoFirstToken} {
+		synctest.Test(t, func(t *testing.T) {
+			server := &lateServer{unanswered: unanswered}
+			c := SessionClient{HTTP: &http.Client{Transport: server}, URLs: []string{"http://gateway"}, Timeout: time.Minute}
+			o := c.Ask(t.Context(), Turn{User: []Piece{{Bytes: 10}}})
+			if o.Err != wantErr || !slices.Equal(server.named, slices.Repeat([]string{"60"}, min(unanswered+1, maxAsks))) {
+				t.Fatalf("%d unanswered: error %v after requests that name %q", unanswered, o.Err, server.named)
+			}
+			if want := time.Duration(unanswered)*time.Minute + time.Second; o.Err == nil && o.Answer.TTFT != want {
+				t.Errorf("%d unanswered: first token after %v, want %v", unanswered, o.Answer.TTFT, want)
+			}
+		})
 	}
 }

@@ -91,9 +91,12 @@ func (b *Benchmark) Progress() string {
 	return "checking the engines"
 }
 
+// clientTimeout is the default of OpenAI's and Anthropic's SDKs.
+const clientTimeout = 10 * time.Minute
+
 // newClient returns a client whose words no cache has seen.
 func (b *Benchmark) newClient(e Endpoint) *load.SessionClient {
-	c := &load.SessionClient{HTTP: e.HTTP, URLs: e.URLs, Model: b.Model, Salt: rand.Uint64()}
+	c := &load.SessionClient{HTTP: e.HTTP, URLs: e.URLs, Model: b.Model, Salt: rand.Uint64(), Timeout: clientTimeout}
 	if !b.refusesIgnoreEOS.Load() {
 		c.Members = `"ignore_eos":true,`
 	}
