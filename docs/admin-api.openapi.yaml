@@ -421,7 +421,8 @@ components:
           type: object
           required: [wait_s]
           properties:
-            wait_s: { type: number, description: "--session-wait in seconds." }
+            wait_s: { type: number, description: "For how long --session-wait holds a turn at most, in seconds." }
+            auto: { type: boolean, description: "--session-wait is auto." }
             models:
               type: array
               description: The models that have running or waiting sessions, or are overloaded.
@@ -433,6 +434,8 @@ components:
                   running: { type: integer, description: Sessions of the whole cluster that have a place in a cache. }
                   waiting: { type: integer, description: Sessions of the whole cluster whose next turn is held. }
                   longest_wait_s: { type: number }
+                  taking_turns: { type: boolean, description: "--session-wait auto has found thrashing, and holds turns where the caches have no room." }
+                  gain: { type: number, description: "An estimate of how many times as long the engines would work if auto held no turns. Absent if unknown." }
                   recomputed: { type: number, description: "Share of this node's recently sent prompts that engines computed again, 0 to 1." }
                   overloaded: { type: boolean, description: That takes much of the fleet's time. }
                   advice: { type: string, description: What to do about an overload. }
@@ -1277,6 +1280,7 @@ components:
         first_token_ms: { type: number, description: "Of a stream that has had output, waits included." }
         delay_ms: { type: number, description: The duration without the time for writing the answer at the model's usual pace. }
         main_delay: { type: string, description: The stage with most of the delay. }
+        held_ms: { type: number, description: The part of the stage queue for which --session-wait has held the turn. }
         backlog: { type: integer, description: "Requests that waited inside the engine when this one did, which may include it." }
         timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         backend: { type: string }

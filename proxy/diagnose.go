@@ -9,8 +9,10 @@ import (
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/clusterstatus"
 	"kvca/proxy/internal/finding"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/tenant"
 	"kvca/proxy/timing"
+	"kvca/router"
 	"kvca/state/blockmap"
 )
 
@@ -87,27 +89,40 @@ const (
 )
 
 // overloadAdvice says what to do about a model whose sessions evict each other, so that their prompts are computed again and again. It
-// returns "" if --session-wait is set and nothing hinders it, since holding turns then ends the overload. holdingPays says that holding
-// turns would raise the throughput.
+// returns "" if turns are held and nothing hinders that, since the overload then ends. holdingPays says that holding turns would raise the
+// throughput.
 func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	wait, pool := p.config().SessionWait, p.env.Pool.SlotSharing(model).Pool
 	members, _ := p.env.Pool.Model(pool)
+	var turns router.Turns
+	if wait == router.AutoSessionWait {
+		turns = p.env.Router.Turns(model)
+	}
+	holds := wait > 0 || turns.Active
 	// A turn is served without a place when its wait reaches --session-wait (at the limit), or when the node can hold no more (full).
 	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {
 	case time.Since(lastFull) < cutShortMemory:
-		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or bodies of a quarter of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
+		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or their part of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
+	case policy != "cost" && wait == 0:
+		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait auto, or add engines", policy)
 	case policy != "cost":
-		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait, or add engines", policy)
-	case wait == 0 && !holdingPays: // with the flag, the places of all nodes tell
+		return fmt.Sprintf("use --policy cost in place of %s, or add engines", policy)
+	case !holds && !holdingPays: // while turns are held, the places of all nodes tell
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
 	case wait == 0:
 		return "set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) + " so that sessions take turns, or add engines"
-	case time.Since(lastAtLimit) < cutShortMemory:
-		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*wait).Round(time.Second)
-		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)
+	case turns.DurationHoldsMore:
+		return "add engines or cache, or set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) +
+			" if all clients wait that long: by default, only agents that stream and are known to wait take turns"
+	case holds && time.Since(lastAtLimit) < cutShortMemory:
+		longest := waiting.LongestHold(wait)
+		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*longest).Round(time.Second)
+		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", longest, enough)
 	case !p.env.Router.CanHold(pool, members):
 		return "--session-wait holds nothing, because the size of a cache is unknown or sessions pause for long: set the backends' cache_tokens, or add engines"
+	case !holds:
+		return "add engines or cache"
 	}
 	return ""
 }

@@ -5,12 +5,16 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/router"
 )
 
 const (
@@ -252,4 +256,38 @@ func TestHeldTurnMovesToTheFallbackModel(t *testing.T) {
 		c.must(c.pool.Drain("a"))
 		c.wantServed(held, 10*time.Second)
 	})
+}
+
+func TestAutoHoldsNoTurnOfThePicker(t *testing.T) {
+	longtest.SkipIfShort(t)
+	withAuto := with(func(c *rigConfig) {
+		c.SessionWait = router.AutoSessionWait
+		c.SessionQueue = NewSessionQueue(1 << 30)
+	})
+	atBothDoors(t, "", func(f *virtualFleet) {
+		small := engine.Profile70B
+		small.KVTokens = 64_000
+		(&diagnosed{virtualFleet: f}).addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+		var agents sync.WaitGroup
+		var waiting atomic.Int64
+		for i := range 10 {
+			agents.Go(func() {
+				for messages := []string{long(i, 48_000)}; len(messages) < 60; messages = append(messages, "a", "q") {
+					body := `{"stream":true,"max_tokens":12,` + chat(messages...)[1:]
+					req, _ := http.NewRequest(http.MethodPost, "http://gateway"+chatPath, strings.NewReader(body))
+					req.Header = http.Header{sessionHeader: {fmt.Sprint(i)}, "X-Stainless-Timeout": {"600"}}
+					resp, err := f.http.Do(req)
+					if err != nil || !strings.Contains(read(f, resp), "[DONE]") {
+						f.Errorf("a turn got no answer: %v", err)
+					}
+					waiting.Add(int64(f.router.PlaceCounts("m").Waiters))
+					time.Sleep(time.Second)
+				}
+			})
+		}
+		agents.Wait()
+		if isPicker := strings.Contains(f.Name(), "picker"); isPicker == (waiting.Load() > 0) {
+			f.Errorf("%d waiting turns were seen", waiting.Load())
+		}
+	}, withAuto)
 }

@@ -146,7 +146,7 @@ var requestColumns = []statusview.RankedColumn[dashboard.Request]{
 	{Title: "MISS", Rank: 5, Cell: func(r *dashboard.Request) string { return string(r.MissCause) }},
 	{Title: "TTFT", Rank: 1, Cell: firstTokenText},
 	{Title: "TOOK", Cell: func(r *dashboard.Request) string { return durationText(r.Duration) }},
-	{Title: "MAIN DELAY", Cell: func(r *dashboard.Request) string { return r.MainDelay }},
+	{Title: "MAIN DELAY", Cell: mainDelayText},
 }
 
 // writeRequestList prints a line for each request. The width 0 is unlimited.
@@ -235,7 +235,7 @@ func requestFacts(r *dashboard.Request) [][2]string {
 		facts = append(facts, [2]string{"failed at", fmt.Sprintf("%s after %s: %s", a.Backend, durationText(a.Duration), how)})
 	}
 	return append(facts, [][2]string{
-		{"tokens", tokensText(r)}, {"cache miss", missText(r)}, {"backlog", backlogText(r)}, {"first token", firstTokenText(r)},
+		{"tokens", tokensText(r)}, {"cache miss", missText(r)}, {"held", heldText(r)}, {"backlog", backlogText(r)}, {"first token", firstTokenText(r)},
 	}...)
 }
 
@@ -248,6 +248,22 @@ func failureText(status int, failure string) string {
 		return fmt.Sprintf("status %d", status)
 	}
 	return fmt.Sprintf("status %d, %s", status, failure)
+}
+
+// heldText is "" unless --session-wait has held the turn.
+func heldText(r *dashboard.Request) string {
+	if r.Held == 0 {
+		return ""
+	}
+	return durationText(r.Held) + ", while sessions took turns at the caches"
+}
+
+// mainDelayText says how much of a wait in the queue was a hold.
+func mainDelayText(r *dashboard.Request) string {
+	if r.Held == 0 || r.MainDelay != "queue" {
+		return r.MainDelay
+	}
+	return fmt.Sprintf("queue (held %s)", durationText(r.Held))
 }
 
 // backlogText is "" if the engine had no backlog.

@@ -289,7 +289,7 @@ groups:
         annotations:
           summary: "the engines of {{ $labels.model }} compute the same sessions again and again"
           meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
-          action: "Set or raise --session-wait, so that sessions take turns, or add engines; see docs/shared-fleet.md."
+          action: "Add engines or a CPU tier. `kvca status` says why agents do not take turns, and whether a duration for --session-wait would help."
           runbook_url: "file:///usr/share/doc/kvca/docs/shared-fleet.md#too-many-agents"
 
       - alert: KVCALongWaits
@@ -299,8 +299,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value | humanizeDuration }}"
-          meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache under --session-wait."
-          action: "`kvca status` shows each team's share, and what limits each engine. Add engines, give this team a higher priority or a reserve, or limit another one."
+          meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache while agents take turns."
+          action: "`kvca status` shows each team's share, and what limits each engine. Add engines or cache, give this team a higher priority or a reserve, or limit another one."
           runbook_url: "file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait"
       - alert: KVCAWaitsBesideIdleEngine
         expr: |

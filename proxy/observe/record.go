@@ -47,6 +47,8 @@ type Record struct {
 	// its first output. Gateway runs to the first attempt,
 	// excluding Queued, the wait in the queue. Each is 0 if not reached.
 	Duration, FirstByte, Gateway, Queued time.Duration
+	// Held is the part of Queued for which --session-wait has held the turn.
+	Held time.Duration
 	// Status is 499 if the client left first. Code is the gateway's own error code, or "".
 	Status int
 	Code   string

@@ -104,7 +104,7 @@ func (r *Roster) Headroom(t *Tenant) float64 {
 
 // NodeFeatures are the settings of a node without which some keys of a tenant have no effect.
 type NodeFeatures struct {
-	// Queues is true under --max-active or --session-wait, and Paces under --max-active auto.
+	// Queues is true under --max-active or a duration of --session-wait, and Paces under --max-active auto.
 	Queues, Paces bool
 	// EnginePriority is the flag of that name.
 	EnginePriority bool

@@ -108,7 +108,7 @@ var commonFlags = []struct{ name, usage string }{
 	{"keys-file", "tenants and their API keys; without it every client is served"},
 	{"join", "another node, to form a cluster with it"},
 	{"max-active", "queue by priority and share while the engines are full"},
-	{"session-wait", "let agents take turns when their sessions outgrow the caches"},
+	{"session-wait", "how long agents wait for their turn when their sessions outgrow the caches"},
 }
 
 // usageColumns is where a flag's explanation is wrapped. With the longest flag before it, a line has 120.

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"kvca/router"
 )
 
 // This file says how each option behaves in a cluster, and puts the values of a peer in force. An option's value comes from the first of
@@ -81,6 +83,7 @@ func (s *Settings) ForPeers() Learned {
 	for _, o := range Options() {
 		switch {
 		case !s.hasOwnValue(o):
+		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, which releases up to 0.11.0 can't read
 		case o.IsLearned():
 			l.Values[o.Name] = textsOf(s.given[o.key()])
 		case slices.Contains(guardOptions, o.Name):

@@ -429,6 +429,28 @@ func (o *Option) maxActive(to *int) *Option {
 	return o.value("N|auto", store(to, ParseMaxActive))
 }
 
+// ParseSessionWait reads a value of --session-wait: a duration up to proxy.MaxSessionWait, or auto for router.AutoSessionWait.
+func ParseSessionWait(text string) (time.Duration, error) {
+	if strings.EqualFold(text, "auto") {
+		return router.AutoSessionWait, nil
+	}
+	d, err := durationBetween(0, proxy.MaxSessionWait)(text)
+	if err != nil {
+		return 0, fmt.Errorf("%w, or auto", err)
+	}
+	return d, nil
+}
+
+func (o *Option) sessionWait(to *time.Duration) *Option {
+	o.current = func() string {
+		if *to == router.AutoSessionWait {
+			return "auto"
+		}
+		return to.String()
+	}
+	return o.value("DURATION|auto", store(to, ParseSessionWait))
+}
+
 const (
 	// autoQueueWait is short enough for a person to get a refusal before a load balancer cuts the connection.
 	autoQueueWait = 30 * time.Second

@@ -2,9 +2,12 @@ package config
 
 import (
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"kvca/bench/simtest"
+	"kvca/router"
 )
 
 func TestListsOfOptionsThatAreNotComparedNameRealOnes(t *testing.T) {
@@ -51,6 +54,31 @@ func TestDefaultTTLIsNoDifferenceToEarlierReleases(t *testing.T) {
 		}
 		if got := s.ComparedWithPeers()["ttl"] + " " + s.MoreComparedWithPeers()["ttl"]; got != want {
 			t.Errorf("with %v, earlier and later releases are told %s, want %s", flags, got, want)
+		}
+	}
+}
+
+func TestSessionWaitAutoIsNothingNewToEarlierReleases(t *testing.T) {
+	for given, want := range map[string]struct {
+		wait              time.Duration
+		compared, offered string
+	}{
+		"":     {router.AutoSessionWait, "0s true", ""},
+		"Auto": {router.AutoSessionWait, "0s true", ""},
+		"0":    {0, "0s false", "0"},
+		"4m":   {4 * time.Minute, "4m0s ", "4m"},
+	} {
+		s := loadFlags(t)
+		if given != "" {
+			s = loadFlags(t, map[string][]string{"session-wait": {given}})
+		}
+		more := s.MoreComparedWithPeers()
+		compared, offered := more["session-wait"]+" "+more["session-wait auto"], strings.Join(s.ForPeers().Values["session-wait"], "")
+		if s.Proxy.SessionWait != want.wait || compared != want.compared || offered != want.offered {
+			t.Errorf("%q is %v, compared as %q and offered as %q: want %+v", given, s.Proxy.SessionWait, compared, offered, want)
+		}
+		if joined, err := loadFlags(t).WithLearned(s.ForPeers()); err != nil || joined.Proxy.SessionWait != want.wait {
+			t.Errorf("%q is learned as %v, with the error %v", given, joined.Proxy.SessionWait, err)
 		}
 	}
 }

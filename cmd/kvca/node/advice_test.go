@@ -146,7 +146,7 @@ var adviceUnderLoad = map[string]func(*operatedFleet){
 		f.addEngines(small, "e1")
 		f.start(oneEngine + "policy: round-robin")
 		f.keepSending(clientGroup{clients: 10, prompt: 12_000, answer: 12, followUps: 100, stream: true, pause: time.Second})
-		f.followAdvice("thrashing", "--policy cost in place of round-robin, with --session-wait", f.editing(oneEngine+"session_wait: 4m"))
+		f.followAdvice("thrashing", "--policy cost in place of round-robin", f.editing(oneEngine+"session_wait: 4m"))
 	},
 	"slow_engine": func(f *operatedFleet) {
 		f.startUnequalEngines(1.0/6, twoEngines+"policy: round-robin")

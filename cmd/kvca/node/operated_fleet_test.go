@@ -38,6 +38,8 @@ type operatedFleet struct {
 	sending          context.Context
 	clients          sync.WaitGroup
 	answered, failed atomic.Int64
+	// brokenOff counts those of failed whose client got no status that tells it to ask again.
+	brokenOff atomic.Int64
 }
 
 func inOperatedFleet(t *testing.T, test func(*operatedFleet)) {
@@ -147,6 +149,9 @@ type clientGroup struct {
 	prompt, answer     int
 	pause              time.Duration
 	stream, flex       bool
+	// An agent names its session. A client names its timeout, in seconds, and its user agent unless they are "".
+	isAgent            bool
+	timeout, userAgent string
 	// hasTimeStamp puts one into the system text. samePrompt makes all conversations begin alike.
 	hasTimeStamp, samePrompt bool
 }
@@ -170,6 +175,9 @@ func (f *operatedFleet) converse(g clientGroup, id uint64) {
 			f.answered.Add(1)
 		} else {
 			f.failed.Add(1)
+			if status == 0 {
+				f.brokenOff.Add(1)
+			}
 			time.Sleep(time.Second)
 		}
 		time.Sleep(g.pause)
@@ -196,6 +204,15 @@ func (f *operatedFleet) ask(g clientGroup, id uint64, turn int) (status int) {
 	body, _ := json.Marshal(members)
 	r, _ := http.NewRequestWithContext(f.sending, http.MethodPost, *f.entrance.Load()+"/v1/chat/completions", strings.NewReader(string(body)))
 	r.Header = http.Header{"Content-Type": {"application/json"}, "X-Api-Key": {g.key}, "X-Chat-Id": {fmt.Sprint(id)}}
+	if g.timeout != "" {
+		r.Header.Set("X-Stainless-Timeout", g.timeout)
+	}
+	if g.userAgent != "" {
+		r.Header.Set("User-Agent", g.userAgent)
+	}
+	if g.isAgent {
+		r.Header.Set("X-Session-Id", fmt.Sprint(id))
+	}
 	response, err := f.http.Do(r)
 	if err != nil {
 		return 0

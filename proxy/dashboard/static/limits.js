@@ -88,7 +88,7 @@ export class Limits {
       ['Expired, evicted', `${count(map.expired)}, ${count(map.evicted)}`],
       ['In flight', count(inFlight)], ['Reservations held', count(r.held)], ['Granted as owner', count(r.granted)],
       ['Refused by owners', count(r.refused)], ['Decided without owner', count(r.degraded)],
-      ...(sessions?.wait_s ? [['Sessions running, waiting', ['running', 'waiting'].map((k) => count((sessions.models ?? []).reduce((sum, m) => sum + m[k], 0))).join(', ')]] : []),
+      ...(sessions?.wait_s && (!sessions.auto || sessions.models) ? [['Sessions running, waiting', ['running', 'waiting'].map((k) => count((sessions.models ?? []).reduce((sum, m) => sum + m[k], 0))).join(', ')]] : []),
       ['Maps that differ', apart.length ? names(apart.map(([node, n]) => `${node} by ${count(n)}`)) : 'none'],
     ]);
   }

@@ -10,7 +10,8 @@ import { setStack, stack } from './parts.js';
  * A request of /requests, with the members that are read in several places.
  * @typedef {{stage: string, ms: number}} Span
  * @typedef {{request_id: string, node: string, time: string, model: string, tenant?: string, backend: string, result: string, status: number,
- *   code?: string, duration_ms: number, first_token_ms?: number, backlog?: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
+ *   code?: string, duration_ms: number, first_token_ms?: number, held_ms?: number,
+ *   backlog?: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
  *   miss_cause?: string}} Request
  */
 
@@ -95,6 +96,7 @@ function factsOf(r) {
     ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user],
     ['Backend', r.backend], ['Prompt computed by', r.prefill_backend], ['Routed by', r.reason && reasonTitle(r)],
     ['Attempts', count(r.attempts)], ...(r.failed_attempts ?? []).map((attempt, i) => [`Failed attempt ${i + 1}`, failure(attempt)]),
+    ['Held for its turn', r.held_ms && millis(r.held_ms)],
     ['Engine’s backlog', r.backlog && `${count(r.backlog)} waiting`], ['First token', r.first_token_ms && millis(r.first_token_ms)],
     ['Prompt tokens', tokens(r.prompt_tokens)], ['Of them cached', tokens(r.cached_tokens, true)], ['Output tokens', tokens(r.output_tokens)],
     ['Cache miss', r.miss_cause && causeTitle(r.miss_cause)], ['Trace', r.trace],

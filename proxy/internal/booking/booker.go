@@ -41,6 +41,9 @@ type Booker struct {
 
 // Wait is a call's state in the queue, which spans its models. The zero value has not waited.
 type Wait struct {
+	// KeepaliveGap is the interval of the keep-alives that the client gets while it waits, or 0 for none.
+	KeepaliveGap time.Duration
+
 	current waiting.Wait // begins anew for each attempt
 	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
 	hasAsked bool
@@ -79,13 +82,16 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 		b.candidates.ReadFleet()
 	}
 	b.owesRetryCount = !b.past.IsEmpty()
-	needs := waiting.Needs{Room: b.needsRoom(), Place: b.candidates.Request.Place == nil, MayBeHeld: !w.hasAsked}
+	q := &b.candidates.Request
+	q.FirstTokenTimeout = b.firstTokenTimeout(w)
+	needs := waiting.Needs{Model: q.Model, Room: b.needsRoom(), Place: q.Place == nil, MayBeHeld: !w.hasAsked}
 	w.hasAsked = true
 
 	before := w.current.Waited()
 	b.call.Account.BeginWait()
 	t, err := b.call.Env.Waiting.Take(ctx, queueEntry{b}, needs, &w.current)
 	b.call.Record.Queued += w.current.Waited() - before
+	b.call.Record.Held = w.current.Held()
 	if err == waiting.ErrLeave && !b.prompt.IsAborted() {
 		return nil, err // the wait goes on at the next model
 	}
@@ -187,6 +193,9 @@ func (b *Booker) releasePlace() {
 	}
 	b.candidates.Request.Place = nil
 	r := &b.call.Record
+	if !r.HadOutput && (r.Abandoned || r.Status == observe.StatusClientGone) {
+		place.NoteClientLeft()
+	}
 	place.Close(r.End == observe.EndWhole || r.End == observe.EndAborted && r.HadOutput && !r.Abandoned)
 }
 

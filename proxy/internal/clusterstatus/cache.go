@@ -152,7 +152,8 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 	case s.hasCache(model, members, router.CacheCheckpoints):
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}
-	if o := s.Router.Overload(model); s.SessionWait == 0 && o.Overloaded && o.HoldingPays {
+	isNotHeld := s.SessionWait == 0 || s.SessionWait == router.AutoSessionWait && s.Router.Turns(model).DurationHoldsMore
+	if o := s.Router.Overload(model); isNotHeld && o.Overloaded && o.HoldingPays {
 		step = "First set " + FlagsForTakingTurns(s.MaxActive) + ", so that agents take turns. " + step
 	}
 	return "The caches are too small for this traffic. " + step

@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/internal/accounting"
 	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/finding"
+	"kvca/proxy/internal/waiting"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/collect"
@@ -212,8 +213,9 @@ func (s *Sources) hasUnfairQueue(b *BackendStatus) bool {
 
 // SessionsStatus says whether sessions fit the caches. Its JSON form is part of /cluster/status.
 type SessionsStatus struct {
-	// WaitS is --session-wait in seconds.
+	// WaitS is for how long --session-wait holds a turn at most, in seconds. Auto says that its value is auto.
 	WaitS float64 `json:"wait_s"`
+	Auto  bool    `json:"auto,omitempty"`
 	// Models are those that have sessions with a place or waiting for one, or are overloaded.
 	Models []ModelSessions `json:"models,omitempty"`
 }
@@ -223,10 +225,14 @@ type SessionsStatus struct {
 type ModelSessions struct {
 	Model string `json:"model"`
 	// Running sessions have a place in a cache, also between two turns. Waiting ones are held. Both are of
-	// the whole cluster, and 0 without --session-wait.
+	// the whole cluster, and 0 while no session asks for a place.
 	Running      int     `json:"running"`
 	Waiting      int     `json:"waiting"`
 	LongestWaitS float64 `json:"longest_wait_s"`
+	// TakingTurns says that --session-wait auto has found thrashing, and holds turns where the caches have no room. Gain then estimates
+	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
+	TakingTurns bool    `json:"taking_turns,omitempty"`
+	Gain        float64 `json:"gain,omitempty"`
 	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
 	Recomputed float64 `json:"recomputed"`
 	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.
@@ -236,7 +242,7 @@ type ModelSessions struct {
 
 // Sessions returns the state of the models' sessions.
 func (s *Sources) Sessions() SessionsStatus {
-	status := SessionsStatus{WaitS: s.SessionWait.Seconds()}
+	status := SessionsStatus{WaitS: waiting.LongestHold(s.SessionWait).Seconds(), Auto: s.SessionWait == router.AutoSessionWait}
 	for _, m := range s.modelSessions() {
 		if m.Running > 0 || m.Waiting > 0 || m.Overloaded {
 			status.Models = append(status.Models, m)
@@ -251,6 +257,11 @@ func (s *Sources) modelSessions() (list []ModelSessions) {
 		m := ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
 			Recomputed: overload.Recomputed,
+		}
+		if s.SessionWait == router.AutoSessionWait {
+			turns := s.Router.Turns(model)
+			m.TakingTurns = turns.Active
+			m.Gain = turns.Gain
 		}
 		if overload.Overloaded {
 			m.Advice = s.OverloadAdvice(model, overload.HoldingPays)
@@ -269,15 +280,12 @@ func SessionsCollector(sources func() *Sources) prometheus.Collector {
 		func(m ModelSessions) float64 { return float64(m.Running) })
 	table.Gauge("kvca_sessions_waiting", "Sessions whose next turn --session-wait holds, in the whole cluster; take the maximum over the nodes.",
 		func(m ModelSessions) float64 { return float64(m.Waiting) })
+	table.Gauge("kvca_sessions_taking_turns", "1 while --session-wait auto lets the model's agents take turns, because they have outgrown the caches.",
+		func(m ModelSessions) float64 { return collect.Bool(m.TakingTurns) })
 	table.Gauge("kvca_sessions_recomputed_ratio", "Share of this node's recently sent prompts that engines computed again.",
 		func(m ModelSessions) float64 { return m.Recomputed })
 	table.Gauge("kvca_sessions_overloaded", "1 while the model's engines are busy computing the same sessions again and again; see --session-wait.",
-		func(m ModelSessions) float64 {
-			if m.Overloaded {
-				return 1
-			}
-			return 0
-		})
+		func(m ModelSessions) float64 { return collect.Bool(m.Overloaded) })
 	return table
 }
 

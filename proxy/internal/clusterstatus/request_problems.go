@@ -1,6 +1,7 @@
 package clusterstatus
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -149,10 +150,21 @@ func sessionNotes(s *Status) []Problem {
 	p := problems{about: "usage"}
 	for _, m := range s.Sessions.Models {
 		if m.Waiting > 0 {
-			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s", m.Model, m.Running, m.Waiting, m.LongestWaitS)
+			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
+				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, gainOfTurns(m.Gain))
 		}
 	}
 	return p.list
+}
+
+// minShownGain is the least ModelSessions.Gain that is worth a figure.
+const minShownGain = 1.05
+
+func gainOfTurns(gain float64) string {
+	if gain < minShownGain {
+		return "Otherwise they would evict each other."
+	}
+	return fmt.Sprintf("Otherwise they would evict each other, and the engines would work about %.1f times as long.", gain)
 }
 
 const (

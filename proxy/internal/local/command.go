@@ -110,7 +110,7 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 	if slices.ContainsFunc(results, func(r control.Result) bool { return r.Success }) {
 		results = append(results, h.endRunning(silent)...)
 	}
-	if h.call.Client.Request.URL.Query().Get("local") == "true" || h.call.Config.MaxActive == 0 && h.call.Config.SessionWait == 0 {
+	if h.call.Client.Request.URL.Query().Get("local") == "true" || !h.mayHaveWaiters() {
 		return results
 	}
 	for _, node := range silent {
@@ -120,6 +120,15 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 		})
 	}
 	return results
+}
+
+// mayHaveWaiters reports whether requests may wait in some node of the cluster.
+func (h *handler) mayHaveWaiters() bool {
+	cfg, env := h.call.Config, h.call.Env
+	if cfg.MaxActive == 0 && cfg.SessionWait == router.AutoSessionWait {
+		return slices.ContainsFunc(env.Pool.Models(), env.Router.TakesTurns)
+	}
+	return cfg.MaxActive != 0 || cfg.SessionWait != 0
 }
 
 // endRunning returns when no aborted request runs at an engine any longer, on any node but the silent ones. After

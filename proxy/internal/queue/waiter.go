@@ -40,6 +40,8 @@ type Waiter struct {
 	Weight float64
 	// Bytes is the memory that is held while it waits.
 	Bytes int64
+	// IgnoresBounds keeps a full queue from refusing it. The caller bounds such waiters.
+	IgnoresBounds bool
 	// Limit is the kind of limit under which it waits, or 0. With one, a node that has EngineLists schedules the waiter whichever
 	// backends the two have, and ignores Backends and Members.
 	Limit queuemsg.Limit

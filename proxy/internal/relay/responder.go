@@ -42,6 +42,7 @@ func (c *Responder) Open(to *intake.Call, w http.ResponseWriter) intake.ReadDead
 // KeepStreamAlive sends keep-alives to the client of a streamed request while the request has no output.
 func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
 	if c.call.Config.StreamKeepalive > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
+		queued.KeepaliveGap = c.call.Config.StreamKeepalive
 		c.keepalive = startKeepalive(c.newWriter(true), c.call, queued)
 	}
 }

@@ -126,7 +126,8 @@ type Config struct {
 	TimePerToken time.Duration
 	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
 	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.
-	// Default 0: none is held. At most MaxSessionWait.
+	// Default 0: none is held. At most MaxSessionWait. router.AutoSessionWait, which is the default of `kvca serve`, holds only agents
+	// whose clients will wait, and only after their model has thrashed.
 	SessionWait time.Duration
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
@@ -166,7 +167,8 @@ func (c *Config) Validate() error {
 	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
 	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
 	faults.Want(c.MaxActive >= router.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
-	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait, "session_wait: %v is not between 0s and %v", c.SessionWait, MaxSessionWait)
+	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait || c.SessionWait == router.AutoSessionWait,
+		"session_wait: %v is neither between 0s and %v, nor router.AutoSessionWait", c.SessionWait, MaxSessionWait)
 	faults.Want(c.TimePerToken >= 0, "time_per_token: %v must not be negative", c.TimePerToken)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)

@@ -3,7 +3,7 @@
 //
 //  1. Its side. In a trial, only the backends of its conversation's side may take it (sides.go, and package group).
 //  2. Its place. Under --session-wait, a session's turn waits until a cache of that side has room for it (places.go). The
-//     router decides that. The place lasts for all attempts.
+//     router decides that, and under auto also whether and for how long the turn may be held. The place lasts for all attempts.
 //  3. Its room. Under --max-active, it waits until an engine has room that is not reserved for others (take.go, reserves.go).
 //
 // # Room
@@ -30,7 +30,7 @@
 //     begins and when it ends, and keep their age. The scheduler knows only pools, so it would else grant them that engine.
 //   - A waiter's own timer reviews its demand (take.go). Another moves it behind its tenant's others when its client
 //     is about to leave, by the timeout that the client has named or that others have shown (timeouts.go).
-//   - A session that enters a cache wakes the held turns whose prompt it brings.
+//   - A session that enters a cache wakes the held turns whose prompt it brings. Under auto, a held turn reads its limit each second.
 //
 // Otherwise a waiter does nothing. The queue has one timer for all waiters, by which it keeps their deadlines and
 // notices room and places that peers, foreign requests or the end of a pause have freed.

@@ -134,7 +134,7 @@ func (l engineLists) List(name string) queue.EngineList {
 }
 
 func (l engineLists) CanSchedule(name string, limit queuemsg.Limit) bool {
-	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() > 0
+	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() != 0
 	if !l.isForPlaces {
 		hasLimit = limit == l.roomLimit() && fleet{l.Service}.Matches(name, 0)
 	}

@@ -1,6 +1,7 @@
 package waiting
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -38,7 +39,15 @@ func (s *Service) ReleaseSessions() {
 	s.Wake()
 }
 
-// sessionWait is the limit that is in force, 0 if no turn is held.
+// LongestHold returns for how long a turn may be held under a value of Settings.SessionWait.
+func LongestHold(sessionWait time.Duration) time.Duration {
+	if sessionWait == router.AutoSessionWait {
+		return router.MaxAutoWait
+	}
+	return sessionWait
+}
+
+// sessionWait is Settings.SessionWait, or 0 once no further turn is held.
 func (s *Service) sessionWait() time.Duration {
 	if s.cfg.SessionQueue == nil || s.released.Load() {
 		return 0
@@ -75,18 +84,19 @@ func (s *Service) PlaceCounts(model string) router.PlaceCounts {
 	return sum
 }
 
-// takePlace sets the request's router.Request.Place. With mayHold, it holds a session's turn until a cache has room for
+// takePlace sets the request's router.Request.Place. If it may be held, it holds a session's turn until a cache has room for
 // it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
 // one, and keeps its age. The only error is the context's.
-func (w *waiter) takePlace(ctx context.Context, mayHold bool) error {
-	limit := w.sessionWait()
-	if limit == 0 {
+func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
+	sessionWait := w.sessionWait()
+	byAuto := sessionWait == router.AutoSessionWait
+	if sessionWait == 0 || byAuto && !w.cfg.Router.TakesTurns(needs.Model) {
 		return nil
 	}
-	h := hold{waiter: w, began: time.Now(), limit: limit}
+	h := hold{waiter: w, began: time.Now(), limit: LongestHold(sessionWait), byAuto: byAuto}
 	reason := ""
 	for h.ask() {
-		if !mayHold {
+		if !needs.MayBeHeld || byAuto && h.place.MaxWait() <= 0 {
 			h.place.Enter(w.Backends(h.pool))
 			break
 		}
@@ -107,9 +117,12 @@ type hold struct {
 	*waiter
 	began time.Time
 	limit time.Duration // of its beginning; a reload may lower it, but not raise it
-	pool  Pool
-	place *router.Place
-	moves bool // the last wait ended because the turn belongs in another pool
+	// byAuto says that it began under router.AutoSessionWait. cutShort is then the reason for which auto has ended the wait, or "".
+	byAuto   bool
+	cutShort string
+	pool     Pool
+	place    *router.Place
+	moves    bool // the last wait ended because the turn belongs in another pool
 }
 
 // placePool returns the pool in whose caches the request's session belongs at this moment.
@@ -123,7 +136,8 @@ func (h *hold) ask() (waits bool) {
 	pool, q, backends := h.placePool()
 	described := h.request.Waiter()
 	owner := session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
-	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), router.Applicant{Pool: pool.Name(), Owner: owner})
+	applicant := router.Applicant{Pool: pool.Name(), Owner: owner, Auto: h.byAuto}
+	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), applicant)
 	h.pool = pool
 	h.place = q.Place
 	h.moves = false
@@ -136,8 +150,8 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	changed := h.subscribe()
 	defer h.unsubscribe(changed)
 	defer h.place.Watch(changed)()
-	lowered := time.AfterFunc(h.limit, func() { state.Wake(changed) })
-	defer lowered.Stop()
+	review := time.AfterFunc(h.limit, func() { state.Wake(changed) })
+	defer review.Stop()
 
 	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
 	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
@@ -146,14 +160,17 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Limit = queuemsg.PlaceLimit
 	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
 	described.Cached = h.place.Precedence
+	arrived := described.Since
 	described.Since = h.began
 	described.Deadline = h.began.Add(h.limit)
 	described.Changed = changed
-	described.Requeue = func() bool { return h.mustEnd(lowered) }
+	described.Requeue = func() bool { return h.mustEnd(arrived, review) }
 	described.Admission = new(queue.Admission)
 	defer described.Admission.Release()
 	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
 	h.forPlace += waited
+	h.held += waited
+	h.heldByAuto = h.byAuto && h.held >= autoReviewGap
 	if waited > 0 || err != nil {
 		reason = h.reasonOf(err)
 	}
@@ -163,15 +180,24 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	return reason
 }
 
-// mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to a limit that a reload
-// has lowered.
-func (h *hold) mustEnd(lowered *time.Timer) bool {
-	if limit := h.sessionWait(); limit < h.limit {
+// autoReviewGap is how often a turn reads its limit under router.AutoSessionWait, which falls as the engines' queues grow.
+const autoReviewGap = time.Second
+
+// mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to the next time to ask: a limit that a
+// reload has lowered, or auto's next review.
+func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
+	if limit := LongestHold(h.sessionWait()); limit < h.limit {
 		left := limit - time.Since(h.began)
 		if left <= 0 {
 			return true
 		}
-		lowered.Reset(left)
+		review.Reset(left)
+	}
+	if h.byAuto {
+		if h.cutShort = h.whyAutoEnds(arrived); h.cutShort != "" {
+			return true
+		}
+		review.Reset(min(h.place.MaxWait()-time.Since(arrived), autoReviewGap))
 	}
 	if h.request.MustLeave() || h.place.NeedsNoRoom() {
 		return true
@@ -179,6 +205,19 @@ func (h *hold) mustEnd(lowered *time.Timer) bool {
 	pool, _, _ := h.placePool()
 	h.moves = pool != h.pool
 	return h.moves
+}
+
+// whyAutoEnds returns the reason for which router.AutoSessionWait holds the turn no longer, or "".
+func (h *hold) whyAutoEnds(arrived time.Time) string {
+	switch limit := h.place.MaxWait(); {
+	case limit <= 0:
+		return waitReleased
+	case time.Since(arrived) >= limit:
+		return waitLimit
+	case h.request.CrowdsBodyBudget():
+		return waitFull
+	}
+	return ""
 }
 
 // reasonOf names the result of queue.Queue.Enter.
@@ -191,7 +230,7 @@ func (h *hold) reasonOf(err error) string {
 	case errors.Is(err, queue.ErrFull):
 		return waitFull
 	case errors.Is(err, queue.ErrRequeue):
-		return waitReleased
+		return cmp.Or(h.cutShort, waitReleased)
 	}
 	return waitClientGone
 }
@@ -217,7 +256,7 @@ func newHeldTurns(reg prometheus.Registerer) *heldTurns {
 	f := collect.With(reg)
 	return &heldTurns{
 		ended: f.CounterBy("kvca_session_waits_total",
-			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload or an abort), or client_gone.",
+			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload, an abort, or auto has stopped), or client_gone.",
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
 		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),

@@ -50,7 +50,7 @@ type Settings struct {
 	MaxActive int
 	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
 	TimePerToken time.Duration
-	// SessionWait bounds the wait for a place; with 0 no request asks for one.
+	// SessionWait bounds the wait for a place; with 0 no request asks for one. It may be router.AutoSessionWait.
 	SessionWait time.Duration
 	Shares      group.Shares
 }
@@ -107,7 +107,7 @@ func (s *Service) Apply(settings Settings) {
 	}
 	s.cfg.Router.SetMaxActive(settings.MaxActive)
 	if q := s.cfg.SessionQueue; q != nil {
-		q.SetMaxWait(settings.SessionWait)
+		q.SetMaxWait(LongestHold(settings.SessionWait))
 	}
 	s.settings.Store(&settings)
 	s.Wake()

@@ -104,6 +104,8 @@ type benchRequest struct {
 
 func (*benchRequest) MustLeave() bool { return false }
 
+func (*benchRequest) CrowdsBodyBudget() bool { return false }
+
 func (r *benchRequest) Waiter() queue.Waiter { return queue.Waiter{Tenant: r.tenant, Weight: 1} }
 
 func (r *benchRequest) Candidates() (*router.Request, []*router.Backend) {

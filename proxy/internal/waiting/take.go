@@ -11,6 +11,7 @@ import (
 	"kvca/internal/admission"
 	"kvca/internal/room"
 	"kvca/proxy/internal/queue"
+	"kvca/proxy/tenant"
 	"kvca/proxy/timing"
 	"kvca/router"
 	"kvca/state"
@@ -30,6 +31,8 @@ type Request interface {
 	Candidates() (*router.Request, []*router.Backend)
 	// MustLeave reports whether the request waits in vain, because it is aborted or another model should serve it.
 	MustLeave() bool
+	// CrowdsBodyBudget reports whether keeping the request's body for long may leave others no room.
+	CrowdsBodyBudget() bool
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() queue.Waiter
 	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
@@ -38,6 +41,8 @@ type Request interface {
 
 // Needs are what a request asks for. It gets each only if the settings limit it.
 type Needs struct {
+	// Model is that of the router's request.
+	Model string
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
 	// Place is false once it has one. MayBeHeld is false once it has been let in, if only for another model.
@@ -79,6 +84,11 @@ type Wait struct {
 	deadline          time.Time
 	limit             time.Duration // from which deadline was set
 	forPlace, forRoom time.Duration // so far
+	// held is the wait for a place. It outlasts Reset, and so does heldByAuto.
+	held time.Duration
+	// heldByAuto says that the turn was held for a while under router.AutoSessionWait. The queue then does not refuse it while its client
+	// waits. Keep-alives fix its status, so the refusal would be an event in the stream. Clients do not retry that as they do a 429.
+	heldByAuto bool
 	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for room.
 	queuedUntil atomic.Pointer[time.Time]
 }
@@ -92,7 +102,7 @@ func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	return time.Time{}, false
 }
 
-// Reset makes the wait one that has not begun.
+// Reset begins the wait of the next attempt.
 func (w *Wait) Reset() {
 	w.deadline = time.Time{}
 	w.forPlace, w.forRoom = 0, 0
@@ -101,6 +111,9 @@ func (w *Wait) Reset() {
 
 // Waited is how long the request has waited so far.
 func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
+
+// Held is how long the request has waited for a place, in all attempts.
+func (w *Wait) Held() time.Duration { return w.held }
 
 // Take waits for a place in a cache, then for room, and books the request. The errors are ErrLeave, queue.ErrFull,
 // queue.ErrWaited, the context's and those of Request.Book. Without an error, the room must be released.
@@ -120,7 +133,7 @@ func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 &&
 func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 	before := w.forPlace
 	if needs.Place {
-		if err := w.takePlace(ctx, needs.MayBeHeld); err != nil {
+		if err := w.takePlace(ctx, needs); err != nil {
 			return RoomUse{}, err
 		}
 	}
@@ -220,6 +233,9 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	w.priority = w.routing.Rank
 	if w.deadline.IsZero() {
 		w.limit = w.maxWait(&described, w.routing)
+		if w.heldByAuto {
+			w.limit = max(w.limit, min(w.routing.FirstTokenTimeout, tenant.MaxQueueWait))
+		}
 		w.deadline = time.Now().Add(w.limit)
 	}
 	if !waits {
@@ -288,6 +304,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	defer w.unsubscribe(changed)
 	w.queuedUntil.Store(new(w.deadline))
 	described.MaxWait = w.limit
+	described.IgnoresBounds = w.heldByAuto
 	described.Deadline = w.deadline
 	described.Changed = changed
 	w.overdue = w.watchOverdue(&described, changed)

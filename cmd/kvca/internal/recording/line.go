@@ -92,6 +92,8 @@ type Fleet struct {
 	CPUTier bool `json:"cpu_tier,omitempty"`
 	// AutoMaxActive says that --max-active was auto. MaxActive is then 0.
 	AutoMaxActive bool `json:"max_active_auto,omitempty"`
+	// AutoSessionWait says that --session-wait was auto. SessionWait is then 0.
+	AutoSessionWait bool `json:"session_wait_auto,omitempty"`
 	// MaxActive and SessionWait, in ms, are the gateway's settings.
 	MaxActive   int   `json:"max_active,omitempty"`
 	SessionWait int64 `json:"session_wait_ms,omitempty"`
@@ -156,4 +158,12 @@ func (f *Fleet) QueueLimit() int {
 		return router.AutoMaxActive
 	}
 	return f.MaxActive
+}
+
+// SessionLimit returns the gateway's --session-wait, which may be router.AutoSessionWait.
+func (f *Fleet) SessionLimit() time.Duration {
+	if f.AutoSessionWait {
+		return router.AutoSessionWait
+	}
+	return Millis(float64(f.SessionWait))
 }

@@ -81,7 +81,8 @@ func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more boo
 		}
 		w.Cursors[node], w.Lost, more = b.Cursor, w.Lost+b.Lost, more || b.More
 		w.gateway.MaxActive = b.MaxActive
-		w.gateway.SessionWait = b.SessionWait.Milliseconds()
+		w.gateway.SessionWait = b.SessionWait.Milliseconds() // 0 for auto
+		w.gateway.AutoSessionWait = b.SessionWait == router.AutoSessionWait
 		w.gateway.WithUnanswered = w.gateway.WithUnanswered && b.Unanswered != nil // it is nil only from earlier releases
 		w.Unanswered += len(b.Unanswered)
 		for _, r := range slices.Concat(b.Requests, b.Unanswered) {
@@ -153,6 +154,7 @@ func (w *Writer) line(r *tap.Request) *Line {
 		fleet.Policy = cmp.Or(m.policy, "cost")
 		fleet.MaxActive, fleet.SessionWait, fleet.WithUnanswered = max(w.gateway.MaxActive, 0), w.gateway.SessionWait, w.gateway.WithUnanswered
 		fleet.AutoMaxActive = w.gateway.MaxActive == router.AutoMaxActive
+		fleet.AutoSessionWait = w.gateway.AutoSessionWait
 		l.Fleet = &fleet
 	}
 	return l

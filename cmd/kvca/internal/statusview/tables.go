@@ -367,9 +367,13 @@ func (p *page) sessions(s *proxy.SessionsStatus) {
 		return
 	}
 	seconds := func(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+	limit := seconds(s.WaitS).String()
+	if s.Auto {
+		limit = "auto"
+	}
 	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *proxy.ModelSessions) string {
 		return fmt.Sprintf("%s\t%d\t%d\t%v\t%v\t%.0f%%",
-			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), seconds(s.WaitS), 100*m.Recomputed)
+			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), limit, 100*m.Recomputed)
 	}), p.maxRows, "models")
 }
 

@@ -378,8 +378,8 @@ groups:
   rules:
   - alert: KVCASessionsOverloaded
     annotations:
-      action: Set or raise --session-wait, so that sessions take turns, or add engines;
-        see docs/shared-fleet.md.
+      action: Add engines or a CPU tier. `kvca status` says why agents do not take
+        turns, and whether a duration for --session-wait would help.
       meaning: The sessions in use need more KV cache than the fleet has, so each
         evicts the others. Throughput falls to half or less.
       runbook_url: file:///usr/share/doc/kvca/docs/shared-fleet.md#too-many-agents
@@ -392,10 +392,10 @@ groups:
   - alert: KVCALongWaits
     annotations:
       action: '`kvca status` shows each team''s share, and what limits each engine.
-        Add engines, give this team a higher priority or a reserve, or limit another
-        one.'
+        Add engines or cache, give this team a higher priority or a reserve, or limit
+        another one.'
       meaning: For ten minutes, some have waited longer than 10 s for a slot, or for
-        room in a cache under --session-wait.
+        room in a cache while agents take turns.
       runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait
       summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value
         | humanizeDuration }}

@@ -1,0 +1,225 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/proxy"
+	"kvca/proxy/dashboard"
+)
+
+// This file tests --session-wait auto, the default, on whole nodes. One engine caches five agents' prompts, and gets twice as many or more.
+
+// overloadTime suffices to measure the thrashing, and for turns to reach the limit of a hold.
+const overloadTime = 8 * time.Minute
+
+// patientAgents stream, and name the default timeout of the SDKs.
+func patientAgents(key string, n int) clientGroup {
+	return clientGroup{
+		key: key, clients: n, prompt: 12_000, answer: 12, followUps: 60, pause: time.Second, stream: true, isAgent: true, timeout: "600",
+	}
+}
+
+func (f *operatedFleet) startWithSmallCache(settings string) *configured {
+	small := engine.Profile70B
+	small.KVTokens = 64_000
+	f.addEngines(small, "e1")
+	return f.start(oneEngine + settings)
+}
+
+func (f *operatedFleet) heldTurns() (n int) {
+	_, n = metricTotal(f.T, "kvca_session_wait_seconds", f.nodes...)
+	return n
+}
+
+// awaitHeldTurns returns the status at a moment at which sessions have waited for longer than the first keep-alive.
+func (f *operatedFleet) awaitHeldTurns(n *configured) proxy.Status {
+	f.Helper()
+	for end := time.Now().Add(overloadTime); time.Now().Before(end); time.Sleep(time.Second) {
+		if s := f.statusOf(n); len(s.Sessions.Models) > 0 && s.Sessions.Models[0].LongestWaitS > 20 {
+			return s
+		}
+	}
+	f.Fatalf("no turn is held: %+v", f.statusOf(n).Sessions)
+	return proxy.Status{}
+}
+
+func (f *operatedFleet) slowestRequests(n *configured, tenant string) []dashboard.Request {
+	var list dashboard.RequestList
+	f.must(json.Unmarshal(getAdmin(n.Node, "/requests?order=delay&tenant="+tenant).Body.Bytes(), &list))
+	if len(list.Requests) == 0 {
+		f.Fatalf("the tenant %q has had no request", tenant)
+	}
+	return list.Requests
+}
+
+func (f *operatedFleet) expectNoFailure() {
+	f.Helper()
+	if n := f.failed.Load(); n > 0 {
+		f.Errorf("%d requests have failed", n)
+	}
+}
+
+func TestOverloadedAgentsTakeTurnsWithoutFlags(t *testing.T) {
+	answers := make(map[string]int64)
+	for _, settings := range []string{"", "session_wait: 0", "stream_keepalive: 0", "stream_keepalive: 5m"} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			f.startWithSmallCache(settings)
+			f.keepSending(patientAgents("", 10))
+			time.Sleep(overloadTime / 2)
+			f.expectNoFailure()
+			answers[settings] = f.answered.Load()
+			if held := f.heldTurns(); (held > 0) != (settings == "") {
+				f.Errorf("with the settings %q, %d turns were held", settings, held)
+			}
+		})
+	}
+	t.Logf("answers by settings: %v", answers)
+	if float64(answers[""]) < 1.5*float64(answers["session_wait: 0"]) {
+		t.Error("want 1.5 times the answers by default")
+	}
+}
+
+func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
+	kinds := []struct {
+		tenant string // its line in the keys file
+		change func(*clientGroup)
+		isHeld bool
+	}{
+		{"codex", func(g *clientGroup) { g.timeout, g.userAgent = "", "codex_exec/0.177.3" }, true},
+		{"five-minutes", func(g *clientGroup) { g.timeout = "300" }, true},
+		{"one-minute", func(g *clientGroup) { g.timeout = "60" }, false},
+		{"unknown", func(g *clientGroup) { g.timeout = "" }, false},
+		{"unstreamed", func(g *clientGroup) { g.stream = false }, false},
+		{"limited, limits: {concurrent: 2}", func(*clientGroup) {}, false},
+		{"limited-model, per_model: {sim: {concurrent: 2}}", func(*clientGroup) {}, false},
+		{"hurried, queue_wait: 5s", func(*clientGroup) {}, false},
+	}
+	inOperatedFleet(t, func(f *operatedFleet) {
+		tenants := []string{"others"}
+		for _, kind := range kinds {
+			tenants = append(tenants, kind.tenant+", class: 9") // its turns are the last to get a place
+		}
+		f.writeKeys(tenants...)
+		n := f.startWithSmallCache(withKeys)
+		f.keepSending(patientAgents("others", 10))
+		for i, kind := range kinds {
+			f.awaitHeldTurns(n)
+			name, _, _ := strings.Cut(kind.tenant, ",")
+			g := patientAgents(name, 1)
+			kind.change(&g)
+			status := f.ask(g, uint64(i), 0)
+			time.Sleep(20 * time.Second)
+			if r := f.slowestRequests(n, name)[0]; status != http.StatusOK || (r.Held > 0) != kind.isHeld || r.Duration >= 300_000 {
+				f.Errorf("%s: want it answered in time, and held: %v; got %+v", name, kind.isHeld, r)
+			}
+		}
+		f.expectNoFailure()
+	})
+}
+
+func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("")
+		if s := f.statusOf(n).Sessions; !s.Auto || s.WaitS != 240 || s.Models != nil {
+			f.Errorf("an idle node says %+v", s)
+		}
+		f.keepSending(patientAgents("", 10))
+		time.Sleep(overloadTime / 2)
+		s := f.awaitHeldTurns(n)
+		text, _ := json.Marshal([]any{s.Summary, s.Findings, s.Cache})
+		f.expectWords(string(text), "take turns", "More cache ends the waits", "!set --session-wait")
+		if gauge, _ := metricTotal(f.T, "kvca_sessions_taking_turns", n); gauge != 1 || !s.Sessions.Models[0].TakingTurns {
+			f.Errorf("the gauge is %v, and status says %+v", gauge, s.Sessions)
+		}
+		if r := f.slowestRequests(n, "")[0]; r.MainDelay != "queue" || r.Held < r.Delay/2 {
+			f.Errorf("the slowest request is %+v", r)
+		}
+	})
+}
+
+func TestStatusAdvisesADurationForClientsThatAutoLetsPass(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		f.startWithSmallCache("")
+		g := patientAgents("", 10)
+		g.timeout = ""
+		f.keepSending(g)
+		f.followAdvice("thrashing", "set --session-wait 4m", f.editing(oneEngine+"session_wait: 4m"))
+	})
+}
+
+func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
+	for _, settings := range []string{"queue_wait: 2s", "queue_wait: 10m\nqueue_size: 4"} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			n := f.startWithSmallCache("")
+			f.keepSending(patientAgents("", 16))
+			f.awaitHeldTurns(n)
+			time.Sleep(30 * time.Second)
+			// All held turns come to the queue at once.
+			f.edit(oneEngine + "max_active: 2\nsession_wait: 0\n" + settings)
+			time.Sleep(30 * time.Second)
+			refused := f.failed.Load()
+			var list dashboard.RequestList
+			f.must(json.Unmarshal(getAdmin(n.Node, "/requests?result=refused&order=delay").Body.Bytes(), &list))
+			if refused == 0 || len(list.Requests) == 0 || list.Requests[0].Held > 1000 || f.brokenOff.Load() > 0 {
+				f.Errorf("with %q, %d turns were refused, %d of them inside a stream: want some, and no held one", settings, refused, f.brokenOff.Load())
+			}
+		})
+	}
+}
+
+func TestHeldTurnsAreServedWhenBodiesCrowdTheBudget(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("body_budget: 8MiB\nmax_body_bytes: 8MiB")
+		f.keepSending(patientAgents("", 10))
+		f.awaitHeldTurns(n)
+		upload := f.beginUpload(5 << 20)
+		defer upload.Close()
+		time.Sleep(3 * time.Second)
+		if s := f.statusOf(n).Sessions.Models[0]; s.Waiting > 0 {
+			f.Errorf("%d turns are still held", s.Waiting)
+		}
+		f.expectNoFailure()
+	})
+}
+
+// beginUpload sends all but the last byte of a body, which then takes its part of the budget.
+func (f *operatedFleet) beginUpload(bytes int) io.Closer {
+	address := strings.TrimPrefix(*f.entrance.Load(), "http://")
+	conn, err := f.http.Transport.(*http.Transport).DialContext(f.Context(), "tcp", address)
+	f.must(err)
+	_, err = fmt.Fprintf(conn, "POST /v1/chat/completions HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", bytes, strings.Repeat(" ", bytes-1))
+	f.must(err)
+	return conn
+}
+
+func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("")
+		f.keepSending(patientAgents("", 10))
+		f.awaitHeldTurns(n)
+		held := make(chan int, 1)
+		f.clients.Go(func() { held <- f.ask(patientAgents("", 1), 1, 0) })
+		time.Sleep(100 * time.Millisecond)
+		began := time.Now()
+		n.Stop()
+		if status := <-held; status != http.StatusOK || time.Since(began) > 30*time.Second {
+			f.Errorf("status %d after %v", status, time.Since(began))
+		}
+	})
+}
+
+func TestNodesWithAutoAndWithoutHoldingDiffer(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		f.startWithSmallCache("session_wait: 0")
+		f.start(oneEngine)
+		f.keepSending(patientAgents("", 1))
+		f.followAdvice("nodes_differ", "session-wait", f.editing(oneEngine+"session_wait: auto"))
+	})
+}
