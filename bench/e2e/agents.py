@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from checks import Checks, until, want
 from node import Node, Process
+from overload import OverloadedNode
 from relays import LimitedEngine, SlowEngine
 
 SESSIONS, ENGINES = 3, 4
@@ -186,7 +187,7 @@ class Session:
         self.folder = f"{homes}/{agent.name}-{number}"
         write(f"{self.folder}/project/notes.txt", "Nothing of note.\n")
 
-    def say(self, steps: str, base: str = "", **variables: str) -> None:
+    def say(self, steps: str, base: str = "", seconds: float = 90, **variables: str) -> None:
         """Has the agent act on one text of the user, at that URL or else through the other node than before. variables override its own."""
         base = base or self.fleet.nodes[(self.number + self.runs) % 2].base
         home, project = f"{self.folder}/home", f"{self.folder}/project"
@@ -196,7 +197,7 @@ class Session:
         self.runs += 1
         env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "TERM": "dumb", "LANG": "C.UTF-8", "HOME": home, **env, **variables}
         with open(f"{self.fleet.work}/{self.agent.name}-{self.number}-{self.runs}.log", "w") as log:
-            code = subprocess.run(command, cwd=project, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=90).returncode
+            code = subprocess.run(command, cwd=project, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=seconds).returncode
         want(code == 0, f"{self.agent.name} ended with {code}: see {log.name}")
 
     def turns(self):
@@ -204,12 +205,12 @@ class Session:
         return [t for t in self.fleet.turns() if t["session"] == f"{self.folder}/project"]
 
 
-def side_by_side(sessions, steps):
+def side_by_side(sessions: list[Session], steps: str, base: str = "", seconds: float = 90) -> None:
     faults = []
 
     def run(s):
         try:
-            s.say(steps)
+            s.say(steps, base, seconds)
         except Exception as fault:
             faults.append(fault)
 
@@ -318,6 +319,15 @@ def on_short_context(session: Session) -> str:
     return f"{turns} turns without a refusal"
 
 
+def taking_turns(sessions: list[Session], bench: str) -> str:
+    """The agents work through a node without flags, beside more simulated agents than its engine can cache."""
+    fleet = sessions[0].fleet
+    with OverloadedNode(fleet.work, fleet.nodes[0].kvca, bench) as overloaded:
+        side_by_side(sessions, "read write", overloaded.node.base, seconds=900)
+        seen = [overloaded.holds_of(s.agent.name, AGENTS[s.agent.name][1], turns=3) for s in sessions]
+        return "; ".join([*seen, overloaded.no_hold_of_impatient()])
+
+
 def unfailed(fleet):
     """No request of an agent may have failed. Paths that no engine has are left out: Claude Code asks for one at each start."""
     lines = [r for r in fleet.served() if r["endpoint"] != "other" and not r["request_id"].startswith(LongAnswer.mark)]
@@ -338,6 +348,7 @@ def main():
     fleet = Fleet(work, os.path.abspath(a.kvca), os.path.abspath(a.bench))
     # Not below the work folder: agents look for settings and a repository in the folders above. Their transcripts go with it.
     with tempfile.TemporaryDirectory(prefix="kvca-agents-", ignore_cleanup_errors=True) as homes:
+        patient = []
         for spec in a.agent:
             name, _, folder = spec.partition("=")
             kind, api = AGENTS[name]
@@ -346,11 +357,15 @@ def main():
             checks.run(f"{name} on `{api}`, {SESSIONS} sessions at once, idle engines", idle, sessions, seconds=300)
             checks.run(f"{name}, a long answer streams from the sessions' engines", busy, sessions, seconds=200)
             checks.run(f"{name}, keep-alives before each answer", late, Session(agent, fleet, homes, SESSIONS), seconds=120)
+            if name in ("claude", "codex"):
+                patient.append(Session(agent, fleet, homes, SESSIONS + 4))
             if name == "claude":
                 skips, refused, short = (Session(agent, fleet, homes, SESSIONS + i) for i in (1, 2, 3))
                 checks.run("claude with two keys, a dead model and two fallbacks", through_dead_model, skips, True, seconds=120)
                 checks.run("claude, the same with fallbacks that list no context", through_dead_model, refused, False, seconds=120)
                 checks.run("claude, a context of 40,960 that counts max_tokens", on_short_context, short, seconds=120)
+        if patient:
+            checks.run("agents take turns at a node without flags", taking_turns, patient, os.path.abspath(a.bench), seconds=1300)
     checks.run("no failed request", unfailed, fleet)
     want(all(fleet.end()), "a process did not end by itself")
     sys.exit(bool(checks.failed))

@@ -7,7 +7,8 @@
 #   part C  the same engines tell two nodes what they hold: predicted against reported cached tokens, evictions, resets, restarts, lost
 #           events, agents
 #   part D  llama.cpp's server with real weights, behind two nodes
-#   part E  coding agents from npm, on simulated engines behind two nodes, in a network namespace with loopback only (needs root)
+#   part E  coding agents from npm, on simulated engines behind two nodes, in a network namespace with loopback only (needs root);
+#           Claude Code and Codex at an overloaded node without flags, which holds their turns for minutes
 #   part F  requests split between real vLLM engines by NIXL, pull and push, and by Mooncake (needs libibverbs): answers against a single engine's, killed engines
 #   part G  trainers' scripts against sglang-router, vllm-router and KVCA; Ollama's program through two nodes (needs micromamba)
 #   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's; Envoy 1.38 with routes that rewrite the path
@@ -321,7 +322,7 @@ part_e() {
     fi
   done
   go build -o "$work/bench" ./bench/run
-  checks 2100 unshare -n bash -c 'ip link set lo up && exec "$@"' bash python3 "$here/agents.py" \
+  checks 3400 unshare -n bash -c 'ip link set lo up && exec "$@"' bash python3 "$here/agents.py" \
     --kvca "$kvca" --bench "$work/bench" --work "$work" --report "$report" "${found[@]}"
   ((${#missing[@]} == 0)) || printf '%s\n' "${missing[@]}" >>"$report"
 }

@@ -109,6 +109,7 @@ func runScripted(ctx context.Context, args []string) error {
 	backends := f.Int("backends", 4, "how many engines, each on a port of its own")
 	models := f.String("models", "coder,small", "the models that each serves")
 	speed := f.Float64("speed", 4, "how many times faster than real ones they are")
+	cacheTokens := f.Int("cache-tokens", 0, "makes each a 70B model with a cache of so many tokens, in place of an 8B model")
 	file := f.String("turns", "", "file for the requests of scripted sessions")
 	if err := f.Parse(args); err != nil {
 		return err
@@ -118,10 +119,15 @@ func runScripted(ctx context.Context, args []string) error {
 		return fmt.Errorf("-turns: %w", err)
 	}
 	defer out.Close()
+	profile := engine.Profile8B
+	if *cacheTokens > 0 {
+		profile = engine.Profile70B
+		profile.KVTokens = *cacheTokens
+	}
 	var mu sync.Mutex
 	names := strings.Split(*models, ",")
 	urls, stop, err := serveEngines(ctx, *backends, func(url string) engine.ServerConfig {
-		return engine.ServerConfig{Model: names[0], Models: names[1:], Speedup: *speed, Turns: func(t engine.Turn) {
+		return engine.ServerConfig{Model: names[0], Models: names[1:], Profile: profile, Speedup: *speed, Turns: func(t engine.Turn) {
 			mu.Lock()
 			defer mu.Unlock()
 			_ = json.NewEncoder(out).Encode(struct { // a full disk shows as missing turns
