@@ -186,8 +186,9 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 		w.releaseFinishedJobs(w.pool.slots.Active(w.facts)-reported, time.Now())
 	}
 	w.publishRanks()
+	active := w.ownSequences()
 	w.facts.ApplyScrape(router.Scrape{
-		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, w.ownSequences()),
+		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, active), BookedSince: active - activeBefore,
 	})
 }
 

@@ -130,7 +130,9 @@ func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T
 		"they go on":           {{0, 4, 1, 4}, {0, 4, 1, 4}, {0, 4, 4, 4}},
 		"they end one by one":  {{0, 3, 0, 5}, {0, 1, 0, 7}, {0, 0, 0, 8}},
 		"the peer has died":    {{0, 1, -2, 7}, {0, 4, 1, 7}},
-		"the peer is back":     {{3, 4, 1, 4}, {0, 4, 1, 7}},
+		"the peer is back":     {{3, 4, 1, 3}, {3, 4, 1, 4}, {0, 4, 1, 7}},
+		"one is on its way":    {{4, 7, 3, 0}, {4, 8, 4, 0}, {4, 7, 3, 0}, {4, 8, 4, 0}},
+		"one has ended":        {{4, 7, 3, 0}, {4, 7, 3, 1}},
 		"others come past too": {{0, 6, 6, 2}, {0, 6, 3, 4}},
 	} {
 		g := routertest.New(t, 1, nil)
@@ -148,6 +150,21 @@ func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T
 				t.Errorf("%s: %d slots are free after scrape %d, want %d", name, got, i+1, s.free)
 			}
 		}
+		g.Ledger.Drop(1)
+	}
+}
+
+func TestRequestsBookedDuringAScrapeEndNoRequestOfASilentPeer(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.Ledger.SetRole(0, ledger.Follower)
+	g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
+	g.Members[0].SetQueue(3, 0)
+	g.Ledger.Drop(1)
+	g.Ledger.SetPeerLoad(2, 0, ledger.Load{Active: 5})
+	defer g.Ledger.Drop(2)
+	g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 5}, BookedSince: 3})
+	if got := g.Room(g.Members, 8); got != 0 {
+		t.Errorf("%d of 8 slots are free beside 5 requests and the silent peer's 3", got)
 	}
 }
 

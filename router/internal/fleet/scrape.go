@@ -34,6 +34,8 @@ type Scrape struct {
 	Work float64
 	// Bypass is how many sequences it has beyond the gateway's. A negative number counts as 0.
 	Bypass int64
+	// BookedSince is by how many sequences the gateway's have grown since the engine was asked. A negative number counts as 0.
+	BookedSince int64
 }
 
 // ApplyScrape records a reading, and learns from it. Call it about once a second, in place of SetUsage, SetQueue, SetBypass
@@ -54,20 +56,29 @@ func (b *Backend) ApplyScrape(s Scrape) {
 
 // recordBypass takes a scrape's bypass, but keeps the requests of a silent peer in it while the engine shows more than is booked here.
 // Scrape.Bypass lacks them if they were still booked when the scrape began, or at the node that made it.
+//
+// Say 5 requests are booked, the peer had 3, and the engine shows 7. One of the peer's has ended, or one of the 5 is just on its way to or
+// from the engine. So that slot stays taken until the next scrape agrees.
 func recordBypass(b *Backend, s *Scrape) {
 	q := b.queue
 	q.mu.Lock()
 	least := q.leastBypass
 	q.mu.Unlock()
-	confirmed := least
+	var booked int64
 	if least > 0 { // the ledger calls countOrphans under its own lock, so it is read without the queue's
-		confirmed = min(max(s.Running+s.Waiting-Of(b).Sequences(b), 0), least)
+		booked = max(Of(b).Sequences(b)-max(s.BookedSince, 0), 0)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.leastBypass == least { // or else a peer has fallen silent meanwhile
-		q.leastBypass = confirmed
-		q.orphans.Store(max(q.orphans.Load()-(least-confirmed), 0)) // or lasting foreign requests would keep them for ever
+		unbooked := max(s.Running+s.Waiting-booked, 0)
+		confirmed := unbooked
+		if booked > 0 && unbooked < q.lastUnbooked {
+			confirmed++
+		}
+		q.lastUnbooked = unbooked
+		q.leastBypass = min(confirmed, least)
+		q.orphans.Store(max(q.orphans.Load()-(least-q.leastBypass), 0)) // or lasting foreign requests would keep them for ever
 	}
 	b.SetBypass(max(s.Bypass, q.leastBypass))
 }
