@@ -34,6 +34,8 @@ type backendState struct {
 	// requested is whether every peer is due to be asked for the backend's locations; fetched, whether
 	// one has sent them all, or all have been asked.
 	requested, fetched atomic.Bool
+	// newUntil is the time, by Config.Now, before which this node gives away none of its slots as the owner.
+	newUntil atomic.Int64
 
 	// ownership.mu guards the fields below.
 	role ledger.Role
@@ -98,6 +100,12 @@ func (b *backendTable) withKey(key uint64) *backendState {
 	return b.byKey[key]
 }
 
+func (b *backendTable) count() int {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return len(b.byKey)
+}
+
 // all lists the backends in the order of their slots.
 func (b *backendTable) all() []*backendState {
 	b.mu.RLock()
@@ -114,6 +122,9 @@ func (c *Cluster) Open(s state.Slot, id string) {
 		return
 	}
 	e.generation.Store(c.facts.generation(id))
+	if c.Ready() { // a starting node's backends are not new to the cluster
+		c.loads.markNew(e)
+	}
 	c.owners.assignOwner(e)
 	if owner := c.owners.view.Load().peer(s); owner != nil && c.cfg.Ledger.Own(s).Active > 0 {
 		c.loads.scheduleHeldSet(owner)

@@ -105,6 +105,7 @@ func newCluster(cfg Config) *Cluster {
 	c.loads.claims.counts = make(map[claimKey]claimCount)
 	c.loads.turn.Store(ring.Key(cfg.Node))
 	c.loads.unasked.sums = make(map[state.Slot]unaskedSum)
+	c.loads.degradedSlots.sums = make(map[state.BackendNumber]unaskedSum)
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
 		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, digest: new(blockmap.Digest),

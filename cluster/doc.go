@@ -62,7 +62,8 @@
 // the node owns. Before the router places a large unknown prompt, it calls [Loads.Claim].
 //
 // A backend with a limit (ledger.Candidate.MaxActive) is booked only by its owner, as long as that
-// answers in time. If no owner has a free slot, the grant is Full: see reserve_choice.go.
+// answers in time. If no owner has a free slot, the grant is Full: see reserve_choice.go. reserve_contested.go has the rules for a
+// backend that is new, and for one whose owner does not answer.
 //
 // The routing node is the authority on its reservations, and owners have copies. It sends changes
 // with each flush, and the full set on each new link, when owners change, and every two seconds.

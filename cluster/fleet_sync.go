@@ -29,6 +29,8 @@ const (
 	rosterEach  = 200 * time.Microsecond
 )
 
+func rosterPause(backends int) time.Duration { return rosterEvery + time.Duration(backends)*rosterEach }
+
 // Bounds on a peer's list of backends.
 const (
 	maxRoster     = 1 << 14
@@ -130,7 +132,7 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 			close(done)
 		}
 		changed = nil
-		pause = time.After(rosterEvery + time.Duration(len(fs.roster))*rosterEach)
+		pause = time.After(rosterPause(len(fs.roster)))
 	}
 }
 

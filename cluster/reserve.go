@@ -31,7 +31,9 @@ type Loads struct {
 	*shared
 	owners           *ownership
 	claims           claimTable
-	unasked          unaskedBookings
+	unasked          unaskedBookings // the scores of clear winners
+	degradedSlots    unaskedBookings // the slots taken in place of their owners
+	anyNewUntil      atomic.Int64    // the latest backendState.newUntil
 	contenders       contenders
 	turn             atomic.Uint64 // see goldenStep
 	scratches        sync.Pool
@@ -188,8 +190,7 @@ func (a *attempt) reserveWithOwner(ctx context.Context, place int, bound float64
 	case why == "":
 		return g, done
 	case a.limited:
-		a.loads.catchUp.wait(ctx) // the call may have failed because this node hung
-		return a.reserveDegradedSlot(why)
+		return a.reserveDegradedSlot(ctx, why)
 	}
 	return a.reserveDegraded(why), true
 }

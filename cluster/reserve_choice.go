@@ -131,7 +131,7 @@ func (a *attempt) leadsByCost(i int) bool {
 	return true
 }
 
-// unaskedBookings sums up, by slot, the scores that this node has lately added without asking.
+// unaskedBookings sums up, by backend, the scores or requests that this node has lately added without asking.
 type unaskedBookings struct {
 	mu   sync.Mutex
 	sums map[state.Slot]unaskedSum
@@ -195,7 +195,7 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 //   - Backends that an owner calls full are excluded for the rest of the reservation.
 //   - If all others look full, their owners are still asked, since the loads here may be a flush old.
 //   - In place of an unavailable owner, this node books only that owner's backends, and only one that
-//     has a free slot by the loads here.
+//     has a free slot by the loads here. See reserve_contested.go.
 
 func hasLimits(o *ledger.Order) bool {
 	for i := range o.Candidates {
@@ -217,20 +217,26 @@ func (a *attempt) copyOrder() {
 	s.open = *a.original
 	s.open.Candidates = candidates
 	a.o = &s.open
+	now := a.loads.cfg.Now()
 	for i := range candidates {
-		if slices.Contains(s.excluded, candidates[i].Slot) {
+		c := &candidates[i]
+		if slices.Contains(s.excluded, c.Slot) || a.v.owner(c.Slot) == a.v.self && a.loads.isTooNew(c, now) {
 			a.exclude(i)
 		}
 	}
 }
 
-// exclude makes candidate i full at any load, so that it scores +Inf and is not offered again.
+// exclude makes candidate i full, so that it scores +Inf and is not offered again.
 func (a *attempt) exclude(i int) {
-	c := &a.o.Candidates[i]
+	makeFull(&a.o.Candidates[i])
+	a.s.excluded = append(a.s.excluded, a.o.Candidates[i].Slot)
+}
+
+// makeFull makes a candidate full at any load.
+func makeFull(c *ledger.Candidate) {
 	// The ledger takes a candidate for full once its active requests and Bypass, the requests that its engine runs beyond the booked ones,
 	// add up to MaxActive. With both at 1, that is so even without a request.
 	c.MaxActive, c.Bypass = 1, 1
-	a.s.excluded = append(a.s.excluded, c.Slot)
 }
 
 // isExcluded reports whether a candidate is full at any load.
@@ -277,44 +283,6 @@ func (a *attempt) askRemainingOwners(ctx context.Context) ledger.Grant {
 		}
 	}
 	return ledger.Grant{Score: math.Inf(1), Owner: a.loads.cfg.Node, Full: true}
-}
-
-// reserveDegradedSlot is reserveDegraded among the collected candidates, whose owner is unavailable. If
-// none has a free slot by the loads here, it excludes them and returns false.
-func (a *attempt) reserveDegradedSlot(why string) (ledger.Grant, bool) {
-	l, collected := a.loads, &a.s.order
-	pair := *collected
-	pair.Candidates = a.drawGoodPair()
-	g, ok := l.cfg.Ledger.ReserveFor(ledger.Self, &pair, math.Inf(1))
-	if ok {
-		slot := pair.Candidates[g.Index].Slot
-		g.Index = slices.IndexFunc(collected.Candidates, func(c ledger.Candidate) bool { return c.Slot == slot })
-	} else if g, ok = l.cfg.Ledger.ReserveFor(ledger.Self, collected, math.Inf(1)); !ok {
-		a.excludeCollected()
-		return g, false
-	}
-	c := &collected.Candidates[g.Index]
-	l.notifyHeld(a.v, ledger.Held{ID: a.o.ID, Slot: c.Slot, Novel: max(c.Novel, 0)})
-	g.Index = int(a.s.index[g.Index])
-	return l.markDegraded(g, why), true
-}
-
-// drawGoodPair returns up to two random collected candidates that cost little more than the best one.
-func (a *attempt) drawGoodPair() []ledger.Candidate {
-	cfg, s := &a.loads.cfg, a.s
-	limit := s.order.Candidates[cfg.Ledger.Peek(&s.order).Index].Cost + a.o.ActiveBytes
-	s.offers = s.offers[:0]
-	for _, c := range s.order.Candidates {
-		if c.Cost <= limit {
-			s.offers = append(s.offers, c)
-		}
-	}
-	n := uint64(len(s.offers))
-	if n == 0 {
-		return nil
-	}
-	first, second := s.offers[cfg.Rand()%n], s.offers[cfg.Rand()%n]
-	return append(s.offers[:0], first, second)
 }
 
 // A lone request asks the cheapest owner, with the next owner's score as the bound. Requests that

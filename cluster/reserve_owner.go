@@ -50,6 +50,11 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	if hasLimits(&p.order) && l.catchUp.isBehind() { // it answers as no owner, so the peer decides by its own, newer loads
 		p.order.Candidates, p.keys = p.order.Candidates[:0], p.keys[:0]
 	}
+	for i := range p.order.Candidates {
+		if c := &p.order.Candidates[i]; l.isTooNew(c, now) {
+			makeFull(c)
+		}
+	}
 	kind, answer := l.reserveForPeer(p, &ask)
 	l.sendAnswer(p, conn, kind, &answer)
 }

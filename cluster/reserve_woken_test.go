@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -147,4 +148,43 @@ func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) 
 			}
 		})
 	}
+}
+
+// hangingWaiter makes its node hang during the first wait.
+type hangingWaiter struct{ hang func() }
+
+func (h *hangingWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
+	if hang := h.hang; hang != nil {
+		h.hang = nil
+		hang()
+		return TimedOut
+	}
+	return clockWaiter{}.wait(ctx, signal, limit)
+}
+
+func TestNodeThatHangsDuringACallGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
+	inBubble(t, 149, func(w *world) {
+		hang := w.startStoppable()
+		_, woken, busy := w.ownerAndPeers()
+		woken.host.Pause() // so that the call reaches the owner only after the hang
+		woken.c.waiter = &hangingWaiter{func() { hang(woken, time.Second, func() { busy.takeSlots(wokenTestSlots) }) }}
+		if got := woken.takeSlots(1); got != 0 {
+			t.Errorf("it got a slot beside the %d of %s", busy.l.Held(), busy.name)
+		}
+	})
+}
+
+func TestNodeThatHangsDuringABackOffCatchesUpBeforeItGoesOn(t *testing.T) {
+	inBubble(t, 150, func(w *world) {
+		hang := w.startStoppable()
+		woken, _, busy := w.ownerAndPeers()
+		woken.c.waiter = &hangingWaiter{func() { hang(woken, time.Second, func() { busy.takeSlots(wokenTestSlots) }) }}
+		o := woken.limitedOrder(wokenTestSlots, 0)
+		a := &attempt{loads: woken.loads, v: woken.c.owners.view.Load(), original: o, s: new(scratch), limited: true, reprice: func() {}}
+		a.copyOrder()
+		a.survey()
+		if a.backOff(w.t.Context(), false); !a.looksFull() {
+			t.Errorf("it sees a free slot beside the %d of %s", busy.l.Held(), busy.name)
+		}
+	})
 }
