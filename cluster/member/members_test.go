@@ -39,23 +39,28 @@ func TestLoneNodeIsLiveAtOnce(t *testing.T) {
 	})
 }
 
+// memberlist draws the order of its probes itself. Half of the crashes are known in 2.5 s and nine of ten in 3.4 s, but now and then no
+// probe hits the dead node for seconds. So the test judges the median.
 func TestCrashIsKnownSoon(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, size := range []int{2, 3, 5, 8} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			inVirtualTime(t, func(r *rig) {
-				nodes := r.form(size)
-				time.Sleep(3 * time.Second)
-				nodes[size-1].crash()
-				rest := nodes[:size-1]
-				// Half of them in 2.5 s, nine of ten in 3.4 s; when nobody's probe
-				// happens to hit the dead one for long, a little over four.
-				took := r.within(5*time.Second, "the crash is known", func() bool { return agree(rest) })
-				t.Log(took)
-				if s := rest[0].of(nodes[size-1].config.Name).State; s != Dead {
-					t.Fatalf("the crashed node is %v, want dead", s)
-				}
-			})
+			var took [5]time.Duration
+			for i := range took {
+				inVirtualTime(t, func(r *rig) {
+					nodes := r.form(size)
+					time.Sleep(3 * time.Second)
+					nodes[size-1].crash()
+					rest := nodes[:size-1]
+					took[i] = r.within(20*time.Second, "the crash is known", func() bool { return agree(rest) })
+					if s := rest[0].of(nodes[size-1].config.Name).State; s != Dead {
+						t.Fatalf("the crashed node is %v, want dead", s)
+					}
+				})
+			}
+			if slices.Sort(took[:]); took[2] > 5*time.Second {
+				t.Errorf("crashes were known after %v, want a median of 5 s at most", took)
+			}
 		})
 	}
 }
