@@ -215,6 +215,7 @@ func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
 func (c *Cluster) Run(ctx context.Context) error {
 	c.frames.workers.begin(ctx)
 	c.facts.publishSettings()
+	c.loads.catchUp.beginAtStart()
 	var work sync.WaitGroup
 	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beatLoop, c.flushLoop, c.fleet.syncLoop, c.readiness.awaitSync} {
 		work.Go(func() { part(ctx) })

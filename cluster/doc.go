@@ -73,8 +73,9 @@
 // owner uses the greater of these and its own grants for one lease, and a former owner keeps
 // answering for as long. A load counts until its request ends, whichever nodes list the backend (reserve_unlisted.go).
 //
-// A node that wakes from a hang books no backend with a limit until it has each peer's present loads, or for at most 3 s
-// (reserve_woken.go). An owner counts subtotals as a new one does after a peer's new link, and while that peer is no member.
+// A node that starts, or wakes from a hang, books no backend with a limit until it has each peer's present loads, or for at most 3 s
+// (reserve_woken.go). An owner counts subtotals as a new one does after a peer's new link, while that peer is no member, and after
+// the peer has moved reservations to another owner.
 //
 // A peer's lease lasts until 1.5 s after its last frame, whether its link closed or went silent.
 // Then everything that it held is released. A restart releases it at once.

@@ -141,12 +141,12 @@ func (r *readiness) becomeSynced() {
 
 // activePeers returns the other live members that are not Waiting, or none while this node is. A member is Waiting if the cluster is full
 // without it.
-func (r *readiness) activePeers() (list []member.Member) {
-	for _, m := range r.members.Members() {
+func (s *shared) activePeers() (list []member.Member) {
+	for _, m := range s.members.Members() {
 		switch {
-		case m.Name == r.cfg.Node && m.Waiting:
+		case m.Name == s.cfg.Node && m.Waiting:
 			return nil
-		case m.Name != r.cfg.Node && m.State.Live() && !m.Waiting:
+		case m.Name != s.cfg.Node && m.State.Live() && !m.Waiting:
 			list = append(list, m)
 		}
 	}

@@ -157,6 +157,23 @@ func (l *Loads) handleHeldSet(p *Peer, r *wire.Reader) {
 		return
 	}
 	if flags&wire.LastPart != 0 {
-		l.cfg.Ledger.Replace(p.holder, set, pending)
+		l.replaceHolds(p, set, pending)
+	}
+}
+
+// replaceHolds applies a peer's whole held set. A hold that is missing from it may have moved to a new owner that this node has not heard
+// of yet. So this node relies on subtotals for that backend, as a new owner does.
+func (l *Loads) replaceHolds(p *Peer, set []ledger.Held, pending []ledger.ID) {
+	var emptied []*backendState
+	now := l.cfg.Now()
+	for _, number := range l.cfg.Ledger.BackendsLosingHolds(p.holder, set, pending) {
+		if e := l.backends.atSlot(number); e != nil {
+			l.owners.countReportedLoads(e, now)
+			emptied = append(emptied, e)
+		}
+	}
+	l.cfg.Ledger.Replace(p.holder, set, pending)
+	for _, e := range emptied {
+		l.owners.awaitHolds(e, now)
 	}
 }

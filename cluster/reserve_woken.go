@@ -6,11 +6,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/cluster/member"
 )
 
 // This file keeps a node that wakes from a hang from giving away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s.
 // The others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first: it
-// books no backend with a limit, for itself or for a peer, until it has each peer's present loads.
+// books no backend with a limit, for itself or for a peer, until it has each peer's present loads. A node that starts does the same.
 
 const (
 	// shortestHang is the time without a beat that counts as a hang.
@@ -67,6 +69,13 @@ func (c *catchUp) isBehind() bool {
 	return true
 }
 
+// beginAtStart has a node that starts catch up, for one lease at most.
+func (c *catchUp) beginAtStart() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.begin(lease)
+}
+
 // begin starts to catch up after a hang of that length. The caller holds mu.
 func (c *catchUp) begin(hang time.Duration) {
 	c.wokeAt = c.cfg.Now()
@@ -83,6 +92,9 @@ func (c *catchUp) begin(hang time.Duration) {
 // hasHeardAll reports whether each peer's link has brought all its loads, and was read up to the end of the hang. That frames arrive
 // proves nothing, since they may have waited in the socket. The caller holds mu.
 func (c *catchUp) hasHeardAll() bool {
+	if !isClosed(c.members.Joined()) || slices.ContainsFunc(c.activePeers(), func(m member.Member) bool { return c.peers.get(m.Name) == nil }) {
+		return false // it does not know all its peers yet
+	}
 	for _, p := range slices.Concat(c.awaited, c.peers.all()) {
 		if p = c.peers.get(p.name); p == nil {
 			return false

@@ -188,3 +188,50 @@ func TestNodeThatHangsDuringABackOffCatchesUpBeforeItGoesOn(t *testing.T) {
 		}
 	})
 }
+
+// The new node gets its link to the node that has filled the backends only after 300 ms.
+func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
+	const backends = 12
+	inBubble(t, 151, func(w *world) {
+		w.startSettled(backends, time.Millisecond)
+		busy, asking := w.nodes[0], w.nodes[1]
+		for b := range backends {
+			busy.takeSlot(1, b)
+		}
+		time.Sleep(BeatEvery)
+		w.net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // or gossip brings the loads at once
+		starting := w.addNode("a", backends, busy, 300*time.Millisecond)
+		w.eventually("linked", 250*time.Millisecond, func() string {
+			if asking.c.owners.isLive(starting.name) && asking.c.peers.get(starting.name).Linked() {
+				return ""
+			}
+			return "no link to the new node"
+		})
+		owned := w.ownedBy(starting, backends)
+		if len(owned) == 0 || len(owned) == backends {
+			t.Fatalf("the new node owns %v, want some backends", owned)
+		}
+		for _, n := range []*testNode{asking, starting} {
+			for _, b := range owned {
+				if _, g := n.takeSlot(1, b); !g.Full {
+					t.Errorf("%s got the slot of backend %d: %+v", n.name, b, g)
+				}
+			}
+		}
+	})
+}
+
+// A peer that hears of a new member first moves its holds there, while the backend's owner so far still takes itself for that.
+func TestOwnerCountsTheRequestsThatAPeerHasMovedToAnotherOwner(t *testing.T) {
+	inBubble(t, 152, func(w *world) {
+		w.startStoppable()
+		owner, busy, asking := w.ownerAndPeers()
+		busy.takeSlots(5)
+		time.Sleep(10 * time.Millisecond)
+		busy.loads.sendHeldSet(busy.c.peers.get(owner.name), nil, nil)
+		time.Sleep(10 * time.Millisecond)
+		if got := asking.takeSlots(wokenTestSlots); got != 3 {
+			t.Errorf("%s got %d of 8 slots beside the 5 of %s, want 3", asking.name, got, busy.name)
+		}
+	})
+}

@@ -257,17 +257,33 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 // What h no longer holds goes in one pass; what it does hold is taken over in
 // pieces, between which other calls get their turn.
 func (l *Ledger) Replace(h Holder, held []Held, pending []ID) {
-	keep := make(map[ID]struct{}, len(held)+len(pending))
-	for i := range held {
-		keep[held[i].ID] = struct{}{}
-	}
-	for _, id := range pending {
-		keep[id] = struct{}{}
-	}
-	l.removeOthers(h, keep)
+	l.removeOthers(h, idsOf(held, pending))
 	for some := range slices.Chunk(held, adoptBatch) {
 		l.adoptAll(h, some)
 	}
+}
+
+// BackendsLosingHolds returns the backends from which Replace with these arguments would remove a hold, in the order of their numbers.
+func (l *Ledger) BackendsLosingHolds(h Holder, held []Held, pending []ID) (losing []state.BackendNumber) {
+	keep := idsOf(held, pending)
+	for _, booked := range l.Holds(h, nil, nil) {
+		if _, isKept := keep[booked.ID]; !isKept {
+			losing = append(losing, booked.Slot)
+		}
+	}
+	slices.Sort(losing)
+	return slices.Compact(losing)
+}
+
+func idsOf(held []Held, pending []ID) map[ID]struct{} {
+	ids := make(map[ID]struct{}, len(held)+len(pending))
+	for i := range held {
+		ids[held[i].ID] = struct{}{}
+	}
+	for _, id := range pending {
+		ids[id] = struct{}{}
+	}
+	return ids
 }
 
 func (l *Ledger) removeOthers(h Holder, keep map[ID]struct{}) {
