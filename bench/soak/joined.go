@@ -129,17 +129,14 @@ func returnWithOldKeys(ctx context.Context, w *World, r *mathrand.Rand, e *Event
 	return testbed.AwaitNodes(ctx, w.Cluster.Nodes, w.keysFollowed)
 }
 
-// checkExcess checks the most requests that an engine has had at once, if a fault has raised that. docs/failures.md has the bounds: each
-// other node may take the last slot too, or all slots if it has been cut off from the owner's count.
-func (w *World) checkExcess(ctx context.Context, e *Event) error {
+// checkExcess checks the most requests that an engine has had at once, if a fault has raised that. docs/failures.md has the bound: each
+// other node may take the last slot too.
+func (w *World) checkExcess(ctx context.Context) error {
 	before, slots := w.peak(), int64(w.MaxActive)
 	if err := w.recordBodies(ctx, w.engines...); err != nil || slots == 0 {
 		return err
 	}
 	most := slots + nodeCount - 1
-	if e.Fault == NodeKilled || e.Fault == nodeStopped {
-		most = slots * nodeCount
-	}
 	if peak := w.peak(); peak > max(before, most) {
 		return fmt.Errorf("an engine of %d slots had %d requests at once, want at most %d", slots, peak, most)
 	}

@@ -255,7 +255,7 @@ func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 		err = testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy)
 	}
 	if err == nil && w.HasJoinedNode {
-		err = errors.Join(w.keysFollowed(ctx, w.Cluster.Nodes), w.checkExcess(ctx, e))
+		err = errors.Join(w.keysFollowed(ctx, w.Cluster.Nodes), w.checkExcess(ctx))
 	}
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)
