@@ -3,7 +3,6 @@ package study
 import (
 	"fmt"
 	"math"
-	"sync"
 
 	"kvca/bench/engine"
 	"kvca/bench/report"
@@ -62,12 +61,7 @@ func newAgentTable(r *runner, runs []setup) *agentTable {
 
 // add plays the runs with some changes, and returns the results of the new row.
 func (t *agentTable) add(gateway string, edits ...func(*setup)) sample {
-	got := make(sample, len(t.runs))
-	var running sync.WaitGroup
-	for i, s := range t.runs {
-		running.Go(func() { got[i] = t.runSeed(s.with(edits...), s.Seed) })
-	}
-	running.Wait()
+	got := t.runAll(t.runs, edits...)
 	cell := func(format string, m metric) string { return fmt.Sprintf(format, got.geometricMean(m)) }
 	t.table.Add(gateway, cell("%.2f", meanLastToken), cell("%.1f", p90TTFT), cell("%.0f", p99TTFT), cell("%.0f", timeToFinish),
 		cell("%.3f", hitRate), fmt.Sprintf("%.1f %%", 100*got.mean(overdueShare)))
@@ -76,7 +70,7 @@ func (t *agentTable) add(gateway string, edits ...func(*setup)) sample {
 
 // check bounds a figure of got by so many times that of base.
 func (t *agentTable) check(what string, m metric, got, base sample, most float64) {
-	ratio := got.geometricMean(m) / base.geometricMean(m)
+	ratio := got.times(base, m)
 	t.verdicts.Goal(ratio, most, "%s: %.3f times; at most %.2f", what, ratio, most)
 }
 

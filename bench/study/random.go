@@ -165,13 +165,19 @@ func matchTable(matches []match) *report.Table {
 
 const (
 	randomWorkload = "random"
+	// namedAgentsWorkload is the same, but all its agents name their sessions. To KVCA, offering tools says as much.
+	namedAgentsWorkload = "random-named"
 	// randomDuration is for how long its sessions begin.
 	randomDuration = 5 * time.Minute
 )
 
 func randomTrace(k traceKey) *trace.Trace {
+	applications := trace.DrawApplications(k.draw)
+	for i, a := range applications {
+		applications[i].Named = a.Named || a.Kind == "agents" && k.workload == namedAgentsWorkload
+	}
 	return trace.Applications(trace.ApplicationOptions{
-		Name: randomWorkload, Seed: k.draw<<8 + k.seed, Applications: trace.DrawApplications(k.draw),
+		Name: randomWorkload, Seed: k.draw<<8 + k.seed, Applications: applications,
 		AnswerTokensPerS: k.answerTokensPerS, Duration: randomDuration,
 	})
 }

@@ -30,7 +30,7 @@ type Options struct {
 	Only []string
 	// Seeds is how often a setup is simulated, at least once.
 	Seeds int
-	// FirstDraw and Draws number the draws of the sections "random", "random-hybrids" and "auto". Where Draws is 0, they are the reported ones.
+	// FirstDraw and Draws number the draws of the sections "random", "random-hybrids", "auto" and "turns-random". Where Draws is 0, they are the reported ones.
 	FirstDraw, Draws uint64
 	// Conversations and Agents are the paths of the recorded traces.
 	Conversations, Agents string
@@ -75,7 +75,7 @@ func Run(ctx context.Context, o Options, out *report.Writer) error {
 }
 
 const preface = `The gateway's own routing code and other routers' rules, in front of simulated engines. Unless a
-section says otherwise, there are eight backends and one node with the default policy. Figures are
+section says otherwise, there are eight backends and one node with the default policy and --session-wait 0. Figures are
 means of %d seeds. A mean time has the least and the largest in parentheses, unless its row had one seed. A
 workload's rate is the speed-up of the conversation trace, agent sessions side by side, or generated
 sessions a second. "Last token" is the time from a request's arrival to the end of its answer.
@@ -102,7 +102,7 @@ type runner struct {
 	cores   chan struct{}
 	results sync.Map // of functions that simulate once, by the printed setup
 	traces  *lru.Cache[traceKey, *trace.Trace]
-	// failedRequests counts those of the default policy in setups without a disturbance.
+	// failedRequests counts those of the default policy in setups without a disturbance or clients that leave.
 	failedRequests atomic.Int64
 }
 
@@ -146,7 +146,7 @@ func (r *runner) runSeed(s setup, seed uint64) *sim.Result {
 			r.fail(fmt.Errorf("%s on %v, seed %d: %w", s.Policy, s, s.Seed, err))
 			return &sim.Result{}
 		}
-		if s.Policy == "cost" && len(s.Disturb) == 0 {
+		if s.Policy == "cost" && len(s.Disturb) == 0 && len(s.Timeouts) == 0 {
 			r.failedRequests.Add(int64(result.Failed))
 		}
 		return result

@@ -35,8 +35,10 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return chats(k.seed, 1), nil
 	case "chats-20":
 		return chats(k.seed, 20), nil
-	case randomWorkload:
+	case randomWorkload, namedAgentsWorkload:
 		return randomTrace(k), nil
+	case burstsWorkload:
+		return generateBursts(k), nil
 	case longAgentsWorkload:
 		return longAgents(k), nil
 	case "burst":
