@@ -191,6 +191,7 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r.Unstreamed = n.cfg.unstreamed
 	r.MaxOutputTokens = int64(j.request.MaxOutputTokens)
 	r.Place = j.place
+	r.Waited = n.cfg.router.Now() - j.arrived
 	if !r.Unstreamed {
 		r.FirstTokenTimeout = j.timeout.Named
 	}

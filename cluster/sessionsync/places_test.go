@@ -92,7 +92,7 @@ func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
 	return session.Place{
 		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
 		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.slot, Rank: 3}, PromptBytes: 12, Bytes: 13,
-		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss, Landmarks: "abcdefgh",
+		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss, Landmarks: "abcdefgh", Unheld: id%2 == 1,
 	}
 }
 
@@ -121,6 +121,23 @@ func TestPeerOfAnEarlierReleaseGetsNoLandmarks(t *testing.T) {
 	a.run(cluster.BeatEvery)
 	if got, ok := b.Resident(1, b.now); !ok || got.Landmarks != "" {
 		t.Errorf("got %+v, want a place without landmarks", got)
+	}
+}
+
+func TestAllTakePlacesUnlessALinkedPeerIsOfAnEarlierRelease(t *testing.T) {
+	a, b := newPlacesNodes(t)
+	if !a.AllTakePlaces() {
+		t.Error("a peer of this version takes no places")
+	}
+	earlier := b.core.Hello()
+	earlier.Extensions &^= link.AutoTurns
+	a.core.Disconnect("b")
+	if !a.AllTakePlaces() {
+		t.Error("a peer without a link keeps this node from holding")
+	}
+	a.core.Connect(earlier)
+	if a.AllTakePlaces() {
+		t.Error("a peer of an earlier release takes places")
 	}
 }
 

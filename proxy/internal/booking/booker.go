@@ -311,6 +311,7 @@ func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 	q.NeedsSlot = terms.NeedsSlot
 	q.MayWait = terms.MayWait
 	q.Grant, q.WasQueued = terms.Grant, terms.Grant != nil
+	q.Waited = time.Since(b.prompt.ParsedAt)
 	defer func() { q.Grant = nil }()
 	node.Pool.AwaitReplacement(ctx, q.Model)
 	b.candidates.ReadPreferred()

@@ -30,6 +30,20 @@ func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
 	}
 }
 
+func TestWaitInTheGatewayIsNoPause(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.SetCache(g.Members[0], 20_000, 0)
+	for turn := range 2 * fleet.MinRepeats {
+		req := routertest.Request(cbr.FollowUp, routertest.Text(1, 20_000+100*turn))
+		req.Waited = 5 * time.Second
+		g.Clock += 100*time.Millisecond + req.Waited
+		g.Serve(req)
+	}
+	if got := g.Overload("m"); !got.HoldingPays {
+		t.Errorf("got %+v", got)
+	}
+}
+
 // amongNodes is the loads of a cluster of that size.
 type amongNodes struct {
 	router.Loads

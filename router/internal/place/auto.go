@@ -40,8 +40,9 @@ const (
 	// renewEvery is how often a note is put again while its cause lasts.
 	renewEvery = time.Minute
 
-	// minHoldable is the share of the repeated prompts that must belong to agents which can be held, or turns do not begin.
-	minHoldable = 0.5
+	// minHoldable is the share of the repeated prompts that must belong to agents which can be held, or turns do not begin. With half,
+	// they gain nothing.
+	minHoldable = 2.0 / 3
 	// nearlyAllHoldable is the share from which a duration would hold no more.
 	nearlyAllHoldable = 0.9
 	// Turns stop once requests that can't be held have had over maxUnheld of the places for crowdedFor, while agents wait.
@@ -131,7 +132,7 @@ func (a *Auto) review(now time.Duration) {
 	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable >= minHoldable {
 		a.putNote(noteNeeded, a.key, t.Backend)
 	}
-	isActive := a.hasNote(noteNeeded, a.key) && !a.hasNote(noteCrowded, a.key) && !a.hasNote(noteLeft, a.key) && a.tables.AllTakePlaces()
+	isActive := a.isNeeded() && a.tables.AllTakePlaces()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if wasActive := a.isActive.Swap(isActive); isActive && !wasActive {
@@ -141,13 +142,22 @@ func (a *Auto) review(now time.Duration) {
 	}
 }
 
-func (a *Auto) thrashing(now time.Duration) fleet.Thrashing {
-	return a.fleet.Model(a.model).Thrashing(a.tables.NodeCount(), now)
+// isNeeded reports whether the notes ask for turns. After a stop they must have been needed anew.
+func (a *Auto) isNeeded() bool {
+	age, found := a.tables.NoteAge(noteNeeded.key(a.key))
+	if !found || age >= noteNeeded.lasts {
+		return false
+	}
+	for _, stop := range [...]noteKind{noteCrowded, noteLeft} {
+		if stopAge, hasStopped := a.tables.NoteAge(stop.key(a.key)); hasStopped && stopAge < age+stop.lasts {
+			return false
+		}
+	}
+	return true
 }
 
-func (a *Auto) hasNote(kind noteKind, subject session.Key) bool {
-	age, found := a.tables.NoteAge(kind.key(subject))
-	return found && age < kind.lasts
+func (a *Auto) thrashing(now time.Duration) fleet.Thrashing {
+	return a.fleet.Model(a.model).Thrashing(a.tables.NodeCount(), now)
 }
 
 // putNote does nothing if the note is fresh. Peers take it only if they know the backend.
@@ -161,7 +171,7 @@ func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.Backend
 func (a *Auto) Turns() Turns {
 	now := a.tables.Now()
 	turns := Turns{Active: a.IsActive()}
-	if t := a.thrashing(now); t.HoldingWouldCure && !a.hasNote(noteLeft, a.key) {
+	if t := a.thrashing(now); t.HoldingWouldCure && !a.hasLeft(a.key) {
 		turns.DurationHoldsMore = !turns.Active || t.Holdable < nearlyAllHoldable
 	}
 	a.mu.Lock()
@@ -173,8 +183,11 @@ func (a *Auto) Turns() Turns {
 	return turns
 }
 
-// hasLeft reports whether a session's client has left a held turn. Its next tries are not held.
-func (a *Auto) hasLeft(client session.Key) bool { return a.hasNote(noteLeft, client) }
+// hasLeft reports whether held clients of the model have lately left, or that of a session has.
+func (a *Auto) hasLeft(subject session.Key) bool {
+	age, found := a.tables.NoteAge(noteLeft.key(subject))
+	return found && age < noteLeft.lasts
+}
 
 // countTurn learns from a turn that has asked f for a place.
 func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
@@ -189,7 +202,7 @@ func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
 	if saved := t.SavedPrefill(f).Seconds() * float64(a.tables.NodeCount()); saved > 0 {
 		a.saved = fading{a.saved.read(f.Now) + saved, f.Now}
 	}
-	isCrowded := f.HasWaiters() && f.UnheldShare() > maxUnheld
+	isCrowded := (t.Waits() || f.HasWaiters()) && f.UnheldShare() > maxUnheld
 	if isCrowded && !a.isCrowded {
 		a.crowdedSince = f.Now
 	}

@@ -30,6 +30,8 @@ type placeRig struct {
 	*routertest.Rig
 	pool   string
 	agents int
+	// auto says that the session wait is router.AutoSessionWait.
+	auto bool
 }
 
 // agent is a session whose prompt grows by a few bytes a turn.
@@ -39,6 +41,7 @@ type agent struct {
 	session  router.Session
 	owner    session.Owner
 	opening  string // tells its conversation from others that begin alike
+	timeout  time.Duration
 	request  *router.Request
 	ticket   *router.Ticket
 }
@@ -63,7 +66,7 @@ func (g *placeRig) agent(bytes int) *agent {
 	g.agents++
 	return &agent{
 		g: g, messages: []string{routertest.Text(g.agents, bytes)}, owner: session.Owner{Weight: 1},
-		session: router.Session{Key: session.Key(g.agents), Agent: true},
+		session: router.Session{Key: session.Key(g.agents), Agent: true}, timeout: 10 * time.Minute,
 	}
 }
 
@@ -86,7 +89,8 @@ func (a *agent) ask() (waits bool) {
 	}
 	a.request = routertest.Request(phase, a.messages...)
 	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100]+a.opening)
-	a.request.Place = a.g.AskPlace(a.request, a.g.Members, router.Applicant{Pool: a.g.pool, Owner: a.owner})
+	a.request.FirstTokenTimeout = a.timeout
+	a.request.Place = a.g.AskPlace(a.request, a.g.Members, router.Applicant{Pool: a.g.pool, Owner: a.owner, Auto: a.g.auto})
 	a.messages = append(a.messages, "a", "q")
 	return a.request.Place != nil && a.request.Place.Waits()
 }
