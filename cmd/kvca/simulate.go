@@ -23,7 +23,6 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/plan"
 	"kvca/cmd/kvca/internal/recording"
-	"kvca/proxy"
 	"kvca/router"
 )
 
@@ -47,7 +46,7 @@ type simulateSettings struct {
 	prefillEngines  int
 	split           router.SplitMode
 	transferRate    float64 // GB/s
-	sessionWait     time.Duration
+	sessionWait     string
 	queueWait       time.Duration
 	maxActive       string
 	attention       string
@@ -56,6 +55,8 @@ type simulateSettings struct {
 	slots           int
 	noCachedTokens  bool
 	unstreamed      bool
+	// namedTimeouts and unnamedTimeouts are the durations after which clients leave.
+	namedTimeouts, unnamedTimeouts []string
 	// open sets these: what one backend is like, and that in words.
 	profile engine.Profile
 	engine  string
@@ -81,7 +82,8 @@ func simulateCommand() *cli.Command {
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
 			"later turns that went where the turn before went; LOAD COV is the standard deviation of requests under way over their\n" +
 			"mean, MAX/MEAN the busiest backend's computed tokens over the mean; PEER B/S is what one node sends to others;\n" +
-			"DEGRADED are decisions made without the backend's owner.\n\n" +
+			"DEGRADED are decisions made without the backend's owner. GAVE UP is how often clients left at their timeout; a request\n" +
+			"has FAILED after ten tries.\n\n" +
 			"Workloads: tenants, twenty tenants' conversations with a system prompt of 8,000 tokens each; ladder37 and ladder73,\n" +
 			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document;\n" +
 			"long-answers, answers of some 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
@@ -109,7 +111,9 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
-			&cli.DurationFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; 0 holds none"},
+			&cli.StringFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; auto holds agents once they thrash, and 0 holds none", Value: "auto"},
+			&cli.StringSliceFlag{Name: "client-timeout", Usage: "clients name this `DURATION`, leave if it passes without a first token, and ask again; repeatable or with commas, for equal shares of the sessions. Without it and --unnamed-timeout, they name 10m and never leave"},
+			&cli.StringSliceFlag{Name: "unnamed-timeout", Usage: "like --client-timeout, for clients that don't name their `DURATION`; with 0 they never leave"},
 			&cli.StringFlag{Name: "max-active", Usage: "requests wait in the gateway beyond `N` for each backend, or with auto while the engines are full, as in kvca serve; none times out", Value: "0"},
 			&cli.DurationFlag{Name: "queue-wait", Usage: "as in kvca serve, this `DURATION` bounds how far a request overtakes others, and how long it waits for its cache", Value: defaultQueueWait},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
@@ -127,7 +131,8 @@ func simulateCommand() *cli.Command {
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
-				sessionWait: c.Duration("session-wait"), maxActive: c.String("max-active"), queueWait: c.Duration("queue-wait"),
+				sessionWait: c.String("session-wait"), maxActive: c.String("max-active"), queueWait: c.Duration("queue-wait"),
+				namedTimeouts: c.StringSlice("client-timeout"), unnamedTimeouts: c.StringSlice("unnamed-timeout"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -165,6 +170,7 @@ const (
 	maxSimulatedSpeed = 1000
 	maxSimulatedDelay = 10 * time.Second
 	maxAddAfter       = 1000 * time.Hour
+	maxClientTimeout  = 24 * time.Hour
 	// maxGeneratedSpeed bounds what is generated to some hundreds of MB.
 	maxGeneratedSpeed    = 50
 	maxSimulatedSessions = 1 << 20
@@ -197,9 +203,12 @@ func (s *simulateSettings) check() error {
 	want(s.file != "" || !s.trace.choosesTime(), "from", "--from and --to do not apply to a generated workload: want --trace with them, or leave them out")
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
 	want(sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", sessions)
-	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
+	_, err := config.ParseSessionWait(s.sessionWait)
+	want(err == nil, "session-wait", "%v", err)
+	canLeave := s.prefillEngines == 0 && !slices.Contains(s.policies, rival.ThunderAgentName)
+	want(len(s.timeouts(&wrong)) == 0 || canLeave, "client-timeout", "simulated clients can't leave prefill engines or %s: want timeouts without them", rival.ThunderAgentName)
 	want(s.queueWait > 0 && s.queueWait <= maxQueueWait, "queue-wait", "%v: want more than 0s, up to %v", s.queueWait, maxQueueWait)
-	_, err := config.ParseMaxActive(s.maxActive)
+	_, err = config.ParseMaxActive(s.maxActive)
 	want(err == nil, "max-active", "%v", err)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
@@ -216,6 +225,23 @@ func (s *simulateSettings) check() error {
 	return wrong.Err()
 }
 
+// timeouts returns the kinds of client that the flags ask for, and adds their faults to wrong.
+func (s *simulateSettings) timeouts(wrong *config.Faults) (list []sim.Timeout) {
+	parse := func(flag, text string) time.Duration {
+		d, err := time.ParseDuration(text)
+		wrong.Want(err == nil && (d == 0 || d >= time.Second && d <= maxClientTimeout), flag, "%q: want 1s to %v, or 0 for never", text, maxClientTimeout)
+		return d
+	}
+	for _, text := range s.namedTimeouts {
+		d := parse("client-timeout", text)
+		list = append(list, sim.Timeout{After: d, Named: d})
+	}
+	for _, text := range s.unnamedTimeouts {
+		list = append(list, sim.Timeout{After: parse("unnamed-timeout", text)})
+	}
+	return list
+}
+
 // config is one run.
 func (s *simulateSettings) config(policy string) sim.Config {
 	routing := router.DefaultConfig()
@@ -225,13 +251,14 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	if slices.Contains(router.PolicyNames(), policy) { // other routers have no such queue
 		maxActive, _ = config.ParseMaxActive(s.maxActive) // check has read it
 	}
-	attention, _ := engine.AttentionNamed(s.attention) // check has read it
+	attention, _ := engine.AttentionNamed(s.attention)       // check has read it
+	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // likewise
 	return sim.Config{
 		Layout: sim.Layout(attention),
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
-		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
+		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: sessionWait, Timeouts: s.timeouts(new(config.Faults)),
 		MaxActive: maxActive, QueueWait: s.queueWait,
 	}
 }
@@ -377,10 +404,15 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 			fmt.Fprintf(w, "\n%s: %s split, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
 		}
 	}
-	if s.sessionWait > 0 || s.trace.file.Lanes > 0 {
+	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // check has read it
+	if sessionWait > 0 || s.trace.file.Lanes > 0 || slices.ContainsFunc(results, func(r *sim.Result) bool { return r.Held > 0 }) {
 		for _, r := range results {
-			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s%s\n", named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, doubt)
+			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s, the slowest session after %.0f s%s\n",
+				named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, r.SlowestSessionS, doubt)
 		}
+	}
+	if len(results[0].Timeouts) > 0 {
+		writeTimeouts(w, results)
 	}
 	return w.Flush()
 }
@@ -397,6 +429,23 @@ func writeTables(w io.Writer, results []*sim.Result, doubt string) {
 		fmt.Fprintf(w, "%s\t%.3f\t%s\t%s\t%s\t%.3f\t%.0f\t%d\t%d\t%.1f s\t\n",
 			named(r), r.HitRate, figure(r.FollowUpHitRate), figure(r.Kept),
 			figure(r.LoadCoV), r.MaxMeanComputed, r.PeerBytesPerS, r.Degraded, r.Failed, r.WallS)
+	}
+}
+
+// writeTimeouts writes how each kind of client has fared.
+func writeTimeouts(w io.Writer, results []*sim.Result) {
+	fmt.Fprintln(w, "\nPOLICY\tCLIENTS LEAVE AFTER\tREQUESTS\tHELD\tGAVE UP\tFAILED\tLAST TOKEN MEAN\t")
+	for _, r := range results {
+		for _, c := range r.Timeouts {
+			after := fmt.Sprintf("%g s, named", c.AfterS)
+			switch {
+			case c.AfterS == 0:
+				after = "never, unnamed"
+			case c.NamedS == 0:
+				after = fmt.Sprintf("%g s, unnamed", c.AfterS)
+			}
+			fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%.2f s\t\n", named(r), after, c.Requests, c.Held, c.GaveUp, c.Failed, c.AnswerS)
+		}
 	}
 }
 

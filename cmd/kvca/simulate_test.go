@@ -68,6 +68,32 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 	}
 }
 
+func TestSimulateHoldsAgentsByDefaultUnlessTheirClientsMayLeave(t *testing.T) {
+	longtest.SkipIfShort(t)
+	overload := strings.Fields("--trace ../../bench/trace/testdata/agent_sessions.jsonl.gz --limit 1000 --sessions 10 --max-think 5s --backends 1")
+	for flags, wantHeld := range map[string]bool{
+		"": true, "--client-timeout 10m": true, "--session-wait 0": false, "--client-timeout 1m": false, "--unnamed-timeout 10m": false,
+	} {
+		if r := simulateOnce(t, append(overload, strings.Fields(flags)...)...); (r.Held > 0) != wantHeld {
+			t.Errorf("with %q, %d turns are held", flags, r.Held)
+		}
+	}
+}
+
+func TestSimulateShowsHowEachKindOfClientHasFared(t *testing.T) {
+	args := []string{"simulate", "--trace", simtest.WriteFile(t, "trace.jsonl", fewRequests), "--prefill-speed", "100"}
+	out, errs, _ := kvca(t, "", append(args, "--client-timeout", "1s", "--unnamed-timeout", "0,1h")...)
+	rows := strings.Join(strings.Fields(out), " ")
+	for _, want := range []string{"1 s, named 1 0 10 1 ", "never, unnamed 1 0 0 0 ", "3600 s, unnamed 1 0 0 0 "} {
+		if !strings.Contains(rows, want) {
+			t.Errorf("the output lacks %q:\n%s%s", want, out, errs)
+		}
+	}
+	if _, errs, code := kvca(t, "", append(args, "--client-timeout", "60")...); code != 1 || !strings.Contains(errs, `--client-timeout: "60": want 1s to`) {
+		t.Errorf("code %d, errors %q", code, errs)
+	}
+}
+
 func TestSimulateShowsATable(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	out, errs, code := kvca(t, "", "simulate", "--trace", file, "--limit", "2")

@@ -183,7 +183,7 @@ func (f *Fit) describeFleet(fleet recording.Fleet, lines []*recording.Line) {
 	}
 	f.Config = sim.Config{
 		Policy: cmp.Or(fleet.Policy, "round-robin"), Backends: fleet.Engines, Slots: fleet.Slots, Seed: 1,
-		MaxActive: fleet.QueueLimit(), SessionWait: recording.Millis(float64(fleet.SessionWait)),
+		MaxActive: fleet.QueueLimit(), SessionWait: fleet.SessionLimit(),
 		Precise:        fleet.Slots == 0 && !fleet.CPUTier && mostly(func(l *recording.Line) bool { return l.KVEvents }),
 		NoCachedTokens: f.recorded != nil && mostly(func(l *recording.Line) bool { return l.Estimated }),
 	}

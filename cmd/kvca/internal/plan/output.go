@@ -125,7 +125,7 @@ func (p *Plan) neededSection() section {
 	}
 	if len(p.Shortage) == 2 {
 		without, with := p.Shortage[0], p.Shortage[1]
-		s.Text = append(s.Text, fmt.Sprintf("On only %s, KVCA without --session-wait serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s%s.",
+		s.Text = append(s.Text, fmt.Sprintf("On only %s, KVCA with --session-wait 0 serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s%s.",
 			engines(with.Engines), rate(without.Rate), seconds(without.TTFTP90), shortDuration(p.sessionWait), rate(with.Rate), seconds(with.TTFTP90), p.doubt()))
 	}
 	return s

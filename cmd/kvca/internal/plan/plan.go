@@ -116,7 +116,7 @@ type Plan struct {
 	// Traffic is how many times the recorded users today's engines carry with KVCA. It is 0 for less than
 	// an eighth, for an unknown fleet, and for one that refused requests for a reason that is not simulated.
 	Traffic float64 `json:"traffic_factor"`
-	// Shortage compares KVCA without and with --session-wait on half the engines that it needs. It is
+	// Shortage compares --session-wait 0 with Options.SessionWait on half the engines that it needs. It is
 	// empty if there is no such fleet.
 	Shortage []Point `json:"session_wait_on_half,omitempty"`
 	// Caveats name, in a few words each, those of the Notes that may change the answer.

@@ -156,7 +156,7 @@ func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
 	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate < p.Shortage[0].HitRate+0.1 {
 		t.Errorf("on too few engines: %+v\n%s", p.Shortage, text)
 	}
-	if !strings.Contains(text, "KVCA without --session-wait serves") {
+	if !strings.Contains(text, "KVCA with --session-wait 0 serves") {
 		t.Errorf("the line on too few engines can be taken for the row KVCA, which has the recorded --session-wait:\n%s", text)
 	}
 }

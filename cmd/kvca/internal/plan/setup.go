@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sort"
@@ -57,6 +58,7 @@ const cpuTier, chunkTokens = 4, 2048
 // setups lists KVCA first. It leaves out what the fleet has already, or can't be simulated with.
 func setups(today sim.Config, o *Options) (list []Setup) {
 	today.Policy = "cost"
+	today.SessionWait = cmp.Or(today.SessionWait, router.AutoSessionWait) // a file can't tell 0 from an earlier release's default
 	add := func(name string, applies bool, change func(*sim.Config)) {
 		if cfg := today; applies {
 			change(&cfg)
