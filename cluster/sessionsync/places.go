@@ -60,14 +60,15 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	}
 }
 
-// waitSetting is the name under which nodes compare their --session-wait.
-const waitSetting = "session-wait"
+// Nodes compare their --session-wait under two names. The first has 0s for auto too, and the second tells those apart.
+const waitSetting, autoSetting = "session-wait", "session-wait auto"
 
 // AllTakePlaces reports whether all linked peers follow this node's --session-wait auto. Any other peer's turns would fill the caches
 // unseen, and evict the sessions that have waited for them.
 func (s *Places) AllTakePlaces() bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
-		follows := s.host.HasExtension(p, link.AutoTurns) && s.host.SharesLocations(p) && !s.host.DiffersIn(p, waitSetting)
+		differs := s.host.DiffersIn(p, waitSetting) || s.host.DiffersIn(p, autoSetting)
+		follows := s.host.HasExtension(p, link.AutoTurns) && s.host.SharesLocations(p) && !differs
 		return s.host.IsLinked(p) && !follows
 	})
 }

@@ -215,11 +215,18 @@ func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
 	})
 }
 
-func TestNodesWithAutoAndWithoutHoldingDiffer(t *testing.T) {
+func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.startWithSmallCache("session_wait: 0")
-		f.start(oneEngine)
-		f.keepSending(patientAgents("", 1))
-		f.followAdvice("nodes_differ", "session-wait", f.editing(oneEngine+"session_wait: auto"))
+		n := f.start(oneEngine)
+		f.keepSending(patientAgents("", 10))
+		time.Sleep(overloadTime / 2)
+		f.expectWords(f.finding("nodes_differ"), "session-wait")
+		if held := f.heldTurns(); held > 0 || f.statusOf(n).Sessions.Models[0].Waiting > 0 {
+			f.Errorf("%d turns were held: %+v", held, f.statusOf(n).Sessions)
+		}
+		f.edit(oneEngine + "session_wait: auto")
+		f.awaitHeldTurns(n)
+		f.awaitFinding("nodes_differ", false)
 	})
 }
