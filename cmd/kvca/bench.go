@@ -76,9 +76,10 @@ func benchTraceFlags() []cli.Flag {
 	})
 }
 
-// benchServeFlags are the flags of kvca serve that a report may print. Users try them on kvca bench, which has them
+// benchServeFlags are the flags of kvca serve that a report may print or advise. Users try them on kvca bench, which has them
 // as hidden flags only to point to --config.
-func benchServeFlags() (flags []cli.Flag) {
+func benchServeFlags() []cli.Flag {
+	flags := []cli.Flag{&cli.StringFlag{Name: "session-wait", Hidden: true}}
 	for _, workload := range benchmark.Workloads() {
 		for _, setting := range benchmark.SettingsFor(workload) {
 			flags = append(flags, &cli.StringFlag{Name: setting.Name, Hidden: true})

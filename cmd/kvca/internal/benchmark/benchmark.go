@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"strings"
@@ -242,12 +243,18 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 			}
 			fmt.Fprintln(b.Log, "finished", t.progress())
 		}
-		if w.endsWhenClear && isClear(timeRatios(rounds)) {
+		if w.endsWhenClear && w.hasClearVerdict(timeRatios(rounds)) {
 			break
 		}
 		longest = max(longest, time.Since(began))
 	}
 	return rounds, nil
+}
+
+// hasClearVerdict reports whether further rounds are needless. KVCA lets agents take turns only once it has measured their thrashing, so
+// its first round is much slower than the others. That round counts in the verdict, but is no reason to doubt the later ones.
+func (w *workload) hasClearVerdict(ratios []float64) bool {
+	return isClear(ratios) || w.takesTurns && len(ratios) > 0 && isClear(ratios[1:]) && math.Log1p(changeOf(ratios).High) < -leastChange
 }
 
 // playSide plays one side of a round, and cancels it when an engine goes down. It returns an error if an engine or

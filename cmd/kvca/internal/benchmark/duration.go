@@ -72,7 +72,7 @@ func (p planner) plan(ctx context.Context, duration time.Duration) (*workload, t
 		p.addTurns(ctx, w, duration)
 	}
 	advice := p.fewerSessionsAdvice(ctx, w)
-	w.warnings.add(advice != "", "Expect few cache hits, unless KVCA has --session-wait%s.", advice)
+	w.warnings.add(advice != "", "Expect few cache hits, unless KVCA lets the sessions take turns%s.", advice)
 	p.warnIfShrunk(ctx, w)
 	return w, duration, nil
 }

@@ -241,10 +241,7 @@ type Setting struct{ Name, Value string }
 
 // SettingsFor returns what the manual advises for a workload's traffic, or nil if that is the defaults.
 func SettingsFor(workload string) []Setting {
-	switch workload {
-	case tooManyAgents:
-		return []Setting{{"session-wait", "4m"}}
-	case chatsAndBatch:
+	if workload == chatsAndBatch {
 		return []Setting{{"max-active", "auto"}, {"queue-wait", "10m"}}
 	}
 	return nil
