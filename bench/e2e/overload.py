@@ -16,8 +16,8 @@ from node import Node, Process
 CACHE_TOKENS = 100_000
 PROMPT_TOKENS = 12_000
 PATIENT_AGENTS = 24
-# The longest hold is four minutes, less what the first token may need beyond the rest of the client's timeout.
-FULL_HOLD_SECONDS = 220
+# The longest hold of each real agent, which follows from its timeout.
+FULL_HOLD_SECONDS = {"claude": 240, "codex": 120}
 IMPATIENT = "impatient"
 
 
@@ -97,7 +97,7 @@ class OverloadedNode:
         statuses = [r["status"] for r in lines]
         want(len(lines) >= turns and set(statuses) == {200}, name, "got", statuses)
         holds = [round(r.get("queued", 0)) for r in lines]
-        want(max(holds) >= FULL_HOLD_SECONDS, name, "had no full hold:", holds)
+        want(max(holds) == FULL_HOLD_SECONDS[name], name, "had no full hold:", holds)
         return f"{name} was held for {holds} s"
 
     def no_hold_of_impatient(self) -> str:

@@ -180,7 +180,7 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	return reason
 }
 
-// autoReviewGap is how often a turn reads its limit under router.AutoSessionWait, which falls as the engines' queues grow.
+// autoReviewGap is how often a turn reads its limit under router.AutoSessionWait, which falls to 0 when auto stops.
 const autoReviewGap = time.Second
 
 // mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to the next time to ask: a limit that a
