@@ -63,6 +63,18 @@ const (
 	minStateSlots = 8 * slotsPerRequest
 )
 
+// LinearStates are the sizes of a model's linear attention. Each member that is 0 takes the value that it names.
+type LinearStates struct {
+	// BlockTokens is vLLM's block, which holds one state: 512.
+	BlockTokens int
+	// Groups is the number of blocks that one checkpoint takes in vLLM, up to 255: 3.
+	Groups int
+	// Slots is the size of SGLang's pool of states: what its default flags give.
+	Slots int
+	// PromptsOnly is Checkpoints.PromptsOnly.
+	PromptsOnly bool
+}
+
 // Layout is how an engine arranges its cache for a model.
 type Layout struct {
 	// Profile is for New. Its KVTokens is the pool of blocks, of which vLLM's checkpoints take a part.
@@ -80,8 +92,8 @@ func (a Attention) InVLLM(p Profile, maxModelLen int) Layout {
 	l := Layout{Profile: p, MaxModelLen: min(cmp.Or(maxModelLen, defaultModelTokens), p.KVTokens)}
 	switch a {
 	case LinearAttention:
-		l.Profile.BlockTokens = linearBlockTokens
-		l.Checkpoints = Checkpoints{Groups: linearGroups, Blocks: 1}
+		l.Profile.BlockTokens = cmp.Or(p.States.BlockTokens, linearBlockTokens)
+		l.Checkpoints = Checkpoints{Groups: cmp.Or(p.States.Groups, linearGroups), Blocks: 1, PromptsOnly: p.States.PromptsOnly}
 	case SlidingWindow:
 		l.Checkpoints = Checkpoints{Groups: windowGroups, Blocks: max(p.blocksFor(windowTokens), 2)} // 1 would be a linear state
 	default:
@@ -100,13 +112,22 @@ func (a Attention) InSGLang(p Profile, maxModelLen int) Layout {
 	}
 	l := FullAttention.InVLLM(p, maxModelLen)
 	slots := int(sglangStateRatio * float64(p.KVTokens) / (linearGroups * linearBlockTokens))
-	l.Checkpoints = Checkpoints{Groups: 1, Blocks: 1, StateSlots: max(slots, minStateSlots)}
+	slots = cmp.Or(p.States.Slots, max(slots, minStateSlots))
+	l.Checkpoints = Checkpoints{Groups: 1, Blocks: 1, StateSlots: max(slots, slotsPerRequest)}
 	l.Profile.MaxSeqs = min(l.Profile.MaxSeqs, l.StateSlots/slotsPerRequest)
 	return l
 }
 
 // PoolBlocks is the number of blocks on the GPU.
 func (l Layout) PoolBlocks() int { return l.Profile.KVTokens / l.Profile.BlockTokens }
+
+// CheckpointTokens is how much of the pool one checkpoint takes. It is 0 for full attention, and for states in a pool of their own.
+func (l Layout) CheckpointTokens() int {
+	if !l.sharesPool() {
+		return 0
+	}
+	return l.Groups * l.Blocks * l.Profile.BlockTokens
+}
 
 // longestRequestBlocks is what vLLM sets aside for a request of MaxModelLen tokens, in all groups.
 func (l Layout) longestRequestBlocks() int {

@@ -20,6 +20,9 @@ type Checkpoints struct {
 	// StateSlots, unless it is 0, gives linear states a pool of so many slots, and the rules of SGLang 1.0.1. It needs one group
 	// of one block. A running request counts as five slots, so there must be at least five.
 	StateSlots int
+	// PromptsOnly gives vLLM's linear layers the rules of 0.32: they save no checkpoint in an answer, and old turns' states are evicted
+	// like any other block.
+	PromptsOnly bool
 	// ReleasePassed has no effect: a request always gives up the states and windows that it has passed.
 	//
 	// Deprecated: leave it out.

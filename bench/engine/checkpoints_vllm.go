@@ -190,7 +190,7 @@ func (e *Engine) isInCheckpoint(s *seq, place int) bool {
 // there is none, and for windows, which save no checkpoint there.
 func (e *Engine) answerCheckpoint(s *seq, computed int) (place int, ok bool) {
 	place = computed/e.p.BlockTokens - 1
-	return place, e.checkpoints.isLinear() && place >= s.PromptTokens/e.p.BlockTokens
+	return place, e.checkpoints.isLinear() && !e.checkpoints.PromptsOnly && place >= s.PromptTokens/e.p.BlockTokens
 }
 
 func (e *Engine) saveAnswerState(s *seq) {
@@ -231,6 +231,9 @@ type turnEnd struct {
 // demoteOldState is for a request with linear attention that has finished. If it is the third turn of a conversation or later, the
 // state from two turns ago is evicted before all other cached blocks. A junction, or a state from which two requests went on, is spared.
 func (e *Engine) demoteOldState(s *seq) {
+	if e.checkpoints.PromptsOnly {
+		return
+	}
 	nameAt := func(end int) uint64 {
 		hash, _ := s.hash(end-1, s.PromptTokens/e.p.BlockTokens)
 		return hash

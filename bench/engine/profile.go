@@ -73,6 +73,11 @@ type Profile struct {
 	// Drafts is how many guessed tokens of each sequence a step checks, as in speculative decoding. Each costs as a sequence
 	// without context. A step accepts from none to all of them with equal chances. Both are assumed, not measured.
 	Drafts int
+
+	// Attention is the model's own kind. A Server takes it unless its configuration names a hybrid. New does not read it.
+	Attention Attention
+	// States are the sizes that Attention.InVLLM and Attention.InSGLang give linear attention.
+	States LinearStates
 }
 
 // overhead: inference-perf's demonstration has 30 ms to the first token of a 203-token prompt on an idle 8B, of which the step
@@ -139,11 +144,11 @@ var Profile70B = Profile{
 }
 
 // ProfileNames lists the names of Profiles, for help texts and errors.
-const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b, deepseek-v3 or qwen3-coder-480b (experts)"
+const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b, deepseek-v3 or qwen3-coder-480b (experts); qwen3.5-397b (experts, linear attention)"
 
 // Profiles returns the profiles that users can name, the dense ones first.
 func Profiles() []Profile {
-	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3, ProfileQwen3Coder480B}
+	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3, ProfileQwen3Coder480B, ProfileQwen397B}
 }
 
 // ProfileNamed returns the one of Profiles with that name, or an error that lists the names.
@@ -282,6 +287,28 @@ var ProfileDeepSeekV3 = Profile{
 	BlockTokens:      blockTokens,
 	MaxBatchedTokens: maxBatchedTokens,
 	MaxSeqs:          maxSeqs,
+}
+
+// ProfileQwen397B is Qwen3.5-397B-A17B in FP8, with SGLang's kernels on eight H200. The package also has 15 runs of real SGLang 0.5.9
+// servers, whose tokens took 1.37 times as long at the median. So all costs are 1.37 times those of the table. A token then takes
+// 0.81 to 1.2 times as long as in 14 of those runs, and 0.62 times in one. The runs' first tokens came later than its own.
+var ProfileQwen397B = Profile{
+	Name:             "qwen3.5-397b",
+	PrefillStep:      7340 * time.Microsecond,
+	DecodeStep:       7340 * time.Microsecond,
+	Experts:          23_660 * time.Microsecond,
+	ExpertsHalf:      48,
+	PerPromptToken:   25_050 * time.Nanosecond,
+	PairPicos:        126,
+	PerSeq:           21_200 * time.Nanosecond,
+	PerKVToken:       5 * time.Nanosecond,
+	Overhead:         overhead,
+	TokenBytes:       30 << 10, // 15 layers of full attention, 2 heads of 256
+	KVTokens:         5_224_800,
+	BlockTokens:      blockTokens,
+	MaxBatchedTokens: maxBatchedTokens,
+	MaxSeqs:          maxSeqs,
+	Attention:        LinearAttention,
 }
 
 // ProfileDeepSeekV3Rank is one of eight equally busy data-parallel ranks of DeepSeek V3 on eight H200. It is meant for a Lockstep

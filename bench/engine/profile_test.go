@@ -43,6 +43,29 @@ func TestExpertProfilesGiveTheirSourcesSteps(t *testing.T) {
 	}
 }
 
+// The times are of real servers, from silicon_sample.csv of NVIDIA's aiconfigurator-core 0.12.0. Each client sent one request after
+// another, with lengths that are taken to be 80 to 100 % of the stated ones.
+func TestLinearProfileHasTheTimePerTokenOfRealServers(t *testing.T) {
+	for _, run := range []struct {
+		prompt, answer, clients int
+		tokenMS                 float64
+	}{{1024, 1024, 4, 10.1}, {1024, 8192, 16, 13.3}, {8192, 1024, 8, 12.5}, {8192, 1024, 64, 38.2}} {
+		p, prompt, answer := ProfileQwen397B, run.prompt*9/10, run.answer*9/10
+		step := p.StepTime(run.clients, run.clients*(prompt+answer/2))
+		stall := p.promptCost(prompt, 0) + p.ExpertsCost(prompt) - p.ExpertsCost(run.clients)
+		got := 1000 * (step.Seconds() + float64(run.clients-1)/float64(answer)*stall.Seconds())
+		if math.Abs(got/run.tokenMS-1) > 0.15 {
+			t.Errorf("%+v: a token takes %.1f ms", run, got)
+		}
+	}
+}
+
+func TestServerHasTheAttentionOfItsProfile(t *testing.T) {
+	if c := (ServerConfig{Profile: ProfileQwen397B}).withDefaults(); !c.Checkpoints.isLinear() || c.Profile.BlockTokens != linearBlockTokens {
+		t.Errorf("%+v in blocks of %d tokens", c.Checkpoints, c.Profile.BlockTokens)
+	}
+}
+
 func TestTimedVLLMHasTheCostsOfAllProfiles(t *testing.T) {
 	const path = "../versus/profiles.json"
 	text, err := os.ReadFile(path)

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,7 +60,7 @@ type ServerConfig struct {
 	LlamaCpp bool
 	// Attention gives the model linear attention or sliding windows, with the cache, metrics and events that the engine has for such
 	// a model. Profile.KVTokens is then the size that the engine logs, so what fits with full attention still fits. In vLLM, linear
-	// attention has blocks of 512 tokens, whatever the profile says. See Attention.InVLLM and Attention.InSGLang.
+	// attention has the blocks of Profile.States. See Attention.InVLLM and Attention.InSGLang.
 	Attention Attention
 	// Checkpoints describes such layers in detail, in place of Attention. Profile.KVTokens is then the pool of all groups.
 	Checkpoints Checkpoints
@@ -94,6 +95,7 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	if c.MaxBodyBytes <= 0 {
 		c.MaxBodyBytes = 64 << 20
 	}
+	c.Attention = cmp.Or(c.Attention, c.Profile.Attention)
 	if c.Attention != FullAttention {
 		l := c.Attention.InVLLM(c.Profile, c.MaxModelLen)
 		if c.SGLang != nil {

@@ -59,7 +59,7 @@ func (a *auditor) route(j *job, then decided) {
 func (a *auditor) reachOf(j *job, backend int) (r trueReach) {
 	names := j.request.Names[:(j.request.PromptTokens-1)/trace.UnitTokens] // the last token is always computed
 	layout := a.sim.cfg.layout()
-	r.seen = a.send(j.request.Names, len(names)) / layout.blockUnits * layout.blockUnits // a hit ends with a block
+	r.seen = layout.unitsOf(a.send(j.request.Names, len(names)) * trace.UnitTokens / layout.blockTokens()) // a hit ends with a block
 	if first, isRetry := a.reaches[j]; isRetry {
 		r.seen = first.seen
 	}
@@ -72,7 +72,7 @@ func (a *auditor) reachOf(j *job, backend int) (r trueReach) {
 		}
 	}
 	for _, e := range a.stopped {
-		if held := min(e.Cached(layout.blockNames(names))*layout.blockUnits, r.seen); held > 0 && a.computed[names[held-1]] <= e.at {
+		if held := min(layout.unitsOf(e.Cached(layout.blockNames(names))), r.seen); held > 0 && a.computed[names[held-1]] <= e.at {
 			r.gone = max(r.gone, held)
 		}
 	}

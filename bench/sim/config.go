@@ -211,6 +211,8 @@ func (c Config) Validate() error {
 	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
 	want(c.Layout == FullAttention || c.Layout > 0 && c.Layout <= SlidingWindow && c.Slots == 0,
 		"layout: %d: want full attention, or a known layout without slots", c.Layout)
+	want(c.Profile.States.BlockTokens == 0 || c.Profile.States.BlockTokens >= trace.UnitTokens,
+		"profile: states in blocks of %d tokens: want at least the %d of the trace's unit", c.Profile.States.BlockTokens, trace.UnitTokens)
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)

@@ -156,7 +156,7 @@ func (v *server) handleEvent(ev engine.Event) {
 // Cached is how many of a prompt's leading units the engine has on its GPU.
 func (v *server) Cached(units []uint64) int {
 	layout := v.of.sim.cfg.layout()
-	return v.Engine.Cached(layout.blockNames(units)) * layout.blockUnits
+	return layout.unitsOf(v.Engine.Cached(layout.blockNames(units)))
 }
 
 // active is how many requests the engine has, running and waiting.

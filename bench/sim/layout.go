@@ -19,7 +19,8 @@ type Layout int
 const (
 	// FullAttention lets a hit end with any block.
 	FullAttention = Layout(engine.FullAttention)
-	// LinearAttention is Qwen3.5's layout. In vLLM it has three groups of linear layers, and blocks of 512 tokens.
+	// LinearAttention is Qwen3.5's layout. In vLLM it has three groups of linear layers, and blocks of 512 tokens, unless
+	// Profile.States has other sizes.
 	LinearAttention = Layout(engine.LinearAttention)
 	// SlidingWindow is Gemma's: five groups of layers with a window of 1,024 tokens.
 	SlidingWindow = Layout(engine.SlidingWindow)
@@ -37,26 +38,25 @@ func (c Config) EngineLayout() engine.Layout {
 }
 
 // layoutFacts describe the cache of a run's engines.
-type layoutFacts struct {
-	engine.Layout
-	blockUnits int // units of the trace in one block
+type layoutFacts struct{ engine.Layout }
+
+func (c *Config) newLayoutFacts() *layoutFacts { return &layoutFacts{c.EngineLayout()} }
+
+func (l *layoutFacts) blockTokens() int { return l.Profile.BlockTokens }
+
+// unitsOf returns how many units so many blocks cover, to the nearest. A block of 544 tokens is no whole number of units.
+func (l *layoutFacts) unitsOf(blocks int) int {
+	return (blocks*l.blockTokens() + trace.UnitTokens/2) / trace.UnitTokens
 }
 
-func (c *Config) newLayoutFacts() *layoutFacts {
-	l := c.EngineLayout()
-	return &layoutFacts{l, l.Profile.BlockTokens / trace.UnitTokens}
-}
-
-func (l *layoutFacts) blockTokens() int { return l.blockUnits * trace.UnitTokens }
-
-// blockNames returns the names of an engine's blocks, given those of the trace's units.
+// blockNames returns the names of an engine's blocks, given those of the trace's units. A block has the name of its last unit.
 func (l *layoutFacts) blockNames(units []uint64) []uint64 {
-	if l.blockUnits == 1 {
+	if l.blockTokens() == trace.UnitTokens {
 		return units
 	}
-	names := make([]uint64, len(units)/l.blockUnits)
-	for i := range names {
-		names[i] = units[(i+1)*l.blockUnits-1]
+	names := make([]uint64, 0, len(units)*trace.UnitTokens/l.blockTokens()+1)
+	for end := l.unitsOf(1); end <= len(units); end = l.unitsOf(len(names) + 1) {
+		names = append(names, units[end-1])
 	}
 	return names
 }
@@ -67,13 +67,13 @@ func (l *layoutFacts) requestBlocks(r *trace.Request, id uint64) (prompt, answer
 	if l.Groups == 0 {
 		return r.Names, r.Answer
 	}
-	rest := r.Names[len(r.Names)/l.blockUnits*l.blockUnits:]
-	prompt, answer = l.blockNames(r.Names), l.blockNames(slices.Concat(rest, r.Answer))
+	all := l.blockNames(slices.Concat(r.Names, r.Answer))
 	names := rand.NewPCG(id, 0)
-	for range (r.PromptTokens+r.OutputTokens)/l.blockTokens() - len(prompt) - len(answer) {
-		answer = append(answer, names.Uint64())
+	for len(all) < (r.PromptTokens+r.OutputTokens)/l.blockTokens() {
+		all = append(all, names.Uint64())
 	}
-	return prompt, answer
+	promptBlocks := r.PromptTokens / l.blockTokens()
+	return all[:promptBlocks], all[promptBlocks:]
 }
 
 // describe changes what an engine with full attention tells of its cache to what it tells with this layout.
@@ -86,8 +86,8 @@ func (l *layoutFacts) describe(told *router.Capacity) {
 	if l.StateSlots == 0 {
 		told.Layout.PoolTokens = l.Profile.KVTokens
 	}
-	if l.StateSlots == 0 && l.Blocks == 1 { // the metrics don't tell a window's length
-		told.Layout.CheckpointTokens = l.Groups * l.blockTokens()
+	if l.Blocks == 1 { // the metrics don't tell a window's length
+		told.Layout.CheckpointTokens = l.CheckpointTokens()
 	}
 	told.GPUTokens = l.ToldTokens()
 	told.Tokens.Value = told.GPUTokens

@@ -18,6 +18,23 @@ var hybrids = map[string]Config{
 	"linear on SGLang": {Layout: LinearAttention, SGLang: true},
 }
 
+func TestHitsEndWithTheBlocksOfTheProfilesStates(t *testing.T) {
+	text := names(1, 100)
+	first := trace.Request{After: -1, PromptTokens: 1300, OutputTokens: 1100, Names: text[:10], Answer: text[10:18]}
+	second := trace.Request{After: 0, PromptTokens: 2500, OutputTokens: 1, Names: text[:19], FollowUp: true}
+	tr := &trace.Trace{Sessions: []trace.Session{{Requests: []trace.Request{first, second}}}}
+	for blockTokens, want := range map[int]int{544: 2176, 784: 2352, 1056: 2112, 4000: 0} {
+		for _, precise := range []bool{false, true} {
+			cfg, got := Config{Policy: "cost", Profile: round, Layout: LinearAttention, Backends: 2, Precise: precise}, 0
+			cfg.Profile.States.BlockTokens = blockTokens
+			cfg.OnAnswer = func(a Answer) { got = a.CachedTokens }
+			if play(t, cfg, tr); got != want {
+				t.Errorf("blocks of %d, precise %v: the second turn hits %d tokens, want %d", blockTokens, precise, got, want)
+			}
+		}
+	}
+}
+
 func TestFollowUpHitsTheLastAnswerWhereTheEngineDoes(t *testing.T) {
 	text := names(1, 100)
 	first := trace.Request{After: -1, PromptTokens: 1300, OutputTokens: 1100, Names: text[:10], Answer: text[10:18]}
