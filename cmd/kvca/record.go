@@ -204,14 +204,18 @@ func (r *recorder) readBackends(ctx context.Context) error {
 	return err
 }
 
-// fleetOf describes the healthy backends of a model.
+// fleetOf describes the healthy backends of a model: by their mean sizes, and by the first layout that one of them reports.
 func (r *recorder) fleetOf(model string) (f recording.Fleet) {
 	if time.Since(r.listed) >= recordFleetInterval {
 		_ = r.readBackends(context.Background()) // else the last list will do
 	}
+	poolTokens := 0
 	for _, b := range r.backends {
 		if c := &b.Capacity; b.Health == "healthy" && slices.Contains(b.Models, model) {
 			f.Engines++
+			layout := recording.LayoutOf(c, b.CacheTokens)
+			f.Layout = cmp.Or(f.Layout, layout)
+			poolTokens += layout.PoolTokens
 			f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == router.CacheTiers
 			if c.Kind.Value == router.CacheSlots {
 				f.Slots += c.Slots.Value
@@ -221,6 +225,7 @@ func (r *recorder) fleetOf(model string) (f recording.Fleet) {
 		}
 	}
 	f.Engines = max(f.Engines, 1)
+	f.PoolTokens = poolTokens / f.Engines
 	f.GPUTokens, f.Slots = f.GPUTokens/f.Engines, min(f.Slots/f.Engines, sim.MaxSlots)
 	return f
 }

@@ -86,6 +86,7 @@ type Fleet struct {
 	Engines   int    `json:"engines"`
 	Policy    string `json:"policy"`
 	GPUTokens int    `json:"gpu_tokens,omitempty"`
+	Layout
 	// Slots is 0 unless each slot caches one prompt.
 	Slots int `json:"slots,omitempty"`
 	// CPUTier says that engines keep further prompts in host memory.
@@ -138,7 +139,11 @@ func (l *Line) check() error {
 	if f := l.Fleet; f != nil {
 		within("fleet.engines", float64(f.Engines), 1, sim.MaxBackends)
 		within("fleet.slots", float64(f.Slots), 0, sim.MaxSlots)
-		within("fleet.gpu_tokens", float64(f.GPUTokens), 0, 1<<30)
+		within("fleet.gpu_tokens", float64(f.GPUTokens), 0, maxSize)
+		within("fleet.block_tokens", float64(f.BlockTokens), 0, maxTokens)
+		within("fleet.pool_tokens", float64(f.PoolTokens), 0, maxSize)
+		within("fleet.checkpoint_tokens", float64(f.CheckpointTokens), 0, maxSize)
+		within("fleet.max_checkpoints", float64(f.MaxCheckpoints), 0, maxSize)
 		within("fleet.max_active", float64(f.MaxActive), 0, 1<<30)
 		within("fleet.session_wait_ms", float64(f.SessionWait), 0, maxMillis)
 	}

@@ -70,6 +70,7 @@ func guessPrefixes(entries []*entry) {
 		units   int
 	}
 	open, continued := make(map[end][]*entry), make(map[*entry]bool)
+	hitEnds := hitEndsOf(entries)
 	for _, e := range entries {
 		cached := e.Cached / trace.UnitTokens
 		turns := open[end{e.group, cached}]
@@ -82,10 +83,26 @@ func guessPrefixes(entries []*entry) {
 			e.nameAfterSystemPrompt(e.Cached)
 		}
 		for _, tokens := range []int{e.Input, e.Input + e.Output} {
-			for _, at := range slices.Compact([]end{{e.group, tokens / trace.UnitTokens}, {e.group, (tokens - engineBlockTokens) / trace.UnitTokens}}) {
+			for _, units := range hitEnds(tokens) {
+				at := end{e.group, units}
 				open[at] = append([]*entry{e}, open[at][:min(len(open[at]), maxOpenTurns-1)]...)
 			}
 		}
+	}
+}
+
+// hitEndsOf returns a function that says in which units the engines of these entries may end a hit on so many tokens.
+func hitEndsOf(entries []*entry) func(tokens int) []int {
+	lines := make([]*Line, len(entries))
+	for i, e := range entries {
+		lines[i] = &e.Line
+	}
+	block, isBlock := HitStep(lines)
+	return func(tokens int) []int {
+		if isBlock {
+			return []int{tokens / block * block / trace.UnitTokens}
+		}
+		return slices.Compact([]int{tokens / trace.UnitTokens, (tokens - engineBlockTokens) / trace.UnitTokens})
 	}
 }
 

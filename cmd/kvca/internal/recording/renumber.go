@@ -160,12 +160,15 @@ func (n *renumberer) sharedBytes(r *tap.Request, knownBlocks int) int64 {
 	return known + int64(r.BlockSize/2)
 }
 
-// repeatedOutput returns how many tokens of the answer the next turn begins with. That is none if the
-// client or the template has changed it, such as by dropping its reasoning.
+// repeatedOutput returns how many tokens of the answer the next turn begins with. If its hit ends early, the client or the template has
+// changed the answer, such as by dropping its reasoning, or the engine's blocks are large. Only the cached part then counts.
 func (e *earlier) repeatedOutput(next *Line) int {
-	hitEndsAtPrompt := !next.Estimated && next.Cached > e.input-trace.UnitTokens && next.Cached < e.input+e.output/2
-	if hitEndsAtPrompt || next.Input < e.input+e.output {
+	hitEndsEarly := !next.Estimated && next.Cached > e.input-trace.UnitTokens && next.Cached < e.input+e.output/2
+	switch {
+	case next.Input < e.input+e.output:
 		return 0
+	case hitEndsEarly:
+		return max(next.Cached-e.input, 0)
 	}
 	return e.output
 }
