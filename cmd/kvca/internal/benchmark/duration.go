@@ -190,12 +190,14 @@ type demand struct {
 	fresh, repeated float64
 	// contexts is the sum of each client's mean prompt.
 	contexts float64
+	clients  int
 }
 
 // demandOf leaves text that many sessions share out of the repeated tokens, since it stays cached with any balancer.
 func (f fleet) demandOf(clients []client) (d demand) {
 	const commonUses = 8 // from then on, a piece is in all caches
 	uses := make(map[load.Piece]int)
+	d.clients = len(clients)
 	for _, c := range clients {
 		var prompts, requests float64
 		for _, session := range c.sessions {
@@ -234,7 +236,7 @@ func (f fleet) cacheFill(d demand) float64 {
 	if f.cacheTokens == 0 {
 		return 0
 	}
-	return d.contexts / float64(f.engines*f.cacheTokens)
+	return d.contexts / float64(f.engines*f.heldTokens(int(d.contexts)/max(d.clients, 1)))
 }
 
 // roundTime estimates how long both sides together take for a round, if the other side ignores the caches.

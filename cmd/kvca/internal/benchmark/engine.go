@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/backend"
 	"kvca/proxy/timing"
 )
@@ -34,6 +35,7 @@ type Facts struct {
 	ContextTokens int    `json:"context_tokens,omitempty"`
 	Slots         int    `json:"slots,omitempty"`
 	Ranks         int    `json:"ranks,omitempty"`
+	recording.Layout
 }
 
 // EngineOf returns the engine of a node's backend, which it reaches with that backend's key and TLS.
@@ -45,6 +47,7 @@ func EngineOf(b *backend.Backend, model string) *Engine {
 		Facts: Facts{
 			Kind: status.Engine, CacheTokens: cmp.Or(status.CacheTokens, capacity.Tokens.Value),
 			ContextTokens: int(b.ContextLength(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
+			Layout: recording.LayoutOf(&capacity, status.CacheTokens),
 		},
 		ReadMetrics: b.ReadMetrics,
 		Outage:      func() string { return outageBetween(status, b.Status()) },

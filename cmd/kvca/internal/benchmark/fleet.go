@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"kvca/bench/engine"
 	"kvca/cmd/kvca/internal/plan"
+	"kvca/cmd/kvca/internal/recording"
 )
 
 // This file sums up the engines' measured speeds and caches, and says how much load fits them. A "side" is KVCA or the balancer that
@@ -18,6 +20,8 @@ type fleet struct {
 	// cacheTokens and slots are of one engine, and 0 if they are unknown.
 	cacheTokens, slots int
 	contextTokens      int
+	// layout is that of the engine with the median cache.
+	layout recording.Layout
 	// prefillSpeed and decodeSpeed are tokens a second.
 	prefillSpeed, decodeSpeed float64
 	batchSpeeds               plan.BatchSpeeds
@@ -60,6 +64,9 @@ func fleetOf(checks []EngineCheck) fleet {
 	for _, c := range checks {
 		f.contextTokens = min(f.contextTokens, c.usableContext())
 		f.batchSpeeds = append(f.batchSpeeds, c.BatchSpeeds...)
+		if c.CacheTokens == f.cacheTokens {
+			f.layout = c.Layout
+		}
 	}
 	return f
 }
@@ -74,11 +81,35 @@ func median[T cmp.Ordered](checks []EngineCheck, of func(EngineCheck) T) T {
 	return values[(len(values)-1)/2]
 }
 
-// budgetTokens returns how many tokens the contexts of one rank's sessions should have together.
-func (f fleet) budgetTokens(sideTime time.Duration) int {
+// sessionCheckpoints is how many checkpoints a session keeps in a hybrid model's cache: its latest, and for a while the one before.
+const sessionCheckpoints = 1.5
+
+// heldTokens returns how many tokens a cache holds of sessions with that mean context, 0 if its size is unknown. The engine has logged
+// cacheTokens. With linear attention or sliding windows, that holds only for its longest prompts, since checkpoints take room too. Say
+// a pool has 400,000 tokens, and a session's checkpoints take 2,000. It holds 240,000 tokens of sessions with 3,000 each.
+func heldTokens(cacheTokens int, l recording.Layout, contextTokens int) int {
+	if l.MaxCheckpoints > 0 {
+		return min(cacheTokens, max(int(float64(l.MaxCheckpoints)/sessionCheckpoints), 1)*contextTokens)
+	}
+	kind, _ := l.Kind()
+	checkpoint := cmp.Or(l.CheckpointTokens, kind.InVLLM(engine.Profile{}, 0).CheckpointTokens()) // no engine tells a window's length
+	if checkpoint == 0 {
+		return cacheTokens
+	}
+	beyondContext := int(sessionCheckpoints*float64(checkpoint)) + l.BlockTokens // the last blocks are part empty
+	return max(max(l.PoolTokens, cacheTokens)*contextTokens/(contextTokens+beyondContext), 1)
+}
+
+// heldTokens is that of one engine.
+func (f fleet) heldTokens(contextTokens int) int {
+	return heldTokens(f.cacheTokens, f.layout, max(contextTokens, 1))
+}
+
+// budgetTokens returns how many tokens one rank's sessions of that mean context should have together.
+func (f fleet) budgetTokens(contextTokens int, sideTime time.Duration) int {
 	tokens := prefillShare * sideTime.Seconds() * f.prefillSpeed
 	if f.cacheTokens > 0 {
-		tokens = min(tokens, cacheShare*float64(f.cacheTokens/f.ranks))
+		tokens = min(tokens, cacheShare*float64(f.heldTokens(contextTokens)/f.ranks))
 	}
 	return int(tokens)
 }
@@ -86,7 +117,7 @@ func (f fleet) budgetTokens(sideTime time.Duration) int {
 // sessions returns how many sessions of that mean context fit the fleet.
 func (f fleet) sessions(contextTokens int, sideTime time.Duration) int {
 	ranks := f.allRanks()
-	n := min(ranks*f.budgetTokens(sideTime)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
+	n := min(ranks*f.budgetTokens(contextTokens, sideTime)/contextTokens, ranks*maxEngineSessions, f.engines*cmp.Or(f.slots, MaxSessions))
 	if f.cacheTokens == 0 {
 		n = min(n, ranks*unknownCacheSessions)
 	}
@@ -109,6 +140,9 @@ func (f fleet) planFlags() string {
 	}
 	if f.cacheTokens > 0 {
 		flags += fmt.Sprintf(" --cache-tokens %d", f.cacheTokens/f.ranks)
+	}
+	if kind, isKnown := f.layout.Kind(); isKnown {
+		flags += " --attention " + kind.String()
 	}
 	return flags
 }

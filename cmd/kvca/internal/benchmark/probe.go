@@ -43,6 +43,8 @@ const (
 	firstPromptTokens   = 512
 	longestPromptTokens = 8192
 	probeAnswerTokens   = 33
+	// leastPromptBlocks lets most of a repeated prompt hit, although a hit ends with a whole block.
+	leastPromptBlocks = 4
 )
 
 // Where hits are read from.
@@ -100,7 +102,8 @@ func (p *prober) measureSpeeds(ctx context.Context) error {
 	p.result.DecodeSpeed = float64(max(short.Answer.Output-1, 1)) / decoding.Seconds()
 
 	longest := max(min(longestPromptTokens, p.engine.usableContext()/2), 2*shortPromptTokens)
-	for tokens := min(firstPromptTokens, longest); ; tokens = min(4*tokens, longest) {
+	first := max(firstPromptTokens, leastPromptBlocks*p.engine.BlockTokens)
+	for tokens := min(first, longest); ; tokens = min(4*tokens, longest) {
 		p.long = probeTurn(tokens, 1)
 		long := p.client.Ask(ctx, p.long)
 		if long.Err != nil {
@@ -238,7 +241,7 @@ func (b *Benchmark) measureBatchSpeeds(ctx context.Context, checks []EngineCheck
 
 // hasRoomFor reports whether a batch fits the engine's slots and cache, as far as those are known.
 func (f *Facts) hasRoomFor(requests int) bool {
-	return requests <= cmp.Or(f.Slots, MaxSessions) && (f.CacheTokens == 0 || requests*speedRequestTokens <= f.CacheTokens)
+	return requests <= cmp.Or(f.Slots, MaxSessions) && (f.CacheTokens == 0 || requests*speedRequestTokens <= heldTokens(f.CacheTokens, f.Layout, speedRequestTokens))
 }
 
 // batchSpeed sends so many short requests at once, and returns the tokens a second of each. It returns 0 if one fails, or if they

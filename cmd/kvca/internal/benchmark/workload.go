@@ -195,7 +195,7 @@ func (s shape) clients(round, count, turns int, f fleet) []client {
 func (s shape) fit(f fleet, sideTime time.Duration) shape {
 	turn := sideTime / turnsPerRound
 	sharing := min(cmp.Or(f.slots, minEngineSessions), minEngineSessions)
-	s.contextTokens = min(s.contextTokens, f.longestRequest()/2, f.budgetTokens(sideTime)/sharing)
+	s.contextTokens = min(s.contextTokens, f.longestRequest()/2, f.budgetTokens(s.contextTokens, sideTime)/sharing)
 	s.answerTokens = min(s.answerTokens, f.tokensWritten(turn*6/10), s.contextTokens/10)
 	s.pause = min(s.pause, turn/4)
 	return s
@@ -262,7 +262,7 @@ func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	if err != nil {
 		return nil, err
 	}
-	overloading := int(cacheOverload*float64(f.engines*f.cacheTokens)) / s.contextTokens
+	overloading := int(cacheOverload*float64(f.engines*f.heldTokens(s.contextTokens))) / s.contextTokens
 	agents := cmp.Or(l.Sessions, overloading)
 	if agents < 1 || agents > MaxSessions {
 		return nil, fmt.Errorf("it takes %d agents to outgrow the caches: want 1 to %d, by other --prompt-tokens or fewer engines", agents, MaxSessions)
@@ -270,7 +270,7 @@ func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	w := s.workload(agents, f)
 	w.fixedSize = true
 	w.takesTurns = true
-	fill := f.cacheFill(demand{contexts: float64(agents * s.contextTokens)})
+	fill := f.cacheFill(demand{contexts: float64(agents * s.contextTokens), clients: agents})
 	w.warnings.add(fill < 1 && agents < overloading, "The agents fill only %.0f %% of the caches, so the run tests no overload. Leave --sessions out to get %d agents.", 100*fill, overloading)
 	return w, nil
 }
