@@ -419,6 +419,11 @@ versus-bench: build ## [versus] kvca bench against nginx, on real vLLM with a GP
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-plan
+versus-plan: build ## [versus] The fleet that kvca plan names, on real vLLM with a GPU's timing and linear attention; takes eight minutes.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_plan.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 .PHONY: versus-tenants
 versus-tenants: build ## [versus] Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
