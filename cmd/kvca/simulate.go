@@ -49,7 +49,6 @@ type simulateSettings struct {
 	sessionWait     string
 	queueWait       time.Duration
 	maxActive       string
-	attention       string
 	cpuTier         float64 // times the GPU cache
 	sharedTier      float64 // GB/s
 	slots           int
@@ -59,6 +58,8 @@ type simulateSettings struct {
 	namedTimeouts, unnamedTimeouts []string
 	// open sets these: what one backend is like, and that in words.
 	profile engine.Profile
+	layout  sim.Layout
+	sglang  bool
 	engine  string
 	// match is how well those backends play the file as it was recorded: good, poor or unknown.
 	match string
@@ -100,7 +101,6 @@ func simulateCommand() *cli.Command {
 			&cli.IntFlag{Name: "add-backends", Usage: "`N` more backends join during the run, as from an autoscaler"},
 			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: defaultAddAfter},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: " + engine.ProfileNames, Value: simulateProfile},
-			attentionFlag(),
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.Float64Flag{Name: "shared-tier", Usage: "pool the backends' --cpu-tier into one KV store, which they read at so many `GB` a second"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
@@ -126,8 +126,7 @@ func simulateCommand() *cli.Command {
 			s := &simulateSettings{
 				file: c.String("trace"), workload: c.String("workload"), policies: c.StringSlice("policy"),
 				nodes: c.Int("nodes"), backends: c.Int("backends"), trace: traceSettingsOf(c, simulateProfile), speed: c.Float64("speed"),
-				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"),
-				limit: c.Int("limit"), attention: c.String("attention"),
+				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"), limit: c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
@@ -141,17 +140,6 @@ func simulateCommand() *cli.Command {
 		},
 	}
 }
-
-// attentionFlag is --attention, of the commands that simulate engines.
-func attentionFlag() cli.Flag {
-	return &cli.StringFlag{
-		Name: "attention", Value: engine.FullAttention.String(),
-		Usage: "`KIND` of the model's attention: full, linear (as Qwen3.5) or window (as Gemma 3). It changes the cache, and not the speeds",
-	}
-}
-
-// attentionWords describe a hybrid model in a report.
-var attentionWords = map[engine.Attention]string{engine.LinearAttention: "linear attention", engine.SlidingWindow: "sliding windows"}
 
 // sharings are the kinds of state that a rival's nodes can share.
 var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.Map, "map-and-loads": rival.MapAndLoads}
@@ -216,9 +204,8 @@ func (s *simulateSettings) check() error {
 	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
 	want(s.cpuTier >= 0 && s.cpuTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d", s.cpuTier, sim.MaxCPUTier)
 	want(s.slots >= 0 && s.slots <= sim.MaxSlots, "slots", "%d: want 0 to %d", s.slots, sim.MaxSlots)
-	attention, err := engine.AttentionNamed(s.attention)
-	want(err == nil, "attention", "%v", err)
-	want(attention == engine.FullAttention || s.slots == 0, "attention", "%s: slots are simulated with full attention only: want it without --slots", attention)
+	attention := s.trace.engines.Attention
+	want(attention == nil || *attention == engine.FullAttention || s.slots == 0, "attention", "%s: slots are simulated with full attention only: want it without --slots", attention)
 	want(s.sharedTier == 0 || s.sharedTier >= 0.001, "shared-tier", "%v: want 0.001 GB/s or more", s.sharedTier)
 	want(s.sharedTier == 0 || s.cpuTier > 0 && s.slots == 0, "shared-tier", "the store is made of the engines' CPU tiers: want it with --cpu-tier and without --slots")
 	want(!s.precise || s.slots == 0 && s.cpuTier == 0, "precise", "only the GPU's shared cache has simulated events: want it without --slots and --cpu-tier")
@@ -251,10 +238,9 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	if slices.Contains(router.PolicyNames(), policy) { // other routers have no such queue
 		maxActive, _ = config.ParseMaxActive(s.maxActive) // check has read it
 	}
-	attention, _ := engine.AttentionNamed(s.attention)       // check has read it
-	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // likewise
+	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // check has read it
 	return sim.Config{
-		Layout: sim.Layout(attention),
+		Layout: s.layout, SGLang: s.sglang,
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
@@ -321,6 +307,9 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 	if err == nil {
 		e := s.trace.engines
 		e.Unfitted = e.Profile != "" || s.workload != ""
+		if _, isReported := r.Fleet.Kind(); isReported && !e.Unfitted || r.Fleet.Slots > 0 { // the flag is a change to try
+			e.Attention = nil
+		}
 		if r.Fleet.Engines == 0 && c.IsSet("backends") {
 			e.Count = s.backends
 			// With both speeds, --backends is the fleet to try, which need not be the one that served the file.
@@ -376,14 +365,18 @@ func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, f
 		fit.Config.CPUTier = s.cpuTier
 	}
 	s.cpuTier = fit.Config.CPUTier
+	if attention := s.trace.engines.Attention; attention != nil {
+		fit.TryAttention(*attention)
+	} else if s.slots > 0 {
+		fit.TryAttention(engine.FullAttention)
+	}
+	s.layout, s.sglang = fit.Config.Layout, fit.Config.SGLang
 	s.profile, s.engine = fit.Config.Profile, fit.String()
 	s.match = fit.Match
 	if !c.IsSet("backends") {
 		s.backends = cmp.Or(r.Fleet.Engines, s.backends)
 	}
-	if attention, _ := engine.AttentionNamed(s.attention); attention != engine.FullAttention { // check has read it
-		s.engine = attentionWords[attention] + "; " + s.engine
-	} else if !c.IsSet("slots") {
+	if s.layout == sim.FullAttention && !c.IsSet("slots") {
 		s.slots = fit.Config.Slots
 	}
 }

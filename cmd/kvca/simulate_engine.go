@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"os"
@@ -29,7 +30,7 @@ func simulateEngineCommand() *cli.Command {
 			&cli.StringFlag{Name: "listen", Usage: "its address, `HOST:PORT`", Value: "127.0.0.1:8000"},
 			&cli.StringFlag{Name: "model", Usage: "`NAME` of the model that it serves", Value: "sim"},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of its timing and cache, as for kvca simulate", Value: "8b"},
-			attentionFlag(),
+			attentionFlag("the profile's"),
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "it has `X` times its GPU cache in CPU memory"},
 			&cli.Float64Flag{Name: "speed", Usage: "its speed relative to a real engine, `X`", Value: 1},
 		},
@@ -46,10 +47,11 @@ func runSimulatedEngine(c *cli.Context) error {
 	if !(speed > 0 && speed <= maxEngineSpeed) {
 		return fmt.Errorf("simulate-engine: --speed: %v is out of range: want more than 0, and %.0f at most", speed, maxEngineSpeed)
 	}
-	attention, err := engine.AttentionNamed(c.String("attention"))
+	attention, err := attentionOf(c)
 	if err != nil {
 		return fmt.Errorf("simulate-engine: --attention: %w", err)
 	}
+	profile.Attention = *cmp.Or(attention, &profile.Attention)
 	tier := c.Float64("cpu-tier")
 	if !(tier >= 0 && tier <= sim.MaxCPUTier) {
 		return fmt.Errorf("simulate-engine: --cpu-tier: %v is out of range: want 0 to %d", tier, sim.MaxCPUTier)
@@ -61,6 +63,6 @@ func runSimulatedEngine(c *cli.Context) error {
 		return fmt.Errorf("simulate-engine: --listen: %w", err)
 	}
 	fmt.Fprintf(c.App.Writer, "serving %s at http://%s\n", c.String("model"), listener.Addr())
-	cfg := engine.ServerConfig{Model: c.String("model"), Profile: profile, Speedup: speed, Attention: attention, CPUTier: tier}
+	cfg := engine.ServerConfig{Model: c.String("model"), Profile: profile, Speedup: speed, CPUTier: tier}
 	return engine.Serve(ctx, listener, engine.NewServer(cfg))
 }

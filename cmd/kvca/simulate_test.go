@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -15,6 +17,8 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
+	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/backend"
 	"kvca/router"
 )
 
@@ -302,11 +306,36 @@ func TestSimulateTakesTheKindOfAttention(t *testing.T) {
 	}
 }
 
+func TestFlagOverridesTheAttentionOfAProfileOrARecording(t *testing.T) {
+	const line = `{"timestamp":0,"input_length":600,"output_length":200,"kvca_version":1,"request":1,"model":"m","units":[[1,6]],"duration_ms":500,` +
+		`"fleet":{"engines":2,"policy":"cost","gpu_tokens":50000,"attention":"linear","block_tokens":784,"pool_tokens":235200,"checkpoint_tokens":2352}}`
+	path := filepath.Join(t.TempDir(), "traffic.jsonl")
+	if err := os.WriteFile(path, []byte(line+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for command, want := range map[string]string{
+		"simulate --trace FILE":                                         "backend: linear attention (reported) in blocks of 784 tokens",
+		"simulate --trace FILE --attention window":                      "backend: sliding windows (given)",
+		"simulate --trace FILE --slots 2":                               "backend: 10000 prompt tokens/s",
+		"simulate --trace FILE --profile 8b":                            "backend: 40000 prompt tokens/s",
+		"simulate --trace FILE --profile qwen3.5-397b":                  "backend: linear attention (assumed) in blocks of 512 tokens",
+		"simulate --trace FILE --profile qwen3.5-397b --attention full": "backend: 39920 prompt tokens/s",
+		"plan FILE":                    "engine: linear attention (reported) in blocks of 784 tokens",
+		"plan FILE --attention window": "engine: sliding windows (given)",
+	} {
+		out, errs, _ := kvca(t, "", strings.Fields(strings.Replace(command, "FILE", path, 1))...)
+		if !strings.Contains(out, want) {
+			t.Errorf("%s: want %q in\n%s%s", command, want, out, errs)
+		}
+	}
+}
+
 func TestWrongAttentionOrTierIsRefused(t *testing.T) {
 	for line, want := range map[string]string{
 		"simulate --workload tenants --attention mamba":            `unknown "mamba": want full, linear or window`,
 		"simulate --workload tenants --attention linear --slots 4": "want it without --slots",
 		"simulate-engine --listen 127.0.0.1:0 --attention mamba":   `--attention: unknown "mamba": want full, linear or window`,
+		"plan traffic.jsonl --attention mamba":                     `unknown "mamba": want full, linear or window`,
 		"simulate-engine --listen 127.0.0.1:0 --cpu-tier -1":       "--cpu-tier: -1 is out of range",
 	} {
 		if _, errs, code := kvca(t, "", strings.Fields(line)...); code == 0 || !strings.Contains(errs, want) {
@@ -349,6 +378,10 @@ func TestSimulatedEngineServesAGatewayAtTheAddressThatItPrints(t *testing.T) {
 		c := r.Pool().Get("e").Status().Capacity
 		return c.Layout.CheckpointTokens > 0 && c.Kind.Value == router.CacheTiers
 	})
+	recorder := &recorder{backends: []backend.Status{r.Pool().Get("e").Status()}, listed: time.Now()}
+	if got, want := recorder.fleetOf("tiny").Layout, (recording.Layout{Attention: "linear", BlockTokens: 512, PoolTokens: 409_600, CheckpointTokens: 1536}); got != want {
+		t.Errorf("a recording has the layout %+v, want %+v", got, want)
+	}
 	stop()
 	if err := <-ended; err != nil {
 		t.Error(err)

@@ -23,7 +23,8 @@ const (
 	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
 		"Mooncake trace, the CSV of Azure or BurstGPT, JSON lines of request bodies as LiteLLM logs them, or agent sessions."
 	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four. The mixtures of\n" +
-		"experts are qwen3-30b on one H100, gpt-oss-120b on two, deepseek-v3 on eight H200, and qwen3-coder-480b on eight B200."
+		"experts are qwen3-30b on one H100, gpt-oss-120b on two, deepseek-v3 on eight H200, and qwen3-coder-480b on eight B200.\n" +
+		"qwen3.5-397b, on eight H200, has experts and linear attention."
 	rivalsHelp = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
 		"events. docs/plan.md describes these and the tuned variants."
@@ -45,6 +46,7 @@ func traceFlags() []cli.Flag {
 	const fromFile = "from the file, or the profile's"
 	return []cli.Flag{
 		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens, as vLLM logs at its start", DefaultText: fromFile},
+		attentionFlag(fromFile),
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
 		&cli.StringFlag{Name: "batch-speeds", Usage: "`LIST` of requests at once and the tokens a second of each, such as 16=60,64=38; needs --decode-speed", DefaultText: fromFile},
@@ -59,13 +61,33 @@ func traceFlags() []cli.Flag {
 	}
 }
 
+// attentionFlag is --attention, of the commands that simulate engines.
+func attentionFlag(defaultText string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "attention", DefaultText: defaultText,
+		Usage: "`KIND` of the model's attention: full, linear (as Qwen3.5) or window (as Gemma 3). It changes the cache, and not the speeds",
+	}
+}
+
+// attentionOf returns the value of --attention, or nil if it is not set or is wrong.
+func attentionOf(c *cli.Context) (*engine.Attention, error) {
+	if !c.IsSet("attention") {
+		return nil, nil
+	}
+	kind, err := engine.AttentionNamed(c.String("attention"))
+	if err != nil {
+		return nil, err
+	}
+	return &kind, nil
+}
+
 // traceSettings holds the values of traceFlags, and of --profile and --backends where they are set.
 type traceSettings struct {
 	file     recording.Options
 	engines  plan.Engines
 	timeUnit string
-	// These are the faults of --from, --to and --batch-speeds.
-	fromErr, toErr, batchSpeedsErr error
+	// These are the faults of --from, --to, --batch-speeds and --attention.
+	fromErr, toErr, batchSpeedsErr, attentionErr error
 }
 
 func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
@@ -83,6 +105,7 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 	s.file.From, s.fromErr = recording.ParseMoment(c.String("from"))
 	s.file.To, s.toErr = recording.ParseMoment(c.String("to"))
 	s.engines.BatchSpeeds, s.batchSpeedsErr = plan.ParseBatchSpeeds(c.String("batch-speeds"))
+	s.engines.Attention, s.attentionErr = attentionOf(c)
 	if c.IsSet("profile") {
 		s.engines.Profile = c.String("profile")
 	}
@@ -104,6 +127,7 @@ func (s *traceSettings) check(wrong *config.Faults) {
 	want(s.batchSpeedsErr == nil, "batch-speeds", "%v", s.batchSpeedsErr)
 	want(len(e.BatchSpeeds) == 0 || e.DecodeSpeed != 0, "batch-speeds", "%v lacks a lone request's speed: want --decode-speed too", e.BatchSpeeds)
 	want(e.MaxRequests >= 0 && e.MaxRequests <= maxNumSeqs, "max-num-seqs", "%d: want 1 to %d", e.MaxRequests, maxNumSeqs)
+	want(s.attentionErr == nil, "attention", "%v", s.attentionErr)
 	want(s.fromErr == nil, "from", "%v", s.fromErr)
 	want(s.toErr == nil, "to", "%v", s.toErr)
 	want(knownUnit, "time-unit", "%q: want s, ms, us or ns", s.timeUnit)

@@ -44,8 +44,11 @@ type Engines struct {
 	// Profile is the name of the one to start from. DefaultProfile is used if nothing shows a speed.
 	Profile, DefaultProfile string
 	// Unfitted keeps the profile, whatever the recording shows.
-	Unfitted    bool
+	Unfitted bool
+	// CacheTokens is the size that an engine logs, which for a hybrid is less than its pool.
 	CacheTokens int
+	// Attention is nil unless the user has named the model's kind.
+	Attention *engine.Attention
 	// CPUTier is the size of the tier of each engine, as a multiple of its GPU cache.
 	CPUTier float64
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
@@ -85,6 +88,8 @@ type Sources struct {
 	Prefill string `json:"prefill_speed"`
 	Decode  string `json:"decode_speed"`
 	Cache   string `json:"cache_size"`
+	// Layout is of the model's kind of attention.
+	Layout string `json:"layout"`
 	// Growth is of how a step grows with the requests that run at once.
 	Growth string `json:"batch_speeds"`
 	// MaxRequests is "" if it is the profile's.
@@ -138,6 +143,19 @@ type Fit struct {
 // NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its size. It fails
 // for an unknown profile, if ctx ends, or with the errors of sim.Run.
 func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Progress) (*Fit, error) {
+	f, err := fitEngines(&simulator{ctx: ctx, progress: progress}, r, e, true)
+	if err != nil || !f.isGuessedHybrid() || f.hitError() <= hitTolerance {
+		return f, err
+	}
+	full, err := fitEngines(&simulator{ctx: ctx, progress: progress}, r, e, false)
+	if err != nil || full.hitError() < f.hitError() {
+		return full, err
+	}
+	return f, nil
+}
+
+// fitEngines makes one fit. With guessAttention, the file's hits may choose a hybrid model.
+func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention bool) (*Fit, error) {
 	lines, fleet := r.Steady()
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
 	lines = slices.DeleteFunc(slices.Clone(lines), func(l *recording.Line) bool { return l.Unanswered != "" })
@@ -150,7 +168,7 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 		f.least = leastSpeeds(lines, fleet.Engines)
 		f.batch = batchOf(answersOf(lines), fleet.Engines)
 		f.recorded = recorded(lines)
-		f.recordedTimes = tokenTimesOf(answersOf(lines))
+		f.recordedTimes = tokenTimesOf(answersOf(lines), 1) // a file shows no engine's own load
 	}
 	if e.Unfitted {
 		fleet = recording.Fleet{Engines: fleet.Engines}
@@ -162,9 +180,9 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
 	}
+	f.chooseAttention(e, fleet, lines, guessAttention)
 	f.chooseGrowth(e)
-	f.chooseMaxRequests(e)
-	s := &simulator{ctx: ctx, progress: progress}
+	f.chooseMaxRequests(e, fleet)
 	if f.recorded != nil && fleet.Policy == "" {
 		f.choosePolicy(s, e)
 	}
@@ -252,9 +270,9 @@ func correction(want, shown, limit float64) float64 {
 }
 
 // chooseMaxRequests sets how many requests an engine runs at once.
-func (f *Fit) chooseMaxRequests(e Engines) {
+func (f *Fit) chooseMaxRequests(e Engines, fleet recording.Fleet) {
 	cfg := &f.Config
-	hasOtherLimit := cfg.Slots > 0 || cfg.MaxActive != 0 || cfg.SessionWait > 0
+	hasOtherLimit := cfg.Slots > 0 || cfg.MaxActive != 0 || cfg.SessionWait > 0 || f.statesFillCache(f.toldCache(e, fleet))
 	switch {
 	case e.MaxRequests > 0:
 		f.Sources.MaxRequests = given
@@ -350,6 +368,7 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 func (f *Fit) explain(r *recording.Recording, e Engines) {
 	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: %s; try a longer recording, or another --profile",
 		strings.Join(f.misses(), ", and "))
+	f.noteAttention(e)
 	f.suggestTier(e)
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
 	p := &f.Config.Profile
@@ -437,6 +456,9 @@ func (f *Fit) FittedFlags() string {
 		batches := BatchSpeeds{{Requests: 8}, {Requests: 32}, {Requests: 128}, {Requests: 32, ContextTokens: 8000}}
 		flags = append(flags, "--batch-speeds "+batches.on(p).String())
 	}
+	if f.isGuessedHybrid() {
+		flags = append(flags, "--attention "+f.attention().String())
+	}
 	add(f.Sources.Cache, "--cache-tokens", float64(p.KVTokens))
 	add(f.Sources.MaxRequests, "--max-num-seqs", float64(p.MaxSeqs))
 	return strings.Join(flags, " ")
@@ -461,7 +483,7 @@ func (f *Fit) String() string {
 	if c.CPUTier > 0 {
 		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
 	}
-	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s%s; otherwise as profile %s, %s",
+	return f.describeAttention() + fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s%s; otherwise as profile %s, %s",
 		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode,
 		describeGrowth(p), f.Sources.Growth, cache, f.describeCosts(), p.Name, hardware[p.Name])
 }

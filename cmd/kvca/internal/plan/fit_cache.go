@@ -34,19 +34,25 @@ func (f *Fit) choosePolicy(s *simulator, e Engines) {
 	}
 }
 
+// toldCache returns the size of the GPU cache that is given or reported, as an engine logs it. It is 0 if there is none.
+func (f *Fit) toldCache(e Engines, fleet recording.Fleet) int {
+	return cmp.Or(e.CacheTokens, f.loggedTokens(fleet.PoolTokens), fleet.GPUTokens)
+}
+
 // chooseCache sets the sizes of the GPU cache and of a CPU tier.
 func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	cfg := &f.Config
-	tokens := cmp.Or(e.CacheTokens, fleet.GPUTokens, f.start.KVTokens)
+	told := f.toldCache(e, fleet)
+	tokens := cmp.Or(told, f.start.KVTokens)
 	switch {
 	case e.CacheTokens > 0:
 		f.Sources.Cache = given
-	case fleet.GPUTokens > 0, fleet.Slots > 0:
+	case told > 0, fleet.Slots > 0:
 		f.Sources.Cache = reported
-		tokens = fleet.GPUTokens
+		tokens = told
 	case f.recorded == nil:
 		f.Sources.Cache = assumed
-	case e.Profile != "" && tokens >= f.batch.tokens && !f.batch.fillsCache && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
+	case e.Profile != "" && tokens >= f.batchTokens() && !f.batch.fillsCache && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
 		f.Sources.Cache = assumed
 	default:
 		f.Sources.Cache = fitted
@@ -65,7 +71,7 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 // simulated ones must not either, so it adds headroom, unless that would give more hits than were recorded.
 func (f *Fit) leastCache(s *simulator) int {
 	const headroom = 1.5
-	least, roomy := max(f.longest, f.batch.tokens), int(headroom*float64(f.batch.tokens))
+	least, roomy := max(f.longest, f.batchTokens()), int(headroom*float64(f.batchTokens()))
 	if roomy <= least || f.batch.fillsCache || f.hitRateWith(s, roomy) > f.recorded.figures().HitRate+hitTolerance {
 		return least
 	}

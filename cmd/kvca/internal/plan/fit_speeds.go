@@ -39,7 +39,7 @@ var profiles = []engine.Profile{engine.Profile8B, engine.Profile32B, engine.Prof
 var hardware = map[string]string{
 	"8b": "an 8B model on one H100", "32b": "a 32B model on two H100", "70b": "a 70B model on four H100",
 	"qwen3-30b": "Qwen3-30B-A3B on one H100", "gpt-oss-120b": "gpt-oss-120b on two H100", "deepseek-v3": "DeepSeek V3 on eight H200",
-	"qwen3-coder-480b": "Qwen3-Coder-480B on eight B200",
+	"qwen3-coder-480b": "Qwen3-Coder-480B on eight B200", "qwen3.5-397b": "Qwen3.5-397B-A17B on eight H200",
 }
 
 // speeds are in seconds: the fixed part of a time to the first token, and the time of one token.

@@ -148,6 +148,8 @@ const (
 // that simulation: each answer keeps its engine's load, and its time changes as the step at that load does.
 type comparison struct {
 	profile engine.Profile // that was simulated
+	// stepsPerPrompt is how many steps a first token takes.
+	stepsPerPrompt float64
 	// speedIsGiven says that the lone step must stay. Otherwise each growth gets the one that gives the recorded level.
 	speedIsGiven bool
 	// showsGrowth is false for a file of which only the level can be compared.
@@ -160,7 +162,7 @@ type comparison struct {
 
 // compareTokenTimes returns nil if too few answers show a time per token.
 func (f *Fit) compareTokenTimes() *comparison {
-	recorded, simulated := f.recordedTimes, tokenTimesOf(f.wholeRun)
+	recorded, simulated := f.recordedTimes, tokenTimesOf(f.wholeRun, f.stepsPerPrompt())
 	if min(len(recorded), len(simulated)) < minStreamed {
 		return nil
 	}
@@ -173,7 +175,7 @@ func (f *Fit) compareTokenTimes() *comparison {
 	}
 	recorded, simulated = recorded.thinned(), simulated.thinned()
 	c := &comparison{
-		profile: f.Config.Profile, speedIsGiven: f.Sources.Decode == given, showsGrowth: showsGrowth,
+		profile: f.Config.Profile, stepsPerPrompt: f.stepsPerPrompt(), speedIsGiven: f.Sources.Decode == given, showsGrowth: showsGrowth,
 		want: recorded.pattern(), errors: chanceErrors(recorded, simulated), simulated: simulated, scratch: slices.Clone(simulated),
 	}
 	for i := level + 1; i < patternFigures; i++ {
@@ -234,7 +236,7 @@ func (c *comparison) profileWith(g growth) engine.Profile {
 	scaleDecode(&p, c.speedFactor(growthOf(&p))*c.profile.DecodeStep.Seconds()/p.DecodeStep.Seconds()) // makes up for rounded costs
 	usual, before := c.simulated.mean().load, growthOf(&c.profile)
 	added := g.unreadExperts(usual)*p.DecodeStep.Seconds() - before.unreadExperts(usual)*c.profile.DecodeStep.Seconds()
-	p.Overhead = max(p.Overhead-recording.Millis(1000*added), 0)
+	p.Overhead = max(p.Overhead-recording.Millis(1000*c.stepsPerPrompt*added), 0)
 	return p
 }
 

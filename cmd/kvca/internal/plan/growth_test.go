@@ -46,7 +46,7 @@ func TestQuietFleetShowsHowItsStepsGrow(t *testing.T) {
 func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 	longtest.SkipIfShort(t)
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
-	p := d.plan(t, 3, Engines{})
+	p := d.plan(t, d.record(t, 3, ""), Engines{})
 	if r := p.Range; r == nil || r.Least > d.needed || p.Setups[0].Needed < max(r.Most, d.needed) || p.Match != "unknown" {
 		t.Fatalf("the plan names %d of %+v, and is %s", p.Setups[0].Needed, r, p.Match)
 	}
@@ -60,7 +60,7 @@ func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 			t.Errorf("want %q in %s", want, text)
 		}
 	}
-	if p := d.plan(t, 3, d.measuredSpeeds()); p.Match != "good" || p.Range != nil || !slices.Contains([]int{6, 7}, p.Setups[0].Needed) {
+	if p := d.plan(t, d.record(t, 3, ""), d.measuredSpeeds()); p.Match != "good" || p.Range != nil || !slices.Contains([]int{6, 7}, p.Setups[0].Needed) {
 		t.Errorf("with given speeds, the plan names %d of %+v, and is %s", p.Setups[0].Needed, p.Range, p.Match)
 	}
 }
@@ -73,12 +73,12 @@ func TestGrowthIsKeptForAFleetThatDidNotServeTheFile(t *testing.T) {
 
 func TestOnlyAWholeRunHasIdleEnds(t *testing.T) {
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
-	cut := tokenTimesOf(d.play(t, 4, "cost"))
+	cut := tokenTimesOf(d.play(t, 4, "cost"), 1)
 	if middle := cut.middle(); cut.hasIdleEnds() || middle[0].from < 25 || middle[len(middle)-1].from > 80 {
 		t.Errorf("want busy ends, which are left out: the middle is from %.0f to %.0f s", middle[0].from, middle[len(middle)-1].from)
 	}
 	d.from, d.to = 0, time.Hour
-	if !tokenTimesOf(d.play(t, 4, "cost")).hasIdleEnds() {
+	if !tokenTimesOf(d.play(t, 4, "cost"), 1).hasIdleEnds() {
 		t.Error("the whole run has no idle ends")
 	}
 }

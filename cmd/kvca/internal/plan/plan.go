@@ -409,7 +409,7 @@ func (p *Plan) sizeAlternatives(s *simulator, f *Fit, w *sizing) []Setup {
 	planned := best.config
 	planned.Backends = cmp.Or(best.Needed, w.most)
 	sized := []Setup{*best}
-	for _, profile := range f.extremesAt(tokenTimesOf(s.run(planned, w.played)).mean().load) {
+	for _, profile := range f.extremesAt(tokenTimesOf(s.run(planned, w.played), f.stepsPerPrompt()).mean().load) {
 		other := Setup{Name: best.Name, config: best.config}
 		other.takeTiming(profile)
 		other.Needed = other.fewestNear(planned.Backends, w.targets, s, w)

@@ -26,6 +26,7 @@ func (d dice) between(low, high float64) float64 { return low * math.Pow(high/lo
 // draw is random traffic on random engines, with targets and the fleet that they truly need.
 type draw struct {
 	truth       engine.Profile
+	attention   engine.Attention
 	application trace.Application
 	traffic     *trace.Trace
 	// A file has the requests that arrived from from to to. In half of the draws, traffic runs before and after that.
@@ -35,9 +36,9 @@ type draw struct {
 }
 
 // newDraw has experts for odd seeds. It draws the traffic again until it needs at least four engines, so that half is still a fleet.
-func newDraw(t *testing.T, seed uint64) *draw {
+func newDraw(t *testing.T, seed uint64, attention engine.Attention) *draw {
 	chance := dice{rand.New(rand.NewPCG(seed, 103))}
-	d := &draw{truth: drawDense(chance)}
+	d := &draw{truth: drawDense(chance), attention: attention}
 	if seed%2 == 1 {
 		d.truth = d.truth.WithRandomExperts(chance.Rand)
 	}
@@ -111,13 +112,32 @@ func (d *draw) drawTargets(t *testing.T, chance dice, engines int) {
 	}
 }
 
-// play returns the answers that a file would have, on so many of the true engines. Its seed is not that of a plan.
+// config describes so many of the true engines. Its seed is not that of a plan.
+func (d *draw) config(engines int, policy string) sim.Config {
+	return sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Layout: sim.Layout(d.attention), Seed: 7}
+}
+
+// layout returns what the true engines report.
+func (d *draw) layout() recording.Layout {
+	l := d.config(1, "cost").EngineLayout()
+	told := recording.Layout{Attention: d.attention.String(), BlockTokens: l.Profile.BlockTokens}
+	if d.attention != engine.FullAttention {
+		told.PoolTokens = l.Profile.KVTokens
+	}
+	if d.attention == engine.LinearAttention {
+		told.CheckpointTokens = l.CheckpointTokens()
+	}
+	return told
+}
+
+// play returns the answers that a file would have, on so many of the true engines.
 func (d *draw) play(t *testing.T, engines int, policy string) (all answers) {
-	cfg := sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Seed: 7, OnAnswer: func(a sim.Answer) {
+	cfg := d.config(engines, policy)
+	cfg.OnAnswer = func(a sim.Answer) {
 		if a.Arrived >= d.from && a.Arrived < d.to {
 			all = append(all, a)
 		}
-	}}
+	}
 	if _, err := sim.Run(t.Context(), cfg, d.traffic); err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +155,7 @@ func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.
 			}
 		}
 	}
-	r := &recording.Recording{Fleet: recording.Fleet{Engines: engines, Policy: "cost", GPUTokens: d.truth.KVTokens}, HasCachedTokens: true}
+	r := &recording.Recording{Fleet: recording.Fleet{Engines: engines, Policy: "cost", GPUTokens: d.truth.KVTokens, Layout: d.layout()}, HasCachedTokens: true}
 	if otherPolicy != "" {
 		r.Fleet.Policy = ""
 	}

@@ -1,10 +1,15 @@
 package plan
 
 import (
+	"cmp"
 	"flag"
+	"fmt"
 	"math"
+	"strings"
 	"testing"
 
+	"kvca/bench/engine"
+	"kvca/bench/sim"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
 )
@@ -17,9 +22,8 @@ var (
 	givenSpeeds = flag.Bool("given-speeds", false, "give its plans the decode speeds that kvca bench would measure")
 )
 
-// plan sizes KVCA's fleet by a recording on so many engines. It is New without the other set-ups.
-func (d *draw) plan(t *testing.T, engines int, e Engines) *Plan {
-	r := d.record(t, engines, *loggedBy)
+// plan sizes KVCA's fleet by a recording. It is New without the other set-ups.
+func (d *draw) plan(t *testing.T, r *recording.Recording, e Engines) *Plan {
 	e.Goal = recording.Millis(1000 * d.targets.TTFT)
 	f := mustFit(t, r, e)
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
@@ -30,7 +34,7 @@ func (d *draw) plan(t *testing.T, engines int, e Engines) *Plan {
 	w := p.newSizing(r, f)
 	p.runAmple(s, w)
 	p.chooseEngines(s, f, w)
-	p.Setups[0].size(engines, s, w)
+	p.Setups[0].size(r.Fleet.Engines, s, w)
 	p.judgeAnswer(r, f, w)
 	if s.err != nil {
 		t.Fatal(s.err)
@@ -44,39 +48,97 @@ func (d *draw) measuredSpeeds() Engines {
 	return Engines{DecodeSpeed: speeds[0].Speed, BatchSpeeds: speeds[1:]}
 }
 
-func TestStudyPlansOfRandomDraws(t *testing.T) {
-	longtest.SkipUnlessStudies(t)
-	var plans, good, near, tooSmall int
+// planTally counts the plans of one kind of attention, from one kind of file.
+type planTally struct {
+	plans, good, near, tooSmall int
+	// hybrids are the plans whose engines have linear attention or sliding windows. silent are the poor ones that don't name --attention.
+	hybrids, poor, silent int
+}
+
+func (c *planTally) add(d *draw, p *Plan) {
+	c.plans++
+	if p.Setups[0].config.Layout != sim.FullAttention {
+		c.hybrids++
+	}
+	switch lacking := float64(d.needed - p.Setups[0].Needed); p.Match {
+	case "poor":
+		c.poor++
+		if !strings.Contains(fmt.Sprint(p.Notes), "--attention") {
+			c.silent++
+		}
+	case "good":
+		c.good++
+		if math.Abs(lacking) <= float64(d.needed)/3 {
+			c.near++
+		}
+		if lacking > max(0.15*float64(d.needed), 1) {
+			c.tooSmall++
+		}
+	}
+}
+
+// planDraws plans each draw from a file of half the fleet that it needs, and from one of twice that fleet.
+func planDraws(t *testing.T, attention engine.Attention, file func(*draw, int) *recording.Recording) (tally planTally) {
 	for seed := *firstDraw; seed < *firstDraw+*drawCount; seed++ {
-		d := newDraw(t, seed)
+		d := newDraw(t, seed, attention)
 		t.Logf("draw %d needs %d: %v", seed, d.needed, d)
 		var e Engines
 		if *givenSpeeds {
 			e = d.measuredSpeeds()
 		}
 		for _, engines := range []int{d.needed / 2, 2 * d.needed} {
-			p := d.plan(t, engines, e)
+			p := d.plan(t, file(d, engines), e)
 			named := p.Setups[0].Needed
-			t.Logf("  recorded on %d, the plan names %d: %s, with the range %v", engines, named, p.Match, p.Range)
+			t.Logf("  recorded on %d, the plan names %d: %s, with the range %v; hit rates %.2f and %.2f simulated; layout %s",
+				engines, named, p.Match, p.Range, p.Recorded.HitRate, p.Simulated.HitRate, p.Sources.Layout)
 			if fewer := p.Setups[0].find(named - 1); fewer != nil {
 				t.Logf("    one engine fewer misses %v", fewer.Misses)
 			}
-			plans++
-			if p.Match != "good" {
-				continue
-			}
-			good++
-			lacking := float64(d.needed - named)
-			if math.Abs(lacking) <= float64(d.needed)/3 {
-				near++
-			}
-			if lacking > max(0.15*float64(d.needed), 1) {
-				tooSmall++
-			}
+			tally.add(d, p)
 		}
 	}
-	t.Logf("%d plans: %d good, %d of those within a third of the truth, and %d too small", plans, good, near, tooSmall)
-	if tooSmall > 0 || *drawCount >= 40 && 2*near < plans {
-		t.Error("want no good plan that is over 15 % and one engine too small, and half of all plans good and within a third")
+	t.Logf("%d plans: %d good, %d of those within a third of the truth, and %d too small; %d poor; %d for a hybrid",
+		tally.plans, tally.good, tally.near, tally.tooSmall, tally.poor, tally.hybrids)
+	if tally.tooSmall > 0 {
+		t.Error("want no good plan that is over 15 % and one engine too small")
+	}
+	return tally
+}
+
+var attentions = []engine.Attention{engine.FullAttention, engine.LinearAttention, engine.SlidingWindow}
+
+func TestStudyPlansOfRandomDraws(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	var full planTally
+	for _, attention := range attentions {
+		t.Run(attention.String(), func(t *testing.T) {
+			tally := planDraws(t, attention, func(d *draw, engines int) *recording.Recording { return d.record(t, engines, *loggedBy) })
+			switch {
+			case *drawCount < 40:
+			case attention == engine.FullAttention:
+				if full = tally; 2*tally.near < tally.plans {
+					t.Error("want half of all plans good and within a third")
+				}
+			case float64(tally.good) < 0.8*float64(full.good):
+				t.Errorf("want 80 %% as many good plans as the %d of full attention", full.good)
+			}
+		})
+	}
+}
+
+// A log of another proxy names neither its router nor its engines' layout. The user gives the size that vLLM logs.
+func TestStudyPlansOfRandomDrawsAsLogs(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	for _, attention := range attentions {
+		t.Run(attention.String(), func(t *testing.T) {
+			tally := planDraws(t, attention, func(d *draw, engines int) *recording.Recording {
+				r := d.record(t, engines, cmp.Or(*loggedBy, "cost"))
+				r.Fleet.Layout = recording.Layout{}
+				return r
+			})
+			if tally.silent > 0 {
+				t.Errorf("%d poor plans don't name --attention", tally.silent)
+			}
+		})
 	}
 }

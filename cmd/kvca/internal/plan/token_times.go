@@ -36,8 +36,8 @@ type tokenTime struct {
 // tokenTimes are in the order of their requests' arrivals.
 type tokenTimes []tokenTime
 
-// tokenTimesOf leaves out short answers, whose times depend on luck more than on the load.
-func tokenTimesOf(all answers) (times tokenTimes) {
+// tokenTimesOf leaves out short answers, whose times depend on luck more than on the load. A prompt takes so many steps.
+func tokenTimesOf(all answers, stepsPerPrompt float64) (times tokenTimes) {
 	decoded := all.decoded().where(func(a sim.Answer) bool { return end(a) > firstToken(a) })
 	meanOutput := all.mean(func(a sim.Answer) float64 { return float64(a.OutputTokens) })
 	ofFleet := meanLoads(decoded, func(sim.Answer) int { return 0 })
@@ -45,7 +45,7 @@ func tokenTimesOf(all answers) (times tokenTimes) {
 	for i, a := range decoded {
 		if float64(a.OutputTokens) >= meanOutput/3 {
 			own := ofEngine[i]
-			own.promptSteps = 1 - math.Exp(-(own.requests-1)/meanOutput)
+			own.promptSteps = 1 - math.Exp(-stepsPerPrompt*(own.requests-1)/meanOutput)
 			times = append(times, tokenTime{tpot(a), firstToken(a), end(a), ofFleet[i].requests, own})
 		}
 	}

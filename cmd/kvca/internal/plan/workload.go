@@ -81,7 +81,7 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 		r, start := request(l, &answers), float64(l.Timestamp-lines[0].Timestamp)
 		cached := 0
 		if recording.Millis(start) < warmTime {
-			cached = origins.cachedBefore(r.Names, l.Cached/trace.UnitTokens)
+			cached = origins.cachedBefore(r.Names, recording.Units(l.Cached))
 		}
 		before, continues := places[l.After]
 		own := conversation{len(w.Sessions), 1}
@@ -145,7 +145,8 @@ func (w workload) withWarmUp() (t *trace.Trace, requests int) {
 	for i := range w.Sessions {
 		if names := w.cachedNames(i); len(names) > 0 && !sent[names[len(names)-1]] {
 			sent[names[len(names)-1]] = true
-			r := trace.Request{After: -1, PromptTokens: len(names)*trace.UnitTokens + 1, OutputTokens: 1, Names: names}
+			// Units are rounded to the nearest, so a hybrid's block may end up to half a unit behind them.
+			r := trace.Request{After: -1, PromptTokens: len(names)*trace.UnitTokens + trace.UnitTokens/2, OutputTokens: 1, Names: names}
 			t.Sessions = append(t.Sessions, trace.Session{Requests: []trace.Request{r}})
 		}
 	}
