@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"kvca/bench/engine"
-
 	"kvca/bench/simtest/longtest"
+	"kvca/router"
 )
 
 func withAbortPaths(c *rigConfig) {
@@ -68,6 +68,16 @@ func TestAbortedRequestIsNotRetried(t *testing.T) {
 		f.want(f.ask("/abort_request", `{"abort_all":true}`), 200)
 		f.want(<-pending, 410, "request_aborted")
 	}, with(withAbortPaths))
+}
+
+func TestAbortNeedsNoPeerWhileAutoHoldsNothing(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", chatAnswer).route("/abort_request", status(200))
+		f.want(f.ask("/abort_request", `{"abort_all":true}`), 200)
+	}, with(withAbortPaths), with(func(c *rigConfig) {
+		c.SessionWait = router.AutoSessionWait
+		c.AbortAtPeers = func(context.Context, []byte) []string { return []string{"silent"} }
+	}))
 }
 
 func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {

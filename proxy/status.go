@@ -73,10 +73,7 @@ func (p *Proxy) statusNotes() clusterstatus.Notes {
 	if p.env.OwnFaults != nil {
 		notes.Faults = p.env.OwnFaults()
 	}
-	notes.Faults.QueueFallback = clusterstatus.QueueFallback(p.env.Queue)
-	if p.config().SessionWait != router.AutoSessionWait { // by its own default, a scheduler of release 0.11.0 orders no turns
-		notes.Faults.QueueFallback = clusterstatus.QueueFallback(p.env.Queue, p.env.SessionQueue)
-	}
+	notes.Faults.QueueFallback = clusterstatus.QueueFallback(p.env.Queue, p.env.SessionQueue)
 	if p.env.Differences != nil {
 		notes.Differences = p.env.Differences()
 	}

@@ -146,7 +146,8 @@ var requestColumns = []statusview.RankedColumn[dashboard.Request]{
 	{Title: "MISS", Rank: 5, Cell: func(r *dashboard.Request) string { return string(r.MissCause) }},
 	{Title: "TTFT", Rank: 1, Cell: firstTokenText},
 	{Title: "TOOK", Cell: func(r *dashboard.Request) string { return durationText(r.Duration) }},
-	{Title: "MAIN DELAY", Cell: mainDelayText},
+	{Title: "MAIN DELAY", Cell: func(r *dashboard.Request) string { return r.MainDelay }},
+	{Title: "HELD", Rank: 1, Cell: heldText},
 }
 
 // writeRequestList prints a line for each request. The width 0 is unlimited.
@@ -255,15 +256,7 @@ func heldText(r *dashboard.Request) string {
 	if r.Held == 0 {
 		return ""
 	}
-	return durationText(r.Held) + ", while sessions took turns at the caches"
-}
-
-// mainDelayText says how much of a wait in the queue was a hold.
-func mainDelayText(r *dashboard.Request) string {
-	if r.Held == 0 || r.MainDelay != "queue" {
-		return r.MainDelay
-	}
-	return fmt.Sprintf("queue (held %s)", durationText(r.Held))
+	return durationText(r.Held)
 }
 
 // backlogText is "" if the engine had no backlog.

@@ -14,7 +14,8 @@ import (
 
 const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"outdated_nodes":["gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",
 	"model":"llama","result":"answered","status":200,"backend":"gpu-1","attempts":2,"failed_attempts":[{"backend":"gpu-2","status":503,"failure":"status","duration_ms":12}],
-	"prompt_tokens":900,"cached_tokens":0,"output_tokens":null,"miss_cause":"evicted","missed_tokens":800,"duration_ms":9000,"first_token_ms":6600,"backlog":3,"main_delay":"queue",
+	"prompt_tokens":900,"cached_tokens":0,"output_tokens":null,"miss_cause":"evicted","missed_tokens":800,"duration_ms":9000,"first_token_ms":6600,"backlog":3,
+	"held_ms":5000,"main_delay":"queue",
 	"timeline":[{"stage":"queue","ms":6000},{"stage":"prefill","ms":600},{"stage":"decode","ms":2400}]}]}`
 
 func TestRequestsPrintsTheTimelineAndNamesMissingNodes(t *testing.T) {
@@ -24,6 +25,7 @@ func TestRequestsPrintsTheTimelineAndNamesMissingNodes(t *testing.T) {
 failed at    gpu-2 after 12 ms: status 503
 tokens       900 prompt, 0 cached
 cache miss   evicted: 800 tokens computed again
+held         5.0 s
 backlog      3 waiting inside the engine
 first token  6.6 s
 took         9.0 s, main delay: queue
@@ -34,6 +36,14 @@ took         9.0 s, main delay: queue
 	const missing = "The requests of gw-2 are missing: it did not answer.\nThe requests of gw-3 are missing: it runs a release that can't list them.\n"
 	if out, errs, _ := kvca(t, "", "requests", "ticket-4711", "--admin", node.URL); !strings.HasSuffix(out, want) || errs != missing {
 		t.Errorf("printed:\n%s%s", out, errs)
+	}
+}
+
+func TestRequestListShowsForHowLongTurnsWereHeld(t *testing.T) {
+	var out strings.Builder
+	list := &dashboard.RequestList{Requests: []dashboard.Request{{RequestID: "a", Duration: 45_000, Held: 40_000, MainDelay: "queue"}}}
+	if err := writeRequestList(&out, list, 80); err != nil || !strings.Contains(out.String(), "HELD\n") || !strings.Contains(out.String(), " 40.0 s\n") {
+		t.Errorf("error %v, printed:\n%s", err, &out)
 	}
 }
 

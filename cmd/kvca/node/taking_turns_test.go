@@ -199,6 +199,23 @@ func (f *operatedFleet) beginUpload(bytes int) io.Closer {
 	return conn
 }
 
+func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("")
+		f.keepSending(patientAgents("", 16))
+		f.awaitHeldTurns(n)
+		behindProxy := &operatedFleet{T: f.T, sending: f.sending, http: &http.Client{Transport: f.http.Transport, Timeout: 20 * time.Second}}
+		behindProxy.entrance.Store(f.entrance.Load())
+		for id := range uint64(5) {
+			behindProxy.ask(patientAgents("", 1), id, 0)
+		}
+		if s := f.statusOf(n).Sessions; len(s.Models) > 0 && (s.Models[0].TakingTurns || s.Models[0].Waiting > 0) {
+			f.Errorf("turns are still held: %+v", s)
+		}
+		f.expectNoFailure()
+	})
+}
+
 func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("")

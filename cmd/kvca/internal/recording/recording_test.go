@@ -14,6 +14,7 @@ import (
 
 	"kvca/proxy/observe"
 	"kvca/proxy/observe/tap"
+	"kvca/router"
 	"kvca/state/chain"
 )
 
@@ -72,6 +73,23 @@ func TestATraceOfRelease030OpensWhole(t *testing.T) {
 		want["hash_ids"] = nil // units has the same in finer steps
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("line %d is read as %s", i+1, again)
+		}
+	}
+}
+
+func TestSessionWaitOfTheGatewayIsRecorded(t *testing.T) {
+	for _, wait := range []time.Duration{router.AutoSessionWait, 0, time.Hour} {
+		var out bytes.Buffer
+		w := NewWriter(&out, func(string) Fleet { return Fleet{Engines: 1} })
+		prompt := observe.Prompt{BlockSize: 512, Bytes: 400, Marks: []chain.Mark{{Bytes: 400, Hash: 1}}}
+		request := &tap.Request{Prompt: prompt, Model: "m", Duration: time.Millisecond, PromptTokens: 100, OutputTokens: 7}
+		w.Add(map[string]*tap.Batch{"a": {Now: time.Second, SessionWait: wait, Requests: []*tap.Request{request}}}, time.Second)
+		if err := w.Flush(); err != nil {
+			t.Fatal(err)
+		}
+		text := out.String()
+		if r, err := read(&out, 0, Options{}); err != nil || r.Fleet.SessionLimit() != wait {
+			t.Errorf("%v is recorded as %s; error %v", wait, text, err)
 		}
 	}
 }
