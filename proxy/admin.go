@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/dashboard"
 	"kvca/proxy/internal/admin"
 	"kvca/proxy/kvlookup"
+	"kvca/proxy/tenant"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -56,7 +57,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 	p := c.Proxy
 	if c.Cluster == nil {
 		self := state.Member{Name: p.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}
-		c.Cluster = &singleNode{self: self, pool: p.env.Pool}
+		c.Cluster = &singleNode{self: self, pool: p.env.Pool, limiter: p.env.Limiter}
 	}
 	handler := (&admin.API{
 		Pool: p.env.Pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
@@ -102,8 +103,9 @@ type Cluster interface {
 
 // singleNode is the cluster of a node that has no peers and opens no ports for any.
 type singleNode struct {
-	self state.Member
-	pool *backend.Pool
+	self    state.Member
+	pool    *backend.Pool
+	limiter *tenant.Limiter // nil for none
 }
 
 func (a *singleNode) Ready() bool { return true }
@@ -112,7 +114,12 @@ func (a *singleNode) Drained(string, bool) {}
 
 func (a *singleNode) Added(backend.Config) error { return nil }
 
-func (a *singleNode) Limits(int) []quota.Status { return nil }
+func (a *singleNode) Limits(most int) []quota.Status {
+	if a.limiter == nil {
+		return nil
+	}
+	return a.limiter.LocalStatus(a.self.Name, most)
+}
 
 func (a *singleNode) Removed(string) {}
 

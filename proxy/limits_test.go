@@ -2,11 +2,13 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -237,5 +239,24 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 				time.Sleep(100 * time.Second) // the debt of the first round is paid
 			}
 		}, with(withLocalLimiter), withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
+	}
+}
+
+func TestStatusOfASingleNodeListsTheLimitsInUse(t *testing.T) {
+	var now atomic.Int64
+	g := newRig(t, 1, with(func(c *rigConfig) {
+		c.Tenants = people{"a": {Name: "acme", Limits: tenant.Limits{Requests: 2}, PerModel: map[string]tenant.Limits{"m": {Concurrent: 3}}}}
+		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Duration(now.Load()) }), nil)
+	}))
+	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
+	now.Store(int64(time.Second))
+	_, text := g.adminDo("GET", "/cluster/status", "")
+	var s struct{ Limits []quota.Status }
+	if err := json.Unmarshal([]byte(text), &s); err != nil || len(s.Limits) != 2 {
+		t.Fatalf("%v, limits %+v, want 2", err, s.Limits)
+	}
+	whole, ofModel := s.Limits[0], s.Limits[1]
+	if whole.Tenant != "acme" || whole.Limit.Requests != 2 || whole.Cluster.Requests <= 0 || ofModel.Model != "m" || ofModel.Limit.Concurrent != 3 {
+		t.Errorf("the limits are %+v and %+v", whole, ofModel)
 	}
 }

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"cmp"
 	"context"
 	"hash/maphash"
 	"slices"
@@ -540,11 +539,7 @@ func (q *Quotas) Status(most int) []quota.Status {
 		q.updateOwner(k, v, now)
 		list = append(list, k.status(v, now))
 	})
-	used := func(s quota.Status) float64 { return cmp.Or(s.Cluster, &s.Here).Requests }
-	slices.SortFunc(list, func(a, b quota.Status) int {
-		return cmp.Or(cmp.Compare(used(b), used(a)), strings.Compare(a.Tenant, b.Tenant), strings.Compare(a.Model, b.Model))
-	})
-	return list[:min(max(most, 0), len(list))]
+	return quota.Busiest(list, most)
 }
 
 func (k *quotaKey) status(v *cluster.View, now time.Duration) quota.Status {

@@ -23,7 +23,7 @@
 // A Limiter holds a tenant to its Limits, across nodes (limiter.go).
 //
 // Tokens are estimated from the prompt's length and corrected by the engine's count, or by the events of a stream
-// without usage. A request may overdraw the budget by 15 seconds' worth. One that is refused or fails before any
+// without usage. A request may overdraw the budget, by a day's worth at most. One that is refused or fails before any
 // output costs no tokens. One whose client leaves while an engine has it costs the estimate, and the endpoint picker
 // can't tell that from a stream that Envoy cuts. The limit on concurrency counts open requests only, and so no
 // background responses.

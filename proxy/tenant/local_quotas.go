@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,6 +23,7 @@ type localKey struct {
 	book  quota.LocalLimiter // token buckets for requests and for tokens
 	limit quota.Limit
 	inUse int // open requests
+	use   quota.UseMeter
 }
 
 const (
@@ -55,13 +57,17 @@ func (q *Local) Acquire(_ context.Context, key string, l quota.Limit, tokens int
 	v := k.book.Take(now, l, k.inUse, max(tokens, 1))
 	if v.OK {
 		k.inUse++
+		k.use.Add(now, 1, max(tokens, 1))
 	}
 	return v
 }
 
 // Settle implements Quotas. It charges further tokens, or refunds them if they are negative, and refunds no request.
 func (q *Local) Settle(key string, tokens int64) {
-	q.change(key, func(k *localKey, now time.Duration) { k.book.Settle(now, k.limit, 0, tokens) })
+	q.change(key, func(k *localKey, now time.Duration) {
+		k.book.Settle(now, k.limit, 0, tokens)
+		k.use.Add(now, 0, tokens)
+	})
 }
 
 // Release implements Quotas.
@@ -73,8 +79,33 @@ func (q *Local) Release(key string) {
 func (q *Local) Cancel(key string, tokens int64) {
 	q.change(key, func(k *localKey, now time.Duration) {
 		k.book.Settle(now, k.limit, 1, -max(tokens, 1))
+		k.use.Add(now, -1, -max(tokens, 1))
 		k.inUse = max(k.inUse-1, 0)
 	})
+}
+
+// LocalStatus lists the busiest limits of a node without a cluster, up to most. It is nil unless the limiter's Quotas are Local.
+func (l *Limiter) LocalStatus(node string, most int) []quota.Status {
+	q, isLocal := l.quotas.(*Local)
+	if !isLocal {
+		return nil
+	}
+	return quota.Busiest(q.status(node), most)
+}
+
+func (q *Local) status(node string) (list []quota.Status) {
+	now := q.now()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.sweep(now)
+	for name, k := range q.keys {
+		use := k.use.Rates(now, k.inUse)
+		s := quota.Status{Owner: node, Here: use, Cluster: &use}
+		s.Tenant, s.Model, _ = strings.Cut(name, "\n")
+		s.Limit = quota.Rates{Requests: k.limit.Requests, Tokens: k.limit.Tokens, Concurrent: k.limit.Concurrent}
+		list = append(list, s)
+	}
+	return list
 }
 
 func (q *Local) change(key string, do func(k *localKey, now time.Duration)) {

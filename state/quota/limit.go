@@ -1,7 +1,10 @@
 package quota
 
 import (
+	"cmp"
 	"math"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -150,6 +153,30 @@ type Rates struct {
 	Requests   float64 `json:"requests_per_second"`
 	Tokens     float64 `json:"tokens_per_second"`
 	Concurrent int     `json:"concurrent"`
+}
+
+// Busiest sorts keys by their requests a second, the most first, and returns at most so many.
+func Busiest(list []Status, most int) []Status {
+	used := func(s Status) float64 { return cmp.Or(s.Cluster, &s.Here).Requests }
+	slices.SortFunc(list, func(a, b Status) int {
+		return cmp.Or(cmp.Compare(used(b), used(a)), strings.Compare(a.Tenant, b.Tenant), strings.Compare(a.Model, b.Model))
+	})
+	return list[:min(max(most, 0), len(list))]
+}
+
+// UseMeter measures a key's requests and tokens a second, mostly over the last 250 ms. It is not safe for concurrent use.
+type UseMeter struct{ requests, tokens meter }
+
+// Add counts requests and tokens. Either is negative for a refund.
+func (u *UseMeter) Add(now time.Duration, requests, tokens int64) {
+	u.requests.add(now, float64(requests))
+	u.tokens.add(now, float64(tokens))
+}
+
+// Rates returns the use, with so many open requests.
+func (u *UseMeter) Rates(now time.Duration, open int) Rates {
+	u.Add(now, 0, 0)
+	return Rates{Requests: max(u.requests.rate, 0), Tokens: max(u.tokens.rate, 0), Concurrent: open}
 }
 
 // bucket is a token bucket whose level can be negative.
