@@ -167,7 +167,7 @@ lint: ## [checks] Lint the Python, shell and JavaScript files; needs Python and 
 
 .PHONY: docs
 docs: ## [daily] Regenerate the manual's tables, and check its links.
-	$(GO) test ./cmd/kvca -run '^TestManual' -update
+	$(GO) test ./proxy/internal/finding ./cmd/kvca -run '^TestManual' -update
 
 .PHONY: format
 format: tools ## [checks] Check the formatting of the Go files; changes nothing.
@@ -410,8 +410,8 @@ versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, v
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-leads
-versus-leads: build ## [versus] README's table: KVCA, nginx and the best other router, with DeepSeek V3's timing; takes 35 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg llm-d envoy
+versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes 50 minutes.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
 
 .PHONY: versus-bench

@@ -72,7 +72,11 @@ func cachingOff(backends []Backend) (found []Finding) {
 }
 
 // thrashing reports the overloaded models, unless the backends with another finding about their cache are the cause.
-func thrashing(f *Fleet, missing []Finding) (found []Finding) {
+func thrashing(f *Fleet) (found []Finding) {
+	if len(f.Overloads) == 0 {
+		return nil
+	}
+	missing := slices.Concat(cachingOff(f.Backends), balancers(f.Backends))
 	for _, o := range f.Overloads {
 		var engines, off float64
 		for _, b := range f.serving(o.Model) {

@@ -7,9 +7,6 @@ import (
 	"kvca/proxy/internal/dialect"
 )
 
-// CutPrompts is the kind of finding for an engine that has shortened prompts to fit its context.
-const CutPrompts = "cut_prompts"
-
 // cutPrompts reports a single cut too, since nothing else tells the client or the operator of it.
 func cutPrompts(backends []Backend) (found []Finding) {
 	for _, b := range backends {

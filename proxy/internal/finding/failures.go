@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	stats "kvca/proxy/internal/backendstats"
-	"kvca/proxy/internal/crash"
 )
 
 // This file has the findings about failures: errors, cut or empty answers, restarts, a proxy's time limit, and requests that crash
@@ -139,13 +138,14 @@ func failsTooOften(own, others ratio) bool {
 
 // restartingEngines finds engines that restart again and again, unless their like do so too. A balancer only
 // seems to restart.
-func restartingEngines(backends []Backend, balancers []Finding) (found []Finding) {
+func restartingEngines(backends []Backend) (found []Finding) {
+	balancing := balancers(backends)
 	of := func(b *Backend) ratio { return ratio{float64(b.RecentRestarts), 1} }
 	all := compare(backends, of)
 	for i := range backends {
 		b := &backends[i]
 		own := of(b)
-		if own.part < max(minRestarts, failureFactor*all.others(b, own).share()) || names(balancers, b) {
+		if own.part < max(minRestarts, failureFactor*all.others(b, own).share()) || names(balancing, b) {
 			continue
 		}
 		found = append(found, Finding{
@@ -158,7 +158,8 @@ func restartingEngines(backends []Backend, balancers []Finding) (found []Finding
 	return found
 }
 
-func proxyTimeLimit(l stats.TimeLimit) []Finding {
+func proxyTimeLimit(f *Fleet) []Finding {
+	l := f.TimeLimit
 	if l.Attempts == 0 {
 		return nil
 	}
@@ -177,9 +178,9 @@ func names(findings []Finding, b *Backend) bool {
 }
 
 // crashingRequests makes one finding for each model, which names the latest suspects.
-func crashingRequests(suspects []crash.Suspect) (found []Finding) {
+func crashingRequests(f *Fleet) (found []Finding) {
 	requests := make(map[string][]string)
-	for _, s := range slices.Backward(suspects) {
+	for _, s := range slices.Backward(f.Suspects) {
 		name := s.ID
 		if s.Tenant != "" {
 			name += " of the tenant " + s.Tenant

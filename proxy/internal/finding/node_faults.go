@@ -14,15 +14,6 @@ import (
 
 // This file has the findings about the nodes' own certificates, logs and traces.
 
-// The kinds of finding about those.
-const (
-	InvalidCertificate  = "invalid_certificate"
-	ExpiringCertificate = "expiring_certificate"
-	LostAccessLog       = "lost_access_log"
-	LostLog             = "lost_log"
-	LostTraces          = "lost_traces"
-)
-
 // certificateFaults has one finding for all nodes that share a certificate. An invalid one comes before one that expires soon.
 func certificateFaults(f *Fleet) (found []Finding) {
 	nodes := make(map[Finding][]string)
@@ -38,7 +29,8 @@ func certificateFaults(f *Fleet) (found []Finding) {
 	for i, one := range found {
 		found[i].Problem = fmt.Sprintf("On %s, %s", listSome(nodes[one]), one.Problem)
 	}
-	slices.SortStableFunc(found, func(a, b Finding) int { return slices.Index(Kinds(), a.Kind) - slices.Index(Kinds(), b.Kind) })
+	order := []string{InvalidCertificate, ExpiringCertificate}
+	slices.SortStableFunc(found, func(a, b Finding) int { return slices.Index(order, a.Kind) - slices.Index(order, b.Kind) })
 	return found
 }
 

@@ -8,9 +8,6 @@ import (
 	"kvca/proxy/internal/backendstats"
 )
 
-// OutsideQueue is the kind of finding for nodes that keep admitting their own waiting requests, in place of the cluster's scheduler.
-const OutsideQueue = "outside_queue"
-
 // nodesOutsideQueue has one finding for all nodes that lack the same scheduler for the same reason.
 func nodesOutsideQueue(f *Fleet) (found []Finding) {
 	var causes []backendstats.QueueFallback
