@@ -119,13 +119,12 @@ func TestDigestOfTenantsIgnoresOrderAndSalts(t *testing.T) {
 	}
 }
 
-func TestDigestOfTenantsCoversTheTimePerToken(t *testing.T) {
-	digests := make(map[string]bool)
-	for _, goal := range []time.Duration{0, 80 * time.Millisecond, time.Second} {
-		digests[digestOfTenants([]*tenant.Tenant{{Name: "a", TimePerToken: goal}})] = true
-	}
-	if len(digests) != 3 {
-		t.Errorf("three goals have the digests %v", digests)
+func TestDigestOfTenantsCoversEachFieldButTheSalt(t *testing.T) {
+	plain := digestOfTenants([]*tenant.Tenant{{}})
+	for field, changed := range simtest.WithEachFieldSet[tenant.Tenant](t) {
+		if field != "CacheSalt" && digestOfTenants([]*tenant.Tenant{changed}) == plain {
+			t.Errorf("the digest omits %s, so status would not show that nodes differ in it", field)
+		}
 	}
 }
 
