@@ -282,6 +282,8 @@ EARLIER ?= 0cdad83 b20b461
 # Each has a folder with its source and its programs. The name is its commit, so that a branch that moves gets a new one.
 EARLIER_TREES := $(foreach name,$(EARLIER),$(TOOLS)/releases/$(shell git rev-parse -q --short=8 $(name) 2>/dev/null || echo $(name)))
 LAST_TREE := $(firstword $(EARLIER_TREES))
+# The oldest release that may be in one cluster with this version: 0.1.0. Its Go names were not promised.
+OLDEST_TREE := $(TOOLS)/releases/db6a8f5
 NODES ?= 8
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
@@ -302,9 +304,9 @@ interfaces: build $(TOOLS)/apidiff $(LAST_TREE)/kvca ## [checks] Compare flags, 
 	$(call compare_names,$(LAST_TREE))
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff $(EARLIER_TREES:=/kvca) ## [long] Compare the names with each release of EARLIER, and run clusters with its nodes.
-	set -e; for tree in $(EARLIER_TREES); do \
-	  $(call compare_names,$$tree); \
+mixed: build $(TOOLS)/apidiff $(EARLIER_TREES:=/kvca) $(OLDEST_TREE)/kvca ## [long] Compare the names with each release of EARLIER. Run clusters with its nodes, and with the oldest release's.
+	set -e; for tree in $(EARLIER_TREES); do $(call compare_names,$$tree); done
+	set -e; for tree in $(EARLIER_TREES) $(OLDEST_TREE); do \
 	  cp $$tree/kvca bin/kvca-earlier; \
 	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
 
