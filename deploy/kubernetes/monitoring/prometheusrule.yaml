@@ -301,13 +301,12 @@ spec:
       annotations:
         action: '`kvca status` names the backend or model, what it costs and what
           to do; see docs/troubleshoot.md.'
-        meaning: A node can't keep up or is outside the shared queue, an engine does
-          not cache, has stale metrics, is far slower than its like or fails far more
-          often, a backend is a balancer, a tenant's tokens are slow, prompts change
-          at their start and defeat the cache, or a trial is worse or misses its share.
+        meaning: For most of ten minutes, status has named a fault of an engine, a
+          node, a tenant's service or the settings. Troubleshooting has a section
+          for each kind.
         runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#findings
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"keys_not_in_force|slow_node|outside_queue|prefix_caching_off|slow_engine|idle_prefill|stale_metrics|slow_tokens|time_per_token_missed|changing_prompt|engine_errors|cut_streams|proxy_time_limit|connection_limit|empty_answers|cut_prompts|repeated_restarts|crashing_request|balancer_backend|unknown_model|empty_group|group_model_differs|worse_group|group_share_missed"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"open_node|expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
         > 0.5
       for: 2m
       labels:
