@@ -126,7 +126,9 @@ def check_plan(args: argparse.Namespace, fleet: TimedFleet) -> dict[str, bool]:
     checks[f"the targets are met on {planned}"] = planned.meets_targets(recorded)
     if needed > 1:
         fewer = on(needed - 1)
-        print(f"they are {'met' if fewer.meets_targets(recorded) else 'missed'} on {fewer}")
+        print(
+            f"they are {'met' if fewer.meets_targets(recorded) else 'missed'} on {fewer}"
+        )
     return checks
 
 
