@@ -3,6 +3,7 @@
 package benchmark
 
 import (
+	"context"
 	"math"
 	"net/http"
 	"strings"
@@ -11,6 +12,8 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/backend"
 )
 
 func TestBatchSpeedsAreThoseOfTheEnginesSteps(t *testing.T) {
@@ -29,6 +32,7 @@ func TestBatchSpeedsAreThoseOfTheEnginesSteps(t *testing.T) {
 		"known slots":  {profile: engine.Profile70B, facts: Facts{Slots: 16}, batches: 2},
 		"hidden slots": {profile: eightSlots, batches: 1},
 		"small cache":  {profile: engine.Profile70B, facts: Facts{CacheTokens: 2000}, batches: 1},
+		"small hybrid": {profile: engine.Profile70B, facts: Facts{CacheTokens: 20_000, Layout: recording.Layout{BlockTokens: 544, CheckpointTokens: 1632}}, batches: 1},
 		"short run":    {profile: engine.Profile70B, duration: time.Minute, batches: 1},
 	} {
 		simtest.Test(t, func(t *testing.T) {
@@ -52,4 +56,23 @@ func TestBatchSpeedsAreThoseOfTheEnginesSteps(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRepeatedPromptHitsOnASlowEngineWithLargeBlocks(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		profile := engine.ProfileQwen397B
+		profile.States.BlockTokens = 1056
+		profile.PerPromptToken = 5 * time.Millisecond // so the check ends with its first long prompt
+		s := site{t: t, network: simtest.NewNetwork(1)}
+		s.startEngine(profile)
+		client := &http.Client{Transport: &http.Transport{DialContext: simtest.NodeNetwork{Host: s.network.Host("client")}.Dial}}
+		defer client.CloseIdleConnections()
+		e := &Engine{
+			Endpoint: Endpoint{URLs: s.backends, HTTP: client}, Facts: Facts{ContextTokens: 32_768, Layout: recording.Layout{BlockTokens: 1056}},
+			ReadMetrics: func(context.Context) (backend.Reading, error) { return backend.Reading{}, nil },
+		}
+		if check, err := (&Benchmark{Model: "m"}).probe(t.Context(), e); err != nil || !check.RepeatHits {
+			t.Errorf("%+v, %v", check, err)
+		}
+	})
 }

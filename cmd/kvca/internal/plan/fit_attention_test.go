@@ -125,6 +125,32 @@ func TestGivenSizeIsWhatAHybridLogs(t *testing.T) {
 	}
 }
 
+func TestBatchThatFillsAHybridsCacheIsNoLimitOnRequests(t *testing.T) {
+	for poolTokens, want := range map[int]string{1_000_000: "", 4_000_000: fitted} {
+		f := Fit{Config: sim.Config{Profile: engine.Profile8B, Layout: sim.SlidingWindow}, batch: batch{tokens: 400_000, requests: 100, isLimit: true}}
+		f.chooseMaxRequests(Engines{}, recording.Fleet{Layout: recording.Layout{PoolTokens: poolTokens}})
+		if f.Sources.MaxRequests != want {
+			t.Errorf("in a pool of %d tokens the limit is %q, want %q", poolTokens, f.Sources.MaxRequests, want)
+		}
+	}
+}
+
+func TestStepsPerPromptAreThoseOfTheSimulatedEngine(t *testing.T) {
+	work := new(trace.Trace)
+	for i := range 20 {
+		r := trace.Request{After: -1, PromptTokens: 100 + 150*i, OutputTokens: 1}
+		work.Sessions = append(work.Sessions, trace.Session{Start: time.Duration(i) * time.Minute, Requests: []trace.Request{r}})
+	}
+	for _, attention := range attentions {
+		profile := engine.Profile{PrefillStep: time.Second, KVTokens: 100_000}
+		f := Fit{Config: sim.Config{Policy: "cost", Profile: profile, Layout: sim.Layout(attention)}}
+		f.recorded = (&simulator{ctx: t.Context(), progress: new(Progress)}).run(f.Config, workload{Trace: work})
+		if got, want := f.stepsPerPrompt(), f.recorded.mean(ttft); math.Abs(got-want) > 0.02 {
+			t.Errorf("%s: %.2f steps, want %.2f", attention, got, want)
+		}
+	}
+}
+
 func TestEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
