@@ -62,7 +62,7 @@ func newSteppedCluster(t rapid.TB) *steppedCluster {
 			t.Fatal(err)
 		}
 		for b := range steppedBackends {
-			n.Open(state.Slot(b), backendID(b))
+			n.Open(state.BackendNumber(b), backendID(b))
 		}
 		c.nodes = append(c.nodes, n)
 	}
@@ -124,9 +124,9 @@ func (c *steppedCluster) reconnect(a, b *SimNode) {
 }
 
 type announcedRequest struct {
-	node  *SimNode
-	slot  state.Slot
-	chain []uint64
+	node   *SimNode
+	number state.BackendNumber
+	chain  []uint64
 }
 
 // announceModel plays requests against a cluster, and their answers against one node's map.
@@ -149,13 +149,13 @@ func (m *announceModel) drawPair(t *rapid.T) (a, b *SimNode) {
 
 func (m *announceModel) route(t *rapid.T) {
 	node, _ := m.drawPair(t)
-	r := announcedRequest{node: node, slot: state.Slot(rapid.IntRange(0, steppedBackends-1).Draw(t, "slot"))}
+	r := announcedRequest{node: node, number: state.BackendNumber(rapid.IntRange(0, steppedBackends-1).Draw(t, "slot"))}
 	hash := uint64(0)
 	for _, block := range rapid.SliceOfN(rapid.Uint64Range(0, 1), 1, 6).Draw(t, "blocks") {
 		hash = ring.Mix(hash + block)
 		r.chain = append(r.chain, hash)
 	}
-	if !node.Locations().Announce(r.slot, 0, r.chain, m.walk(node.cfg.Map, r).Matched(r.slot)) {
+	if !node.Locations().Announce(r.number, 0, r.chain, m.walk(node.cfg.Map, r).Matched(r.number)) {
 		t.Fatal("the request was not announced")
 	}
 	m.all = append(m.all, r)
@@ -170,19 +170,19 @@ func (m *announceModel) end(t *rapid.T) {
 	r := m.open[i]
 	m.open = slices.Delete(m.open, i, i+1)
 	if rapid.Bool().Draw(t, "answered") {
-		r.node.Locations().Confirm(r.slot, 0, r.chain, m.now)
-		m.lone.Learn(r.slot, 0, r.chain, m.now)
+		r.node.Locations().Confirm(r.number, 0, r.chain, m.now)
+		m.lone.Learn(r.number, 0, r.chain, m.now)
 	} else {
-		r.node.Locations().Retract(r.slot, 0, r.chain, 0)
+		r.node.Locations().Retract(r.number, 0, r.chain, 0)
 	}
 }
 
 // check fails if a node has learned more than the lone one, or less once it is settled.
 func (m *announceModel) check(t *rapid.T, settled bool) {
 	for _, r := range m.all {
-		want := m.walk(m.lone, r).Matched(r.slot)
+		want := m.walk(m.lone, r).Matched(r.number)
 		for _, n := range m.nodes {
-			if got := m.walk(n.cfg.Map, r).Matched(r.slot); got > want || settled && got < want {
+			if got := m.walk(n.cfg.Map, r).Matched(r.number); got > want || settled && got < want {
 				t.Fatalf("%s has learned %d blocks of %x, a lone node %d", n.cfg.Node, got, r.chain, want)
 			}
 		}

@@ -11,9 +11,8 @@ import (
 	"kvca/state/ring"
 )
 
-// This file keeps the table of this node's backends, and tells the cluster when one comes, goes or loses its cache. A slot is a backend's
-// number on this node. A key is the hash of its id, which is the same on all nodes. A mirror is the block map's estimate of one backend's
-// cache.
+// This file keeps the table of this node's backends, and tells the cluster when one comes, goes or loses its cache. A key is the hash of
+// its id, which is the same on all nodes. A mirror is the block map's estimate of one backend's cache.
 //
 // The block map is this node's record of which backend holds which block of a prompt, and a location is one such entry. A new generation of
 // a backend voids its locations. A backend's owner is the node that others ask before they book a request on it in the ledger of loads.
@@ -21,9 +20,9 @@ import (
 
 // backendState is one backend as this node knows it.
 type backendState struct {
-	id   string
-	key  uint64
-	slot state.Slot
+	id     string
+	key    uint64
+	number state.BackendNumber
 	// generation is the cluster's count of the times its cache was lost.
 	generation atomic.Uint64
 	// adopted is when the generation last came from a peer, 0 never.
@@ -43,51 +42,51 @@ type backendState struct {
 	until time.Duration
 }
 
-// backendTable finds entries by slot and by key. It is read for every frame and
+// backendTable finds entries by backend number and by key. It is read for every frame and
 // written when the fleet changes.
 type backendTable struct {
-	mu     sync.RWMutex
-	bySlot []*backendState
-	byKey  map[uint64]*backendState
+	mu       sync.RWMutex
+	byNumber []*backendState
+	byKey    map[uint64]*backendState
 }
 
 // open adds a backend. It returns nil if another one has the same key.
-func (b *backendTable) open(s state.Slot, id string) *backendState {
+func (b *backendTable) open(s state.BackendNumber, id string) *backendState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e := &backendState{id: id, key: ring.Key(id), slot: s}
+	e := &backendState{id: id, key: ring.Key(id), number: s}
 	if b.byKey[e.key] != nil {
 		return nil
 	}
-	for int(s) >= len(b.bySlot) {
-		b.bySlot = append(b.bySlot, nil)
+	for int(s) >= len(b.byNumber) {
+		b.byNumber = append(b.byNumber, nil)
 	}
-	b.byKey[e.key], b.bySlot[s] = e, e
+	b.byKey[e.key], b.byNumber[s] = e, e
 	return e
 }
 
-func (b *backendTable) close(s state.Slot) {
+func (b *backendTable) close(s state.BackendNumber) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if int(s) < len(b.bySlot) && b.bySlot[s] != nil {
-		delete(b.byKey, b.bySlot[s].key)
-		b.bySlot[s] = nil
+	if int(s) < len(b.byNumber) && b.byNumber[s] != nil {
+		delete(b.byKey, b.byNumber[s].key)
+		b.byNumber[s] = nil
 	}
 }
 
-// atSlot returns the backend in slot s, nil for none.
-func (b *backendTable) atSlot(s state.Slot) *backendState {
+// withNumber returns backend s, nil for none.
+func (b *backendTable) withNumber(s state.BackendNumber) *backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	if int(s) < len(b.bySlot) {
-		return b.bySlot[s]
+	if int(s) < len(b.byNumber) {
+		return b.byNumber[s]
 	}
 	return nil
 }
 
-// keyAt returns the key of the backend in slot s, or 0 and false.
-func (b *backendTable) keyAt(s state.Slot) (key uint64, ok bool) {
-	if e := b.atSlot(s); e != nil {
+// keyAt returns the key of backend s, or 0 and false.
+func (b *backendTable) keyAt(s state.BackendNumber) (key uint64, ok bool) {
+	if e := b.withNumber(s); e != nil {
 		return e.key, true
 	}
 	return 0, false
@@ -106,16 +105,16 @@ func (b *backendTable) count() int {
 	return len(b.byKey)
 }
 
-// all lists the backends in the order of their slots.
+// all lists the backends in the order of their numbers.
 func (b *backendTable) all() []*backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return slices.DeleteFunc(slices.Clone(b.bySlot), func(e *backendState) bool { return e == nil })
+	return slices.DeleteFunc(slices.Clone(b.byNumber), func(e *backendState) bool { return e == nil })
 }
 
-// Open registers a backend in a slot. Call it after the router has taken the slot and before the
+// Open registers a backend under a number. Call it after the router has taken the number and before the
 // backend can be chosen.
-func (c *Cluster) Open(s state.Slot, id string) {
+func (c *Cluster) Open(s state.BackendNumber, id string) {
 	e := c.loads.openBackend(s, id)
 	if e == nil {
 		c.cfg.Logger.Error("backend is not shared with the cluster: another one has its key; rename it", "backend", id)
@@ -139,9 +138,9 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	e.requested.Store(true)
 }
 
-// Close removes the backend in a slot. Its running requests go on counting at the peers. Call it before the router frees the slot.
-func (c *Cluster) Close(s state.Slot) {
-	e := c.backends.atSlot(s)
+// Close removes the backend with a number. Its running requests go on counting at the peers. Call it before the router frees the number.
+func (c *Cluster) Close(s state.BackendNumber) {
+	e := c.backends.withNumber(s)
 	if e != nil {
 		c.loads.closeBackend(e)
 		for _, s := range c.services {
@@ -154,8 +153,8 @@ func (c *Cluster) Close(s state.Slot) {
 
 // Restarted starts a new generation of a backend on all nodes, because its engine lost its cache.
 // It does nothing if a peer has already reported the same restart.
-func (c *Cluster) Restarted(s state.Slot) {
-	e := c.backends.atSlot(s)
+func (c *Cluster) Restarted(s state.BackendNumber) {
+	e := c.backends.withNumber(s)
 	if e == nil {
 		c.cfg.Map.Void(s)
 		return
@@ -175,8 +174,8 @@ const sameRestart = 20 * time.Second
 
 // Flushed starts a new generation of a backend on all nodes, because this node has had its cache
 // cleared. Unlike a restart, no peer can have reported that already.
-func (c *Cluster) Flushed(s state.Slot) {
-	if e := c.backends.atSlot(s); e != nil {
+func (c *Cluster) Flushed(s state.BackendNumber) {
+	if e := c.backends.withNumber(s); e != nil {
 		e.adopted.Store(0)
 	}
 	c.Restarted(s)

@@ -13,10 +13,10 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file sends changes of the block map to the peers, and applies theirs. A run is a path of block hashes on one backend, and a delta
-// is the numbered frame with the runs of one flush. A peer that has missed a delta is dirty until it repairs. A mirror is the block map's
-// estimate of one backend's cache: its locations, bounded by the cache's size. A slot is a backend's number on this node, and a
-// generation counts how often the backend has lost its cache.
+// This file sends changes of the block map to the peers, and applies theirs. A run is a path of block hashes on one backend, and a delta is
+// the numbered frame with the runs of one flush. A peer that has missed a delta is dirty until it repairs. A mirror is the block map's
+// estimate of one backend's cache: its locations, bounded by the cache's size. A generation counts how often the backend has lost its
+// cache.
 //
 // The block map says which backends hold which blocks of prompts, and a location is one block on one backend. A chain is the block hashes
 // of one prompt. A link is the connection to a peer, and its lanes are its queues of frames. The flush sends the collected updates every
@@ -55,14 +55,14 @@ type Locations struct {
 const refreshEvery = time.Second
 
 // Learn records that s holds chain, here and at all peers.
-func (l *Locations) Learn(s state.Slot, generation uint64, chain []uint64, now time.Duration) blockmap.LearnResult {
+func (l *Locations) Learn(s state.BackendNumber, generation uint64, chain []uint64, now time.Duration) blockmap.LearnResult {
 	result := l.Map.Learn(s, generation, chain, now)
 	l.blocks.queueLearned(s, chain, result)
 	return result
 }
 
 // Forget drops locations here, and tells the peers: a hint that repair may undo.
-func (l *Locations) Forget(s state.Slot, chain []uint64, from int) {
+func (l *Locations) Forget(s state.BackendNumber, chain []uint64, from int) {
 	l.Map.Forget(s, chain, from)
 	if run, ok := l.blocks.newRun(s, chain, max(from, 0)); ok {
 		run.Dropped = true
@@ -72,7 +72,7 @@ func (l *Locations) Forget(s state.Slot, chain []uint64, from int) {
 
 // queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose refresh
 // also refreshes its ancestors.
-func (bs *blockSync) queueLearned(s state.Slot, chain []uint64, result blockmap.LearnResult) {
+func (bs *blockSync) queueLearned(s state.BackendNumber, chain []uint64, result blockmap.LearnResult) {
 	if !result.OK || result.First >= result.Len && result.Idle < refreshEvery {
 		return
 	}
@@ -83,11 +83,11 @@ func (bs *blockSync) queueLearned(s state.Slot, chain []uint64, result blockmap.
 
 // newRun copies a chain from block first on. It returns false if there is no such block or backend,
 // or no peer to send it to.
-func (bs *blockSync) newRun(s state.Slot, chain []uint64, first int) (run wire.Run, ok bool) {
+func (bs *blockSync) newRun(s state.BackendNumber, chain []uint64, first int) (run wire.Run, ok bool) {
 	if first < 0 || first >= len(chain) || len(bs.peers.all()) == 0 {
 		return run, false
 	}
-	e := bs.backends.atSlot(s)
+	e := bs.backends.withNumber(s)
 	if e == nil {
 		return run, false
 	}
@@ -113,7 +113,7 @@ func (bs *blockSync) adoptGeneration(e *backendState, generation uint64) {
 		}
 		if e.generation.CompareAndSwap(own, generation) {
 			e.adopted.Store(int64(max(bs.cfg.Now(), 1)))
-			bs.cfg.Map.Void(e.slot)
+			bs.cfg.Map.Void(e.number)
 			return
 		}
 	}
@@ -354,7 +354,7 @@ func (bs *blockSync) backendOfRun(p *Peer, run *wire.Run) (e *backendState, gene
 		return nil, 0
 	}
 	bs.adoptGeneration(e, run.Generation)
-	generation = bs.cfg.Map.Generation(e.slot)
+	generation = bs.cfg.Map.Generation(e.number)
 	if run.Generation < e.generation.Load() {
 		bs.metrics.runs.void.Inc()
 		return nil, 0
@@ -370,7 +370,7 @@ func (bs *blockSync) applyRun(p *Peer, run *wire.Run, extend bool, now time.Dura
 		return 0
 	}
 	if run.Dropped {
-		bs.cfg.Map.Forget(e.slot, run.Hashes, 0)
+		bs.cfg.Map.Forget(e.number, run.Hashes, 0)
 		return 0
 	}
 	if len(run.Hashes) == 0 {
@@ -379,9 +379,9 @@ func (bs *blockSync) applyRun(p *Peer, run *wire.Run, extend bool, now time.Dura
 	bs.metrics.runs.applied.Inc()
 	path := blockmap.Run{Parent: run.Parent, Hashes: run.Hashes, Idle: run.Idle}
 	if extend {
-		return bs.cfg.Map.MergeLazily(e.slot, generation, path, now)
+		return bs.cfg.Map.MergeLazily(e.number, generation, path, now)
 	}
-	return bs.cfg.Map.Merge(e.slot, generation, path, false, now)
+	return bs.cfg.Map.Merge(e.number, generation, path, false, now)
 }
 
 // acknowledge tells a peer how far its deltas are applied.
@@ -400,11 +400,11 @@ func (bs *blockSync) sendAges(now time.Duration) {
 	v := bs.owners.view.Load()
 	var b []byte
 	for _, e := range bs.backends.all() {
-		if v.owner(e.slot) != v.self {
+		if v.owner(e.number) != v.self {
 			continue
 		}
 		age := uint64(0)
-		if idle, full := bs.cfg.Map.Age(e.slot, now); full {
+		if idle, full := bs.cfg.Map.Age(e.number, now); full {
 			age = uint64(idle.Milliseconds()) + 1
 		}
 		if was := e.age.Swap(age); was != age {
@@ -425,7 +425,7 @@ func (bs *blockSync) handleAges(p *Peer, r *wire.Reader) {
 			p.Malformed(wire.Ages)
 			return
 		}
-		if e := bs.backends.withKey(key); e != nil && v.peer(e.slot) == p && known {
+		if e := bs.backends.withKey(key); e != nil && v.peer(e.number) == p && known {
 			e.age.Store(age)
 		}
 	}

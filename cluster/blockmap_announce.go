@@ -19,8 +19,8 @@ import (
 //  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the request fails, A retracts 7, and B
 //     drops them. If A says nothing more, the announcement expires.
 //
-// A chain is the hashes of all of a prompt's blocks. A slot is a backend's number on this node. A backend's generation grows each time
-// that it loses its cache, and a request that was routed before that announces nothing.
+// A chain is the hashes of all of a prompt's blocks. A backend's generation grows each time that it loses its cache, and a request that was
+// routed before that announces nothing.
 
 const (
 	// maxAnnouncedBytes bounds this node's open announcements. Peers learn of further requests when
@@ -34,13 +34,13 @@ const (
 // ownAnnouncements are this node's requests that peers were told of and that have no answer yet.
 type ownAnnouncements struct {
 	mu    sync.Mutex
-	open  map[chainOnSlot][]ownAnnouncement // copies of a prompt are interchangeable
+	open  map[chainOnBackend][]ownAnnouncement // copies of a prompt are interchangeable
 	bytes int
 }
 
-type chainOnSlot struct {
+type chainOnBackend struct {
 	leaf, generation uint64
-	slot             state.Slot
+	backendNumber    state.BackendNumber
 }
 
 type ownAnnouncement struct {
@@ -49,11 +49,11 @@ type ownAnnouncement struct {
 }
 
 // take removes the oldest open announcement of a chain.
-func (o *ownAnnouncements) take(s state.Slot, generation uint64, chain []uint64) (a ownAnnouncement, ok bool) {
+func (o *ownAnnouncements) take(s state.BackendNumber, generation uint64, chain []uint64) (a ownAnnouncement, ok bool) {
 	if len(chain) == 0 {
 		return a, false
 	}
-	key := chainOnSlot{chain[len(chain)-1], generation, s}
+	key := chainOnBackend{chain[len(chain)-1], generation, s}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	list := o.open[key]
@@ -72,7 +72,7 @@ func (o *ownAnnouncements) take(s state.Slot, generation uint64, chain []uint64)
 // Announce tells the peers that s is about to hold chain, whose first known blocks it holds already.
 // They count the blocks as tentative locations. If it returns true, one call of Confirm or Retract
 // must follow.
-func (l *Locations) Announce(s state.Slot, generation uint64, chain []uint64, known int) bool {
+func (l *Locations) Announce(s state.BackendNumber, generation uint64, chain []uint64, known int) bool {
 	if l.Map.Generation(s) != generation {
 		return false
 	}
@@ -88,14 +88,14 @@ func (l *Locations) Announce(s state.Slot, generation uint64, chain []uint64, kn
 	}
 	run.Step = wire.Announced
 	run.Announcement = l.blocks.queueRun(run)
-	key := chainOnSlot{chain[len(chain)-1], generation, s}
+	key := chainOnBackend{chain[len(chain)-1], generation, s}
 	o.open[key] = append(o.open[key], ownAnnouncement{run, l.blocks.cfg.Now()})
 	o.bytes += runBytes(&run)
 	return true
 }
 
 // Confirm learns an announced chain, here and at all peers. Normally the peers get only the announcement's number.
-func (l *Locations) Confirm(s state.Slot, generation uint64, chain []uint64, now time.Duration) {
+func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []uint64, now time.Duration) {
 	a, ok := l.blocks.announced.take(s, generation, chain)
 	if !ok {
 		l.Learn(s, generation, chain, now)
@@ -118,7 +118,7 @@ func (l *Locations) Confirm(s state.Slot, generation uint64, chain []uint64, now
 }
 
 // Retract ends an announcement whose request failed. Learned locations stay on every node.
-func (l *Locations) Retract(s state.Slot, generation uint64, chain []uint64, _ int) {
+func (l *Locations) Retract(s state.BackendNumber, generation uint64, chain []uint64, _ int) {
 	a, ok := l.blocks.announced.take(s, generation, chain)
 	if !ok {
 		return
@@ -146,10 +146,10 @@ type peerAnnouncements struct {
 
 // announcedPart is one run of an announcement.
 type announcedPart struct {
-	run     wire.Run
-	path    []uint64 // the run's parent, if it has one, and its hashes
-	slot    state.Slot
-	expires time.Duration
+	run           wire.Run
+	path          []uint64 // the run's parent, if it has one, and its hashes
+	backendNumber state.BackendNumber
+	expires       time.Duration
 	// The last hash is also expected as a chain of its own, since it may be a mark: the hash of a whole request,
 	// which the router looks up that way.
 	pathExpected, markExpected bool
@@ -159,10 +159,10 @@ func (a *announcedPart) mark() []uint64 { return a.path[len(a.path)-1:] }
 
 func (a *announcedPart) unexpect(m *blockmap.Map) {
 	if a.pathExpected {
-		m.UnexpectSuffix(a.slot, a.path)
+		m.UnexpectSuffix(a.backendNumber, a.path)
 	}
 	if a.markExpected {
-		m.Unexpect(a.slot, a.mark())
+		m.Unexpect(a.backendNumber, a.mark())
 	}
 	a.pathExpected, a.markExpected = false, false
 }
@@ -207,9 +207,9 @@ func (o *peerAnnouncements) add(m *blockmap.Map, e *backendState, run *wire.Run,
 	a.path = append(a.path, run.Hashes...)
 	a.run.Hashes = a.path[len(a.path)-len(run.Hashes):]
 	if e != nil {
-		a.slot = e.slot
-		a.pathExpected = m.ExpectSuffix(a.slot, a.path)
-		a.markExpected = len(a.path) > 1 && m.Expect(a.slot, a.mark())
+		a.backendNumber = e.number
+		a.pathExpected = m.ExpectSuffix(a.backendNumber, a.path)
+		a.markExpected = len(a.path) > 1 && m.Expect(a.backendNumber, a.mark())
 	}
 	if o.open == nil {
 		o.open = make(map[uint64][]announcedPart)

@@ -157,7 +157,7 @@ func (a *pageSender) sendStep(b *pagedBackend, buckets *blockmap.Buckets) (done 
 		maxIdle = min(maxIdle, b.horizon())
 	}
 	step := min(max(b.passed, firstPageStep), pageStep)
-	done = m.Page(&b.cursor, b.slot, buckets, maxIdle, now, step, a.emit)
+	done = m.Page(&b.cursor, b.number, buckets, maxIdle, now, step, a.emit)
 	b.passed += step
 	b.lastUsed = now - m.IdleAt(&b.cursor, now)
 	a.endRun()

@@ -552,11 +552,11 @@ func (bs *blockSync) sendDigest(p *Peer, plan repairPlan, horizons bool) {
 	bs.metrics.comparisons.Inc()
 }
 
-// digestBackends computes the digest of some backends, which are in the order of their slots. With
+// digestBackends computes the digest of some backends, which are in the order of their numbers. With
 // horizons it leaves out the locations that are about to be evicted.
 func (bs *blockSync) digestBackends(d *blockmap.Digest, list []*backendState, horizons bool) {
-	bs.cfg.Map.Digest(d, bs.cfg.Now(), func(s state.Slot) (key uint64, horizon time.Duration, ok bool) {
-		i, listed := slices.BinarySearchFunc(list, s, func(e *backendState, s state.Slot) int { return cmp.Compare(e.slot, s) })
+	bs.cfg.Map.Digest(d, bs.cfg.Now(), func(s state.BackendNumber) (key uint64, horizon time.Duration, ok bool) {
+		i, listed := slices.BinarySearchFunc(list, s, func(e *backendState, s state.BackendNumber) int { return cmp.Compare(e.number, s) })
 		if !listed {
 			return 0, 0, false
 		}

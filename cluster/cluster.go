@@ -104,13 +104,13 @@ func newCluster(cfg Config) *Cluster {
 	c.loads = &Loads{shared: s, owners: c.owners, leftovers: newLeftovers(), catchUp: &catchUp{shared: s}}
 	c.loads.claims.counts = make(map[claimKey]claimCount)
 	c.loads.turn.Store(ring.Key(cfg.Node))
-	c.loads.unasked.sums = make(map[state.Slot]unaskedSum)
+	c.loads.unasked.sums = make(map[state.BackendNumber]unaskedSum)
 	c.loads.degradedSlots.sums = make(map[state.BackendNumber]unaskedSum)
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
 		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, digest: new(blockmap.Digest),
 		outbox:    outbox{full: make(chan struct{}, 1), unsent: make(map[uint64]int)},
-		announced: ownAnnouncements{open: make(map[chainOnSlot][]ownAnnouncement)},
+		announced: ownAnnouncements{open: make(map[chainOnBackend][]ownAnnouncement)},
 	}
 	c.facts = &factStore{
 		shared: s, blocks: c.blocks, generations: make(map[string]uint64),

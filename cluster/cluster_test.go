@@ -219,7 +219,7 @@ func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 		w.nodes[0].learn(1, turn)
 		w.nodes[0].learn(2, turn)
 		time.Sleep(100 * time.Millisecond)
-		w.nodes[1].c.Restarted(w.nodes[1].fleet.slot("b1"))
+		w.nodes[1].c.Restarted(w.nodes[1].fleet.number("b1"))
 		w.eventually("void everywhere", 2*time.Second, func() string {
 			for _, n := range w.nodes {
 				if n.matched(1, turn) != 0 || n.matched(2, turn) != 30 {
@@ -229,9 +229,9 @@ func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 			return ""
 		})
 		w.nodes[2].learn(1, turn)
-		time.Sleep(17 * time.Second)                        // the metrics of an idle backend are read that seldom
-		w.nodes[0].c.Restarted(w.nodes[0].fleet.slot("b1")) // the same restart, seen later
-		w.nodes[2].c.Restarted(w.nodes[2].fleet.slot("b1"))
+		time.Sleep(17 * time.Second)                          // the metrics of an idle backend are read that seldom
+		w.nodes[0].c.Restarted(w.nodes[0].fleet.number("b1")) // the same restart, seen later
+		w.nodes[2].c.Restarted(w.nodes[2].fleet.number("b1"))
 		time.Sleep(500 * time.Millisecond)
 		for _, n := range w.nodes {
 			if got := n.matched(1, turn); got != 30 {

@@ -14,14 +14,12 @@
 //	           reserve*.go   Loads           reservations, the peers' loads, and claims of new prompts
 //	block map  blockmap*.go  blockSync       tentative and learned locations, and their repair
 //	           readiness.go  readiness       a new node's first sync
-//	backends   backends.go   backendTable    this node's backends, by slot and by key
+//	backends   backends.go   backendTable    this node's backends, by backend number and by key
 //	           fleet*.go     fleetSync       backends learned from peers and operators
 //	           facts.go      factStore       generations and drains; with settings.go, the nodes' settings
 //
 // A flush (Cluster.flush in cluster.go) batches the updates, normally for 5 ms. Calls to an owner or a home, their answers and full
 // buffers go out at once. A home is the node at which requests claim a new prompt; rendezvous hashing of the prompt's hash picks it.
-//
-// "Slot" has two meanings. A state.Slot is a backend's number on one node. A free slot is room for one more request on an engine.
 //
 // The router's names below are in router/internal: Reservation in reserve, Issuer and Ticket in ticket, and PrefillTimers in fleet.
 //

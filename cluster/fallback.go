@@ -166,7 +166,7 @@ func (g *gossipFallback) apply(u member.Update) {
 		e, last := g.backends.withKey(figure.Key), f.loads[figure.Key]
 		if e != nil && (u.Boot != last.boot || u.Sequence > last.sequence) {
 			f.loads[e.key] = gossipedLoad{u.Boot, u.Sequence, now + lease}
-			g.loads.setPeerLoad(p, e.slot, peerSubtotal{load: figure.Load})
+			g.loads.setPeerLoad(p, e.number, peerSubtotal{load: figure.Load})
 			g.owners.countReportedLoads(e, now)
 		}
 	}
@@ -187,7 +187,7 @@ func (g *gossipFallback) expireLoads(p *Peer, now time.Duration) {
 		}
 		delete(f.loads, key)
 		if e := g.backends.withKey(key); e != nil {
-			g.loads.setPeerLoad(p, e.slot, peerSubtotal{})
+			g.loads.setPeerLoad(p, e.number, peerSubtotal{})
 		}
 	}
 }

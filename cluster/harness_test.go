@@ -65,8 +65,8 @@ type testFleet struct {
 	drained map[string]bool
 	probed  map[string]int
 	refuse  func(id string) error // nil: a drain succeeds
-	next    state.Slot
-	slots   map[string]state.Slot
+	next    state.BackendNumber
+	numbers map[string]state.BackendNumber
 
 	roleWaits RoleWaits
 	suspected []string
@@ -83,7 +83,7 @@ func (f *testFleet) Add(b Backend) error {
 	f.mu.Lock()
 	s := f.next
 	f.next++
-	f.slots[b.ID] = s
+	f.numbers[b.ID] = s
 	f.list = append(f.list, b)
 	f.mu.Unlock()
 	f.n.c.Open(s, b.ID)
@@ -92,8 +92,8 @@ func (f *testFleet) Add(b Backend) error {
 
 func (f *testFleet) Remove(id string) error {
 	f.mu.Lock()
-	s := f.slots[id]
-	delete(f.slots, id)
+	s := f.numbers[id]
+	delete(f.numbers, id)
 	for i := range f.list {
 		if f.list[i].ID == id {
 			f.list = append(f.list[:i:i], f.list[i+1:]...)
@@ -144,10 +144,10 @@ func (f *testFleet) Probe(id string) {
 	f.probed[id]++
 }
 
-func (f *testFleet) slot(id string) state.Slot {
+func (f *testFleet) number(id string) state.BackendNumber {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.slots[id]
+	return f.numbers[id]
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -193,7 +193,7 @@ func (n *testNode) run(backends int) {
 		w.t.Fatal(err)
 	}
 	n.l, n.m = ledger.New(), m
-	n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, slots: map[string]state.Slot{}}
+	n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, numbers: map[string]state.BackendNumber{}}
 	epoch := time.Now()
 	cfg := Config{
 		Node: n.name, Cluster: "test", Boot: w.boot, BlockSize: 512, HashKey: chain.DeriveKey("test"),
@@ -250,7 +250,7 @@ func (n *testNode) order(backends, holder int) *ledger.Order {
 		ActiveBytes: 512, LoadScale: 1, Tie: n.w.rng.Uint64(),
 	}
 	for i := range backends {
-		c := ledger.Candidate{Slot: n.fleet.slot(backendID(i)), Slowness: 1, Novel: 4096, Cost: 16384}
+		c := ledger.Candidate{Slot: n.fleet.number(backendID(i)), Slowness: 1, Novel: 4096, Cost: 16384}
 		if i == holder {
 			c.Novel, c.Cost = 512, 2048
 		}
@@ -276,13 +276,13 @@ func (n *testNode) release(i int) {
 
 // learn makes the node learn that a backend holds a chain.
 func (n *testNode) learn(b int, hashes []uint64) {
-	s := n.fleet.slot(backendID(b))
+	s := n.fleet.number(backendID(b))
 	n.locs.Learn(s, n.locs.Generation(s), hashes, n.c.cfg.Now())
 }
 
 // matched is how many leading blocks of a chain the node believes a backend holds.
 func (n *testNode) matched(b int, hashes []uint64) int {
-	return n.walk(hashes).Matched(n.fleet.slot(backendID(b)))
+	return n.walk(hashes).Matched(n.fleet.number(backendID(b)))
 }
 
 func (n *testNode) walk(hashes []uint64) *blockmap.Walk {
@@ -351,9 +351,9 @@ func (w *world) exact() string {
 			if p == nil {
 				return fmt.Sprintf("%s does not know %s", o.name, n.name)
 			}
-			books := idsOf(o.l.Holds(p.holder, nil, func(state.Slot) bool { return true }))
+			books := idsOf(o.l.Holds(p.holder, nil, func(state.BackendNumber) bool { return true }))
 			v := n.c.owners.view.Load()
-			truth := idsOf(n.l.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.names[v.owner(s)] == o.name }))
+			truth := idsOf(n.l.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return v.names[v.owner(s)] == o.name }))
 			if len(books) != len(truth) {
 				return fmt.Sprintf("%s has %d holds of %s in its books, which holds %d there", o.name, len(books), n.name, len(truth))
 			}
@@ -381,12 +381,12 @@ func (w *world) loadsAgree(backends int) string {
 	for i := range backends {
 		var truth ledger.Load
 		for _, n := range w.living() {
-			own := n.l.Own(n.fleet.slot(backendID(i)))
+			own := n.l.Own(n.fleet.number(backendID(i)))
 			truth.Active += own.Active
 			truth.Novel += own.Novel
 		}
 		for _, n := range w.living() {
-			if got := n.loads.Load(n.fleet.slot(backendID(i))); got != truth {
+			if got := n.loads.Load(n.fleet.number(backendID(i))); got != truth {
 				return fmt.Sprintf("%s sees %+v on %s, all hold %+v", n.name, got, backendID(i), truth)
 			}
 		}

@@ -243,7 +243,7 @@ func TestAPeersClaimsGoWithIt(t *testing.T) {
 			}
 			return ""
 		})
-		e := w.nodes[0].c.backends.atSlot(w.nodes[0].fleet.slot("b1"))
+		e := w.nodes[0].c.backends.withNumber(w.nodes[0].fleet.number("b1"))
 		claim := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
 		claim = claim[:len(claim)-2]
 		claim = append(claim, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 9) // novel: nearly 2^63
@@ -254,7 +254,7 @@ func TestAPeersClaimsGoWithIt(t *testing.T) {
 			r.to()[0].Send(link.Urgent, wire.Changes, wire.AppendChange(nil, wire.OpHeld, &hold))
 		}
 		time.Sleep(time.Second)
-		if got := w.nodes[0].loads.Load(e.slot); got.Novel < 0 || got.Active < 0 {
+		if got := w.nodes[0].loads.Load(e.number); got.Novel < 0 || got.Active < 0 {
 			t.Errorf("a claim made the load %+v", got)
 		}
 		end()

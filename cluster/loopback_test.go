@@ -31,7 +31,7 @@ func loopback(b testing.TB, count, backends int) []*testNode {
 			b.Fatal(err)
 		}
 		n := &testNode{w: w, name: fmt.Sprintf("n%d", i), l: ledger.New(), m: m}
-		n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, slots: map[string]state.Slot{}}
+		n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, numbers: map[string]state.BackendNumber{}}
 		epoch := time.Now()
 		cfg := Config{
 			Node: n.name, Cluster: "bench", Boot: uint64(i + 1), BlockSize: 512, HashKey: chain.DeriveKey("bench"),
@@ -78,7 +78,7 @@ func BenchmarkReservation(b *testing.B) {
 				call := func(n *testNode) {
 					o := &ledger.Order{ID: ledger.ID{ids.Add(1), 9}, ActiveBytes: 512, LoadScale: 1, Tie: rand.Uint64()}
 					for i := range backends {
-						o.Candidates = append(o.Candidates, ledger.Candidate{Slot: state.Slot(i), Slowness: 1, Novel: 4096, Cost: 16384})
+						o.Candidates = append(o.Candidates, ledger.Candidate{Slot: state.BackendNumber(i), Slowness: 1, Novel: 4096, Cost: 16384})
 					}
 					n.loads.Reserve(context.Background(), o)
 					n.loads.Prefilled(o.ID)

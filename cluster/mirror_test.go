@@ -14,7 +14,7 @@ import (
 func (n *testNode) heldSet(b int) map[uint64]bool {
 	set := make(map[uint64]bool)
 	var cursor blockmap.Cursor
-	s := n.fleet.slot(backendID(b))
+	s := n.fleet.number(backendID(b))
 	for done := false; !done; {
 		done = n.m.Page(&cursor, s, nil, math.MaxInt64, n.c.cfg.Now(), 512, func(_, hash uint64, _ time.Duration) { set[hash] = true })
 	}
@@ -31,7 +31,7 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 		const mirror = 2000
 		for _, n := range w.nodes {
 			for b := range 2 {
-				n.m.SetMirror(n.fleet.slot(backendID(b)), mirror)
+				n.m.SetMirror(n.fleet.number(backendID(b)), mirror)
 			}
 		}
 		// 400 conversations of 20 blocks, of which a hundred fit; some come back.
@@ -113,7 +113,7 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 		if n := valueOf(first.c.metrics.comparisons) - before; n > 6 {
 			t.Errorf("%v comparisons of full maps in two minutes, although no update was lost", n)
 		}
-		first.m.Learn(first.fleet.slot(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // no delta tells of it
+		first.m.Learn(first.fleet.number(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // no delta tells of it
 		w.eventually("a routine repair", fullRepairEvery*repairEvery*3/2, func() string {
 			if got := second.matched(0, path(300, 100)); got != 100 {
 				return fmt.Sprintf("%d of 100 blocks arrived", got)

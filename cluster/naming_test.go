@@ -82,7 +82,7 @@ func TestReleasedNodeGetsNoLocationsAndTeachesNone(t *testing.T) {
 			return ""
 		})
 		theirs := path(2, 10)
-		run := wire.Run{Key: ring.Key(backendID(1)), Generation: n.locs.Generation(n.fleet.slot(backendID(1))), Hashes: theirs}
+		run := wire.Run{Key: ring.Key(backendID(1)), Generation: n.locs.Generation(n.fleet.number(backendID(1))), Hashes: theirs}
 		p := r.to()[0]
 		p.Send(link.Deltas, wire.Delta, wire.AppendRun(wire.AppendDelta(nil, 1), &run))
 		p.Send(link.Bulk, wire.Digest, wire.AppendDigest(nil, 7, 0, new(blockmap.Digest)))

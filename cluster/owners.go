@@ -15,8 +15,7 @@ import (
 // Each backend has one owner, the node that others ask before they reserve on it, so that simultaneous requests see each other's load. A
 // node books without asking only if the choice is clear or the owner is unavailable, and then tells the owner. This file computes the
 // owners from the live nodes. This node's role for a backend is Follower if another node owns it, Learning just after it took the backend
-// over, and then Owner. A subtotal is one node's own load on one backend, and a held set lists all of a node's reservations at one owner. A
-// slot is a backend's number on this node, and `place` is an owner's index in the View.
+// over, and then Owner. A subtotal is one node's own load on one backend, and a held set lists all of a node's reservations at one owner.
 
 // handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering. It is one lease: the time for which
 // a peer's load counts after its last frame on the link, the direct connection to it.
@@ -75,7 +74,7 @@ func (o *ownership) assignOwner(e *backendState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	v := *o.view.Load()
-	if int(e.slot) < len(v.ownerOf) {
+	if int(e.number) < len(v.ownerOf) {
 		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view, but not beyond its end
 	}
 	if v.backendOwner(e.key) == v.self && !v.alone() {
@@ -89,12 +88,12 @@ func (o *ownership) assignOwner(e *backendState) {
 
 // setOwner enters a backend's owner in a view that is not published yet. The caller holds mu.
 func (o *ownership) setOwner(v *View, e *backendState, now time.Duration) {
-	for int(e.slot) >= len(v.ownerOf) {
+	for int(e.number) >= len(v.ownerOf) {
 		v.ownerOf = append(v.ownerOf, uint8(v.self))
 	}
-	place := v.backendOwner(e.key)
-	v.ownerOf[e.slot] = uint8(place)
-	o.setRole(e, place == v.self, now)
+	ownerIndex := v.backendOwner(e.key)
+	v.ownerOf[e.number] = uint8(ownerIndex)
+	o.setRole(e, ownerIndex == v.self, now)
 }
 
 // setRole updates this node's role for a backend. The caller holds mu.
@@ -108,9 +107,9 @@ func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
 		return
 	}
 	e.until = now + handover
-	o.cfg.Ledger.SetRole(e.slot, e.role)
+	o.cfg.Ledger.SetRole(e.number, e.role)
 	if own {
-		o.cfg.Ledger.AwaitHolds(e.slot)
+		o.cfg.Ledger.AwaitHolds(e.number)
 	}
 }
 
@@ -122,7 +121,7 @@ func (o *ownership) countReportedLoads(e *backendState, now time.Duration) {
 	if e.role != ledger.Follower {
 		e.role = ledger.Learning
 		e.until = now + handover
-		o.cfg.Ledger.SetRole(e.slot, e.role)
+		o.cfg.Ledger.SetRole(e.number, e.role)
 	}
 }
 
@@ -132,7 +131,7 @@ func (o *ownership) awaitHolds(e *backendState, now time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if e.role == ledger.Learning {
-		o.cfg.Ledger.AwaitHolds(e.slot)
+		o.cfg.Ledger.AwaitHolds(e.number)
 	}
 }
 
@@ -143,14 +142,14 @@ func (o *ownership) finishHandovers(now time.Duration) {
 	for _, e := range o.backends.all() {
 		if e.role == ledger.Learning && now >= e.until {
 			e.role = ledger.Owner
-			o.cfg.Ledger.SetRole(e.slot, ledger.Owner)
+			o.cfg.Ledger.SetRole(e.number, ledger.Owner)
 		}
 	}
 }
 
 // answersFor reports whether this node owns a backend, or did so within the handover time.
 func (o *ownership) answersFor(v *View, e *backendState, now time.Duration) bool {
-	if v.owner(e.slot) == v.self {
+	if v.owner(e.number) == v.self {
 		return true
 	}
 	o.mu.Lock()
@@ -162,7 +161,7 @@ func (o *ownership) answersFor(v *View, e *backendState, now time.Duration) bool
 func (o *ownership) countOwned() (n int) {
 	v := o.view.Load()
 	for _, e := range o.backends.all() {
-		if v.owner(e.slot) == v.self {
+		if v.owner(e.number) == v.self {
 			n++
 		}
 	}
@@ -195,7 +194,7 @@ type View struct {
 	peers []*Peer
 	// fleets are their backends, with nil at self.
 	fleets []*peerFleet
-	// ownerOf maps a slot to its owner's index.
+	// ownerOf maps a backend's number to its owner's index.
 	ownerOf []uint8
 	// Term counts the member sets that this node has seen, Since is when it first saw this one, and
 	// Sum identifies the set on all nodes.
@@ -219,17 +218,17 @@ func (v *View) OwnerOf(key uint64) (p *Peer, own bool) {
 // alone reports whether this is the only node.
 func (v *View) alone() bool { return len(v.names) == 1 }
 
-// owner returns the index of a slot's owner. A slot that the view lacks, such as that of a backend that
+// owner returns the index of a backend's owner. A number that the view lacks, such as that of a backend that
 // was just removed, belongs to this node.
-func (v *View) owner(s state.Slot) int {
+func (v *View) owner(s state.BackendNumber) int {
 	if int(s) < len(v.ownerOf) {
 		return int(v.ownerOf[s])
 	}
 	return v.self
 }
 
-// peer returns a slot's owner, or nil for this node.
-func (v *View) peer(s state.Slot) *Peer { return v.peers[v.owner(s)] }
+// peer returns a backend's owner, or nil for this node.
+func (v *View) peer(s state.BackendNumber) *Peer { return v.peers[v.owner(s)] }
 
 // setTerm sets Term, Since and Sum.
 func (v *View) setTerm(old *View, now time.Duration) {

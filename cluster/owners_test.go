@@ -29,8 +29,8 @@ func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
 		revised := n.c.owners.view.Load()
 		for i := range 64 {
 			id := backendID(i)
-			s := n.fleet.slot(id)
-			if role := n.c.backends.atSlot(s).role; placed.owner(s) != revised.owner(s) || roles[id] != role {
+			s := n.fleet.number(id)
+			if role := n.c.backends.withNumber(s).role; placed.owner(s) != revised.owner(s) || roles[id] != role {
 				t.Errorf("%s: owner %d, role %v; made anew %d, %v", id, placed.owner(s), roles[id], revised.owner(s), role)
 			}
 		}
@@ -46,10 +46,10 @@ func bytesToOpen(t *testing.T, n int) uint64 {
 		c := w.nodes[0].c
 		runtime.ReadMemStats(&before)
 		for i := range n {
-			c.Open(state.Slot(i), backendID(i))
+			c.Open(state.BackendNumber(i), backendID(i))
 		}
 		for i := range n {
-			c.Close(state.Slot(i))
+			c.Close(state.BackendNumber(i))
 		}
 		runtime.ReadMemStats(&after)
 	})
@@ -74,7 +74,7 @@ func TestNodeOwnsTheCandidatesThatItsViewLacks(t *testing.T) {
 		inBubble(t, 83, func(w *world) {
 			for _, f := range w.startFronts(3, 16, time.Millisecond) {
 				view := f.loads.owners.view.Load()
-				removed := state.Slot(len(view.ownerOf))
+				removed := state.BackendNumber(len(view.ownerOf))
 				f.loads.Reset(removed)
 				for i, b := range f.members {
 					gone := ledger.Candidate{Slot: removed, Slowness: 1, Cost: cost}

@@ -85,7 +85,7 @@ func TestNodesThatAllStartTogetherDoNotWait(t *testing.T) {
 func TestFullCachesAreHandedOnAfterQuietSpell(t *testing.T) {
 	inBubble(t, 114, func(w *world) {
 		old := w.startKnowing()
-		old.m.SetMirror(old.fleet.slot(backendID(0)), 50)
+		old.m.SetMirror(old.fleet.number(backendID(0)), 50)
 		time.Sleep(5 * time.Minute)
 		w.expectReadyWithMap(w.addNode("a", 1, old, 0))
 	})

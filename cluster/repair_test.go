@@ -36,10 +36,10 @@ func (s *SimNode) deliverAll(from *SimNode, frames []queuedFrame) {
 	}
 }
 
-func (s *SimNode) matched(slot state.Slot, chain []uint64) int {
+func (s *SimNode) matched(number state.BackendNumber, chain []uint64) int {
 	var w blockmap.Walk
 	s.cfg.Map.Walk(chain, s.cfg.Now(), &w)
-	return w.Matched(slot)
+	return w.Matched(number)
 }
 
 // pass lets time go by, in which the nodes beat and hear each other's heartbeats, but no frame arrives.
@@ -54,15 +54,15 @@ func (c *steppedCluster) pass(d time.Duration, nodes ...*SimNode) {
 
 func TestFirstPageHasNewestOfAllBackends(t *testing.T) {
 	c, source, n := newPair(t)
-	for s := range state.Slot(steppedBackends) {
+	for s := range state.BackendNumber(steppedBackends) {
 		source.cfg.Map.Learn(s, 0, path(uint64(s), 5000), 0)
 	}
 	c.now = time.Second
-	for s := range state.Slot(steppedBackends) {
+	for s := range state.BackendNumber(steppedBackends) {
 		source.cfg.Map.Learn(s, 0, path(uint64(10+s), 300), c.now)
 	}
 	n.deliverAll(source, c.askForSnapshot(n, source)[:1])
-	for s := range state.Slot(steppedBackends) {
+	for s := range state.BackendNumber(steppedBackends) {
 		if got := n.matched(s, path(uint64(10+s), 300)); got != 300 {
 			t.Errorf("the first page has %d of the 300 latest blocks of backend %d", got, s)
 		}
@@ -122,7 +122,7 @@ func TestDigestOfReleasedPeerWithSameMapGetsNoPages(t *testing.T) {
 	c, source, n := newPair(t)
 	for _, node := range []*SimNode{source, n} {
 		node.cfg.Map.Learn(0, 0, path(1, 10), 0)
-		node.backends.atSlot(0).age.Store(1000)
+		node.backends.withNumber(0).age.Store(1000)
 	}
 	c.now = time.Second
 	hello := source.Hello()

@@ -15,10 +15,9 @@ import (
 	"kvca/state/ring"
 )
 
-// This file is the routing node's side of a reservation: it books the request, and tells the backend's owner of each later change. An
-// order (ledger.Order) lists the candidate backends with their costs, and a score is a cost plus the load. `place` is an owner's index in
-// the View. A Slot is a backend's number on this node, but a "free slot" is room for one more request on an engine. A hold is one
-// reservation, and a held set lists all of this node's holds at one owner.
+// This file is the routing node's side of a reservation: it books the request, and tells the backend's owner of each later change. An order
+// (ledger.Order) lists the candidate backends with their costs, and a score is a cost plus the load. A hold is one reservation, and a held
+// set lists all of this node's holds at one owner.
 //
 // Each backend has one owner, the node that decides among concurrent bookings on it. The View says which node that is. An order has limits
 // if a candidate has a MaxActive, and only then can candidates be full.
@@ -60,8 +59,8 @@ type scratch struct {
 	scores       []float64
 	alternatives []alternative
 
-	open     ledger.Order // the copy of an order with limits
-	excluded []state.Slot // its backends that have no slot for the request
+	open     ledger.Order          // the copy of an order with limits
+	excluded []state.BackendNumber // its backends that have no slot for the request
 }
 
 // Reserve chooses a candidate and books the request. It fails only if all candidates are full: see
@@ -164,13 +163,13 @@ func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 		if a.o.Candidates[best.Index].Novel > a.maxNovel {
 			return ledger.Grant{Index: best.Index}, false
 		}
-		place, bound := a.spread(refusals, limit)
+		ownerIndex, bound := a.spread(refusals, limit)
 		if a.isLastAsk(refusals) {
 			bound = math.Inf(1)
 		}
-		a.collectForOwner(place)
+		a.collectForOwner(ownerIndex)
 		excluded := len(a.s.excluded)
-		if g, done := a.reserveWithOwner(ctx, place, bound); done {
+		if g, done := a.reserveWithOwner(ctx, ownerIndex, bound); done {
 			return g, true
 		}
 		pauseDue = false
@@ -184,8 +183,8 @@ func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 
 // reserveWithOwner asks an owner for one of the collected candidates, and decides without it if it is
 // unavailable. It reports whether the request has a backend.
-func (a *attempt) reserveWithOwner(ctx context.Context, place int, bound float64) (ledger.Grant, bool) {
-	g, done, why := a.askOwner(ctx, place, bound)
+func (a *attempt) reserveWithOwner(ctx context.Context, ownerIndex int, bound float64) (ledger.Grant, bool) {
+	g, done, why := a.askOwner(ctx, ownerIndex, bound)
 	switch {
 	case why == "":
 		return g, done
@@ -203,8 +202,8 @@ func (a *attempt) releaseUncertain(g ledger.Grant, decided bool) {
 	if decided && !g.Full {
 		a.uncertain &^= 1 << a.v.owner(a.o.Candidates[g.Index].Slot)
 	}
-	for place, p := range a.v.peers {
-		if a.uncertain&(1<<place) != 0 {
+	for ownerIndex, p := range a.v.peers {
+		if a.uncertain&(1<<ownerIndex) != 0 {
 			a.loads.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
 		}
 	}
@@ -212,8 +211,8 @@ func (a *attempt) releaseUncertain(g ledger.Grant, decided bool) {
 
 // cheapest returns the candidate with the lowest score.
 func (a *attempt) cheapest() ledger.Best {
-	place, _ := a.cheapestOwner()
-	return a.s.best[place]
+	ownerIndex, _ := a.cheapestOwner()
+	return a.s.best[ownerIndex]
 }
 
 // survey finds each owner's cheapest candidate by the latest loads.
@@ -237,8 +236,8 @@ func (a *attempt) step(c *ledger.Candidate) float64 {
 
 // cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score. Ties
 // are weighted by the owners' numbers of equal candidates, so each candidate is equally likely.
-func (a *attempt) cheapestOwner() (place int, bound float64) {
-	place, bound = a.v.owner(a.o.Candidates[0].Slot), math.Inf(1)
+func (a *attempt) cheapestOwner() (ownerIndex int, bound float64) {
+	ownerIndex, bound = a.v.owner(a.o.Candidates[0].Slot), math.Inf(1)
 	score, equal, tie := math.Inf(1), uint64(0), a.o.Tie
 	for i := range a.s.best {
 		b := &a.s.best[i]
@@ -246,19 +245,19 @@ func (a *attempt) cheapestOwner() (place int, bound float64) {
 		case b.Index < 0:
 		case b.Score < score:
 			bound = score
-			place, score, equal = i, b.Score, uint64(b.Equal)
+			ownerIndex, score, equal = i, b.Score, uint64(b.Equal)
 		case b.Score == score:
 			bound = score
 			equal += uint64(b.Equal)
 			tie = ring.Mix(tie)
 			if tie%equal < uint64(b.Equal) {
-				place = i
+				ownerIndex = i
 			}
 		default:
 			bound = min(bound, b.Score)
 		}
 	}
-	return place, bound
+	return ownerIndex, bound
 }
 
 // drawOwner returns the owner of an alternative, a candidate that is as good as the cheapest one apart from its load. It draws in
@@ -280,13 +279,13 @@ func (l *Loads) drawOwner(list []alternative, bound float64) (owner int) {
 }
 
 // collectForOwner copies one owner's candidates into the scratch order.
-func (a *attempt) collectForOwner(place int) {
+func (a *attempt) collectForOwner(ownerIndex int) {
 	s := a.s
 	candidates := s.order.Candidates[:0]
 	s.order = *a.o
 	s.order.Candidates, s.index = candidates, s.index[:0]
 	for i := range a.o.Candidates {
-		if c := &a.o.Candidates[i]; a.v.owner(c.Slot) == place && c.Novel <= a.maxNovel && !isExcluded(c) {
+		if c := &a.o.Candidates[i]; a.v.owner(c.Slot) == ownerIndex && c.Novel <= a.maxNovel && !isExcluded(c) {
 			s.order.Candidates = append(s.order.Candidates, *c)
 			s.index = append(s.index, int32(i))
 		}
@@ -385,11 +384,11 @@ func (l *Loads) Release(id ledger.ID) bool {
 	return ok
 }
 
-// Load returns the whole cluster's load on a slot, as known here.
-func (l *Loads) Load(s state.Slot) ledger.Load { return l.cfg.Ledger.Load(s) }
+// Load returns the whole cluster's load on a backend, as known here.
+func (l *Loads) Load(s state.BackendNumber) ledger.Load { return l.cfg.Ledger.Load(s) }
 
 // MostActive returns the requests that take a backend's slots; see ledger.Ledger.MostActive.
-func (l *Loads) MostActive(s state.Slot) int64 { return l.cfg.Ledger.MostActive(s) }
+func (l *Loads) MostActive(s state.BackendNumber) int64 { return l.cfg.Ledger.MostActive(s) }
 
 // JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
 func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
@@ -405,7 +404,7 @@ func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 var _ ledger.MemoryBooks = (*Loads)(nil)
 
 // PeersWithPrefix is ledger.Ledger.PeersWithPrefix.
-func (l *Loads) PeersWithPrefix(s state.Slot, hash uint64) int {
+func (l *Loads) PeersWithPrefix(s state.BackendNumber, hash uint64) int {
 	return l.cfg.Ledger.PeersWithPrefix(s, hash)
 }
 
@@ -416,11 +415,13 @@ func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) {
 	}
 }
 
-// Occupancy returns what takes room on a slot in the whole cluster, as known here.
-func (l *Loads) Occupancy(s state.Slot) ledger.Occupancy { return l.cfg.Ledger.Occupancy(s) }
+// Occupancy returns what takes room on a backend in the whole cluster, as known here.
+func (l *Loads) Occupancy(s state.BackendNumber) ledger.Occupancy { return l.cfg.Ledger.Occupancy(s) }
 
 // OnDrop is ledger.Ledger.OnDrop.
-func (l *Loads) OnDrop(dropped func(s state.Slot, requests int64)) { l.cfg.Ledger.OnDrop(dropped) }
+func (l *Loads) OnDrop(dropped func(s state.BackendNumber, requests int64)) {
+	l.cfg.Ledger.OnDrop(dropped)
+}
 
 // AppendChanged is as in ledger.Ledger.
 func (l *Loads) AppendChanged(to []state.BackendNumber, since uint64) (changed []state.BackendNumber, next uint64, isComplete bool) {
@@ -432,18 +433,18 @@ func (l *Loads) Shortlist(o *ledger.Order, n, begin int, dst []int32) []int32 {
 	return l.cfg.Ledger.Shortlist(o, n, begin, dst)
 }
 
-// BackendLoads appends the whole cluster's load on each slot to dst, as known here.
-func (l *Loads) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
-	return l.cfg.Ledger.BackendLoads(dst, slots)
+// BackendLoads appends the whole cluster's load on each backend to dst, as known here.
+func (l *Loads) BackendLoads(dst []ledger.BackendLoad, numbers []state.BackendNumber) []ledger.BackendLoad {
+	return l.cfg.Ledger.BackendLoads(dst, numbers)
 }
 
-// Totals returns the whole cluster's totals on a slot, as known here.
-func (l *Loads) Totals(s state.Slot, now time.Duration) ledger.Totals {
+// Totals returns the whole cluster's totals on a backend, as known here.
+func (l *Loads) Totals(s state.BackendNumber, now time.Duration) ledger.Totals {
 	return l.cfg.Ledger.Totals(s, now)
 }
 
-// Reset makes a slot a new backend without load.
-func (l *Loads) Reset(s state.Slot) { l.cfg.Ledger.Reset(s) }
+// Reset gives a number to a new backend without load.
+func (l *Loads) Reset(s state.BackendNumber) { l.cfg.Ledger.Reset(s) }
 
 // A node sends each owner the changes to its reservations with every flush. It sends the full set
 // on each new link, after each change of owners, and every heldEvery. A lost change therefore
@@ -455,13 +456,13 @@ const (
 )
 
 func (l *Loads) notifyHeld(v *View, h ledger.Held) {
-	if p, e := v.peer(h.Slot), l.backends.atSlot(h.Slot); p != nil && e != nil {
+	if p, e := v.peer(h.Slot), l.backends.withNumber(h.Slot); p != nil && e != nil {
 		l.queueChange(p, wire.OpHeld, &wire.Hold{ID: h.ID, Key: e.key, Novel: h.Novel, Prefilled: h.Prefilled})
 	}
 }
 
-// notifyOwner queues a change for the slot's owner, and schedules a flush of the changed load.
-func (l *Loads) notifyOwner(s state.Slot, op wire.Op, id ledger.ID) {
+// notifyOwner queues a change for the backend's owner, and schedules a flush of the changed load.
+func (l *Loads) notifyOwner(s state.BackendNumber, op wire.Op, id ledger.ID) {
 	if p := l.owners.view.Load().peer(s); p != nil {
 		l.queueChange(p, op, &wire.Hold{ID: id})
 	}
@@ -498,7 +499,7 @@ func (l *Loads) holdsAt(p *Peer, v *View) []wire.Hold {
 	l.listing.RLock()
 	defer l.listing.RUnlock()
 	holds := l.leftovers.holds()
-	for _, h := range l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p }) {
+	for _, h := range l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return v.peer(s) == p }) {
 		if key, isListed := l.backends.keyAt(h.Slot); isListed {
 			holds = append(holds, wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
 		}

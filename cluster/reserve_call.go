@@ -11,9 +11,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file makes one call to the owner of some backends, which chooses among them and books the request. `place` is that owner's index
-// in the View, and the bound is the score (cost plus load) above which it refuses. The answer carries figures: the current loads of those
-// backends, without this node's own share. A held set is the periodic list of all of this node's reservations at one owner.
+// This file makes one call to the owner of some backends, which chooses among them and books the request. The bound is the score (cost plus
+// load) above which it refuses. The answer carries figures: the current loads of those backends, without this node's own share. A held set
+// is the periodic list of all of this node's reservations at one owner.
 //
 // An attempt is one reservation, which may call several owners. Its order (a.o) has the request's id and its candidates, and a.s is reused
 // memory. It is limited if a candidate has a limit on its active requests. a.deadline is shared by its calls, and a.reported has the score
@@ -115,12 +115,12 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 
 // askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
 // (why is set), or refused (neither), which also updates the owner's score or excludes its full backends.
-func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
-	if place == a.v.self {
+func (a *attempt) askOwner(ctx context.Context, ownerIndex int, bound float64) (g ledger.Grant, done bool, why string) {
+	if ownerIndex == a.v.self {
 		g, done = a.reserveLocal(bound)
 		return g, done, ""
 	}
-	p, k := a.v.peers[place], a.s.call
+	p, k := a.v.peers[ownerIndex], a.s.call
 	now := a.loads.cfg.Now()
 	if p == nil || !p.Linked() {
 		return g, false, ReasonDown
@@ -162,24 +162,24 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 		}
 	}
 	if why != "" && !p.calls.end(a.o.ID, k) {
-		if a.uncertain |= 1 << place; why == ReasonTimeout {
+		if a.uncertain |= 1 << ownerIndex; why == ReasonTimeout {
 			p.health.RecordMiss(now, a.loads.cfg.Now())
 		}
 		return g, false, why
 	}
 	a.lastCall = a.loads.cfg.Now() - now
 	a.loads.metrics.ownerCall.Observe(a.lastCall.Seconds())
-	g, done, why = a.applyAnswer(place, k)
+	g, done, why = a.applyAnswer(ownerIndex, k)
 	p.calls.end(a.o.ID, k) // now that it is booked here
 	return g, done, why
 }
 
 // applyAnswer applies an owner's answer, with the results of askOwner. The reason is ReasonDisputed if that node owns none of the
 // candidates, could not book the request (it was released before, or the ledger is full), or names no backend that is still a candidate.
-func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, why string) {
+func (a *attempt) applyAnswer(ownerIndex int, k *call) (g ledger.Grant, done bool, why string) {
 	for i := range k.figures {
 		if e := a.loads.backends.withKey(k.figures[i].Key); e != nil {
-			a.loads.cfg.Ledger.Note(e.slot, k.figures[i].Load)
+			a.loads.cfg.Ledger.Note(e.number, k.figures[i].Load)
 		}
 	}
 	if !k.granted {
@@ -191,7 +191,7 @@ func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, wh
 		if k.answer.Refusal != wire.AboveBound {
 			return g, false, ReasonDisputed
 		}
-		a.reported[place] = k.answer.Score
+		a.reported[ownerIndex] = k.answer.Score
 		return g, false, ""
 	}
 	i := a.candidateIndex(k.answer.Key)
@@ -201,7 +201,7 @@ func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, wh
 	cand := &a.o.Candidates[i]
 	booked := a.loads.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)})
 	a.loads.metrics.reservations.granted.Inc()
-	return ledger.Grant{Index: i, Score: k.answer.Score, Booked: booked, Owner: a.v.names[place]}, true, ""
+	return ledger.Grant{Index: i, Score: k.answer.Score, Booked: booked, Owner: a.v.names[ownerIndex]}, true, ""
 }
 
 // candidateIndex returns the index of a backend among all candidates, or -1.
@@ -210,7 +210,7 @@ func (a *attempt) candidateIndex(key uint64) int {
 	if e == nil {
 		return -1
 	}
-	return slices.IndexFunc(a.o.Candidates, func(c ledger.Candidate) bool { return c.Slot == e.slot })
+	return slices.IndexFunc(a.o.Candidates, func(c ledger.Candidate) bool { return c.Slot == e.number })
 }
 
 // maxOffers bounds the candidates sent to an owner. More would cost more time than the wider choice

@@ -17,8 +17,6 @@ import (
 //
 // An attempt is one reservation in progress. A score is a candidate's cost plus its load, a step is what this request adds to it, and the
 // bound is the score above which an owner refuses. Novel work is the part of the prompt that a backend would have to compute, in bytes.
-// `place` is an owner's index in the View. A Slot is a backend's number on this node, but a "free slot" is room for one more request on an
-// engine.
 //
 // Each backend has an owner, the node that books requests on it. The order, a.o, lists the candidate backends. A survey puts each owner's
 // cheapest candidate into a.s.best, by place. collectForOwner copies one owner's candidates into a.s.order, and their indexes in a.o into
@@ -101,8 +99,8 @@ const (
 // with a limit is none, since only its owner knows whether a slot is free. If ok, the candidate may be booked without asking its owner, and
 // is already counted in unaskedBookings.
 func (a *attempt) clearWinner() (index int, ok bool) {
-	place, next := a.cheapestOwner()
-	best := &a.s.best[place]
+	ownerIndex, next := a.cheapestOwner()
+	best := &a.s.best[ownerIndex]
 	cand := &a.o.Candidates[best.Index]
 	if cand.MaxActive > 0 {
 		return 0, false
@@ -134,7 +132,7 @@ func (a *attempt) leadsByCost(i int) bool {
 // unaskedBookings sums up, by backend, the scores or requests that this node has lately added without asking.
 type unaskedBookings struct {
 	mu   sync.Mutex
-	sums map[state.Slot]unaskedSum
+	sums map[state.BackendNumber]unaskedSum
 }
 
 type unaskedSum struct {
@@ -142,9 +140,9 @@ type unaskedSum struct {
 	expires time.Duration
 }
 
-// add counts a booking and returns true, unless the slot's sum is above limit. A sum lasts for window
+// add counts a booking and returns true, unless the backend's sum is above limit. A sum lasts for window
 // from its first booking.
-func (u *unaskedBookings) add(s state.Slot, step, limit float64, now, window time.Duration) bool {
+func (u *unaskedBookings) add(s state.BackendNumber, step, limit float64, now, window time.Duration) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	sum := u.sums[s]
@@ -171,13 +169,13 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 || a.o.Candidates[a.s.best[a.v.self].Index].Novel > a.maxNovel {
 		return g, false
 	}
-	place, _ := a.cheapestOwner()
-	own, best := &a.s.best[a.v.self], &a.s.best[place]
+	ownerIndex, _ := a.cheapestOwner()
+	own, best := &a.s.best[a.v.self], &a.s.best[ownerIndex]
 	unit := a.o.ActiveBytes
 	if a.o.ByRequests {
 		unit = 1
 	}
-	if place == a.v.self || math.IsInf(own.Score, 1) || a.o.Candidates[own.Index].Novel > a.o.Candidates[best.Index].Novel || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
+	if ownerIndex == a.v.self || math.IsInf(own.Score, 1) || a.o.Candidates[own.Index].Novel > a.o.Candidates[best.Index].Novel || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
 		return g, false
 	}
 	a.collectForOwner(a.v.self)
@@ -271,10 +269,10 @@ func (a *attempt) askRemainingOwners(ctx context.Context) ledger.Grant {
 	owners := len(a.s.best)
 	first := int(a.o.Tie % uint64(owners))
 	for k := range owners {
-		place := (first + k) % owners
-		for a.collectForOwner(place); len(a.s.index) > 0; a.collectForOwner(place) {
+		ownerIndex := (first + k) % owners
+		for a.collectForOwner(ownerIndex); len(a.s.index) > 0; a.collectForOwner(ownerIndex) {
 			excluded := len(a.s.excluded)
-			if g, done := a.reserveWithOwner(ctx, place, math.Inf(1)); done {
+			if g, done := a.reserveWithOwner(ctx, ownerIndex, math.Inf(1)); done {
 				return g
 			}
 			if len(a.s.excluded) == excluded {
@@ -366,7 +364,7 @@ func (a *attempt) rivals(refusals int) float64 {
 }
 
 // spread returns the owner to ask and the bound, which is at most limit.
-func (a *attempt) spread(refusals int, limit float64) (place int, bound float64) {
+func (a *attempt) spread(refusals int, limit float64) (ownerIndex int, bound float64) {
 	cheapest, next := a.cheapestOwner()
 	best := a.s.best[cheapest]
 	lead := &a.o.Candidates[best.Index]

@@ -28,12 +28,12 @@ func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
 		inBubble(t, 82, func(w *world) {
 			f := w.startFronts(2, 16, 5*time.Millisecond)[0]
 			view := f.loads.owners.view.Load()
-			slots := map[bool]state.Slot{}
+			numbers := map[bool]state.BackendNumber{}
 			for _, b := range f.members {
-				slots[view.owner(b.Slot) == view.self] = b.Slot
+				numbers[view.owner(b.Slot) == view.self] = b.Slot
 			}
-			c.own.Slot, c.own.Slowness = slots[true], 1
-			c.other.Slot, c.other.Slowness = slots[false], 1
+			c.own.Slot, c.own.Slowness = numbers[true], 1
+			c.other.Slot, c.other.Slowness = numbers[false], 1
 			began := time.Now()
 			grant := f.loads.Reserve(context.Background(), &ledger.Order{
 				ID: ledger.ID{1, 2}, Candidates: []ledger.Candidate{c.own, c.other}, ActiveBytes: step, LoadScale: 1,
@@ -57,7 +57,7 @@ func (w *world) startSettled(backends int, delay time.Duration) {
 func (w *world) ownedBy(n *testNode, backends int) (list []int) {
 	v := n.c.owners.view.Load()
 	for i := range backends {
-		if v.owner(n.fleet.slot(backendID(i))) == v.self {
+		if v.owner(n.fleet.number(backendID(i))) == v.self {
 			list = append(list, i)
 		}
 	}
@@ -69,7 +69,7 @@ func (n *testNode) limitedOrder(slots int32, backends ...int) *ledger.Order {
 	o := n.order(0, -1)
 	for i, b := range backends {
 		o.Candidates = append(o.Candidates, ledger.Candidate{
-			Slot: n.fleet.slot(backendID(b)), Slowness: 1, Novel: 512, Cost: 1e6 * float64(min(i, 1)), MaxActive: slots,
+			Slot: n.fleet.number(backendID(b)), Slowness: 1, Novel: 512, Cost: 1e6 * float64(min(i, 1)), MaxActive: slots,
 		})
 	}
 	return o
@@ -236,8 +236,8 @@ func TestReserveFrameMayEndWithLimits(t *testing.T) {
 			asker, owner := w.nodes[0], w.nodes[1]
 			b := w.ownedBy(owner, 12)[0]
 			owner.takeSlot(1, b)
-			slot := owner.fleet.slot(backendID(b))
-			key, _ := owner.c.backends.keyAt(slot)
+			number := owner.fleet.number(backendID(b))
+			key, _ := owner.c.backends.keyAt(number)
 			frame := wire.AppendAsk(nil, &wire.Ask{ID: ledger.ID{9, 9}, Bound: math.Inf(1)}, 2)
 			frame = wire.AppendOffer(wire.AppendOffer(frame, &wire.Offer{Key: key + 1}), &wire.Offer{Key: key})
 			for _, limit := range c.limits {
@@ -245,7 +245,7 @@ func TestReserveFrameMayEndWithLimits(t *testing.T) {
 			}
 			asker.c.peers.get(owner.name).calls.begin(asker.c.peers.get(owner.name), ledger.ID{9, 9}, newCall(), frame)
 			time.Sleep(time.Millisecond)
-			if got := owner.l.Load(slot).Active; got != c.want {
+			if got := owner.l.Load(number).Active; got != c.want {
 				t.Errorf("%s: %d active requests, want %d", name, got, c.want)
 			}
 		})

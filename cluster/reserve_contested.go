@@ -42,7 +42,7 @@ func (l *Loads) isTooNew(c *ledger.Candidate, now time.Duration) bool {
 	if c.MaxActive == 0 || int64(now) >= l.anyNewUntil.Load() {
 		return false
 	}
-	e := l.backends.atSlot(c.Slot)
+	e := l.backends.withNumber(c.Slot)
 	return e != nil && int64(now) < e.newUntil.Load()
 }
 

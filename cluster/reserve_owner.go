@@ -36,7 +36,7 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 			continue
 		}
 		p.order.Candidates = append(p.order.Candidates, ledger.Candidate{
-			Slot: e.slot, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel, Ref: int32(i),
+			Slot: e.number, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel, Ref: int32(i),
 		})
 		p.keys = append(p.keys, e)
 	}
@@ -100,7 +100,7 @@ func (l *Loads) sendAnswer(p *Peer, conn peerLink, kind byte, a *wire.Answer) {
 	}
 	b := wire.AppendAnswer(p.reply[:0], a, n)
 	for _, e := range p.keys[:n] {
-		b = wire.AppendFigure(b, &wire.Figure{Key: e.key, Load: l.cfg.Ledger.Others(p.holder, e.slot)})
+		b = wire.AppendFigure(b, &wire.Figure{Key: e.key, Load: l.cfg.Ledger.Others(p.holder, e.number)})
 	}
 	p.reply = b
 	if conn.Send(link.Urgent, kind, b) {
@@ -132,7 +132,7 @@ func (l *Loads) handleChanges(p *Peer, r *wire.Reader) {
 }
 
 func held(e *backendState, h *wire.Hold) ledger.Held {
-	return ledger.Held{ID: h.ID, Slot: e.slot, Novel: h.Novel, Prefilled: h.Prefilled}
+	return ledger.Held{ID: h.ID, Slot: e.number, Novel: h.Novel, Prefilled: h.Prefilled}
 }
 
 // handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's record.
@@ -167,7 +167,7 @@ func (l *Loads) replaceHolds(p *Peer, set []ledger.Held, pending []ledger.ID) {
 	var emptied []*backendState
 	now := l.cfg.Now()
 	for _, number := range l.cfg.Ledger.BackendsLosingHolds(p.holder, set, pending) {
-		if e := l.backends.atSlot(number); e != nil {
+		if e := l.backends.withNumber(number); e != nil {
 			l.owners.countReportedLoads(e, now)
 			emptied = append(emptied, e)
 		}

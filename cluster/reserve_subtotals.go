@@ -13,9 +13,9 @@ import (
 // of the whole cluster. This file encodes and applies those frames. A figure is one backend's key with its load. Further lists follow the
 // figures, each with one element a backend: the running batch, the KV memory, the prefills and the models.
 //
-// The flush sends a node's collected updates every few milliseconds. The ledger is its table of all nodes' loads, in which a slot is a
-// backend's number and a holder is a node's. A held set lists this node's reservations on all backends that one peer owns. A lease
-// is the time for which a peer's loads count after its last frame.
+// The flush sends a node's collected updates every few milliseconds. The ledger is its table of all nodes' loads, in which a holder is a
+// node's number. A held set lists this node's reservations on all backends that one peer owns. A lease is the time for which a peer's loads
+// count after its last frame.
 
 // changedLoads returns a Subtotals frame with the changes since the last call, or nil. Only the
 // flush calls it.
@@ -31,7 +31,7 @@ func (l *Loads) changedLoads() []byte {
 func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 	figures := make([]wire.Figure, 0, len(list))
 	for _, s := range list {
-		if e := l.backends.atSlot(s.Slot); e != nil {
+		if e := l.backends.withNumber(s.Slot); e != nil {
 			figures = append(figures, wire.Figure{Key: e.key, Load: s.Load})
 		}
 	}
@@ -68,7 +68,7 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool, unlisted 
 		add(f, ledger.Batch{}, ledger.Memory{})
 	}
 	for _, s := range list {
-		if e := l.backends.atSlot(s.Slot); e != nil {
+		if e := l.backends.withNumber(s.Slot); e != nil {
 			var memory ledger.Memory
 			if hasMemory {
 				memory = l.cfg.Ledger.SentMemory(s.Slot)
@@ -188,9 +188,9 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 		case e == nil:
 			p.keepUnlisted(f.Key, peerSubtotal{f.Load, batch, memory})
 		default:
-			l.setPeerLoad(p, e.slot, peerSubtotal{f.Load, batch, memory})
+			l.setPeerLoad(p, e.number, peerSubtotal{f.Load, batch, memory})
 			if listed != nil {
-				listed[e.slot] = true
+				listed[e.number] = true
 			}
 		}
 	}
@@ -198,7 +198,7 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 }
 
 // setPeerLoad replaces what a peer has reported of one backend.
-func (l *Loads) setPeerLoad(p *Peer, s state.Slot, report peerSubtotal) {
+func (l *Loads) setPeerLoad(p *Peer, s state.BackendNumber, report peerSubtotal) {
 	l.cfg.Ledger.SetPeerMemory(p.holder, s, report.memory)
 	l.cfg.Ledger.SetPeerBatch(p.holder, s, report.batch, l.cfg.Now())
 	l.cfg.Ledger.SetPeerLoad(p.holder, s, report.load)

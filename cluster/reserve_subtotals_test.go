@@ -17,7 +17,7 @@ func TestEveryNodeKnowsTheContextsOfABackend(t *testing.T) {
 		all := func(want ledger.Batch) func() string {
 			return func() string {
 				for _, f := range fronts {
-					if f.c.Loads().BackendLoads(nil, []state.Slot{0})[0].Batch != want {
+					if f.c.Loads().BackendLoads(nil, []state.BackendNumber{0})[0].Batch != want {
 						return f.name + " has another batch"
 					}
 				}
@@ -51,7 +51,7 @@ func TestSubtotalsCountWithAndWithoutBatches(t *testing.T) {
 		{"cut off in a batch", current[:len(current)-1], batch},
 	} {
 		n.Deliver("n1", wire.Subtotals, c.frame)
-		if got := n.Loads().BackendLoads(nil, []state.Slot{0})[0]; got.Load != load || got.Batch != c.want {
+		if got := n.Loads().BackendLoads(nil, []state.BackendNumber{0})[0]; got.Load != load || got.Batch != c.want {
 			t.Errorf("%s: %+v, want %+v and %+v", c.name, got, load, c.want)
 		}
 	}
@@ -112,7 +112,7 @@ func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 		w.start(2, 1, nil)
 		w.eventually("together", 5*time.Second, w.together)
 		n := w.nodes[0]
-		if n.c.loads.owners.view.Load().peer(n.fleet.slot(backendID(0))) == nil {
+		if n.c.loads.owners.view.Load().peer(n.fleet.number(backendID(0))) == nil {
 			n = w.nodes[1]
 		}
 		toOwner := n.c.peers.all()[0].connected()

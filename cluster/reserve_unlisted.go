@@ -40,7 +40,7 @@ func (o *leftovers) collect(books *ledger.Ledger, e *backendState) (hasAny bool)
 	defer o.count.Add(-1)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	holds := books.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return s == e.slot })
+	holds := books.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return s == e.number })
 	for _, h := range holds {
 		if _, isKnown := o.keyOf[h.ID]; !isKnown {
 			o.count.Add(1)
@@ -63,7 +63,7 @@ func (o *leftovers) handBack(books *ledger.Ledger, e *backendState) (wasReported
 	delete(o.changed, e.key)
 	for id, key := range o.keyOf {
 		if key == e.key {
-			books.Adopt(ledger.Self, ledger.Held{ID: id, Slot: e.slot, Prefilled: true})
+			books.Adopt(ledger.Self, ledger.Held{ID: id, Slot: e.number, Prefilled: true})
 		}
 	}
 	return wasReported
@@ -185,11 +185,11 @@ func (l *Loads) openBackend(s state.BackendNumber, id string) *backendState {
 func (l *Loads) closeBackend(e *backendState) {
 	l.listing.Lock()
 	defer l.listing.Unlock()
-	l.backends.close(e.slot)
+	l.backends.close(e.number)
 	hasLeftovers := l.leftovers.collect(l.cfg.Ledger, e)
 	for _, p := range l.peers.all() {
 		p.mu.Lock()
-		load, batch, memory := l.cfg.Ledger.PeerReport(p.holder, e.slot)
+		load, batch, memory := l.cfg.Ledger.PeerReport(p.holder, e.number)
 		p.keepUnlisted(e.key, peerSubtotal{load, batch, memory})
 		p.mu.Unlock()
 		if hasLeftovers {

@@ -16,16 +16,16 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 			id, busy := backendID(0), w.nodes[sender]
 			others := slices.Delete(slices.Clone(w.nodes), sender, sender+1)
 			drop := func(n *testNode) {
-				slot := n.fleet.slot(id)
+				number := n.fleet.number(id)
 				n.fleet.Drop(id)
-				n.loads.Reset(slot)
+				n.loads.Reset(number)
 			}
 			// count looks at once, and until held sets and the owner's handover have had their time.
 			count := func(when string, want int64, nodes ...*testNode) {
 				t.Helper()
 				for range 100 {
 					for _, n := range nodes {
-						if got := n.loads.Load(n.fleet.slot(id)).Active; got != want {
+						if got := n.loads.Load(n.fleet.number(id)).Active; got != want {
 							t.Fatalf("%s, %s counts %d of the requests of %s, want %d", when, n.name, got, busy.name, want)
 						}
 					}

@@ -104,7 +104,7 @@ func TestWokenNodeWaitsForALostPeerOnlyUntilItsDeadlineAndOnlyUnderALimit(t *tes
 
 // ownerAndPeers returns the nodes of startStoppable, with the backend's owner first.
 func (w *world) ownerAndPeers() (owner, second, third *testNode) {
-	i := w.nodes[0].c.owners.view.Load().owner(w.nodes[0].fleet.slot(backendID(0)))
+	i := w.nodes[0].c.owners.view.Load().owner(w.nodes[0].fleet.number(backendID(0)))
 	return w.nodes[i], w.nodes[(i+1)%3], w.nodes[(i+2)%3]
 }
 
@@ -139,7 +139,7 @@ func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) 
 			owner, busy, asking := w.ownerAndPeers()
 			disturb(owner, busy)
 			for range 5 {
-				busy.l.Adopt(ledger.Self, ledger.Held{ID: busy.order(1, 0).ID, Slot: busy.fleet.slot(backendID(0))})
+				busy.l.Adopt(ledger.Self, ledger.Held{ID: busy.order(1, 0).ID, Slot: busy.fleet.number(backendID(0))})
 			}
 			state.Wake(busy.c.flushDue)
 			time.Sleep(10 * time.Millisecond)

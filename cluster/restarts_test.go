@@ -79,7 +79,7 @@ func (r *restartStory) newMap() *blockmap.Map {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	for s := range state.Slot(r.backends) {
+	for s := range state.BackendNumber(r.backends) {
 		m.SetMirror(s, r.mirror)
 	}
 	return m
@@ -229,11 +229,11 @@ func (r *restartStory) serve(turns int) {
 		t, ready := &r.talks[at], r.ready()
 		n := ready[r.rng.IntN(len(ready))]
 		t.chain = append(t.chain, path(r.rng.Uint64(), 1+r.rng.IntN(80))...)
-		s := n.fleet.slot(backendID(t.holder))
+		s := n.fleet.number(backendID(t.holder))
 		n.locs.Announce(s, 0, t.chain, n.matched(t.holder, t.chain))
 		time.Sleep(r.span(40 * time.Millisecond))
 		n.locs.Confirm(s, 0, t.chain, n.c.cfg.Now())
-		r.lone.Learn(state.Slot(t.holder), 0, t.chain, time.Since(r.epoch))
+		r.lone.Learn(state.BackendNumber(t.holder), 0, t.chain, time.Since(r.epoch))
 	}
 	time.Sleep(2 * defaultFlush)
 }
@@ -244,7 +244,7 @@ func (r *restartStory) knownShare(n *testNode) float64 {
 	for _, t := range r.talks {
 		var w blockmap.Walk
 		r.lone.Walk(t.chain, time.Since(r.epoch), &w)
-		want := w.Matched(state.Slot(t.holder))
+		want := w.Matched(state.BackendNumber(t.holder))
 		known += min(n.matched(t.holder, t.chain), want)
 		all += want
 	}

@@ -110,7 +110,7 @@ func (s *schedule) step() {
 	case dice < 91:
 		b := s.rng.IntN(s.backends)
 		s.note("backend b%d restarts", b)
-		n.c.Restarted(n.fleet.slot(backendID(b)))
+		n.c.Restarted(n.fleet.number(backendID(b)))
 	default:
 		time.Sleep(s.span(700 * time.Millisecond))
 	}
@@ -222,7 +222,7 @@ func (s *schedule) check() {
 	s.eventually("loads agree at rest", 5*time.Second, agree)
 	for _, n := range s.nodes {
 		for i := range s.backends {
-			if got := n.loads.Load(n.fleet.slot(backendID(i))); got.Active != 0 || got.Novel != 0 {
+			if got := n.loads.Load(n.fleet.number(backendID(i))); got.Active != 0 || got.Novel != 0 {
 				s.t.Errorf("%s ends with %+v on b%d", n.name, got, i)
 			}
 		}

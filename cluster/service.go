@@ -14,8 +14,8 @@ import (
 
 // The core is the rest of this package: it shares the backends' loads and the block map, whose locations say which backend holds which
 // block. A link is the connection to one peer, and carries frames in several queues, called lanes. A flush sends the updates that have
-// gathered. A peer's lease runs out when it has been silent for link.Lease. A backend's key names it on all nodes, its slot is its
-// number on this one, and its generation grows when it loses its cache. An agent is a process beside an engine that sends its KV events.
+// gathered. A peer's lease runs out when it has been silent for link.Lease. A backend's key names it on all nodes, and its number only on
+// this one. Its generation grows when it loses its cache. An agent is a process beside an engine that sends its KV events.
 
 // Service is a feature that keeps its own state in step between nodes, over the cluster's links.
 // The core knows a service only through its hooks. See [Config.Services].
@@ -49,7 +49,7 @@ type Hooks struct {
 	// called for each linked peer after those updates are queued, and its frames share their write.
 	Flush func() func(to *Peer)
 	// BackendOpened and BackendClosed get a backend's key. BackendClosed returns before the
-	// backend's slot is reused.
+	// backend's number is reused.
 	BackendOpened, BackendClosed func(key uint64)
 	// Agents receives the links of agents, which AgentToken authenticates. At most one service
 	// sets them.
@@ -136,19 +136,21 @@ func (h *Host) Peer(name string) *Peer { return h.c.peers.get(name) }
 // Peers lists all peers by name, linked or not. The list must not be changed.
 func (h *Host) Peers() []*Peer { return h.c.peers.all() }
 
-// Backend returns the id and the local slot of the backend with that key, if it is open.
-func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
+// Backend returns the id and the local number of the backend with that key, if it is open.
+func (h *Host) Backend(key uint64) (id string, number state.BackendNumber, ok bool) {
 	if e := h.c.backends.withKey(key); e != nil {
-		return e.id, e.slot, true
+		return e.id, e.number, true
 	}
 	return "", 0, false
 }
 
-// BackendKey returns the key of the backend in a slot, if it is open.
-func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) { return h.c.backends.keyAt(slot) }
+// BackendKey returns the key of the backend with a number, if it is open.
+func (h *Host) BackendKey(number state.BackendNumber) (key uint64, ok bool) {
+	return h.c.backends.keyAt(number)
+}
 
-// Generation returns the generation of the backend in a slot, as this node's block map has it.
-func (h *Host) Generation(slot state.Slot) uint64 { return h.c.cfg.Map.Generation(slot) }
+// Generation returns the generation of the backend with a number, as this node's block map has it.
+func (h *Host) Generation(number state.BackendNumber) uint64 { return h.c.cfg.Map.Generation(number) }
 
 // HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
 func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }

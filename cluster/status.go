@@ -31,7 +31,7 @@ func (r *statusReader) read() state.ClusterStatus {
 	v := r.owners.view.Load()
 	owned := make(map[string]int)
 	for _, e := range r.backends.all() {
-		owned[v.names[v.owner(e.slot)]]++
+		owned[v.names[v.owner(e.number)]]++
 	}
 	s := state.ClusterStatus{
 		Owner:        func(id string) string { return v.names[v.backendOwner(ring.Key(id))] },

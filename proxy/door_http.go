@@ -39,7 +39,7 @@ func (d *httpDoor) reply(own *intake.Reply) error { return d.out.Send(own) }
 
 func (d *httpDoor) prepare(p *prompt.Prompt) error {
 	d.request.stages.retries.CountRequest(p.Call.Record.Began)
-	if err := p.Call.AcquireSocketSlot(); err != nil {
+	if err := p.Call.AcquireSocketPermit(); err != nil {
 		return err
 	}
 	d.out.KeepStreamAlive(p, &d.request.wait)

@@ -198,9 +198,9 @@ func TestAbortThatWasSentPastTheGatewayPassesUnchanged(t *testing.T) {
 func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 	a := abortedStreams["chat"]
 	for name, c := range map[string]struct {
-		canary http.HandlerFunc
-		broken bool
-		limit  time.Duration
+		testRequest http.HandlerFunc
+		broken      bool
+		limit       time.Duration
 	}{
 		"stopping": {answers(500, plainJSON, `{"error":{"message":"cannot schedule new futures after shutdown"}}`), true, 1200 * time.Millisecond},
 		"working":  {answersJSON(`{"choices":[{"text":"a","finish_reason":"length"}]}`), false, 1200 * time.Millisecond},
@@ -208,10 +208,10 @@ func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 		"holding":  {staysSilent, false, 4 * time.Second},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
-			var canaries atomic.Int64
+			var testRequests atomic.Int64
 			f.addListing("a", `{"id":"m","owned_by":"vllm"}`, a.serve(func() {})).route("/v1/completions", func(w http.ResponseWriter, r *http.Request) {
-				canaries.Add(1)
-				delayed(10*time.Millisecond, c.canary)(w, r)
+				testRequests.Add(1)
+				delayed(10*time.Millisecond, c.testRequest)(w, r)
 			})
 			var clients sync.WaitGroup
 			for range 30 {
@@ -223,7 +223,7 @@ func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 				})
 			}
 			clients.Wait()
-			if n := canaries.Load(); n > 25 {
+			if n := testRequests.Load(); n > 25 {
 				f.Errorf("%d test requests for 30 answers, which should share them", n)
 			}
 		})

@@ -110,7 +110,7 @@ func TestWeightUpdateEndsNoStream(t *testing.T) {
 	}
 }
 
-func TestUpdateOfSGLangGetsNoCanary(t *testing.T) {
+func TestUpdateOfSGLangGetsNoTestRequest(t *testing.T) {
 	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
 		f.openOperatorPorts()
 		s := f.addScheduler((*scheduler).asSGLang)
@@ -118,8 +118,8 @@ func TestUpdateOfSGLangGetsNoCanary(t *testing.T) {
 		begun := f.beginStream(s)
 		f.want(f.command("/update_weights"), 200)
 		f.want(<-begun, 200, "[DONE]")
-		if n := s.canaries.Load(); n > 1 || s.latched.Load() {
-			f.Errorf("%d canaries, and /ready fails: %t", n, s.latched.Load())
+		if n := s.testRequests.Load(); n > 1 || s.latched.Load() {
+			f.Errorf("%d test requests, and /ready fails: %t", n, s.latched.Load())
 		}
 	})
 }
@@ -183,8 +183,8 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 		why    string
 		within time.Duration
 	}{
-		"from the canary":    {(*scheduler).asVLLM, "no progress", time.Minute},
-		"from --stream-idle": {nil, "--stream-idle", 11 * time.Minute},
+		"from the test request": {(*scheduler).asVLLM, "no progress", time.Minute},
+		"from --stream-idle":    {nil, "--stream-idle", 11 * time.Minute},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {
 			s := f.addScheduler(c.kind)

@@ -17,9 +17,9 @@ func TestEngineThatSaysLateThatItIsPausedKeepsItsStreams(t *testing.T) {
 		part      time.Duration
 		fullQueue bool
 	}{
-		"short parts":               {20 * time.Second, false},
-		"parts outlast each canary": {43 * time.Second, false},
-		"a full queue":              {20 * time.Second, true},
+		"short parts":                     {20 * time.Second, false},
+		"parts outlast each test request": {43 * time.Second, false},
+		"a full queue":                    {20 * time.Second, true},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			s := f.addScheduler((*scheduler).asVLLM)

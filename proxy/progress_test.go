@@ -17,12 +17,12 @@ import (
 // scheduler is an engine whose API server keeps answering while its scheduler stands still.
 type scheduler struct {
 	*virtualEngine
-	stopped  atomic.Bool
-	paused   atomic.Bool  // an operator has stopped it
-	latched  atomic.Bool  // SGLang's last /health has failed
-	tokens   atomic.Int64 // generated so far
-	blocks   atomic.Int64 // of the cache that are in use, in thousandths
-	canaries atomic.Int64
+	stopped      atomic.Bool
+	paused       atomic.Bool  // an operator has stopped it
+	latched      atomic.Bool  // SGLang's last /health has failed
+	tokens       atomic.Int64 // generated so far
+	blocks       atomic.Int64 // of the cache that are in use, in thousandths
+	testRequests atomic.Int64
 }
 
 // await waits while the scheduler is stopped, and reports whether the client has stayed.
@@ -55,7 +55,7 @@ func (s *scheduler) asVLLM() {
 	})
 	s.route("/is_paused", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"is_paused":%t}`, s.paused.Load()) })
 	s.route("/v1/completions", func(w http.ResponseWriter, r *http.Request) {
-		s.canaries.Add(1)
+		s.testRequests.Add(1)
 		s.scheduled(chatAnswer)(w, r)
 	})
 }
@@ -72,7 +72,7 @@ func (s *scheduler) asSGLang() {
 	})
 	// Its /health asks no scheduler, as with SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false.
 	s.route("/health_generate", func(w http.ResponseWriter, _ *http.Request) {
-		s.canaries.Add(1)
+		s.testRequests.Add(1)
 		for i := 0; i < 20 && s.stopped.Load(); i++ {
 			time.Sleep(time.Second)
 		}
@@ -94,7 +94,7 @@ func (f *virtualFleet) addScheduler(kind func(*scheduler)) *scheduler {
 	}
 	f.register(backend.Config{ID: "a"})
 	time.Sleep(5 * time.Second)
-	s.canaries.Store(0)
+	s.testRequests.Store(0)
 	return s
 }
 
@@ -173,7 +173,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 				}
 			}
 			s.stopped.Store(false)
-			time.Sleep(8 * time.Second) // the gap between canaries, one canary, and the next health check
+			time.Sleep(8 * time.Second) // the gap between test requests, one test request, and the next health check
 			f.wantReason("")
 			if n := f.pool.Get("a").Status().Generation; n != 0 {
 				f.Errorf("its cache was forgotten %d times", n)
@@ -247,7 +247,7 @@ func TestLongWorkIsNoStall(t *testing.T) {
 	const work = 11 * time.Minute
 	grows := func(counter func(*scheduler) *atomic.Int64) func(*scheduler) {
 		return func(s *scheduler) {
-			s.stopped.Store(true) // a canary would wait behind the request
+			s.stopped.Store(true) // a test request would wait behind the request
 			for range work / (5 * time.Second) {
 				time.Sleep(5 * time.Second)
 				counter(s).Add(1)
@@ -256,8 +256,8 @@ func TestLongWorkIsNoStall(t *testing.T) {
 	}
 	waits := func(*scheduler) { time.Sleep(work) }
 	for name, c := range map[string]struct {
-		kind, works func(*scheduler)
-		canaries    bool
+		kind, works  func(*scheduler)
+		testRequests bool
 	}{
 		"a prefill in chunks":  {(*scheduler).asVLLM, grows(func(s *scheduler) *atomic.Int64 { return &s.blocks }), false},
 		"an unstreamed answer": {(*scheduler).asVLLM, grows(func(s *scheduler) *atomic.Int64 { return &s.tokens }), false},
@@ -283,8 +283,8 @@ func TestLongWorkIsNoStall(t *testing.T) {
 			done := f.begin(chatPath, chat("hi"))
 			f.add("b", status(500))
 			f.want(<-done, 200, "fine")
-			if strings.Contains(f.log.String(), "WARN") || (s.canaries.Load() > 0) != c.canaries {
-				f.Errorf("%d canaries, and the log\n%s", s.canaries.Load(), f.log)
+			if strings.Contains(f.log.String(), "WARN") || (s.testRequests.Load() > 0) != c.testRequests {
+				f.Errorf("%d test requests, and the log\n%s", s.testRequests.Load(), f.log)
 			}
 		})
 	}
@@ -302,8 +302,8 @@ func TestStreamThatFlowsIsProgress(t *testing.T) {
 			io.WriteString(w, api.ending)
 		})
 		f.want(f.ask(api.path, api.body("hi")), 200, "[DONE]")
-		if n := s.canaries.Load(); n > 0 {
-			f.Errorf("%d canaries", n)
+		if n := s.testRequests.Load(); n > 0 {
+			f.Errorf("%d test requests", n)
 		}
 	})
 }
@@ -363,8 +363,8 @@ func TestPausedEngineKeepsItsRequests(t *testing.T) {
 			waiting := f.begin(chatPath, chat("waiting"))
 			f.add("b", status(500))
 			time.Sleep(9 * time.Second)
-			if n := s.canaries.Load(); n > 0 {
-				f.Errorf("%d canaries in a short pause", n)
+			if n := s.testRequests.Load(); n > 0 {
+				f.Errorf("%d test requests in a short pause", n)
 			}
 			time.Sleep(5 * time.Minute)
 			f.wantReason(reason)
@@ -396,15 +396,15 @@ func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
 			s.route("/metrics", answers(200, "text/plain", asleepMetrics))
 			done := f.begin(chatPath, chat("hi"))
 			f.addListing("b", cards, chatAnswer)
-			if r := <-done; r.backend != "b" || r.took > 20*time.Second || s.canaries.Load() > 0 {
-				f.Errorf("%v, after %d canaries", r, s.canaries.Load())
+			if r := <-done; r.backend != "b" || r.took > 20*time.Second || s.testRequests.Load() > 0 {
+				f.Errorf("%v, after %d test requests", r, s.testRequests.Load())
 			}
 		}, withFallback)
 	}
 }
 
 // A prefill leg has no output that the gateway passes on: its whole answer is the progress.
-func TestWholeAnswerEndsADrought(t *testing.T) {
+func TestWholeAnswerEndsAProgressGap(t *testing.T) {
 	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(delayed(5*time.Second, chatAnswer))
@@ -413,8 +413,8 @@ func TestWholeAnswerEndsADrought(t *testing.T) {
 			f.must(err)
 			read(f, resp)
 		}
-		if n := s.canaries.Load(); n > 0 {
-			f.Errorf("%d canaries", n)
+		if n := s.testRequests.Load(); n > 0 {
+			f.Errorf("%d test requests", n)
 		}
 	})
 }
@@ -457,9 +457,9 @@ func TestNodeFollowsAPeerThatHasFoundAStall(t *testing.T) {
 
 func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
 	for name, c := range map[string]struct {
-		kind     func(*scheduler)
-		busy     bool // a canary waits, while the counters move
-		canaries int64
+		kind         func(*scheduler)
+		busy         bool // a test request waits, while the counters move
+		testRequests int64
 	}{
 		"vllm":       {(*scheduler).asVLLM, false, 1},
 		"busy vllm":  {(*scheduler).asVLLM, true, 1},
@@ -477,14 +477,14 @@ func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
 					s.tokens.Add(1)
 				}
 			}
-			if strings.Contains(f.log.String(), "WARN") || s.canaries.Load() != c.canaries {
-				f.Errorf("%d canaries, and the log\n%s", s.canaries.Load(), f.log)
+			if strings.Contains(f.log.String(), "WARN") || s.testRequests.Load() != c.testRequests {
+				f.Errorf("%d test requests, and the log\n%s", s.testRequests.Load(), f.log)
 			}
 		})
 	}
 }
 
-func TestSuspectedEngineThatSleepsGetsNoCanary(t *testing.T) {
+func TestSuspectedEngineThatSleepsGetsNoTestRequest(t *testing.T) {
 	inVirtualFleet(t, "idle vllm", func(f *virtualFleet) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		time.Sleep(time.Minute)
@@ -492,8 +492,8 @@ func TestSuspectedEngineThatSleepsGetsNoCanary(t *testing.T) {
 		f.pool.Suspect("a")
 		time.Sleep(time.Second)
 		f.wantReason("asleep")
-		if n := s.canaries.Load(); n > 0 {
-			f.Errorf("%d canaries", n)
+		if n := s.testRequests.Load(); n > 0 {
+			f.Errorf("%d test requests", n)
 		}
 	})
 }

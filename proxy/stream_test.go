@@ -100,8 +100,8 @@ func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	done := make(chan string)
 	go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
 	simtest.Receive(t, headersOut)
-	slot := g.facts("e0").Slot
-	if load, n := g.ledger.Load(slot), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
+	number := g.facts("e0").Slot
+	if load, n := g.ledger.Load(number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
 	}
 	close(goOn)

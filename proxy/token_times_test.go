@@ -153,7 +153,7 @@ func TestSilentStreamBesideOneThatFlowsIsNoHang(t *testing.T) {
 	for engine, kind := range testableEngines {
 		inVirtualFleet(t, engine, func(f *virtualFleet) {
 			api, s := tokenAPIs()["chat"], f.addScheduler(kind)
-			s.stopped.Store(true) // neither its counters nor a canary speak for it
+			s.stopped.Store(true) // neither its counters nor a test request speak for it
 			s.answer(tokenScript{events: 1, perEvent: 1, held: 9000, word: "code"}.play(api, 0, func() {}))
 			silent := f.begin(api.path, api.body("write a file"))
 			s.answer(tokenScript{events: 100, perEvent: 50, word: " the"}.play(api, 0, func() {}))

@@ -53,7 +53,7 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 
 // places are those that are taken among the WebSockets.
 func (g *rig) places() int {
-	return g.proxy.intake.Sockets.Slots()
+	return g.proxy.intake.Sockets.Permits()
 }
 
 // accepted is one WebSocket as an engine sees it.
@@ -103,15 +103,15 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	if _, err := io.ReadFull(r, back); err != nil || string(back) != want {
 		t.Fatalf("%q came back, %v", back, err)
 	}
-	slot := g.facts(resp.Header.Get("X-KVCA-Backend")).Slot
-	if load := g.ledger.Load(slot); load.Active != 1 || load.Novel != 0 {
+	number := g.facts(resp.Header.Get("X-KVCA-Backend")).Slot
+	if load := g.ledger.Load(number); load.Active != 1 || load.Novel != 0 {
 		t.Errorf("an open WebSocket is counted as %+v", load)
 	}
 	if !strings.Contains(g.metrics(), "kvca_websockets 1") {
 		t.Error("the metrics do not know of it")
 	}
 	conn.Close()
-	g.await("it has ended", func() bool { return g.ledger.Load(slot).Active == 0 })
+	g.await("it has ended", func() bool { return g.ledger.Load(number).Active == 0 })
 	g.await("it is counted", func() bool { // that follows the release of its load
 		return strings.Contains(g.metrics(), `kvca_requests_total{code="101",endpoint="/v1/realtime",model="m"} 1`)
 	})

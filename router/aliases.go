@@ -89,7 +89,7 @@ const (
 type Backend = fleet.Backend
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
-func NewBackend(id string, slot state.Slot) *Backend { return fleet.NewBackend(id, slot) }
+func NewBackend(id string, number state.BackendNumber) *Backend { return fleet.NewBackend(id, number) }
 
 // CacheKind says how an engine keeps prompts.
 //

@@ -11,14 +11,14 @@ import (
 // before that request can still be on its way.
 func TestOwnersLateAnswerFreesNoSlot(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	slot := g.Members[0].Slot
-	g.Ledger.SetRole(slot, ledger.Follower)
-	g.Ledger.SetPeerLoad(1, slot, ledger.Load{Active: 1})
-	g.Ledger.Note(slot, ledger.Load{})
+	number := g.Members[0].Slot
+	g.Ledger.SetRole(number, ledger.Follower)
+	g.Ledger.SetPeerLoad(1, number, ledger.Load{Active: 1})
+	g.Ledger.Note(number, ledger.Load{})
 	if room := g.Room(g.Members, 4); room != 3 {
 		t.Errorf("room for %d beside a peer's request, want 3", room)
 	}
-	g.Ledger.SetPeerLoad(1, slot, ledger.Load{})
+	g.Ledger.SetPeerLoad(1, number, ledger.Load{})
 	if room := g.Room(g.Members, 4); room != 4 {
 		t.Errorf("room for %d after its end, want 4", room)
 	}

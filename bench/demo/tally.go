@@ -133,11 +133,11 @@ func (t *Tally) Add(r Result) {
 	defer t.mu.Unlock()
 	t.total.add(&r)
 	index := int64(time.Since(t.began) / time.Second)
-	slot := &t.seconds[index%recentSeconds]
-	if slot.index != index {
-		*slot = second{index: index}
+	bucket := &t.seconds[index%recentSeconds]
+	if bucket.index != index {
+		*bucket = second{index: index}
 	}
-	slot.add(&r)
+	bucket.add(&r)
 	if r.Err != nil {
 		if t.first == nil {
 			t.first = r.Err
@@ -168,8 +168,8 @@ func (t *Tally) Snapshot() *Snapshot {
 	s := &Snapshot{Elapsed: elapsed, Total: t.total, Backends: make(map[string]int64, len(t.backends)), Err: t.first}
 	s.RecentSpan = elapsed - time.Duration(oldest)*time.Second
 	for i := range t.seconds {
-		if slot := &t.seconds[i]; slot.index >= oldest {
-			s.Recent.merge(&slot.Counts)
+		if bucket := &t.seconds[i]; bucket.index >= oldest {
+			s.Recent.merge(&bucket.Counts)
 		}
 	}
 	for id, n := range t.backends {

@@ -5,8 +5,7 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's /v1/chat/completions. A `call` is one HTTP request. A `wish` is what the request asks the model
-// for: a prompt in tokens, and a length. A `job` is one answer that the simulated engine generates for a wish.
+// This file is the simulated server's /v1/chat/completions. A `call` is one HTTP request.
 
 type chatRequest struct {
 	sampling
@@ -76,9 +75,9 @@ func (c *call) chat() error {
 	return c.answer(reply.whole())
 }
 
-// chatWish is what the request asks for, its prompt rendered.
-func (c *call) chatWish(q *chatRequest) (wish, error) {
-	w, err := c.wish(q.sampling)
+// chatGeneration is what the request asks for, its prompt rendered.
+func (c *call) chatGeneration(q *chatRequest) (generationRequest, error) {
+	w, err := c.generationRequest(q.sampling)
 	if err != nil {
 		return w, err
 	}
@@ -96,7 +95,7 @@ func (c *call) chatWish(q *chatRequest) (wish, error) {
 }
 
 func (c *call) chatJobs(q *chatRequest) ([]*job, string, error) {
-	w, err := c.chatWish(q)
+	w, err := c.chatGeneration(q)
 	if err != nil {
 		return nil, "", err
 	}

@@ -106,12 +106,12 @@ func (e *Engine) stopAtCheckpoint(s *seq, chunk int) int {
 	if !e.checkpoints.isLinear() {
 		return chunk
 	}
-	places := [3]int{s.hit.junction}
+	positions := [3]int{s.hit.junction}
 	if e.checkpoints.sharesPool() {
-		places = e.promptCheckpoints(s)
+		positions = e.promptCheckpoints(s)
 	}
-	for _, place := range places {
-		if tokens := place*e.p.BlockTokens - s.computed; tokens > 0 {
+	for _, position := range positions {
+		if tokens := position*e.p.BlockTokens - s.computed; tokens > 0 {
 			chunk = min(chunk, tokens)
 		}
 	}

@@ -107,8 +107,8 @@ func (e *Engine) shareBlock(s *seq, i int) {
 // freeOlderSlots frees the checkpoints of s before the one at end, except for forks and for those that a request holds.
 func (e *Engine) freeOlderSlots(s *seq, end int) {
 	p := e.stateSlots
-	for place := range end - 1 {
-		hash, _ := s.hash(place, s.PromptTokens/e.p.BlockTokens)
+	for position := range end - 1 {
+		hash, _ := s.hash(position, s.PromptTokens/e.p.BlockTokens)
 		if i, ok := p.byHash.Get(inGroup(hash, 1)); ok && !p.isFork[i] && p.blocks[i].refs == 0 {
 			p.drop(i)
 		}

@@ -18,8 +18,8 @@ import (
 
 // groupBlocks are the blocks that a request holds in the further groups.
 type groupBlocks struct {
-	places []int   // in prompt and answer, counted in blocks and ascending
-	blocks []int32 // for each place, one block of each group
+	positions []int   // in prompt and answer, counted in blocks and ascending
+	blocks    []int32 // for each place, one block of each group
 	// grownTo is the number of the request's tokens for which it has had blocks.
 	grownTo int
 	// lastSaved is where its last checkpoint ends, in blocks; 0 if it has saved none.
@@ -28,10 +28,10 @@ type groupBlocks struct {
 
 // end returns the place behind the last one.
 func (g *groupBlocks) end() int {
-	if len(g.places) == 0 {
+	if len(g.positions) == 0 {
 		return 0
 	}
-	return g.places[len(g.places)-1] + 1
+	return g.positions[len(g.positions)-1] + 1
 }
 
 // liveStates is how many states a request needs in each linear group: a step reads one, and may write another.
@@ -57,8 +57,8 @@ func (e *Engine) firstLive(computed int) int {
 	return max(computed-reach, 0) / e.p.BlockTokens
 }
 
-// newPlaces returns the range of places that a step up to so many tokens adds, if those before held are there.
-func (e *Engine) newPlaces(held, tokens int) (from, to int) {
+// newPositions returns the range of places that a step up to so many tokens adds, if those before held are there.
+func (e *Engine) newPositions(held, tokens int) (from, to int) {
 	to = e.p.blocksFor(tokens)
 	if e.checkpoints.isLinear() {
 		held = max(held, to-1)
@@ -81,17 +81,17 @@ func (e *Engine) statesToAdmit(s *seq, hit []uint64, computed int) (free int) {
 		}
 	}
 	loaded := held - max(first, len(hit))
-	from, to := e.newPlaces(held, min(s.target, computed+e.p.MaxBatchedTokens))
+	from, to := e.newPositions(held, min(s.target, computed+e.p.MaxBatchedTokens))
 	return free + e.checkpoints.Groups*(loaded+to-from)
 }
 
 // holdStates gives s the checkpoint behind which it begins: it pins what the GPU has of it, and takes blocks for what is loaded.
 func (e *Engine) holdStates(s *seq, hit []uint64) {
 	first := e.firstLive(s.computed)
-	for place := first; place < len(hit); place++ {
-		s.states.places = append(s.states.places, place)
+	for position := first; position < len(hit); position++ {
+		s.states.positions = append(s.states.positions, position)
 		for group := range uint8(e.checkpoints.Groups) {
-			i, _ := e.pool.byHash.Get(inGroup(hit[place], group+1))
+			i, _ := e.pool.byHash.Get(inGroup(hit[position], group+1))
 			e.pool.pin(i)
 			s.states.blocks = append(s.states.blocks, i)
 		}
@@ -101,8 +101,8 @@ func (e *Engine) holdStates(s *seq, hit []uint64) {
 
 // takeStates takes a block of each further group for a range of places.
 func (e *Engine) takeStates(s *seq, from, to int) {
-	for place := from; place < to; place++ {
-		s.states.places = append(s.states.places, place)
+	for position := from; position < to; position++ {
+		s.states.positions = append(s.states.positions, position)
 		for range e.checkpoints.Groups {
 			s.states.blocks = append(s.states.blocks, e.pool.take())
 		}
@@ -116,7 +116,7 @@ func (e *Engine) growGroups(s *seq, settled, from, to int) bool {
 	if s.states.grownTo >= to {
 		return true
 	}
-	first, end := e.newPlaces(s.states.end(), to)
+	first, end := e.newPositions(s.states.end(), to)
 	needed := end - len(s.held) + e.checkpoints.Groups*(end-first)
 	e.releasePassed(s, settled)
 	if needed > e.pool.free() {
@@ -147,8 +147,8 @@ func (e *Engine) markGroups(index int, s *seq, k int) {
 // releasePassed gives up the blocks of the further groups that s does not need after so many tokens.
 func (e *Engine) releasePassed(s *seq, computed int) {
 	first := e.firstLive(computed)
-	if place, ok := e.answerCheckpoint(s, computed); ok {
-		first = min(first, place)
+	if position, ok := e.answerCheckpoint(s, computed); ok {
+		first = min(first, position)
 	}
 	if e.releaseBefore(s, first) && computed <= s.target { // an answer takes as many blocks as it gives up
 		e.stuck = false
@@ -157,15 +157,15 @@ func (e *Engine) releasePassed(s *seq, computed int) {
 
 // releaseBefore gives up the blocks of s before a place, group by group, and in each group the last one first. It reports whether
 // there were any.
-func (e *Engine) releaseBefore(s *seq, place int) bool {
-	n, _ := slices.BinarySearch(s.states.places, place)
+func (e *Engine) releaseBefore(s *seq, position int) bool {
+	n, _ := slices.BinarySearch(s.states.positions, position)
 	g, groups := &s.states, e.checkpoints.Groups
 	for group := range groups {
 		for i := (n-1)*groups + group; i >= 0; i -= groups {
 			e.pool.release(g.blocks[i : i+1])
 		}
 	}
-	g.places = slices.Delete(g.places, 0, n)
+	g.positions = slices.Delete(g.positions, 0, n)
 	g.blocks = slices.Delete(g.blocks, 0, n*groups)
 	return n > 0
 }
@@ -177,9 +177,9 @@ func (e *Engine) promptCheckpoints(s *seq) [3]int {
 }
 
 // isInCheckpoint reports whether a place of s belongs to one of its promptCheckpoints.
-func (e *Engine) isInCheckpoint(s *seq, place int) bool {
+func (e *Engine) isInCheckpoint(s *seq, position int) bool {
 	for _, end := range e.promptCheckpoints(s) {
-		if end-e.checkpoints.Blocks <= place && place < end {
+		if end-e.checkpoints.Blocks <= position && position < end {
 			return true
 		}
 	}
@@ -188,22 +188,22 @@ func (e *Engine) isInCheckpoint(s *seq, place int) bool {
 
 // answerCheckpoint returns the place of the last block that the answer of s has completed after so many tokens. It returns false if
 // there is none, and for windows, which save no checkpoint there.
-func (e *Engine) answerCheckpoint(s *seq, computed int) (place int, ok bool) {
-	place = computed/e.p.BlockTokens - 1
-	return place, e.checkpoints.isLinear() && !e.checkpoints.PromptsOnly && place >= s.PromptTokens/e.p.BlockTokens
+func (e *Engine) answerCheckpoint(s *seq, computed int) (position int, ok bool) {
+	position = computed/e.p.BlockTokens - 1
+	return position, e.checkpoints.isLinear() && !e.checkpoints.PromptsOnly && position >= s.PromptTokens/e.p.BlockTokens
 }
 
 func (e *Engine) saveAnswerState(s *seq) {
-	if place, ok := e.answerCheckpoint(s, s.computed); ok {
-		e.nameStates(s, place)
+	if position, ok := e.answerCheckpoint(s, s.computed); ok {
+		e.nameStates(s, position)
 	}
 }
 
 // nameStates caches the blocks of the further groups at a place of s, if it holds them.
-func (e *Engine) nameStates(s *seq, place int) {
+func (e *Engine) nameStates(s *seq, position int) {
 	promptBlocks, groups := s.PromptTokens/e.p.BlockTokens, e.checkpoints.Groups
-	hash, hasName := s.hash(place, promptBlocks)
-	n, isHeld := slices.BinarySearch(s.states.places, place)
+	hash, hasName := s.hash(position, promptBlocks)
+	n, isHeld := slices.BinarySearch(s.states.positions, position)
 	if !hasName || !isHeld {
 		return
 	}
@@ -213,9 +213,9 @@ func (e *Engine) nameStates(s *seq, place int) {
 			continue
 		}
 		e.pool.blocks[i].group = group
-		s.states.lastSaved = place + 1
-		e.journal.storedState(s, place, promptBlocks, group)
-		if !e.p.TierAsVLLM || place < promptBlocks {
+		s.states.lastSaved = position + 1
+		e.journal.storedState(s, position, promptBlocks, group)
+		if !e.p.TierAsVLLM || position < promptBlocks {
 			e.offload(hash, group)
 		}
 	}

@@ -5,8 +5,7 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's /v1/completions. A `call` is one HTTP request. A `wish` is what the request asks the model for:
-// a prompt in tokens, and a length. A `job` is one answer that the simulated engine generates for a wish.
+// This file is the simulated server's /v1/completions. A `call` is one HTTP request.
 
 type completionRequest struct {
 	sampling
@@ -92,20 +91,20 @@ func (c *call) completions() error {
 	return c.answer(reply.whole())
 }
 
-// completionWishes is what the request asks for, a wish a prompt.
-func (c *call) completionWishes(q *completionRequest) ([]wish, error) {
+// completionGenerations is what the request asks for, a generationRequest a prompt.
+func (c *call) completionGenerations(q *completionRequest) ([]generationRequest, error) {
 	list, err := prompts(q.Prompt, "prompt")
 	if err != nil {
 		return nil, err
 	}
-	w, err := c.wish(q.sampling)
+	w, err := c.generationRequest(q.sampling)
 	if err != nil {
 		return nil, err
 	}
 	if len(list)*q.choices() > maxChoices {
 		return nil, badRequest("n", "at most %d answers at once. (parameter=n)", maxChoices)
 	}
-	wishes := make([]wish, len(list))
+	generationRequests := make([]generationRequest, len(list))
 	for i, p := range list {
 		// After SIGTERM, vLLM can no longer tokenize text. It still takes token ids.
 		if p.text != "" && c.s.terminating.Load() {
@@ -115,22 +114,22 @@ func (c *call) completionWishes(q *completionRequest) ([]wish, error) {
 		if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
 			return nil, err
 		}
-		wishes[i] = w
+		generationRequests[i] = w
 	}
-	return wishes, nil
+	return generationRequests, nil
 }
 
 func (c *call) completionJobs(q *completionRequest) (jobs []*job, model string, err error) {
-	wishes, err := c.completionWishes(q)
+	generationRequests, err := c.completionGenerations(q)
 	if err != nil {
 		return nil, "", err
 	}
-	for _, w := range wishes {
+	for _, w := range generationRequests {
 		for range q.choices() {
 			jobs = append(jobs, c.s.newJob(len(jobs), w))
 		}
 	}
-	return jobs, wishes[0].model, nil
+	return jobs, generationRequests[0].model, nil
 }
 
 // completionReply is an answer in the shape of completions.

@@ -11,9 +11,8 @@ import (
 	"kvca/state/ring"
 )
 
-// This file is the simulated server's endpoints that write no text: embeddings, rerank and score. Their results are made up from
-// hashes of the input. A `call` is one HTTP request. A `wish` is what the request asks the model for: a prompt in tokens, and a
-// length. A `job` is one answer that the simulated engine generates for a wish.
+// This file is the simulated server's endpoints that write no text: embeddings, rerank and score. Their results are made up from hashes of
+// the input. A `call` is one HTTP request.
 
 // embeddings costs the engine its prefill, without the cache.
 func (c *call) embeddings() error {
@@ -67,7 +66,7 @@ func (c *call) poolingJobs(model string, list []textOrIDs) ([]*job, error) {
 		if err := c.checkLength(len(p.ids), 1); err != nil {
 			return nil, err
 		}
-		jobs[i] = c.s.newJob(i, wish{model: model, prompt: p.ids, maxTokens: 1, nocache: true})
+		jobs[i] = c.s.newJob(i, generationRequest{model: model, prompt: p.ids, maxTokens: 1, nocache: true})
 		jobs[i].finish = "stop"
 	}
 	return jobs, c.complete(jobs)

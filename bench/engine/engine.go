@@ -410,7 +410,7 @@ func (s *seq) chain(unit int) []uint64 {
 }
 
 // names returns the list in which the name of block i belongs, and its place there.
-func (s *seq) names(i, promptBlocks int) (list []uint64, place int) {
+func (s *seq) names(i, promptBlocks int) (list []uint64, position int) {
 	if i < promptBlocks {
 		return s.Blocks, i
 	}

@@ -62,16 +62,16 @@ func (h holding) hear(t interface{ Errorf(string, ...any) }, b *kvevent.Batch) {
 }
 
 // asked submits a prompt to a server's engine.
-func asked(s *Server, id uint64, now time.Duration, w wish) {
+func asked(s *Server, id uint64, now time.Duration, w generationRequest) {
 	j := s.newJob(0, w)
 	j.req.ID = id
 	s.driver.engine.Submit(now, j.req)
 }
 
-// wishes are prompts that share beginnings, of two models and two tenants.
-func wishes(t *rapid.T) wish {
+// generationRequests are prompts that share beginnings, of two models and two tenants.
+func generationRequests(t *rapid.T) generationRequest {
 	text := words(rapid.IntRange(1, 20).Draw(t, "length"), uint64(rapid.IntRange(1, 3).Draw(t, "family")))
-	w := wish{
+	w := generationRequest{
 		model: rapid.SampledFrom([]string{"sim", "sim", "tuned"}).Draw(t, "model"), salt: rapid.SampledFrom([]string{"", "", "s"}).Draw(t, "salt"),
 		prompt: tokens(nil).appendText(text), maxTokens: rapid.IntRange(1, 12).Draw(t, "answer"),
 	}
@@ -90,7 +90,7 @@ func TestBatchesTellWhatIsCached(t *testing.T) {
 		s := announcing(cfg, func(b *kvevent.Batch) { known.hear(rt, b) })
 		e, now := s.driver.engine, time.Duration(0)
 		for id := range uint64(rapid.IntRange(1, 20).Draw(rt, "requests")) {
-			asked(s, id, now, wishes(rt))
+			asked(s, id, now, generationRequests(rt))
 			now += time.Duration(rapid.IntRange(0, 150).Draw(rt, "gap")) * time.Millisecond
 			e.Advance(now, func(Event) {})
 			if rapid.IntRange(0, 9).Draw(rt, "clear") == 0 {
@@ -118,7 +118,7 @@ func TestBatchesTellWhatBlocksAreMadeOf(t *testing.T) {
 			}
 		})
 		for id := range uint64(rapid.IntRange(1, 10).Draw(rt, "requests")) {
-			asked(s, id, 0, wishes(rt))
+			asked(s, id, 0, generationRequests(rt))
 		}
 		drain(s.driver.engine)
 	})

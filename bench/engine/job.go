@@ -8,8 +8,8 @@ import (
 	"kvca/state/ring"
 )
 
-// This file makes up the simulated model's answers. An endpoint turns its request into a `wish`: a prompt in tokens, and a length.
-// Each wish becomes a `job`, whose text depends only on the prompt and the seed. The engine then decides when each token is due, and
+// This file makes up the simulated model's answers. An endpoint turns its request into a generationRequest: a prompt in tokens, and a length.
+// Each generationRequest becomes a `job`, whose text depends only on the prompt and the seed. The engine then decides when each token is due, and
 // leaves that in the job's `ticket`.
 
 // job is one answer being generated: what was asked for, what will be said, and how far it has come.
@@ -39,8 +39,8 @@ type job struct {
 	greeted            bool // something has been streamed
 }
 
-// wish is what an endpoint decides about an answer.
-type wish struct {
+// generationRequest is what an endpoint decides about an answer.
+type generationRequest struct {
 	model, salt  string
 	prompt       tokens
 	prefix       string // for completions: the text whose last token the answer completes
@@ -54,7 +54,7 @@ type wish struct {
 
 // newJob decides the whole answer before the first step: it depends on the prompt only, and the cache must know which blocks it
 // will fill.
-func (s *Server) newJob(index int, w wish) *job {
+func (s *Server) newJob(index int, w generationRequest) *job {
 	unit, from := s.engineUnit, root(w.model, w.salt)
 	chain := w.prompt.chain(from, unit)
 	digest := w.prompt.digest(from, chain, unit)
@@ -89,7 +89,7 @@ func (s *Server) newJob(index int, w wish) *job {
 }
 
 // compose writes the answer: a call if a tool was demanded, text otherwise.
-func (j *job) compose(seed uint64, w wish) {
+func (j *job) compose(seed uint64, w generationRequest) {
 	j.answer.Role = "assistant"
 	if w.tool == nil {
 		j.text = answerText(seed, j.length, j.lead)
@@ -112,7 +112,7 @@ func (j *job) endAfterFirstToken() {
 
 // originOf is what events say of a request's blocks. A name that is not the server's first is an adapter's, for the cache tells
 // them apart.
-func (s *Server) originOf(w wish, whole tokens) any {
+func (s *Server) originOf(w generationRequest, whole tokens) any {
 	if s.announcer == nil {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (s *Server) originOf(w wish, whole tokens) any {
 
 // continuation is prompt and answer together, as a follow-up will spell them. Where a text's last, partial token ends a block, it
 // stays as it is, for the block has its name by then.
-func continuation(j *job, w wish, unit int) tokens {
+func continuation(j *job, w generationRequest, unit int) tokens {
 	whole := make(tokens, 0, len(w.prompt)+j.length+1)
 	if w.prefix != "" && len(w.prompt)%unit != 0 {
 		whole = whole.appendText(w.prefix + j.text)

@@ -4,8 +4,7 @@ import (
 	"encoding/json"
 )
 
-// This file is the simulated server's /v1/messages, Anthropic's API. A `call` is one HTTP request. A `wish` is what the request asks
-// the model for: a prompt in tokens, and a length. A `job` is one answer that the simulated engine generates for a wish.
+// This file is the simulated server's /v1/messages, Anthropic's API. A `call` is one HTTP request.
 
 // messagesRequest is Anthropic's shape.
 type messagesRequest struct {
@@ -113,7 +112,7 @@ func (c *call) messages() error {
 	if err := c.decode(&q); err != nil {
 		return err
 	}
-	w, err := c.messagesWish(&q)
+	w, err := c.messagesGeneration(&q)
 	if err != nil {
 		return err
 	}
@@ -128,24 +127,24 @@ func (c *call) messages() error {
 	return c.answer(reply.whole())
 }
 
-func (c *call) messagesWish(q *messagesRequest) (wish, error) {
+func (c *call) messagesGeneration(q *messagesRequest) (generationRequest, error) {
 	if q.Messages == nil {
-		return wish{}, missing("messages")
+		return generationRequest{}, missing("messages")
 	}
 	if q.MaxTokens == nil {
-		return wish{}, missing("max_tokens")
+		return generationRequest{}, missing("max_tokens")
 	}
-	w, err := c.wish(sampling{Model: q.Model, MaxTokens: q.MaxTokens})
+	w, err := c.generationRequest(sampling{Model: q.Model, MaxTokens: q.MaxTokens})
 	if err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
 	conv, err := q.conversation()
 	if err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
 	w.prompt, w.salt = conv.render(true), q.CacheSalt
 	if w.tool, err = q.demanded(); err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
 	// In a scripted session, the user's text decides which tool the answer calls.
 	c.follow(&w, conv.messages, q.Tools)

@@ -7,9 +7,7 @@ import (
 	"sync"
 )
 
-// This file is the simulated server's /v1/responses, with its store of earlier responses. A `call` is one HTTP request. A `wish` is
-// what the request asks the model for: a prompt in tokens, and a length. A `job` is one answer that the simulated engine generates for
-// a wish.
+// This file is the simulated server's /v1/responses, with its store of earlier responses. A `call` is one HTTP request.
 
 type responsesRequest struct {
 	Model           string          `json:"model"`
@@ -98,7 +96,7 @@ func (c *call) createResponse() error {
 	if err != nil {
 		return err
 	}
-	w, err := c.responsesWish(&q, turns)
+	w, err := c.responsesGeneration(&q, turns)
 	if err != nil {
 		return err
 	}
@@ -113,10 +111,10 @@ func (c *call) createResponse() error {
 	return c.answer(reply.keep())
 }
 
-func (c *call) responsesWish(q *responsesRequest, turns []message) (wish, error) {
-	w, err := c.wish(sampling{Model: q.Model, MaxTokens: q.MaxOutputTokens, CacheSalt: q.CacheSalt})
+func (c *call) responsesGeneration(q *responsesRequest, turns []message) (generationRequest, error) {
+	w, err := c.generationRequest(sampling{Model: q.Model, MaxTokens: q.MaxOutputTokens, CacheSalt: q.CacheSalt})
 	if err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
 	conv := conversation{preamble: preamble(rawTools(q.Tools)...), messages: turns}
 	if q.Instructions != "" {
@@ -124,7 +122,7 @@ func (c *call) responsesWish(q *responsesRequest, turns []message) (wish, error)
 	}
 	w.prompt = conv.render(true)
 	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
 	// In a scripted session, the user's text decides which tool the answer calls.
 	c.follow(&w, conv.messages, q.Tools)
@@ -271,7 +269,7 @@ func (a *responsesReply) stream(st *stream) error {
 			a.begin(st)
 		}
 		if text := j.fresh(); text != "" {
-			a.event(st, "response.output_text.delta", a.place(), `,"content_index":0,"logprobs":[],"delta":`, encode(text))
+			a.event(st, "response.output_text.delta", a.position(), `,"content_index":0,"logprobs":[],"delta":`, encode(text))
 		}
 		if j.done {
 			a.finish(st)
@@ -279,23 +277,25 @@ func (a *responsesReply) stream(st *stream) error {
 	})
 }
 
-func (a *responsesReply) place() string { return `,"item_id":` + encode(a.item) + `,"output_index":0` }
+func (a *responsesReply) position() string {
+	return `,"item_id":` + encode(a.item) + `,"output_index":0`
+}
 
 func (a *responsesReply) begin(st *stream) {
 	a.event(st, "response.output_item.added", `,"output_index":0,"item":`, encode(a.output("in_progress")))
 	if a.job.answer.Calls == nil {
-		a.event(st, "response.content_part.added", a.place(), `,"content_index":0,"part":`, encode(a.part("")))
+		a.event(st, "response.content_part.added", a.position(), `,"content_index":0,"part":`, encode(a.part("")))
 	}
 }
 
 func (a *responsesReply) finish(st *stream) {
 	for _, k := range a.job.answer.Calls {
-		a.event(st, "response.function_call_arguments.delta", a.place(), `,"delta":`, encode(k.Arguments))
-		a.event(st, "response.function_call_arguments.done", a.place(), `,"arguments":`, encode(k.Arguments))
+		a.event(st, "response.function_call_arguments.delta", a.position(), `,"delta":`, encode(k.Arguments))
+		a.event(st, "response.function_call_arguments.done", a.position(), `,"arguments":`, encode(k.Arguments))
 	}
 	if a.job.answer.Calls == nil {
-		a.event(st, "response.output_text.done", a.place(), `,"content_index":0,"logprobs":[],"text":`, encode(a.job.text))
-		a.event(st, "response.content_part.done", a.place(), `,"content_index":0,"part":`, encode(a.part(a.job.text)))
+		a.event(st, "response.output_text.done", a.position(), `,"content_index":0,"logprobs":[],"text":`, encode(a.job.text))
+		a.event(st, "response.content_part.done", a.position(), `,"content_index":0,"part":`, encode(a.part(a.job.text)))
 	}
 	a.event(st, "response.output_item.done", `,"output_index":0,"item":`, encode(a.output("completed")))
 	a.complete(st)

@@ -6,9 +6,8 @@ import (
 	"encoding/json"
 )
 
-// This file reads the parts of a request that the simulated server's APIs share: sampling parameters, message contents and tools. It
-// also counts an answer's usage. A `call` is one HTTP request. A `wish` is what the request asks the model for: a prompt in tokens,
-// and a length. A `job` is one answer that the simulated engine generates for a wish.
+// This file reads the parts of a request that the simulated server's APIs share: sampling parameters, message contents and tools. It also
+// counts an answer's usage. A `call` is one HTTP request.
 
 // sampling is what chat and completions share: what is asked for, apart from the prompt.
 type sampling struct {
@@ -33,20 +32,20 @@ type streamOptions struct {
 // maxChoices bounds n times the prompts of one request.
 const maxChoices = 128
 
-// wish checks the common members and turns them into the common part of a wish.
-func (c *call) wish(p sampling) (wish, error) {
+// generationRequest checks the common members and turns them into the common part of a generationRequest.
+func (c *call) generationRequest(p sampling) (generationRequest, error) {
 	model, err := c.model(p.Model)
 	if err != nil {
-		return wish{}, err
+		return generationRequest{}, err
 	}
-	w := wish{model: model, anew: p.PromptLogprobs != nil, answerTokens: c.headerTokens(AnswerTokensHeader)}
+	w := generationRequest{model: model, anew: p.PromptLogprobs != nil, answerTokens: c.headerTokens(AnswerTokensHeader)}
 	if p.CacheSalt != nil {
 		if w.salt = *p.CacheSalt; w.salt == "" {
-			return wish{}, badRequest("cache_salt", "Parameter 'cache_salt' must be a non-empty string if provided. (parameter=cache_salt)")
+			return generationRequest{}, badRequest("cache_salt", "Parameter 'cache_salt' must be a non-empty string if provided. (parameter=cache_salt)")
 		}
 	}
 	if p.N != nil && (*p.N < 1 || *p.N > maxChoices) {
-		return wish{}, badRequest("n", "n must be from 1 to %d, got %d. (parameter=n, value=%d)", maxChoices, *p.N, *p.N)
+		return generationRequest{}, badRequest("n", "n must be from 1 to %d, got %d. (parameter=n, value=%d)", maxChoices, *p.N, *p.N)
 	}
 	limit := p.MaxTokens
 	if p.MaxCompletionTokens != nil {
@@ -54,7 +53,7 @@ func (c *call) wish(p sampling) (wish, error) {
 	}
 	if limit != nil {
 		if w.maxTokens = *limit; w.maxTokens < 1 {
-			return wish{}, badRequest("max_tokens", "max_tokens must be at least 1, got %d. (parameter=max_tokens, value=%d)", *limit, *limit)
+			return generationRequest{}, badRequest("max_tokens", "max_tokens must be at least 1, got %d. (parameter=max_tokens, value=%d)", *limit, *limit)
 		}
 	}
 	return w, nil

@@ -39,7 +39,7 @@ var scriptTools = map[string][]string{
 
 // follow has the answer do what the last order in the conversation says. Without an order the answer is text. What agents allow
 // for the answer's length is far more than it needs.
-func (c *call) follow(w *wish, messages []message, offered []tool) {
+func (c *call) follow(w *generationRequest, messages []message, offered []tool) {
 	if c.s.cfg.Turns == nil {
 		return
 	}

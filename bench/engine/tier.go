@@ -109,24 +109,24 @@ func (e *Engine) touchOffloaded(s *seq) {
 	if e.offloaded == nil {
 		return
 	}
-	for place, hash := range slices.Backward(s.Blocks) {
-		e.touchOffloadedStates(s, place)
+	for position, hash := range slices.Backward(s.Blocks) {
+		e.touchOffloadedStates(s, position)
 		e.offloaded.touch(hash)
 	}
 }
 
 // touchOffloadedStates marks a place of the prompt of s as used in the further groups, if s has loaded or saved a checkpoint there.
 // As in vLLM, a checkpoint that is hit on the GPU ages in the tier.
-func (e *Engine) touchOffloadedStates(s *seq, place int) {
-	if e.checkpoints.Groups == 0 || place < s.hit.onGPU {
+func (e *Engine) touchOffloadedStates(s *seq, position int) {
+	if e.checkpoints.Groups == 0 || position < s.hit.onGPU {
 		return
 	}
-	isLoaded := s.hit.end-e.checkpoints.Blocks <= place && place < s.hit.end
-	if !isLoaded && !e.isInCheckpoint(s, place) {
+	isLoaded := s.hit.end-e.checkpoints.Blocks <= position && position < s.hit.end
+	if !isLoaded && !e.isInCheckpoint(s, position) {
 		return
 	}
 	for group := range uint8(e.checkpoints.Groups) {
-		e.offloaded.touch(inGroup(s.Blocks[place], group+1))
+		e.offloaded.touch(inGroup(s.Blocks[position], group+1))
 	}
 }
 
@@ -135,10 +135,10 @@ func (e *Engine) offloadPrompt(s *seq) {
 	if e.offloaded == nil {
 		return
 	}
-	for place, hash := range slices.Backward(s.Blocks) {
+	for position, hash := range slices.Backward(s.Blocks) {
 		e.offload(hash, 0)
-		e.touchOffloadedStates(s, place)
-		if e.checkpoints.Blocks > 1 && e.isInCheckpoint(s, place) {
+		e.touchOffloadedStates(s, position)
+		if e.checkpoints.Blocks > 1 && e.isInCheckpoint(s, position) {
 			for group := range uint8(e.checkpoints.Groups) {
 				e.offload(hash, group+1)
 			}

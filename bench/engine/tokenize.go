@@ -5,9 +5,8 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's endpoints that show a prompt's tokens without running it: /tokenize, /detokenize and vLLM's
-// /render. A `call` is one HTTP request. A `wish` is what the request asks the model for: a prompt in tokens, and a length. A `job` is
-// one answer that the simulated engine generates for a wish.
+// This file is the simulated server's endpoints that show a prompt's tokens without running it: /tokenize, /detokenize and vLLM's /render.
+// A `call` is one HTTP request.
 
 // tokenizeRequest has a prompt or a chat.
 type tokenizeRequest struct {
@@ -104,7 +103,7 @@ type previewSampling struct {
 	SkipCache   bool    `json:"skip_reading_prefix_cache"`
 }
 
-func (c *call) preview(id string, w wish, q sampling) preview {
+func (c *call) preview(id string, w generationRequest, q sampling) preview {
 	p := preview{
 		RequestID: id, TokenIDs: w.prompt, Model: w.model, OutputMode: "tokens", Stream: q.Stream, StreamOpts: q.StreamOptions,
 		CacheSalt: q.CacheSalt, Sampling: previewSampling{1, 1, w.maxTokens, w.anew},
@@ -130,7 +129,7 @@ func (c *call) previewChat() error {
 	if q.Messages == nil {
 		return missing("messages")
 	}
-	w, err := c.chatWish(&q)
+	w, err := c.chatGeneration(&q)
 	if err != nil {
 		return err
 	}
@@ -143,14 +142,14 @@ func (c *call) previewCompletions() error {
 	if err := c.decode(&q); err != nil {
 		return err
 	}
-	wishes, err := c.completionWishes(&q)
+	generationRequests, err := c.completionGenerations(&q)
 	if err != nil {
 		return err
 	}
-	list, id := make([]preview, len(wishes)), c.id("cmpl-")
-	for i, w := range wishes {
+	list, id := make([]preview, len(generationRequests)), c.id("cmpl-")
+	for i, w := range generationRequests {
 		name := id
-		if len(wishes) > 1 {
+		if len(generationRequests) > 1 {
 			name += "-" + strconv.Itoa(i)
 		}
 		list[i] = c.preview(name, w, q.sampling)
@@ -164,7 +163,7 @@ func (c *call) previewMessages() error {
 	if err := c.decode(&q); err != nil {
 		return err
 	}
-	w, err := c.messagesWish(&q)
+	w, err := c.messagesGeneration(&q)
 	if err != nil {
 		return err
 	}
@@ -184,7 +183,7 @@ func (c *call) previewResponse() error {
 	if err != nil {
 		return err
 	}
-	w, err := c.responsesWish(&q, turns)
+	w, err := c.responsesGeneration(&q, turns)
 	if err != nil {
 		return err
 	}

@@ -501,7 +501,7 @@ func (s *scheduler) writeMetrics(w io.Writer, model string) {
 		"vllm:engine_sleep_state{sleep_state=\"weights_offloaded\"} %d\n", model, s.tokens.Load(), awake, 1-awake)
 }
 
-// complete answers /v1/completions with one token, which is all that a gateway's canary asks for.
+// complete answers /v1/completions with one token, which is all that a gateway's test request asks for.
 func (b *fakeBackend) complete(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, b.cfg.MaxBodyBytes))
 	if b.scheduler.step(r.Context(), true) {

@@ -253,8 +253,8 @@ type hashRing struct {
 }
 
 type point struct {
-	place   uint64
-	backend int
+	position uint64
+	backend  int
 }
 
 func newHashRing(backends, replicas int, factor float64) *hashRing {
@@ -264,7 +264,7 @@ func newHashRing(backends, replicas int, factor float64) *hashRing {
 			r.points = append(r.points, point{ring.Mix(ring.Mix(uint64(b)+1) + uint64(i)), b})
 		}
 	}
-	slices.SortFunc(r.points, func(a, b point) int { return cmp.Compare(a.place, b.place) })
+	slices.SortFunc(r.points, func(a, b point) int { return cmp.Compare(a.position, b.position) })
 	return r
 }
 
@@ -284,7 +284,7 @@ func (r *hashRing) choose(q *selection) int {
 
 // first returns the first acceptable backend on the ring from key on. There must be one.
 func (r *hashRing) first(key uint64, will func(backend int) bool) int {
-	start, _ := slices.BinarySearchFunc(r.points, key, func(p point, key uint64) int { return cmp.Compare(p.place, key) })
+	start, _ := slices.BinarySearchFunc(r.points, key, func(p point, key uint64) int { return cmp.Compare(p.position, key) })
 	for i := range r.points {
 		if b := r.points[(start+i)%len(r.points)].backend; will(b) {
 			return b

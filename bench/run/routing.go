@@ -112,8 +112,8 @@ func newRoutingFleet(backends, blocks int) (*routingFleet, error) {
 	}
 	for i := range max(blocks/chainBlocks, 1) {
 		f.chains = append(f.chains, extendChain(nil))
-		slot := f.backends[rand.IntN(backends)].Slot
-		locations.Learn(slot, locations.Generation(slot), f.chains[i], cfg.Now())
+		number := f.backends[rand.IntN(backends)].Slot
+		locations.Learn(number, locations.Generation(number), f.chains[i], cfg.Now())
 	}
 	return f, nil
 }

@@ -291,7 +291,9 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	cfg.router.Sessions = sessions
 	places := sessionsync.NewPlaces()
 	cfg.router.Places = places
-	sizes := sizesync.New(func(slot state.Slot, tokens int64) { l.node.router.SetLearnedCache(slot, tokens) })
+	sizes := sizesync.New(func(backendNumber state.BackendNumber, tokens int64) {
+		l.node.router.SetLearnedCache(backendNumber, tokens)
+	})
 	cfg.router.OnCacheLearned = sizes.Publish
 	l.step, err = cluster.NewSimNode(cluster.Config{
 		Node: l.name, Cluster: clusterName, Boot: m.boots, BlockSize: cfg.router.BlockSize, HashKey: chain.DeriveKey(clusterName),

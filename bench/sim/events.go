@@ -164,8 +164,8 @@ func newNodeIndex(backends int) *nodeIndex {
 }
 
 // open makes the source of a backend.
-func (h *nodeIndex) open(number int, slot state.Slot) error {
-	s, err := h.index.Open(kvindex.Origin{Slot: slot, Model: model})
+func (h *nodeIndex) open(number int, backendNumber state.BackendNumber) error {
+	s, err := h.index.Open(kvindex.Origin{Slot: backendNumber, Model: model})
 	if err != nil {
 		return err
 	}

@@ -31,19 +31,19 @@ eight nodes.
 // answerSetups are the workloads in which decoding takes most of the time.
 var answerSetups = []setup{
 	longAnswers,
-	place{"long-answers", "32b"}.play(0.3, 1500),
-	place{"long-answers", "70b"}.play(1, 0),
-	place{"long-answers", "8b"}.play(2, 0),
-	place{"one-document", "32b"}.play(1, 0),
+	scenario{"long-answers", "32b"}.play(0.3, 1500),
+	scenario{"long-answers", "70b"}.play(1, 0),
+	scenario{"long-answers", "8b"}.play(2, 0),
+	scenario{"one-document", "32b"}.play(1, 0),
 	addedForDecoding,
-	place{"added-for-cache", "8b"}.play(1, 0).with(halfAddedAt(time.Minute)),
-	place{"rollouts-together", "32b"}.play(1, 0),
-	place{"rollouts-in-lanes", "32b"}.play(256, 0),
+	scenario{"added-for-cache", "8b"}.play(1, 0).with(halfAddedAt(time.Minute)),
+	scenario{"rollouts-together", "32b"}.play(1, 0),
+	scenario{"rollouts-in-lanes", "32b"}.play(256, 0),
 }
 
 var (
-	longAnswers      = place{"long-answers", "32b"}.play(1, 0)
-	addedForDecoding = place{"added-for-decoding", "8b"}.play(1, 0).with(halfAddedAt(30 * time.Second))
+	longAnswers      = scenario{"long-answers", "32b"}.play(1, 0)
+	addedForDecoding = scenario{"added-for-decoding", "8b"}.play(1, 0).with(halfAddedAt(30 * time.Second))
 )
 
 func answers(r *runner, out *report.Writer) {

@@ -32,7 +32,7 @@ func longAgents(k traceKey) *trace.Trace {
 // gpuFleet is the default policy on the published fleet, with so many agents that start together and name their sessions. llm-d's rules
 // get the settings of the published runs.
 func gpuFleet(agents int) setup {
-	s := place{longAgentsWorkload, engine.ProfileQwen3Coder480B.Name}.play(1, agents)
+	s := scenario{longAgentsWorkload, engine.ProfileQwen3Coder480B.Name}.play(1, agents)
 	s.Backends = 6
 	s.CPUTier = 1.82 // 6.19 million tokens
 	// llm-d counted 1.5 tokens for each real one. Its settings were 18 s at 37,217 tokens a second, and 193,500 blocks of 64.
@@ -206,8 +206,8 @@ func (g *loadGenerator) sendInTurn(r *trace.Request, send func()) {
 	shareOf := func(all int) int { return (all + generatorWorkers - 1 - worker) / generatorWorkers }
 	for agent := worker; agent < len(g.due); agent += generatorWorkers {
 		due := g.due[agent]
-		place := due.number*shareOf(len(g.due)) + agent/generatorWorkers // in the worker's queue
-		if due.send != nil && place < g.ended[worker]+shareOf(openTurnsPerAgent*len(g.due)) {
+		position := due.number*shareOf(len(g.due)) + agent/generatorWorkers // in the worker's queue
+		if due.send != nil && position < g.ended[worker]+shareOf(openTurnsPerAgent*len(g.due)) {
 			g.due[agent] = dueTurn{}
 			due.send()
 		}

@@ -87,7 +87,7 @@ seconds and the output tokens a second, each as simulated / as published.`
 func ladders(r *runner, out *report.Writer) {
 	pairs := map[string]int{}
 	for _, c := range climbs {
-		s := place{c.workload, c.profile}.play(1, 0)
+		s := scenario{c.workload, c.profile}.play(1, 0)
 		s.Backends = c.backends
 		t := &report.Table{Header: []string{"requests/s", "cost"}}
 		cost := r.run(s)

@@ -25,7 +25,7 @@ refuse it for that. "Done" is the time until all work is done. Figures are geome
 
 // wholeAgents is so many recorded agents at once on four engines, whose CPU tier is so many times their cache. 0 is no tier.
 func wholeAgents(agents int, tier float64) setup {
-	s := place{wholeAgentsWorkload, engine.ProfileGPTOSS120B.Name}.play(float64(agents), 100*agents)
+	s := scenario{wholeAgentsWorkload, engine.ProfileGPTOSS120B.Name}.play(float64(agents), 100*agents)
 	s.Backends, s.CPUTier = 4, tier
 	return s
 }
@@ -122,8 +122,8 @@ func recordedLongAgents(r *runner, out *report.Writer, cache string, tier float6
 
 func quiet(c *comparisons) {
 	for _, s := range []setup{
-		place{"conversation", engine.ProfileGPTOSS120B.Name}.play(0.1, 4000),
-		place{"agent-recorded", engine.ProfileGPTOSS120B.Name}.play(16, 3000),
+		scenario{"conversation", engine.ProfileGPTOSS120B.Name}.play(0.1, 4000),
+		scenario{"agent-recorded", engine.ProfileGPTOSS120B.Name}.play(16, 3000),
 	} {
 		c.add("from smg to cost", s.with(policy("smg")), s, promise{"prompt tokens computed", computedShare, 0.02, 0})
 	}

@@ -56,7 +56,7 @@ type mixedRow struct {
 func mixedRows() []mixedRow {
 	fleet := func(workload, profile string, backends int, limit time.Duration) setup {
 		// A place is a workload on a profile of engine. play(1, 0) is its setup at the workload's own pace, with all requests, on one node.
-		s := place{workload, profile}.play(1, 0).with(sessionWait(limit))
+		s := scenario{workload, profile}.play(1, 0).with(sessionWait(limit))
 		s.Backends = backends
 		return s
 	}

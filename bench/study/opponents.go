@@ -12,9 +12,9 @@ import (
 	"kvca/router"
 )
 
-// This file has the study's section "opponents", and ranks routing policies for other sections too. "cost" is KVCA's default policy,
-// an "opponent" is another router's rule, and the "oracle" knows the engines' true state. A `setup` is one simulation, and a `sample`
-// is its results, one for each seed. A `place` is a workload on a profile of engine. Promises are printed as goals.
+// This file has the study's section "opponents", and ranks routing policies for other sections too. "cost" is KVCA's default policy, an
+// "opponent" is another router's rule, and the "oracle" knows the engines' true state. A `setup` is one simulation, and a `sample` is its
+// results, one for each seed. A scenario is a workload on a profile of engine. Promises are printed as goals.
 
 const opponentsIntro = `Every policy at 80 % of the rate that saturates the default one, cost. Opponents are all but cost,
 two-phase and the oracle. The oracle knows the true caches, the engines' speeds and the length of each
@@ -23,14 +23,14 @@ which backend has computed most.`
 
 // opponents compares the default policy with the best of the others at every place.
 func opponents(r *runner, out *report.Writer) {
-	for _, p := range sortedPlaces() {
+	for _, p := range sortedScenarios() {
 		compareAll(r, out, p.at(usualLoad))
 		out.Printf("\n")
 	}
 }
 
-func sortedPlaces() []place {
-	return slices.SortedFunc(maps.Keys(saturates), func(a, b place) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
+func sortedScenarios() []scenario {
+	return slices.SortedFunc(maps.Keys(saturates), func(a, b scenario) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 }
 
 // compareAll prints a setup's results under each policy, and the default policy's checks and goals.

@@ -16,7 +16,7 @@ import (
 // simulation, and a `sample` is its results, one for each seed. The "best fixed number" is the number of sessions at once that
 // finishes first without waiting.
 //
-// A `place` is a workload on a profile of engine, and its play(rate, requests) makes the setup. For agent workloads the rate is the number
+// A scenario is a workload on a profile of engine, and its play(rate, requests) makes the setup. For agent workloads the rate is the number
 // of sessions at once. A `promise` has a name, a metric, and the share and the absolute margin by which that may exceed a base.
 
 const (
@@ -38,7 +38,7 @@ func sessionWait(limit time.Duration) func(*setup) { return func(s *setup) { s.S
 // busyAgents is the workload of the section "overload": 9,000 requests, with so many sessions at once. The setup keeps that number as its
 // rate.
 func busyAgents(sessions int) setup {
-	s := place{"agent-busy", "70b"}.play(float64(sessions), 9000)
+	s := scenario{"agent-busy", "70b"}.play(float64(sessions), 9000)
 	s.Backends = 4
 	return s
 }
@@ -128,12 +128,12 @@ func overload(r *runner, out *report.Writer) {
 // sessionWaitElsewhere tries the limit for people on the workloads of the other sections.
 func sessionWaitElsewhere(c *comparisons) {
 	var setups []setup
-	for _, p := range sortedPlaces() {
+	for _, p := range sortedScenarios() {
 		setups = append(setups, p.at(usualLoad))
 	}
 	setups = slices.Concat(setups, answerSetups, slotSetups(), []setup{
-		recordedAgents.play(56, 3000), place{"agent-team", "70b"}.play(8, 3000), place{"agent-stamped", "70b"}.play(16, 3000),
-		place{"agent-in-order", "70b"}.play(45, 4000).with(cpuTier(4)),
+		recordedAgents.play(56, 3000), scenario{"agent-team", "70b"}.play(8, 3000), scenario{"agent-stamped", "70b"}.play(16, 3000),
+		scenario{"agent-in-order", "70b"}.play(45, 4000).with(cpuTier(4)),
 	})
 	for _, s := range setups {
 		c.add("sessions may wait", s, s.with(sessionWait(minutesOfWait)), promise{"mean last token", meanLastToken, 0.03, 0})

@@ -218,7 +218,7 @@ func drawSetup(number uint64) drawnSetup { return drawWithCaches(number, variant
 // drawWithCaches is drawSetup with other variants of the caches.
 func drawWithCaches(number uint64, caches []variant) drawnSetup {
 	chance := rand.New(rand.NewPCG(number, 0))
-	d := drawnSetup{setup: place{randomWorkload, []string{"8b", "32b", "70b"}[chance.IntN(3)]}.play(1, 0)}
+	d := drawnSetup{setup: scenario{randomWorkload, []string{"8b", "32b", "70b"}[chance.IntN(3)]}.play(1, 0)}
 	d.draw = number
 	d.Backends = []int{2, 3, 4, 6, 8, 12}[chance.IntN(6)]
 	d.answerTokensPerS = 100 * float64(d.Backends)
@@ -311,7 +311,7 @@ func autoAlone(r *runner, out *report.Writer) {
 		d := r.findLoad(drawSetup(number))
 		draws = append(draws, r.playAuto(fmt.Sprintf("draw %d: %s", number, d.fleet), d.with(oneSeed), defaultQueueWait))
 	}
-	for _, s := range []setup{conversations.at(1.1), conversations.at(1.3), busyAgents(24).with(limit(3000)), busyAgents(40).with(limit(3000)), place{"tenants-200", "70b"}.at(1.5)} {
+	for _, s := range []setup{conversations.at(1.1), conversations.at(1.3), busyAgents(24).with(limit(3000)), busyAgents(40).with(limit(3000)), scenario{"tenants-200", "70b"}.at(1.5)} {
 		overloads = append(overloads, r.playAuto(s.String(), s, 10*time.Minute))
 	}
 	slices.SortStableFunc(draws, func(a, b autoMatch) int { return cmp.Compare(b.ratio(), a.ratio()) })

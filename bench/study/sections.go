@@ -62,15 +62,15 @@ var sections = []section{
 }
 
 var (
-	conversations  = place{"conversation", "70b"}
-	agents         = place{"agent", "70b"}
-	recordedAgents = place{"agent-recorded", "70b"}
-	tenants        = place{"tenants-200", "70b"}
+	conversations  = scenario{"conversation", "70b"}
+	agents         = scenario{"agent", "70b"}
+	recordedAgents = scenario{"agent-recorded", "70b"}
+	tenants        = scenario{"tenants-200", "70b"}
 )
 
 func precise(c *comparisons) {
-	ladder := place{"ladder-73", "32b"}
-	for _, s := range []setup{place{"agent", "8b"}.at(usualLoad), agents.at(usualLoad), ladder.play(10, 600), ladder.play(14, 840)} {
+	ladder := scenario{"ladder-73", "32b"}
+	for _, s := range []setup{scenario{"agent", "8b"}.at(usualLoad), agents.at(usualLoad), ladder.play(10, 600), ladder.play(14, 840)} {
 		c.add("from the block map to events", s, s.with(kvEvents))
 		c.add("from the oracle to events", s.with(policy("oracle")), s.with(kvEvents), promise{"mean last token", meanLastToken, 0.05, 0})
 	}
@@ -139,7 +139,7 @@ func nodes(c *comparisons) {
 
 func start(c *comparisons) {
 	for _, workload := range agentSlices {
-		s := place{workload, "70b"}.play(sliceSessions, 0)
+		s := scenario{workload, "70b"}.play(sliceSessions, 0)
 		for _, n := range []int{2, 8} {
 			c.add(fmt.Sprintf("%d nodes", n), s, s.with(eightNodes, func(s *setup) { s.Nodes = n }), asFastAsOneNode...)
 		}
@@ -147,7 +147,7 @@ func start(c *comparisons) {
 }
 
 func fleet(c *comparisons) {
-	s := place{"fleet", "8b"}.play(fleetSessions, 0).with(oneSeed)
+	s := scenario{"fleet", "8b"}.play(fleetSessions, 0).with(oneSeed)
 	s.Backends = 240
 	c.add("eight nodes that flush each 50 ms", s, s.with(eightNodes, slowFlush), asOneNode...)
 	for _, name := range []string{"smg", "llm-d"} {
@@ -175,7 +175,7 @@ func disturb(c *comparisons) {
 }
 
 // unevenFleet has no weights, and every second backend is so many times slower.
-func unevenFleet(p place, slower float64) setup {
+func unevenFleet(p scenario, slower float64) setup {
 	s := p.at(0.5)
 	s.Slower = slower
 	s.Unweighted = true
@@ -183,7 +183,7 @@ func unevenFleet(p place, slower float64) setup {
 }
 
 func uneven(c *comparisons) {
-	for _, p := range []place{conversations, agents, tenants} {
+	for _, p := range []scenario{conversations, agents, tenants} {
 		for _, slower := range []float64{2, 3} {
 			s := unevenFleet(p, slower)
 			from := fmt.Sprintf("%g times slower: from ", slower)
@@ -198,7 +198,7 @@ func uneven(c *comparisons) {
 
 func cacheSize(c *comparisons) {
 	for _, load := range []float64{0.5, usualLoad, 1.05} {
-		s := place{"agent", "32b"}.at(load).with(limit(3000), oneSeed)
+		s := scenario{"agent", "32b"}.at(load).with(limit(3000), oneSeed)
 		c.add("the size is not known", s, s.with(func(s *setup) { s.Mirror = sim.Unknown }))
 	}
 }
@@ -216,7 +216,7 @@ func noCachedTokens(s *setup) { s.NoCachedTokens = true }
 func untoldTier(s *setup)     { s.Mirror = sim.GPUOnly }
 
 func tiers(c *comparisons) {
-	inOrder := place{"agent-in-order", "70b"}
+	inOrder := scenario{"agent-in-order", "70b"}
 	usual, overload := inOrder.play(45, 4000), inOrder.play(80, 6000)
 	for _, s := range []setup{usual, overload, conversations.play(1.15, 0)} {
 		c.add("from no tier to a tier", s, s.with(cpuTier(4)))
@@ -233,7 +233,7 @@ func tiers(c *comparisons) {
 
 func slotSetups() (setups []setup) {
 	for _, workload := range []string{"chats-1", "chats-20"} {
-		one, four := place{workload, "70b"}.play(0.15, 0), place{workload, "70b"}.play(0.6, 0).with(cpuTier(0.1))
+		one, four := scenario{workload, "70b"}.play(0.15, 0), scenario{workload, "70b"}.play(0.6, 0).with(cpuTier(0.1))
 		one.Slots = 1
 		four.Slots = 4
 		setups = append(setups, one, four)
@@ -310,7 +310,7 @@ var episodeSteps = trace.RolloutStepOptions{
 func steps(r *runner, out *report.Writer) {
 	t := &report.Table{Header: []string{"workload", "step", "its end, s: least-request", "cost", "by"}}
 	var verdicts report.Writer
-	for _, p := range []place{{trace.ReasoningSteps.Name, "32b"}, {episodeSteps.Name, "8b"}} {
+	for _, p := range []scenario{{trace.ReasoningSteps.Name, "32b"}, {episodeSteps.Name, "8b"}} {
 		s := p.play(1, 0)
 		theirs, ours := r.run(s.with(policy("least-request"))), r.run(s)
 		if r.ctx.Err() != nil {

@@ -51,7 +51,7 @@ func generateSharedFleet(k traceKey) *trace.Trace {
 
 // smallFleet is the setup of the two engines. play(1, 0) runs all of the workload at its own pace, on one node.
 func smallFleet(workload string, tenants ...sim.Tenant) setup {
-	s := place{workload, "70b"}.play(1, 0)
+	s := scenario{workload, "70b"}.play(1, 0)
 	s.Backends = 2
 	s.Profile.KVTokens = 131_072
 	s.Tenants = tenants

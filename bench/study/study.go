@@ -20,9 +20,9 @@ import (
 	"kvca/router"
 )
 
-// This file runs the study: it simulates what the sections ask for, and writes their report. A "section" is one question with its
-// tables and checks. A `setup` is one simulation, and a `sample` is its results, one for each seed. A `place` is a workload on a
-// profile of engine.
+// This file runs the study: it simulates what the sections ask for, and writes their report. A "section" is one question with its tables
+// and checks. A `setup` is one simulation, and a `sample` is its results, one for each seed. A scenario is a workload on a profile of
+// engine.
 
 // Options say what to study.
 type Options struct {
@@ -195,13 +195,13 @@ func (s setup) String() string {
 }
 
 // place is a workload on a profile of engine.
-type place struct{ workload, profile string }
+type scenario struct{ workload, profile string }
 
 // saturates is the rate of a place at which the default policy's mean TTFT is five
 // times that of a nearly idle fleet, on eight backends. Compare several loads to find
 // it anew. A workload of tenants is some 1,800 conversations however fast they begin; their
 // clients' think times bound how hard it can press, so its crossing is less steep.
-var saturates = map[place]float64{
+var saturates = map[scenario]float64{
 	{"conversation", "8b"}:  2.7,
 	{"conversation", "32b"}: 1.5,
 	{"conversation", "70b"}: 1.44,
@@ -223,13 +223,13 @@ const usualLoad = 0.8
 // at is the default policy on one node and eight backends. load is a share of the rate that saturates them, such as 0.8.
 // Recorded traces are cut to save time. Generated ones are not, since fewer requests would put less
 // pressure on the caches.
-func (p place) at(load float64) setup {
+func (p scenario) at(load float64) setup {
 	return p.play(load*saturates[p], map[string]int{"agent": 4000, "conversation": 5000}[p.workload])
 }
 
 // play is the default policy on one node and eight backends. rate is the speed-up of a trace with arrival times, the new sessions a
 // second of a generated workload, or the number of agent sessions that run at once. limit bounds the requests, and 0 plays all.
-func (p place) play(rate float64, limit int) setup {
+func (p scenario) play(rate float64, limit int) setup {
 	profile, _ := engine.ProfileNamed(p.profile) // the simulator refuses an empty profile
 	return setup{
 		Config:   sim.Config{Policy: "cost", Nodes: 1, Backends: 8, Profile: profile, Router: router.DefaultConfig()},

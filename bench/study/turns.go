@@ -139,7 +139,7 @@ const burstsWorkload, firstBurst, secondBurst = "two-bursts", "first", "second"
 var burstLoads = []int{48, 52, 56, 60, 64, 68}
 
 func twoBursts(agents int) setup {
-	s := place{burstsWorkload, "70b"}.play(1, agents)
+	s := scenario{burstsWorkload, "70b"}.play(1, agents)
 	s.Backends = 4
 	return s
 }
@@ -279,7 +279,7 @@ func shortAgents(agents int) setup { return busyAgents(agents / 3).with(limit(30
 
 // peopleAndBatch has chats beside a batch of agents, whatever the number.
 func peopleAndBatch(int) setup {
-	s := place{"people-and-batch", "8b"}.play(1, 0)
+	s := scenario{"people-and-batch", "8b"}.play(1, 0)
 	s.Backends = 4
 	return s
 }
@@ -335,7 +335,7 @@ func workingCache(r *runner, out *report.Writer) {
 	t := &report.Table{Header: []string{"agents", "without the rule: mean last token", "mean TTFT", "load CoV"}}
 	for _, f := range families {
 		recorded := f.runs(turnsFewLoads, withoutTier)
-		small := f.runs([]int{42, 48, 56}, func(agents int) setup { return place{"agent-in-order", "8b"}.play(float64(agents), 4000) })
+		small := f.runs([]int{42, 48, 56}, func(agents int) setup { return scenario{"agent-in-order", "8b"}.play(float64(agents), 4000) })
 		for _, row := range []struct {
 			name string
 			runs []setup

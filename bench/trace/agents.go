@@ -51,10 +51,10 @@ func (c *chain) think(l *agentLine, most time.Duration) time.Duration {
 
 // step records l. place is its index in the session, or -1 if it was left out; its think time then
 // carries over to the next request.
-func (c *chain) step(l *agentLine, place int, think time.Duration) {
+func (c *chain) step(l *agentLine, position int, think time.Duration) {
 	c.carried = think
-	if place >= 0 {
-		c.after, c.carried = place, 0
+	if position >= 0 {
+		c.after, c.carried = position, 0
 	}
 	c.records++
 	c.ended = *l.At
@@ -86,12 +86,12 @@ func (a *agents) line(b []byte) (done bool, err error) {
 
 func (a *agents) request(l *agentLine) error {
 	c := a.chain(l)
-	think, place := c.think(l, a.options.MaxThink), -1
+	think, position := c.think(l, a.options.MaxThink), -1
 	if *l.Input+*l.Output <= a.options.MaxTokens {
 		if a.units += *l.Input / UnitTokens; a.units > maxUnits {
 			return errTooLarge
 		}
-		place = len(a.open)
+		position = len(a.open)
 		a.open = append(a.open, Request{
 			After: c.after, Think: think, PromptTokens: *l.Input, OutputTokens: max(*l.Output, 1),
 			Names: l.names(), FollowUp: c.records > 0, Agent: l.keyOf(l.Chain), Parent: l.keyOf(l.parent()),
@@ -99,7 +99,7 @@ func (a *agents) request(l *agentLine) error {
 	} else {
 		a.leftOutSoFar.add(*l.Input, *l.Output)
 	}
-	c.step(l, place, think)
+	c.step(l, position, think)
 	return nil
 }
 

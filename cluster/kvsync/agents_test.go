@@ -378,8 +378,8 @@ func TestAgentsCheckpointsEndHitsOnAllNodes(t *testing.T) {
 				for _, n := range w.Nodes {
 					var result kvindex.Result
 					n.c.cfg.Index.Lookup(&kvindex.Prompt{Tokens: append(prompt.Tokens, 1)}, &result)
-					slot, _ := n.c.slot("b1")
-					if m, _ := result.Of(slot); !m.Checkpoints || m.Tokens != blocks*prompt.BlockSize {
+					number, _ := n.c.number("b1")
+					if m, _ := result.Of(number); !m.Checkpoints || m.Tokens != blocks*prompt.BlockSize {
 						return fmt.Sprintf("%s finds %+v", n.Name, m)
 					}
 				}

@@ -51,9 +51,9 @@ type replica struct {
 	node string
 }
 
-func (c *replica) slot(backend string) (state.Slot, bool) {
-	_, slot, ok := c.host.Backend(ring.Key(backend))
-	return slot, ok
+func (c *replica) number(backend string) (state.BackendNumber, bool) {
+	_, number, ok := c.host.Backend(ring.Key(backend))
+	return number, ok
 }
 
 // loopback runs two nodes with one backend over real sockets.

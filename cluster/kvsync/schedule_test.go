@@ -11,7 +11,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-func slotOf(i int) state.Slot { return state.Slot(i) }
+func numberOf(i int) state.BackendNumber { return state.BackendNumber(i) }
 
 // simSchedule is one story of sources on a field: who reads what, and what engines do.
 type simSchedule struct {
@@ -47,7 +47,7 @@ func (s *simSchedule) read(n *simNode, e *fakeEngine) {
 		delete(s.feeds[e], n)
 		return
 	}
-	if _, ok := n.slot(e.backend); !ok {
+	if _, ok := n.number(e.backend); !ok {
 		return
 	}
 	f, err := n.Feed(e.backend, e.rank, "m")
@@ -70,9 +70,9 @@ func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 
 // closeBackend takes a backend away from a node, or gives it back in another slot.
 func (s *simSchedule) closeBackend(n *simNode, b int) {
-	if slot, ok := n.slot(simcluster.BackendID(b)); ok {
+	if number, ok := n.number(simcluster.BackendID(b)); ok {
 		s.note("%s loses %s", n.name, simcluster.BackendID(b))
-		n.SimNode.Close(slot)
+		n.SimNode.Close(number)
 		for _, engine := range s.engines {
 			if engine.backend == simcluster.BackendID(b) {
 				delete(s.feeds[engine], n)
@@ -80,16 +80,16 @@ func (s *simSchedule) closeBackend(n *simNode, b int) {
 		}
 		return
 	}
-	used := make(map[state.Slot]bool)
+	used := make(map[state.BackendNumber]bool)
 	for other := range s.backends {
-		if slot, ok := n.slot(simcluster.BackendID(other)); ok {
-			used[slot] = true
+		if number, ok := n.number(simcluster.BackendID(other)); ok {
+			used[number] = true
 		}
 	}
-	for slot := range slotOf(2 * s.backends) {
-		if !used[slot] {
+	for number := range numberOf(2 * s.backends) {
+		if !used[number] {
 			s.note("%s has %s again", n.name, simcluster.BackendID(b))
-			n.Open(slot, simcluster.BackendID(b))
+			n.Open(number, simcluster.BackendID(b))
 			return
 		}
 	}
@@ -155,7 +155,7 @@ func (s *simSchedule) calm() {
 			n.start(s.backends)
 		}
 		for b := range s.backends {
-			if _, ok := n.slot(simcluster.BackendID(b)); !ok {
+			if _, ok := n.number(simcluster.BackendID(b)); !ok {
 				s.closeBackend(n, b)
 			}
 		}

@@ -26,7 +26,7 @@ import (
 //
 // To subscribe is to ask one publisher for a full copy of the source, and for its changes from then on. Lookups see the source once the
 // copy is complete, and while the publisher reports it as live. What an agent sends goes through a Feed too, which offers it to the peers.
-// A backend is open while the cluster has given it a slot, its number on this node.
+// A backend is open while the cluster has given it a number on this node.
 
 // Config describes the KV index that a node shares.
 type Config struct {
@@ -196,11 +196,11 @@ func (x *Service) Feed(backend string, rank int, model string) (*Feed, error) {
 
 // origin describes a source to the index. It returns false if the backend is not open.
 func (x *Service) origin(id wire.SourceID, model string) (kvindex.Origin, bool) {
-	backend, slot, ok := x.host.Backend(id.Key)
+	backend, number, ok := x.host.Backend(id.Key)
 	if !ok {
 		return kvindex.Origin{}, false
 	}
-	o := kvindex.Origin{Slot: slot, Rank: id.Rank, Model: model}
+	o := kvindex.Origin{Slot: number, Rank: id.Rank, Model: model}
 	if x.cfg.EngineHash != nil {
 		o.Named, o.BlockSize = x.cfg.EngineHash(backend)
 	}

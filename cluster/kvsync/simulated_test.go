@@ -143,11 +143,11 @@ func (e *fakeEngine) agrees(c *replica, read bool) string {
 
 // found looks up one run of the engine's, as a request would.
 func (e *fakeEngine) found(c *replica) string {
-	slot, _ := c.slot(e.backend)
+	number, _ := c.number(e.backend)
 	for _, r := range e.runs {
 		var res kvindex.Result
 		c.cfg.Index.Lookup(&kvindex.Prompt{Tokens: append(slices.Clone(r.Tokens), 1)}, &res)
-		if m, ok := res.Of(slot); !ok || m.Tokens != len(r.Tokens) {
+		if m, ok := res.Of(number); !ok || m.Tokens != len(r.Tokens) {
 			return fmt.Sprintf("%s finds %d of %d tokens of %s/%d", c.node, m.Tokens, len(r.Tokens), e.backend, e.rank)
 		}
 		break
@@ -237,7 +237,7 @@ func (n *simNode) start(backends int) {
 	}
 	n.up = true
 	for slot, b := range f.rng.Perm(backends) {
-		n.Open(slotOf(slot), simcluster.BackendID(b))
+		n.Open(numberOf(slot), simcluster.BackendID(b))
 	}
 }
 

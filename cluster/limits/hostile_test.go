@@ -194,7 +194,7 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 		t.Errorf("%d admitted in 5s, want about %v: the burst, and half of the limit", admitted, want)
 	}
 	order := &ledger.Order{ID: ledger.ID{1}, ActiveBytes: 512, LoadScale: 1}
-	for i := range state.Slot(32) {
+	for i := range state.BackendNumber(32) {
 		if id := simcluster.BackendID(int(i)); n.host.View().OwnerName(id) == "peer" {
 			n.Open(i, id)
 			order.Candidates = append(order.Candidates, ledger.Candidate{Slot: i, Slowness: 1})

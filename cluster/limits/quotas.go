@@ -20,12 +20,12 @@ import (
 	"kvca/state/ring"
 )
 
-// This file admits a request against a limit that all nodes share. A key is a tenant, or a tenant's model. Its owner is the node that
-// hands out the limit, and its share is the part that this node has got. An ask requests more, and a grant answers it. A decision without
-// the owner is degraded. A slot is one concurrent request of the limit.
+// This file admits a request against a limit that all nodes share. A key is a tenant, or a tenant's model. Its owner is the node that hands
+// out the limit, and its share is the part that this node has got. An ask requests more, and a grant answers it. A decision without the
+// owner is degraded.
 //
 // A caller books a request with Acquire, corrects its estimate of tokens with Settle, and ends it with Release, or with Cancel if it never
-// started. A report tells the owner how many slots a node holds, and gives back what it has not used. A debt is tokens that were used and
+// started. A report tells the owner how many permits a node holds, and gives back what it has not used. A debt is tokens that were used and
 // that the owner has yet to hear of. A view is one set of live nodes, which decides the owners, and its term is its number.
 
 // Quotas enforces limits over all nodes. It is safe for concurrent use.
@@ -219,7 +219,7 @@ func (q *Quotas) tryAcquire(s *quotaShard, k *quotaKey, now time.Duration, token
 		return v, refused
 	}
 	a := k.share.Ask(now, tokens, quota.Amount{})
-	a.Want.Slots = a.Need.Slots // the owner's node needs no spare slots, since it asks without a call
+	a.Want.Slots = a.Need.Slots // the owner's node needs no spare permits, since it asks without a call
 	g := q.grant(s, k, now, quota.Self, &a)
 	k.share.Apply(now, &g)
 	if k.share.Take(now, tokens) {
@@ -242,7 +242,7 @@ func (q *Quotas) Settle(key string, tokens int64) {
 	})
 }
 
-// Release ends a request: its slot is free.
+// Release ends a request: its permit is free.
 func (q *Quotas) Release(key string) {
 	q.updateKey(key, func(k *quotaKey, now time.Duration) bool { return k.share.Release(now) })
 }
@@ -261,7 +261,7 @@ func (q *Quotas) Cancel(key string, tokens int64) {
 	})
 }
 
-// updateKey applies do to a key. It reports the result at once if this node is the owner or slots are scarce.
+// updateKey applies do to a key. It reports the result at once if this node is the owner or permits are scarce.
 func (q *Quotas) updateKey(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
 	s, now := q.shard(key), q.host.Now()
 	s.mu.Lock()
@@ -435,7 +435,7 @@ func (q *Quotas) handleGrant(p *peer, r *wire.Reader) {
 		return
 	}
 	switch {
-	// A recall answers no ask: the owner is short of slots, and wants the unused ones back. Disputed means that p denies being the owner.
+	// A recall answers no ask: the owner is short of permits, and wants the unused ones back. Disputed means that p denies being the owner.
 	case a.Recall:
 		k.share.MarkScarce(now)
 		q.returnNow(s, k, now)

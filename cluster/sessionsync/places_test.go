@@ -17,13 +17,13 @@ import (
 // placesNode is one of two linked nodes, and its own environment. Their clocks and slots differ.
 type placesNode struct {
 	*Places
-	ranks *Ranks
-	core  *cluster.SimNode
-	peer  *placesNode
-	slot  state.Slot
-	now   time.Duration
-	loses bool // its frames of places
-	queue []placesFrame
+	ranks  *Ranks
+	core   *cluster.SimNode
+	peer   *placesNode
+	number state.BackendNumber
+	now    time.Duration
+	loses  bool // its frames of places
+	queue  []placesFrame
 	// delivered is called after each frame that the peer has got, unless it is nil.
 	delivered func()
 }
@@ -34,7 +34,7 @@ type placesFrame struct {
 }
 
 func newPlacesNodes(t testing.TB) (a, b *placesNode) {
-	a, b = &placesNode{slot: 1, now: time.Hour}, &placesNode{slot: 2, now: time.Minute}
+	a, b = &placesNode{number: 1, now: time.Hour}, &placesNode{number: 2, now: time.Minute}
 	a.peer, b.peer = b, a
 	for name, n := range map[string]*placesNode{"a": a, "b": b} {
 		locations, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
@@ -50,7 +50,7 @@ func newPlacesNodes(t testing.TB) (a, b *placesNode) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.core.Open(n.slot, backendID)
+		n.core.Open(n.number, backendID)
 	}
 	for _, n := range []*placesNode{a, b} {
 		n.core.SetMembers([]link.Hello{n.peer.core.Hello()})
@@ -91,7 +91,7 @@ func (n *placesNode) run(d time.Duration) {
 func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
 	return session.Place{
 		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
-		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.slot, Rank: 3}, PromptBytes: 12, Bytes: 13,
+		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.number, Rank: 3}, PromptBytes: 12, Bytes: 13,
 		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss, Landmarks: "abcdefgh", Unheld: id%2 == 1,
 	}
 }
@@ -105,7 +105,7 @@ func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	b.run(cluster.BeatEvery)
 	want := b.place(1, session.Paused)
-	want.Generation = b.host.Generation(b.slot)
+	want.Generation = b.host.Generation(b.number)
 	a.Record(a.place(1, session.Paused))
 	a.run(cluster.BeatEvery)
 	if got, _ := b.Resident(1, b.now); got != want {
@@ -204,7 +204,7 @@ func FuzzPlacesFrame(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)
-		if u := b.Usages(nil, []session.Cache{{Slot: b.slot, Rank: 3}}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
+		if u := b.Usages(nil, []session.Cache{{Slot: b.number, Rank: 3}}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
 			t.Errorf("usage %+v", u)
 		}
 	})

@@ -104,9 +104,9 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 			from.Malformed(kind)
 			return
 		}
-		if _, slot, ok := s.host.Backend(t.Backend); ok && t.Idle <= session.MaxIdle {
+		if _, number, ok := s.host.Backend(t.Backend); ok && t.Idle <= session.MaxIdle {
 			s.Table.Record(session.Turn{
-				Key: session.Key(t.Key), Slot: slot, Generation: s.locations.Generation(slot), Bytes: t.Bytes, At: now - t.Idle,
+				Key: session.Key(t.Key), Slot: number, Generation: s.locations.Generation(number), Bytes: t.Bytes, At: now - t.Idle,
 			})
 		}
 	}

@@ -21,8 +21,8 @@ import (
 
 // The one backend that a testNode knows.
 const (
-	backendID              = "gpu-1"
-	backendSlot state.Slot = 3
+	backendID                         = "gpu-1"
+	backendNumber state.BackendNumber = 3
 )
 
 // testNode is a simulated node that is linked with the peers "same" and "other". The second has
@@ -54,7 +54,7 @@ func newTestNode(t *testing.T) *testNode {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.core.Open(backendSlot, backendID)
+	n.core.Open(backendNumber, backendID)
 	same, other := n.core.Hello(), n.core.Hello()
 	same.Node, other.Node, other.CBR = "same", "other", cbr.Version+1
 	n.core.SetMembers([]link.Hello{other, same})
@@ -94,7 +94,7 @@ func (n *testNode) run(d time.Duration) {
 
 // turn returns a turn that the known backend has just served.
 func (n *testNode) turn(key session.Key) session.Turn {
-	return session.Turn{Key: key, Slot: backendSlot, Generation: n.sessions.locations.Generation(backendSlot), Bytes: 1000, At: n.now}
+	return session.Turn{Key: key, Slot: backendNumber, Generation: n.sessions.locations.Generation(backendNumber), Bytes: 1000, At: n.now}
 }
 
 func (n *testNode) wantTable(want ...session.Turn) {
@@ -144,7 +144,7 @@ func frameOf(sessions ...wire.Session) (frame []byte) {
 
 func TestPeersTurnGetsLocalSlotGenerationAndTime(t *testing.T) {
 	n := newTestNode(t)
-	n.sessions.locations.Void(backendSlot)
+	n.sessions.locations.Void(backendNumber)
 	want := n.turn(1)
 	n.now += time.Second
 	n.core.Deliver("same", wire.Sessions, frameOf(onWire(1, time.Second)))
@@ -196,9 +196,9 @@ func TestPeerWithAnotherCBRVersionGetsNothing(t *testing.T) {
 
 func TestTurnOfLostBackendOrCacheIsNotSent(t *testing.T) {
 	n := newTestNode(t)
-	n.sessions.Record(session.Turn{Key: 1, Slot: backendSlot + 1, At: n.now})
+	n.sessions.Record(session.Turn{Key: 1, Slot: backendNumber + 1, At: n.now})
 	n.sessions.Record(n.turn(2))
-	n.sessions.locations.Void(backendSlot)
+	n.sessions.locations.Void(backendNumber)
 	n.sessions.Record(n.turn(3))
 	n.core.Flush()
 	n.wantSent("same", onWire(3, 0))

@@ -31,7 +31,7 @@ type size struct {
 
 // Service holds the last learned size of each open backend. It is safe for concurrent use.
 type Service struct {
-	apply func(slot state.Slot, tokens int64)
+	apply func(number state.BackendNumber, tokens int64)
 	host  *cluster.Host
 
 	mu      sync.Mutex
@@ -41,7 +41,7 @@ type Service struct {
 
 // New returns a service that passes the peers' sizes to apply, which must not call the service.
 // Register it with the cluster before its first use.
-func New(apply func(slot state.Slot, tokens int64)) *Service {
+func New(apply func(number state.BackendNumber, tokens int64)) *Service {
 	return &Service{apply: apply, sizes: map[uint64]size{}, pending: map[uint64]size{}}
 }
 
@@ -52,8 +52,8 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 }
 
 // Publish tells the peers the size in tokens that this node has learned of a backend's cache.
-func (s *Service) Publish(slot state.Slot, tokens int64) {
-	key, open := s.host.BackendKey(slot)
+func (s *Service) Publish(number state.BackendNumber, tokens int64) {
+	key, open := s.host.BackendKey(number)
 	if !open {
 		return
 	}
@@ -112,13 +112,13 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 			from.Malformed(kind)
 			return
 		}
-		if _, slot, open := s.host.Backend(told.Backend); open {
-			s.merge(slot, told)
+		if _, number, open := s.host.Backend(told.Backend); open {
+			s.merge(number, told)
 		}
 	}
 }
 
-func (s *Service) merge(slot state.Slot, told wire.CacheSize) {
+func (s *Service) merge(number state.BackendNumber, told wire.CacheSize) {
 	at := s.host.Now() - told.Age
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,5 +126,5 @@ func (s *Service) merge(slot state.Slot, told wire.CacheSize) {
 		return
 	}
 	s.sizes[told.Backend] = size{told.Tokens, at}
-	s.apply(slot, told.Tokens)
+	s.apply(number, told.Tokens)
 }

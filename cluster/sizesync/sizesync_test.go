@@ -31,7 +31,7 @@ func (sentSizes) CloseLink(string)                         {}
 
 func TestLaterSizeWinsAndReleasedPeersGetNone(t *testing.T) {
 	var applied []int64
-	sizes := New(func(_ state.Slot, tokens int64) { applied = append(applied, tokens) })
+	sizes := New(func(_ state.BackendNumber, tokens int64) { applied = append(applied, tokens) })
 	locations, _ := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
 	sent := sentSizes{}
 	node, err := cluster.NewSimNode(cluster.Config{

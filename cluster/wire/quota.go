@@ -7,11 +7,11 @@ import (
 )
 
 // This file encodes the frames of limits that all nodes share. A key is a tenant, or a tenant's model. A node asks the key's owner for a
-// part of the limit, gets a grant, and reports what it holds and returns. A slot is one concurrent request of the limit.
+// part of the limit, gets a grant, and reports what it holds and returns.
 //
 // The owner is the one node that divides the key's limit. An ask has what a waiting request lacks (Need), and that together with what is
 // expected next (Want). A grant gives nothing, or all of Need and a part of Want; Why names what has run out, and Scarce asks for unused
-// slots back. Seq numbers a node's asks for a key, and a report is Applied if the slots that it holds include the grant for that Seq.
+// permits back. Seq numbers a node's asks for a key, and a report is Applied if the permits that it holds include the grant for that Seq.
 
 // MaxQuotaKey is the maximum length of a quota key, in bytes.
 const MaxQuotaKey = 512
@@ -26,7 +26,7 @@ const (
 // QuotaAnswer is a QuotaGrant frame without its key.
 type QuotaAnswer struct {
 	quota.Grant
-	// Recall marks an unsolicited frame that asks the holder to return unused slots.
+	// Recall marks an unsolicited frame that asks the holder to return unused permits.
 	Recall bool
 	// Disputed means that the sender does not consider itself the key's owner.
 	Disputed bool
@@ -41,7 +41,7 @@ func (r *Reader) limit() quota.Limit {
 	return quota.Limit{Requests: r.F64(), Tokens: r.F64(), Concurrent: r.slots(), Burst: r.duration()}
 }
 
-// slots reads a number of concurrent requests, capped at quota.MaxSlots.
+// permits reads a number of concurrent requests, capped at quota.MaxSlots.
 func (r *Reader) slots() int { return int(min(r.Uvarint(), quota.MaxSlots)) }
 
 func appendQuota(b []byte, a *quota.Amount) []byte {

@@ -7,8 +7,8 @@ import (
 )
 
 // This file says how many more requests fit on an engine, and what share of it one request holds. A need is what a request takes of KV
-// memory, prefill and slots. A slot is room for one running sequence. Headroom is what a lower priority leaves free for higher ones.
-// Foreign requests bypass the gateway. The gauge is the engine's report of its memory in use. Sizes are in bytes of prompt.
+// memory, prefill and slots. Headroom is what a lower priority leaves free for higher ones. Foreign requests bypass the gateway. The gauge
+// is the engine's report of its memory in use. Sizes are in bytes of prompt.
 //
 // gauge.scale turns booked memory into what the engine really takes for it. gauge.inUse does that for prompts, and adds what their answers
 // had taken at the last reading of the engine's metrics. untold.allowed is up to how many sequences a priority may enter by the learned

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// This file works out what a request takes of an engine, and its priority. A class is the number that orders tenants, 0 first. Headroom
-// is what a lower priority leaves free for higher ones. A slot is room for one running sequence. Sizes are in bytes of prompt, unless a
-// name says tokens.
+// This file works out what a request takes of an engine, and its priority. A class is the number that orders tenants, 0 first. Headroom is
+// what a lower priority leaves free for higher ones. Sizes are in bytes of prompt, unless a name says tokens.
 //
 // A prompt's length and its memory have the same unit, but are different quantities. Take a prompt of 300 tokens on a model with linear
 // attention, blocks of 1,000 tokens and a state of 3,000. Its length is 300, as is its prefill, and its memory is 4,000. Behind a document

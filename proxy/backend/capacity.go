@@ -84,7 +84,7 @@ func (b *Backend) publishCapacity() {
 	b.mu.Unlock()
 	b.facts.Describe(c)
 	b.publishRanks()
-	b.pool.slots.SetCache(b.facts, c.Tokens.Value, blockTokens)
+	b.pool.registry.SetCache(b.facts, c.Tokens.Value, blockTokens)
 }
 
 // capacityReader is implemented by Slots that add what they learn from traffic, as the router does.
@@ -94,7 +94,7 @@ type capacityReader interface {
 
 // learnedCapacity returns the description for status. The caller holds b.mu.
 func (b *Backend) learnedCapacity() router.Capacity {
-	if reader, ok := b.pool.slots.(capacityReader); ok && len(b.engine.models) > 0 {
+	if reader, ok := b.pool.registry.(capacityReader); ok && len(b.engine.models) > 0 {
 		return reader.Capacity(b.facts, b.engine.models[0])
 	}
 	return capacityOf(&b.config, &b.engine)

@@ -34,11 +34,11 @@ func (b *Backend) ReportFlush() {
 	b.mu.Lock()
 	b.engine.generation++
 	b.mu.Unlock()
-	if recorder, ok := b.pool.slots.(flushRecorder); ok {
+	if recorder, ok := b.pool.registry.(flushRecorder); ok {
 		recorder.Flushed(b.facts)
 		return
 	}
-	b.pool.slots.Void(b.facts)
+	b.pool.registry.Void(b.facts)
 }
 
 // Offloads reports whether the engine's metrics show a KV connector that keeps prompts outside its own cache.

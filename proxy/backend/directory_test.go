@@ -183,7 +183,7 @@ func BenchmarkModelLookup(b *testing.B) {
 	p := &Pool{}
 	served := map[string]modelRole{"m": {known: true, served: true}}
 	for i := range 100 {
-		backend := &Backend{facts: &router.Backend{ID: fmt.Sprint(i), Slot: state.Slot(i)}}
+		backend := &Backend{facts: &router.Backend{ID: fmt.Sprint(i), Slot: state.BackendNumber(i)}}
 		p.directory.add(backend)
 		p.directory.setModels(backend, nil, served)
 	}

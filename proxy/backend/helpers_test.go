@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // fakeSlots records what the pool tells the router.
 type fakeSlots struct {
 	mu      sync.Mutex
-	next    state.Slot
+	next    state.BackendNumber
 	removed []string
 	voids   map[string]int
 	caches  map[string][2]int

@@ -409,7 +409,7 @@ func (w *watcher) letsSleep() bool {
 	w.mu.Lock()
 	busy := w.engine.load.Running+w.engine.load.Waiting > 0
 	w.mu.Unlock()
-	return w.maySleep && !busy && !w.servedSinceProbe.Load() && w.isHealthy() && w.pool.slots.Active(w.facts) == 0
+	return w.maySleep && !busy && !w.servedSinceProbe.Load() && w.isHealthy() && w.pool.registry.Active(w.facts) == 0
 }
 
 // ContextLength returns how many tokens of prompt and answer the engine takes for a model, or 0 if

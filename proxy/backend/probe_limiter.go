@@ -18,9 +18,9 @@ const maxConcurrentProbes = 256
 // its slot goes to another probe. The time allowed follows that of answered probes, within these
 // bounds.
 const (
-	minSlotTime    = 250 * time.Millisecond
-	maxSlotTime    = 2 * time.Second
-	slotTimeFactor = 8 // times the usual time
+	minPermitTime    = 250 * time.Millisecond
+	maxPermitTime    = 2 * time.Second
+	permitTimeFactor = 8 // times the usual time
 )
 
 // probeLimiter bounds how many watchers are at work.
@@ -36,7 +36,7 @@ func newProbeLimiter() *probeLimiter {
 
 // limit is how long a probe may hold its slot.
 func (t *probeLimiter) limit() time.Duration {
-	return min(max(slotTimeFactor*time.Duration(t.smoothed.Load()), minSlotTime), maxSlotTime)
+	return min(max(permitTimeFactor*time.Duration(t.smoothed.Load()), minPermitTime), maxPermitTime)
 }
 
 // observe records how long an answered probe took.

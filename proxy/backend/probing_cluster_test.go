@@ -138,11 +138,11 @@ func inProbingCluster(t *testing.T, size int, configure func(e *probedEngine, no
 			pool, _ := NewPool(PoolConfig{
 				Dial: func(ctx context.Context, _, _ string) (net.Conn, error) { return network.dial(ctx, "", path) },
 				OnObservation: func(id string, body []byte) {
-					for place, peer := range pools[i+1:] {
+					for position, peer := range pools[i+1:] {
 						if n.frozen.Load() {
 							return
 						}
-						if err := peer.TakeObservation(id, PeerObservation{Body: body, Place: place + 1, Nodes: size - i}); err != nil {
+						if err := peer.TakeObservation(id, PeerObservation{Body: body, Place: position + 1, Nodes: size - i}); err != nil {
 							t.Error(err)
 						}
 					}

@@ -204,7 +204,7 @@ func (b *Backend) ReportServed(kind RequestKind) {
 
 // IsServing reports whether the engine runs requests, or has begun an answer since a time.
 func (b *Backend) IsServing(since time.Time) bool {
-	return b.pool.slots.Active(b.facts) > 0 || b.streaks.servedAt.Load() > since.UnixNano()
+	return b.pool.registry.Active(b.facts) > 0 || b.streaks.servedAt.Load() > since.UnixNano()
 }
 
 // ReportRefusedID says that the engine has refused a request with the gateway's X-Request-Id, and served it without.

@@ -22,7 +22,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.mu.Unlock()
 	w.propertiesFixed = false
 	w.shared.modelsDigest = 0
-	w.pool.slots.Void(w.facts)
+	w.pool.registry.Void(w.facts)
 	w.releaseAllJobs()
 	w.client.MarkProgress()
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)

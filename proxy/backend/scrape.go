@@ -123,7 +123,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 // planScrape sets the time of the next scrape: soon while the backend works, ever
 // later while it is idle.
 func (w *watcher) planScrape(status int, load dialect.Load) {
-	busy := load.Running+load.Waiting > 0 || w.pool.slots.Active(w.facts) > 0
+	busy := load.Running+load.Waiting > 0 || w.pool.registry.Active(w.facts) > 0
 	switch {
 	case noMetrics(status) && time.Since(w.scrapedAt) >= noMetricsRetry: // metrics that were just there may be back at once
 		w.scrapeEvery = noMetricsRetry
@@ -140,7 +140,7 @@ func (w *watcher) dueScrape() time.Time {
 	if w.isCovered(observation.Metrics) && w.isCovered(observation.Health) {
 		return w.nextScrape
 	}
-	if usual := w.pool.config.ScrapeInterval; w.scrapeEvery > usual && w.scrapeEvery < noMetricsRetry && w.pool.slots.Active(w.facts) > 0 {
+	if usual := w.pool.config.ScrapeInterval; w.scrapeEvery > usual && w.scrapeEvery < noMetricsRetry && w.pool.registry.Active(w.facts) > 0 {
 		return w.nextScrape.Add(usual - w.scrapeEvery)
 	}
 	return w.nextScrape
@@ -183,7 +183,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	const most = 1 << 20 // requests; what is beyond is no number to route by
 	reported := int64(min(load.Running+load.Waiting, most))
 	if load.Known {
-		w.releaseFinishedJobs(w.pool.slots.Active(w.facts)-reported, time.Now())
+		w.releaseFinishedJobs(w.pool.registry.Active(w.facts)-reported, time.Now())
 	}
 	w.publishRanks()
 	active := w.ownSequences()
@@ -199,10 +199,10 @@ type sequenceCounter interface {
 
 // ownSequences is how many requests the engine counts for those of the gateway.
 func (w *watcher) ownSequences() int64 {
-	if counter, ok := w.pool.slots.(sequenceCounter); ok {
+	if counter, ok := w.pool.registry.(sequenceCounter); ok {
 		return counter.Sequences(w.facts)
 	}
-	return w.pool.slots.Active(w.facts)
+	return w.pool.registry.Active(w.facts)
 }
 
 // Counters are an engine's totals of tokens since its start.

@@ -54,8 +54,8 @@ type PeerObservation struct {
 // received is a peer's observation on its way to the watcher.
 type received struct {
 	observation.Observation
-	place, nodes int
-	at           time.Time
+	position, nodes int
+	at              time.Time
 }
 
 // TakeObservation hands a peer's probe of a backend to its watcher. It does not wait, and keeps nothing of the body. It fails only
@@ -70,7 +70,7 @@ func (p *Pool) TakeObservation(id string, from PeerObservation) error {
 	}
 	if b := p.Get(id); b != nil && o.Address == b.addressHash() {
 		select {
-		case b.observations <- &received{Observation: o, place: from.Place, nodes: from.Nodes, at: time.Now()}:
+		case b.observations <- &received{Observation: o, position: from.Place, nodes: from.Nodes, at: time.Now()}:
 		default:
 		}
 	}
@@ -83,7 +83,7 @@ func (b *Backend) addressHash() uint64 { return ring.Key(b.base.String()) }
 type sharedProbes struct {
 	turns [observation.Kinds]probeTurn
 	// nodes share the health checks, and place is this node's among them. Both are those of the last PeerObservation of the health.
-	nodes, place int
+	nodes, position int
 	// silenceCheckedAt is when a silent request last caused a health check.
 	silenceCheckedAt time.Time
 	// modelsDigest stands for this node's last reading of the models. It is 0 if that has failed or is in doubt.
@@ -144,9 +144,9 @@ func (w *watcher) share(o *observation.Observation, began, due time.Time) {
 // The next node steps in first, so that one node replaces a lost one. Scrapes are costly, so the next two nodes follow a step later,
 // then four, and so on. The other probes are cheap, and a hang must be found at once, so all further nodes take the second step.
 func (w *watcher) cover(r *received, interval time.Duration) time.Time {
-	steps := min(r.place, 2)
+	steps := min(r.position, 2)
 	if r.Kind == observation.Metrics {
-		steps = bits.Len(uint(r.place))
+		steps = bits.Len(uint(r.position))
 	}
 	longest := interval + interval/10 + idleBeat // with the sender's jitter and beat
 	wait := min(r.Next, longest) + min(r.Took, w.pool.config.HealthTimeout) + time.Duration(steps)*takeoverStep
@@ -228,7 +228,7 @@ func (w *watcher) takeHealth(r *received) {
 	}
 	w.cover(r, w.healthInterval())
 	w.shared.nodes = r.nodes
-	w.shared.place = r.place
+	w.shared.position = r.position
 	w.servedSinceProbe.Store(false) // an earlier answer excuses no later timeout
 	w.client.MarkAliveAtPeer()
 	w.resumeTransfers()
@@ -261,7 +261,7 @@ func (w *watcher) dueHealth() time.Time {
 // only make the gaps uneven. A node whose turn is too far off comes a little closer to it with each check.
 func (s *sharedProbes) duePathCheck(contact time.Time, interval time.Duration) time.Time {
 	period := interval * time.Duration(max(s.nodes, pathCheckers)) / pathCheckers
-	offset := period * time.Duration(s.place) / time.Duration(max(s.nodes-1, s.place, 1))
+	offset := period * time.Duration(s.position) / time.Duration(max(s.nodes-1, s.position, 1))
 	soonest := contact.Add(period / 2)
 	untilTurn := (period + offset - time.Duration(soonest.UnixNano())%period) % period
 	return earliest(soonest.Add(untilTurn), contact.Add(period+period/10))

@@ -456,7 +456,7 @@ func TestHungSchedulerIsJudgedWithEachOfAPeersReadings(t *testing.T) {
 	})
 }
 
-func TestCanaryFromBeforeTheLastProgressDelaysNoVerdict(t *testing.T) {
+func TestTestRequestFromBeforeTheLastProgressDelaysNoVerdict(t *testing.T) {
 	inProbingCluster(t, 3, nil, func(c *probingCluster) {
 		c.engine.set(func() {
 			c.engine.pages["/metrics"] = page(c.engine.metrics())

@@ -7,8 +7,7 @@ import (
 	"kvca/router"
 )
 
-// This file finds the models that compete for the same engines, so that the queue can order their requests together. A slot is room for
-// one running request.
+// This file finds the models that compete for the same engines, so that the queue can order their requests together.
 
 // SlotSharing says with which other models a model competes for its engines' slots. Each name is that
 // of a model, a base model where possible, and is the same on all nodes that have the same backends.

@@ -18,8 +18,8 @@ import (
 	"kvca/proxy/timing"
 )
 
-// This file has the loop that probes one backend: it checks the health, scrapes the metrics and reads the model list, each when it is
-// due. A beat is a step of time to which all watchers round their sleep. A canary is a test request for one token.
+// This file has the loop that probes one backend: it checks the health, scrapes the metrics and reads the model list, each when it is due.
+// A beat is a step of time to which all watchers round their sleep.
 //
 // The nodes of a cluster share this work. An observation is the result of a peer's probe, and can stand in for this node's own; the methods
 // named share... pass this node's results on. The backend's condition, cond, says whether it may get requests, and its dialect which kind
@@ -86,19 +86,19 @@ type watcher struct {
 
 	shared sharedProbes
 
-	check        progressCheck
-	canary       *canary // nil unless one was started and has not been collected
-	nextCanary   time.Time
-	pauseVersion uint64 // of the PauseState at the last check
-	disputeDue   bool   // a peer suspects the backend, and its metrics have been read since
+	check           progressCheck
+	testRequest     *testRequest // nil unless one was started and has not been collected
+	nextTestRequest time.Time
+	pauseVersion    uint64 // of the PauseState at the last check
+	disputeDue      bool   // a peer suspects the backend, and its metrics have been read since
 }
 
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
 	defer b.closeJobs()
 	w := &watcher{Backend: b, healthPath: dialect.HealthPath, scrapeEvery: b.pool.config.ScrapeInterval}
-	defer w.awaitCanary()
-	w.withProbeSlot(ctx, w.firstProbe)
+	defer w.awaitTestRequest()
+	w.withProbePermit(ctx, w.firstProbe)
 	close(b.checked)
 	timer := time.NewTimer(w.untilNext())
 	defer timer.Stop()
@@ -110,7 +110,7 @@ func (b *Backend) watch(ctx context.Context) {
 			w.handleWake()
 		case done := <-b.listRequests:
 			if !w.listTimedOut { // else each reading would put off the health check that finds it frozen
-				w.withProbeSlot(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
+				w.withProbePermit(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
 			}
 			done <- struct{}{}
 		case r := <-b.observations:
@@ -119,7 +119,7 @@ func (b *Backend) watch(ctx context.Context) {
 			w.checkProgress(ctx)
 		case <-timer.C:
 			w.takeWaitingObservations(ctx)
-			w.withProbeSlot(ctx, w.tick)
+			w.withProbePermit(ctx, w.tick)
 			w.checkProgress(ctx)
 		}
 		timer.Reset(w.untilNext())
@@ -353,7 +353,7 @@ func (w *watcher) handleWake() {
 		w.nextHealth = asked
 	}
 	if w.suspected.Load() {
-		w.nextScrape = w.nextHealth // an engine that has gone to sleep must get no canary
+		w.nextScrape = w.nextHealth // an engine that has gone to sleep must get no test request
 	}
 	if !w.relist.Swap(false) {
 		return
@@ -441,7 +441,7 @@ func (w *watcher) idle() bool {
 	w.mu.Lock()
 	calm := w.cond.IsCalm()
 	w.mu.Unlock()
-	return calm && w.scrapeEvery > w.pool.config.ScrapeInterval && w.pool.slots.Active(w.facts) == 0
+	return calm && w.scrapeEvery > w.pool.config.ScrapeInterval && w.pool.registry.Active(w.facts) == 0
 }
 
 const (
@@ -510,23 +510,23 @@ func isMissingPath(status int) bool {
 	return status == http.StatusNotFound || status == http.StatusMethodNotAllowed
 }
 
-// withProbeSlot runs work when a slot is free, or at once when ctx has ended. The wait is no part
+// withProbePermit runs work when a slot is free, or at once when ctx has ended. The wait is no part
 // of the deadlines that work sets. The slots bound how many of the pool's watchers probe at once. Work that outlasts the limiter's limit
 // gives its slot back and goes on.
-func (w *watcher) withProbeSlot(ctx context.Context, work func(context.Context)) {
+func (w *watcher) withProbePermit(ctx context.Context, work func(context.Context)) {
 	t := w.pool.probeLimiter
-	places := t.others
+	positions := t.others
 	if w.isHealthy() {
-		places = t.healthy
+		positions = t.healthy
 	}
 	select {
-	case places <- struct{}{}:
+	case positions <- struct{}{}:
 	case <-ctx.Done():
 		work(ctx)
 		return
 	}
 	var once sync.Once
-	end := func() { once.Do(func() { <-places }) }
+	end := func() { once.Do(func() { <-positions }) }
 	defer end()
 	defer time.AfterFunc(t.limit(), end).Stop()
 	began := time.Now()

@@ -156,9 +156,9 @@ func ListFile(spec string) (list []backend.Config, taken int, err error) {
 // no backend there, all backends missing from the file are kept.
 func mergeList(elements []element, last []backend.Config) ([]backend.Config, error) {
 	list := []backend.Config{}
-	place := make(map[string]int, len(elements)) // index in list, by ID
+	position := make(map[string]int, len(elements)) // index in list, by ID
 	add := func(c backend.Config) {
-		place[c.ID] = len(list)
+		position[c.ID] = len(list)
 		list = append(list, c)
 	}
 	for _, e := range elements {
@@ -173,8 +173,8 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 			continue
 		}
 		faults = append(faults, e.err)
-		before, found := e.findPrevious(last, place)
-		i, listed := place[before.ID]
+		before, found := e.findPrevious(last, position)
+		i, listed := position[before.ID]
 		switch {
 		case !found:
 			unclear = true
@@ -189,7 +189,7 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 	}
 	var missing []string
 	for _, c := range last {
-		if _, listed := place[c.ID]; !listed {
+		if _, listed := position[c.ID]; !listed {
 			add(c)
 			missing = append(missing, c.ID)
 		}
@@ -241,16 +241,16 @@ type element struct {
 // readList parses a YAML or JSON list of backends. The error concerns the whole text; each element
 // carries its own. An empty text is an error, because a failed export or a full disk leaves one. An
 // empty list is [].
-func readList(place string, text []byte) ([]element, error) {
+func readList(position string, text []byte) ([]element, error) {
 	top, faults := document.Read(text)
 	if len(faults) > 0 {
-		return nil, fmt.Errorf("%s: %w", place, faults[0])
+		return nil, fmt.Errorf("%s: %w", position, faults[0])
 	}
 	switch {
 	case top.Kind == document.Nothing:
-		return nil, fmt.Errorf("%s: holds nothing: want a list of backends, or [] for none", place)
+		return nil, fmt.Errorf("%s: holds nothing: want a list of backends, or [] for none", position)
 	case top.Kind != document.Sequence && top.Of("url").Kind != document.Scalar:
-		return nil, fmt.Errorf("%s: holds %s: want a list of backends, such as - url: http://10.0.0.1:8000", place, top.Is())
+		return nil, fmt.Errorf("%s: holds %s: want a list of backends, such as - url: http://10.0.0.1:8000", position, top.Is())
 	}
 	values, _ := top.Elements()
 	list := make([]element, len(values))
@@ -268,7 +268,7 @@ func readList(place string, text []byte) ([]element, error) {
 			e.config = backend.Config{ID: identity(v, "id"), URL: identity(v, "url")}
 		}
 		for _, fault := range wrong {
-			e.err = errors.Join(e.err, fmt.Errorf("%s: %w", place, fault))
+			e.err = errors.Join(e.err, fmt.Errorf("%s: %w", position, fault))
 		}
 		list[i] = e
 	}

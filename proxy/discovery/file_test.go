@@ -27,8 +27,8 @@ const goodList = `# the fleet
 `
 
 // parseList reads a list as at the start.
-func parseList(place string, text []byte) ([]backend.Config, error) {
-	elements, err := readList(place, text)
+func parseList(position string, text []byte) ([]backend.Config, error) {
+	elements, err := readList(position, text)
 	if err != nil {
 		return nil, err
 	}

@@ -345,8 +345,8 @@ func (r *Reconciler) inheritModels(source int, names []string) []string {
 
 // SourceKey identifies a source among nodes; see state.SourceSummary.
 func SourceKey(spec string) uint64 {
-	place, _, _ := strings.Cut(spec, "?")
-	return ring.Key(place)
+	position, _, _ := strings.Cut(spec, "?")
+	return ring.Key(position)
 }
 
 // Status describes the sources, in the configured order. A nil Reconciler has none.

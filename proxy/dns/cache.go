@@ -96,8 +96,8 @@ func (c *cache[T]) getFresh(ctx context.Context, name string) ([]T, error) {
 }
 
 // startLookup begins a lookup unless one is running, and returns a channel that closes when it ends.
-// slots limits concurrent lookups. The caller holds mu.
-func (c *cache[T]) startLookup(name string, r *record[T], slots chan struct{}) <-chan struct{} {
+// permits limits concurrent lookups. The caller holds mu.
+func (c *cache[T]) startLookup(name string, r *record[T], permits chan struct{}) <-chan struct{} {
 	if r.lookup != nil {
 		return r.lookup
 	}
@@ -107,7 +107,7 @@ func (c *cache[T]) startLookup(name string, r *record[T], slots chan struct{}) <
 	}
 	r.lookup = make(chan struct{})
 	c.work.Go(func() {
-		answer, err := c.lookUp(name, slots)
+		answer, err := c.lookUp(name, permits)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.storeResult(name, r, answer, err)
@@ -117,10 +117,10 @@ func (c *cache[T]) startLookup(name string, r *record[T], slots chan struct{}) <
 	return r.lookup
 }
 
-func (c *cache[T]) lookUp(name string, slots chan struct{}) ([]T, error) {
+func (c *cache[T]) lookUp(name string, permits chan struct{}) ([]T, error) {
 	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
+	case permits <- struct{}{}:
+		defer func() { <-permits }()
 	case <-c.ctx.Done():
 		return nil, net.ErrClosed
 	}

@@ -18,8 +18,8 @@ const maxVariableWarnings = 20
 // VariableWarnings returns a warning for each text within the value that refers to a variable, up to 20. place is the file, flag or
 // variable that has the value, and key is the value's own key, if any. A warning quotes only the variable's name, since the rest may
 // be secret.
-func (v Value) VariableWarnings(place, key string) []string {
-	w := variableSearch{place: place}
+func (v Value) VariableWarnings(position, key string) []string {
+	w := variableSearch{position: position}
 	w.visit(v, key)
 	return w.warnings
 }
@@ -34,7 +34,7 @@ func FileVariableWarnings(path string, text []byte) []string {
 }
 
 type variableSearch struct {
-	place    string
+	position string
 	warnings []string
 }
 
@@ -60,7 +60,7 @@ func (w *variableSearch) check(text, key string, line int) bool {
 	if match == nil {
 		return false
 	}
-	at := w.place
+	at := w.position
 	if line > 0 {
 		at += fmt.Sprintf(":%d", line)
 	}

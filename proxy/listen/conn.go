@@ -16,7 +16,7 @@ import (
 )
 
 // This file has a client's connection. It does the TLS handshake, checks for request smuggling, and tells its Listener when it is idle. A
-// slot is one of the connections that the Listener allows.
+// connection holds one of the Listener's permits.
 
 // Bounds on how long a client may take.
 const (
@@ -56,7 +56,7 @@ type Conn struct {
 	begun    int64 // HTTP/1 requests that have begun to arrive
 	http2    bool
 	lastRead time.Time // of HTTP/2, while it is idle
-	released bool      // it has lost its slot and is being closed
+	released bool      // it has lost its permit and is being closed
 
 	queue          *idleQueue // nil while a request is in flight
 	previous, next *Conn
@@ -105,7 +105,7 @@ func (c *Conn) received(b []byte) bool {
 	defer l.mu.Unlock()
 	c.begun, c.http2 = f.requests, f.part == notHTTP1
 	if !c.http2 {
-		l.slots.setBusy(c)
+		l.permits.setBusy(c)
 	} else if c.queue != nil {
 		c.lastRead = time.Now() // the start of a request, or a mere ping
 	}
@@ -149,14 +149,14 @@ func looksLikeHTTP(start [5]byte) bool {
 	return false
 }
 
-// Close closes the connection and frees its slot.
+// Close closes the connection and frees its permit.
 func (c *Conn) Close() error {
 	err := c.Conn.Close()
 	c.markUsed()
 	l := c.listener
 	l.mu.Lock()
 	first := !c.released
-	l.slots.release(c)
+	l.permits.release(c)
 	l.mu.Unlock()
 	if first {
 		l.metrics.open.Dec()
@@ -277,11 +277,11 @@ func (c *Conn) setState(state http.ConnState) {
 	case http.StateHijacked:
 		c.hijacked = true // no Read is under way
 	case http.StateActive:
-		l.slots.setBusy(c)
+		l.permits.setBusy(c)
 	case http.StateIdle:
 		c.answered++
 		if c.http2 || c.begun == c.answered { // else the next one has begun to arrive
-			l.slots.setIdle(c, time.Now())
+			l.permits.setIdle(c, time.Now())
 			l.notify()
 		}
 	}

@@ -46,13 +46,13 @@ type Listener struct {
 	metrics listenerMetrics
 	closing sync.Once
 	closed  chan struct{}
-	// changed wakes a waiting Accept when a slot may be free.
+	// changed wakes a waiting Accept when a permit may be free.
 	changed chan struct{}
 
 	unused atomic.Int64 // see Unused
 
-	mu    sync.Mutex
-	slots connSlots
+	mu      sync.Mutex
+	permits connPermits
 
 	// Only Accept uses the remaining fields.
 	evicted  int // connections closed for others since that was last logged
@@ -64,12 +64,12 @@ type Listener struct {
 func NewListener(l net.Listener, cfg Config) *Listener {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Listener{
-		Listener: l, cfg: cfg, metrics: cfg.Metrics.of(cfg.Name), slots: connSlots{max: cfg.MaxConnections},
+		Listener: l, cfg: cfg, metrics: cfg.Metrics.of(cfg.Name), permits: connPermits{max: cfg.MaxConnections},
 		closed: make(chan struct{}), changed: make(chan struct{}, 1), logLimit: ratelog.Limiter{Every: time.Minute},
 	}
 }
 
-// Accept returns the next *Conn once a slot is free, without waiting for client data. Only one
+// Accept returns the next *Conn once a permit is free, without waiting for client data. Only one
 // goroutine may call it at a time.
 func (l *Listener) Accept() (net.Conn, error) {
 	transport, err := l.Listener.Accept()
@@ -77,24 +77,24 @@ func (l *Listener) Accept() (net.Conn, error) {
 		l.acceptFailed(err)
 		return nil, err
 	}
-	if err := l.waitForSlot(); err != nil {
+	if err := l.waitForPermit(); err != nil {
 		transport.Close()
 		return nil, err
 	}
 	c := newConn(transport, l)
 	l.unused.Add(1)
 	l.mu.Lock()
-	l.slots.setIdle(c, time.Now())
+	l.permits.setIdle(c, time.Now())
 	l.mu.Unlock()
 	return c, nil
 }
 
-// waitForSlot takes a connection slot. It fails only if the listener is closed.
-func (l *Listener) waitForSlot() error {
+// waitForPermit takes a connection permit. It fails only if the listener is closed.
+func (l *Listener) waitForPermit() error {
 	for {
 		now := time.Now()
 		l.mu.Lock()
-		evicted, retry, ok := l.slots.acquire(now)
+		evicted, retry, ok := l.permits.acquire(now)
 		l.mu.Unlock()
 		if evicted != nil {
 			evicted.transport.Close()
@@ -127,7 +127,7 @@ func (l *Listener) warnEvicted(now time.Time) {
 	l.evicted = 0
 }
 
-// waitForChange waits until a slot may be free, or for limit if that is not 0.
+// waitForChange waits until a permit may be free, or for limit if that is not 0.
 func (l *Listener) waitForChange(limit time.Duration) error {
 	var late <-chan time.Time
 	if limit > 0 {
@@ -165,8 +165,8 @@ func (l *Listener) CloseIdle() {
 	now := time.Now()
 	l.mu.Lock()
 	var evicted []*Conn
-	for range (l.slots.idle.length + l.slots.unauthorized.length + 3) / 4 {
-		c, _ := l.slots.evict(now)
+	for range (l.permits.idle.length + l.permits.unauthorized.length + 3) / 4 {
+		c, _ := l.permits.evict(now)
 		if c == nil {
 			break
 		}
@@ -248,9 +248,9 @@ func (m *Metrics) of(listener string) listenerMetrics {
 // its way has arrived. A connection that last got a 401 can be evicted at once.
 const minIdleTime = time.Second
 
-// connSlots counts a listener's connections and orders the idle ones for eviction. The caller locks it
+// connPermits counts a listener's connections and orders the idle ones for eviction. The caller locks it
 // and supplies the time.
-type connSlots struct {
+type connPermits struct {
 	max  int // 0 for no bound
 	open int
 	// idle connections have no request in flight, nor one that has begun to arrive.
@@ -258,9 +258,9 @@ type connSlots struct {
 	idle, unauthorized idleQueue
 }
 
-// acquire takes a slot, evicting an idle connection if needed, which the caller must close. If none
+// acquire takes a permit, evicting an idle connection if needed, which the caller must close. If none
 // can be evicted, ok is false and retry is the time until one can, or 0 if all are busy.
-func (p *connSlots) acquire(now time.Time) (evicted *Conn, retry time.Duration, ok bool) {
+func (p *connPermits) acquire(now time.Time) (evicted *Conn, retry time.Duration, ok bool) {
 	if p.max > 0 && p.open >= p.max {
 		evicted, retry = p.evict(now)
 		if evicted == nil {
@@ -271,9 +271,9 @@ func (p *connSlots) acquire(now time.Time) (evicted *Conn, retry time.Duration, 
 	return evicted, 0, true
 }
 
-// evict frees the slot of the longest idle connection, unauthorized ones first. retry is as for
+// evict frees the permit of the longest idle connection, unauthorized ones first. retry is as for
 // acquire.
-func (p *connSlots) evict(now time.Time) (c *Conn, retry time.Duration) {
+func (p *connPermits) evict(now time.Time) (c *Conn, retry time.Duration) {
 	if c = p.firstUnauthorized(now); c == nil {
 		if c, retry = p.longestIdle(now); c == nil {
 			return nil, retry
@@ -285,7 +285,7 @@ func (p *connSlots) evict(now time.Time) (c *Conn, retry time.Duration) {
 
 // firstUnauthorized returns an evictable connection that last got a 401. A recently active HTTP/2
 // connection may be retrying with a key, so it moves to the ordinary queue.
-func (p *connSlots) firstUnauthorized(now time.Time) *Conn {
+func (p *connPermits) firstUnauthorized(now time.Time) *Conn {
 	for c := p.unauthorized.first; c != nil; c = p.unauthorized.first {
 		if now.Sub(c.lastRead) >= minIdleTime {
 			return c
@@ -298,7 +298,7 @@ func (p *connSlots) firstUnauthorized(now time.Time) *Conn {
 
 // longestIdle returns an evictable ordinary connection. A recently active HTTP/2 connection may
 // have begun a request, so it moves to the back.
-func (p *connSlots) longestIdle(now time.Time) (c *Conn, retry time.Duration) {
+func (p *connPermits) longestIdle(now time.Time) (c *Conn, retry time.Duration) {
 	for c = p.idle.first; c != nil; c = p.idle.first {
 		if retry = minIdleTime - now.Sub(c.idleSince); retry > 0 {
 			return nil, retry
@@ -311,8 +311,8 @@ func (p *connSlots) longestIdle(now time.Time) (c *Conn, retry time.Duration) {
 	return nil, 0
 }
 
-// release frees a connection's slot. It is idempotent.
-func (p *connSlots) release(c *Conn) {
+// release frees a connection's permit. It is idempotent.
+func (p *connPermits) release(c *Conn) {
 	if c.released {
 		return
 	}
@@ -322,7 +322,7 @@ func (p *connSlots) release(c *Conn) {
 }
 
 // setIdle moves a connection to the back of its idle queue.
-func (p *connSlots) setIdle(c *Conn, now time.Time) {
+func (p *connPermits) setIdle(c *Conn, now time.Time) {
 	if c.released {
 		return
 	}
@@ -335,7 +335,7 @@ func (p *connSlots) setIdle(c *Conn, now time.Time) {
 }
 
 // setBusy protects a connection from eviction.
-func (p *connSlots) setBusy(c *Conn) {
+func (p *connPermits) setBusy(c *Conn) {
 	if c.queue != nil {
 		c.queue.remove(c)
 		c.queue = nil

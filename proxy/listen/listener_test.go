@@ -217,11 +217,11 @@ func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
 		c.setState(http.StateIdle)
 		time.Sleep(time.Minute)
 		c.received([]byte("a frame"))
-		if evicted, retry, ok := l.slots.acquire(time.Now()); evicted != nil || retry != minIdleTime || ok {
+		if evicted, retry, ok := l.permits.acquire(time.Now()); evicted != nil || retry != minIdleTime || ok {
 			t.Errorf("just when a frame came: closed %v, retry in %v", evicted != nil, retry)
 		}
 		time.Sleep(minIdleTime)
-		if evicted, _, ok := l.slots.acquire(time.Now()); evicted != c || !ok {
+		if evicted, _, ok := l.permits.acquire(time.Now()); evicted != c || !ok {
 			t.Error("an idle connection keeps its place")
 		}
 	})

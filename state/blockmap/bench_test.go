@@ -20,7 +20,7 @@ func full(b *testing.B, n int) (*Map, [][]uint64) {
 	chains := make([][]uint64, 1<<20/n)
 	for i := range chains {
 		chains[i] = random(r, n)
-		learn(m, state.Slot(i%1000), chains[i], time.Duration(i)*time.Microsecond)
+		learn(m, state.BackendNumber(i%1000), chains[i], time.Duration(i)*time.Microsecond)
 	}
 	return m, chains
 }
@@ -50,11 +50,11 @@ func BenchmarkWalkScattered(b *testing.B) {
 	chains := make([][]uint64, 1<<14)
 	for i := range chains {
 		chains[i] = random(r, 64)
-		m.slots.make(state.Slot(i % 1000))
+		m.backends.make(state.BackendNumber(i % 1000))
 	}
 	for n := range 64 {
 		for _, i := range r.Perm(len(chains)) {
-			m.learnPiece(state.Slot(i%1000), 0, chains[i], n, n+1, 0, &LearnResult{})
+			m.learnPiece(state.BackendNumber(i%1000), 0, chains[i], n, n+1, 0, &LearnResult{})
 		}
 	}
 	var w Walk
@@ -100,7 +100,7 @@ func hot(b *testing.B, backends, requests int) (*Map, []uint64) {
 	r := rand.New(rand.NewPCG(5, 6))
 	prompt := random(r, 64)
 	var chain []uint64
-	for s := range state.Slot(backends) {
+	for s := range state.BackendNumber(backends) {
 		chain = append(append([]uint64{}, prompt...), random(r, 8)...)
 		learn(m, s, chain, time.Second)
 		for range requests {
@@ -116,14 +116,14 @@ func BenchmarkLearn(b *testing.B) {
 		b.ReportAllocs()
 		for i := 0; b.Loop(); i++ {
 			i := i * 7919 % len(chains)
-			m.Learn(state.Slot(i%1000), 0, chains[i], time.Second)
+			m.Learn(state.BackendNumber(i%1000), 0, chains[i], time.Second)
 		}
 	})
 	b.Run("new=64/full", func(b *testing.B) {
 		m, _ := full(b, 64)
 		r := rand.New(rand.NewPCG(7, 8))
 		for m.Stats().Evicted == 0 {
-			learn(m, state.Slot(r.IntN(1000)), random(r, 64), time.Second)
+			learn(m, state.BackendNumber(r.IntN(1000)), random(r, 64), time.Second)
 		}
 		chain := make([]uint64, 64)
 		b.ReportAllocs()
@@ -131,14 +131,14 @@ func BenchmarkLearn(b *testing.B) {
 			for j := range chain {
 				chain[j] = r.Uint64()
 			}
-			m.Learn(state.Slot(i%1000), 0, chain, 2*time.Second)
+			m.Learn(state.BackendNumber(i%1000), 0, chain, 2*time.Second)
 		}
 	})
 	b.Run("hot=64", func(b *testing.B) {
 		m, chain := hot(b, 1000, 0)
 		b.ReportAllocs()
 		for i := 0; b.Loop(); i++ {
-			m.Learn(state.Slot(i%1000), 0, chain[:64], time.Second)
+			m.Learn(state.BackendNumber(i%1000), 0, chain[:64], time.Second)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func BenchmarkExpect(b *testing.B) {
 	m, chain := hot(b, 1000, 1)
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
-		s := state.Slot(i % 1000)
+		s := state.BackendNumber(i % 1000)
 		if m.Expect(s, chain) {
 			m.Unexpect(s, chain)
 		}
@@ -156,12 +156,12 @@ func BenchmarkExpect(b *testing.B) {
 
 func BenchmarkAge(b *testing.B) {
 	m := testMap(b, time.Minute)
-	for s := range state.Slot(4000) {
+	for s := range state.BackendNumber(4000) {
 		m.SetMirror(s, 1)
 		learn(m, s, []uint64{uint64(s)}, 0)
 	}
 	for i := 0; b.Loop(); i++ {
-		if _, full := m.Age(state.Slot(i%4000), time.Second); !full {
+		if _, full := m.Age(state.BackendNumber(i%4000), time.Second); !full {
 			b.Fatal("not full")
 		}
 	}

@@ -31,7 +31,7 @@ func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
 	}
 	r := seeded()
 	for m.Stats().Evicted == 0 {
-		learn(m, state.Slot(r.IntN(100)), random(r, 64), 0)
+		learn(m, state.BackendNumber(r.IntN(100)), random(r, 64), 0)
 	}
 	s := m.Stats()
 	perLocation := float64(heapAlloc()-before) / float64(s.Locations)
@@ -57,7 +57,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 	r := seeded()
 	now, added, refused := time.Duration(0), 0, 0
 	for i := 0; added < 4*m.capacity(); i++ {
-		s := state.Slot(i % 20)
+		s := state.BackendNumber(i % 20)
 		chain := random(r, 1+r.IntN(600))
 		now += tick
 		if !m.Expect(s, chain) { // nobody takes it back: the tentative share floods too
@@ -102,7 +102,7 @@ func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
 	for added, i := 0, 0; added < 3*m.capacity(); i++ {
 		now += tick
 		run := Run{Parent: r.Uint64(), Hashes: random(r, 1+r.IntN(600)), Idle: time.Duration(r.IntN(100)) * time.Second}
-		added += merge(m, state.Slot(i%20), run, i%4 > 0, now)
+		added += merge(m, state.BackendNumber(i%20), run, i%4 > 0, now)
 		if s := m.Stats(); s.Bytes > maxBytes {
 			t.Fatalf("%d bytes in use, the bound is %d", s.Bytes, maxBytes)
 		}
@@ -127,12 +127,12 @@ func TestFullMapEvictsTheSoonestToExpireOfAllBackends(t *testing.T) {
 	chains := make([][]uint64, 3)
 	for i := range chains {
 		chains[i] = random(r, 100)
-		learn(m, state.Slot(i), chains[i], time.Duration(i)*tick)
+		learn(m, state.BackendNumber(i), chains[i], time.Duration(i)*tick)
 	}
 	learn(m, 0, chains[0], 10*tick) // now the second is the oldest
 	learn(m, 3, random(r, 150), 11*tick)
 	for i, want := range []int{100, 0, 50} {
-		if got := walk(m, chains[i], 11*tick).Matched(state.Slot(i)); got != want {
+		if got := walk(m, chains[i], 11*tick).Matched(state.BackendNumber(i)); got != want {
 			t.Errorf("slot %d matches %d, want %d", i, got, want)
 		}
 	}
@@ -147,7 +147,7 @@ func TestFullMapEvictsTheSoonestToExpireOfAllBackends(t *testing.T) {
 func TestPopularBlocksAreRemovedOneByOne(t *testing.T) {
 	m := testMap(t, 100*tick)
 	chain := random(seeded(), 8)
-	for s := range state.Slot(2000) {
+	for s := range state.BackendNumber(2000) {
 		learn(m, s, chain, time.Duration(s%50)*tick)
 	}
 	ensure(t, m)
@@ -215,7 +215,7 @@ func TestConcurrentUseLeavesNothingBehind(t *testing.T) {
 func write(m *Map, chains [][]uint64, g int, clock *atomic.Int64) {
 	for i := range 150 {
 		now := time.Duration(clock.Add(1)) * tick
-		s, chain := state.Slot((g*7+i)%13), chains[(g*11+i*3)%len(chains)]
+		s, chain := state.BackendNumber((g*7+i)%13), chains[(g*11+i*3)%len(chains)]
 		expected := m.Expect(s, chain)
 		switch i % 10 {
 		case 0:
@@ -243,7 +243,7 @@ func read(m *Map, chains [][]uint64, g int, clock *atomic.Int64) {
 	var c Cursor
 	for i := range 600 {
 		now := time.Duration(clock.Load()) * tick
-		if m.Page(&c, state.Slot(g), nil, time.Hour, now, 100, func(_, _ uint64, _ time.Duration) {}) {
+		if m.Page(&c, state.BackendNumber(g), nil, time.Hour, now, 100, func(_, _ uint64, _ time.Duration) {}) {
 			c = Cursor{}
 		}
 		chain := chains[(g*5+i)%len(chains)]
@@ -260,7 +260,7 @@ func read(m *Map, chains [][]uint64, g int, clock *atomic.Int64) {
 		if i%50 == 0 {
 			m.Stats()
 			m.NextDeadline()
-			m.Held(state.Slot(g))
+			m.Held(state.BackendNumber(g))
 			m.Digest(&d, now, keyed(time.Hour))
 		}
 	}

@@ -11,11 +11,11 @@ import (
 // a walk that sees it infers nothing from it; and those of a chain that
 // repeats a block.
 func checkClosure(m *Map, now time.Duration) error {
-	places := map[uint32]int{}
+	count := map[uint32]int{}
 	for id := uint32(1); id < m.incs.used; id++ {
 		n := 0
 		for i := m.incs.at(id).oldest; i != 0; i = m.entries.at(i).newer {
-			places[i] = n
+			count[i] = n
 			n++
 		}
 	}
@@ -32,7 +32,7 @@ func checkClosure(m *Map, now time.Duration) error {
 		if before == 0 {
 			return fmt.Errorf("incarnation %d holds block %d and not the one before", e.inc, block)
 		}
-		if places[before] < places[i] || int32(m.entries.at(before).deadline-e.deadline) < 0 {
+		if count[before] < count[i] || int32(m.entries.at(before).deadline-e.deadline) < 0 {
 			return fmt.Errorf("incarnation %d will hold block %d longer than the one before", e.inc, block)
 		}
 		return nil
@@ -72,7 +72,7 @@ func TestRepairBehindAnExpiredParentHidesNoHolder(t *testing.T) {
 	ensureClosed(t, m, 110*tick)
 }
 
-// A delta that is later than what was learned here since has no place nearby; its
+// A delta that is later than what was learned here since has no position nearby; its
 // ancestors still go after it.
 func TestAncestorsOfLateDeltaGoAfterIt(t *testing.T) {
 	m := testMap(t, 100*tick)

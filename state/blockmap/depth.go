@@ -103,8 +103,8 @@ func (h *histogram) countFrom(deadline, oldest uint32) (n int) {
 
 // Depth estimates how many locations of s have been used at a time or later. It errs by one span at most, which is usually under a
 // tenth of all locations of s. It takes a read lock.
-func (m *Map) Depth(s state.Slot, usedAt time.Duration) int {
-	st := m.slots.get(s)
+func (m *Map) Depth(s state.BackendNumber, usedAt time.Duration) int {
+	st := m.backends.get(s)
 	if st == nil {
 		return 0
 	}

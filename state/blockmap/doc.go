@@ -17,7 +17,7 @@
 //
 //   - the locations of its block;
 //   - the locations of its backend, least recently used first, which is the
-//     order of deadlines too, but for what Merge found no place for nearby;
+//     order of deadlines too, but for what Merge found no position for nearby;
 //   - the free list, when it is not in use.
 //
 // The index finds blocks by hash, and further locations by block and backend, so neither a refresh
@@ -27,14 +27,14 @@
 // in one go (see index.go). Entries and buckets have no pointers; their memory is taken as the
 // map fills, and is kept.
 //
-// An incarnation holds a slot's locations between two calls of Void, which invalidates them all.
+// An incarnation holds a backend's locations between two calls of Void, which invalidates them all.
 // Void marks it dead and queues it, in constant time; walks skip what is dead, and the memory comes
 // back a piece at a time. A heap of incarnations by the deadline of their oldest location finds
 // what is next to expire. Its keys are only corrected at the top.
 //
 // Tentative locations (routed, unanswered requests) are a separate, smaller radix tree with a lock
 // of its own. It has whole chains for this node's requests, and suffixes for those of peers. Digest
-// and Page never see it. Tentative locations carry their slot's generation, so Void does not have
+// and Page never see it. Tentative locations carry their backend's generation, so Void does not have
 // to find them; requests from before a void are still counted apart, so that each Unexpect
 // finds its Expect.
 //
@@ -118,7 +118,7 @@
 //     one correction for each backend refreshed since the last, a millisecond
 //     if all 16,384 were. While the map fills, a location can make its shard of
 //     the index double, which moves up to 1,024 entries.
-//   - Beside MaxBytes: 40 bytes for each slot seen, in pages of 256, and 30 for
+//   - Beside MaxBytes: 40 bytes for each backend seen, in pages of 256, and 30 for
 //     each incarnation, in chunks of 512; 4 MiB at worst. Ghosts of
 //     dropped blocks have a fixed table of up to 4 MiB (see ghosts.go).
 //

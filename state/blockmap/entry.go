@@ -163,7 +163,7 @@ func (m *Map) removeFurther(i uint32, e *entry) {
 	m.freeEntry(i)
 }
 
-// promote puts a further location of block b in the place of its first one.
+// promote puts a further location of block b in the position of its first one.
 func (m *Map) promote(b uint32, block *entry) {
 	i := block.more
 	e := m.entries.at(i)

@@ -9,7 +9,7 @@ import (
 // A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block
 // leaves a ghost of 8 bytes when its last location goes. No decision reads ghosts: they explain misses, and show how large a cache is.
 //
-// The table has one place for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost
+// The table has one position for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost
 // that survives proves all the blocks before it.
 //
 // For the same reason most blocks of a long chain need no ghost, which would cost each a cache miss. Those leave one at which a
@@ -18,10 +18,10 @@ import (
 // recalled up to the earlier one, which is at most 11 % short.
 //
 // A location says that one backend holds one block; it is void once that backend has lost its cache. A mirror is a backend's locations,
-// bounded to the size of its cache. A slot is a backend's number.
+// bounded to the size of its cache.
 //
 // Each location is an entry, whose inc names an incarnation: one backend's locations between two losses of its cache. A dead one is void.
-// slotState.added counts all locations that a backend has ever got, and so serves as the clock of its evictions. slotState.mirror is the
+// backendState.added counts all locations that a backend has ever got, and so serves as the clock of its evictions. backendState.mirror is the
 // mirror's bound in blocks, and the generation grows with each loss of the cache.
 
 const (
@@ -39,14 +39,14 @@ const (
 	gapsPerSkip = 2
 )
 
-// ghost has these fields, from its high bits on. The zero value is an empty place.
+// ghost has these fields, from its high bits on. The zero value is an empty position.
 //
 //	23 bits  the top of the block's hash
 //	16 bits  the backend's number
 //	 3 bits  the backend's generation
 //	 1 bit   the location was void
 //	 1 bit   the backend's mirror was full
-//	20 bits  the backend's slotState.added less the block's depth, in units of addedUnit
+//	20 bits  the backend's backendState.added less the block's depth, in units of addedUnit
 type ghost uint64
 
 const (
@@ -63,12 +63,12 @@ const (
 func (g ghost) backend() state.BackendNumber { return state.BackendNumber(g >> ghostBackendShift) }
 
 // depth is Recalled.Depth, given the state of the block's backend. It is up to addedUnit too high. The caller holds Map.mu.
-func (g ghost) depth(st *slotState) uint64 {
+func (g ghost) depth(st *backendState) uint64 {
 	return (st.added - uint64(g)*addedUnit) % (addedRange * addedUnit)
 }
 
 // fate tells what has become of the block, given the state of its backend. The caller holds Map.mu.
-func (g ghost) fate(st *slotState) Fate {
+func (g ghost) fate(st *backendState) Fate {
 	switch {
 	case g&ghostVoid != 0:
 		return Lost
@@ -112,10 +112,10 @@ type Ghosts struct {
 	UnusedOnOwn int
 }
 
-// ghostPlaces returns the size of the table for a Config.MaxBytes. It is a power of two.
-func ghostPlaces(maxBytes int64) int {
-	places := uint(min(maxBytes/bytesPerGhostByte, maxGhostBytes) / ghostBytes)
-	return 1 << bits.Len(places) / 2
+// ghostCount returns the size of the table for a Config.MaxBytes. It is a power of two.
+func ghostCount(maxBytes int64) int {
+	count := uint(min(maxBytes/bytesPerGhostByte, maxGhostBytes) / ghostBytes)
+	return 1 << bits.Len(count) / 2
 }
 
 // milestoneStep returns the distance of the milestones behind so many leading blocks. It is a power of two.
@@ -143,27 +143,27 @@ func (e *entry) skipGhost() { e.parentVersion |= leavesNoGhost }
 func (e *entry) keepGhost() { e.parentVersion &^= leavesNoGhost }
 
 // countAdded counts a new location, which brings the unused blocks of its backend nearer to their eviction.
-func (m *Map) countAdded(inc uint16) { m.slots.get(m.incs.at(uint32(inc)).slot).added++ }
+func (m *Map) countAdded(inc uint16) { m.backends.get(m.incs.at(uint32(inc)).number).added++ }
 
 // retire removes a location that has expired, is evicted or is void. A block's last location may leave a ghost.
 func (m *Map) retire(i uint32) {
-	if e := m.entries.at(i); e.leavesGhost() && m.ghostPlaces > 0 {
+	if e := m.entries.at(i); e.leavesGhost() && m.ghostCount > 0 {
 		if m.ghosts == nil {
-			m.ghosts = make([]ghost, m.ghostPlaces)
+			m.ghosts = make([]ghost, m.ghostCount)
 		}
-		*m.ghostPlace(e.hash()) = m.newGhost(e)
+		*m.ghostOf(e.hash()) = m.newGhost(e)
 	}
 	m.remove(i)
 }
 
-// ghostPlace returns the place of a hash. The table must exist.
-func (m *Map) ghostPlace(hash uint64) *ghost { return &m.ghosts[hash&uint64(m.ghostPlaces-1)] }
+// ghostOf returns the position of a hash. The table must exist.
+func (m *Map) ghostOf(hash uint64) *ghost { return &m.ghosts[hash&uint64(m.ghostCount-1)] }
 
 // newGhost returns the ghost of a block whose location is void, or the oldest of its backend.
 func (m *Map) newGhost(e *entry) ghost {
 	in := m.incs.at(uint32(e.inc))
-	st := m.slots.get(in.slot)
-	g := e.hash()>>ghostHashShift<<ghostHashShift | uint64(in.slot)<<ghostBackendShift |
+	st := m.backends.get(in.number)
+	g := e.hash()>>ghostHashShift<<ghostHashShift | uint64(in.number)<<ghostBackendShift |
 		st.generation.Load()%ghostGenerations<<ghostGenerationShift | (st.added-uint64(in.count))/addedUnit%addedRange
 	if in.dead {
 		g |= ghostVoid
@@ -184,7 +184,7 @@ func (m *Map) findGhost(hash uint64) (g ghost, found bool) {
 	if m.ghosts == nil {
 		return 0, false
 	}
-	g = *m.ghostPlace(hash)
+	g = *m.ghostOf(hash)
 	return g, g != 0 && uint64(g)>>ghostHashShift == hash>>ghostHashShift
 }
 
@@ -225,7 +225,7 @@ func (m *Map) recallLast(chain []uint64, own state.BackendNumber, found *Ghosts)
 	if !ok {
 		return false
 	}
-	st := m.slots.get(g.backend())
+	st := m.backends.get(g.backend())
 	fate := g.fate(st)
 	found.Deepest[fate] = Recalled{Blocks: len(chain), Backend: g.backend(), Depth: int(g.depth(st))}
 	if fate == Unused && g.backend() == own {

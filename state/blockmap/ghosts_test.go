@@ -94,7 +94,7 @@ func TestFewSurvivingGhostsProveMostOfALongPrompt(t *testing.T) {
 	m.SetMirror(1, 2000)
 	chain := random(r, 1000)
 	learn(m, 1, chain, 0)
-	for range m.ghostPlaces / 100 { // two of five ghosts survive
+	for range m.ghostCount / 100 { // two of five ghosts survive
 		learn(m, 1, random(r, 1000), 0)
 	}
 	if got := m.Recall(chain, 0, 1).Deepest[Evicted].Blocks; got < 950 || len(m.ghosts)*ghostBytes > int(m.maxBytes)/bytesPerGhostByte {
@@ -103,7 +103,7 @@ func TestFewSurvivingGhostsProveMostOfALongPrompt(t *testing.T) {
 	if got := m.Recall(random(r, 1000), 0, 1); got != (Ghosts{}) {
 		t.Errorf("a new prompt has %+v", got)
 	}
-	if bytes := ghostPlaces(MaxBytes) * ghostBytes; bytes != maxGhostBytes {
+	if bytes := ghostCount(MaxBytes) * ghostBytes; bytes != maxGhostBytes {
 		t.Errorf("the largest map has %d bytes of ghosts", bytes)
 	}
 }

@@ -17,15 +17,15 @@ type index struct {
 	shards []shard
 	// multiplier mixes the keys. It is random, so that a client can't aim its prompts at one shard.
 	multiplier uint64
-	// entryMask covers the bits that an entry's number needs. A place keeps its key's bits in the
+	// entryMask covers the bits that an entry's number needs. A position keeps its key's bits in the
 	// others, so that two equal tags rarely make a search read an entry.
 	entryMask uint32
 }
 
 const (
-	// A full map uses bucketLoad of the places in a bucket, on average.
-	bucketPlaces = 12
-	bucketLoad   = 8
+	// A full map uses bucketLoad of the positions in a bucket, on average.
+	bucketSize = 12
+	bucketLoad = 8
 	// shardLen is the number of entries that a full map has for each shard of the index.
 	shardLen = 2048
 )
@@ -38,9 +38,9 @@ type shard struct {
 
 // bucket fills one cache line.
 type bucket struct {
-	tags    [bucketPlaces]uint8 // eight bits of each entry's key; 0 for a free place
+	tags    [bucketSize]uint8 // eight bits of each entry's key; 0 for a free position
 	passed  overflow
-	entries [bucketPlaces]uint32
+	entries [bucketSize]uint32
 }
 
 // overflow counts the entries that found a bucket full and lie further on, in four bits for each of
@@ -74,12 +74,12 @@ func (x *index) locate(key uint32) (s *shard, home uint32, tag uint8) {
 // at returns the bucket at a position, which wraps around. The shard must have buckets.
 func (s *shard) at(position uint32) *bucket { return &s.buckets[position&uint32(len(s.buckets)-1)] }
 
-// match returns one bit for each place that has the tag.
+// match returns one bit for each position that has the tag.
 func (b *bucket) match(tag uint8) uint32 {
 	pattern := uint64(tag) * 0x0101010101010101
 	first := zeroBytes(binary.LittleEndian.Uint64(b.tags[:]) ^ pattern)
-	last := zeroBytes(binary.LittleEndian.Uint64(b.tags[bucketPlaces-8:]) ^ pattern)
-	return first | last<<(bucketPlaces-8)
+	last := zeroBytes(binary.LittleEndian.Uint64(b.tags[bucketSize-8:]) ^ pattern)
+	return first | last<<(bucketSize-8)
 }
 
 // zeroBytes returns one bit for each byte of word that is 0.
@@ -95,8 +95,8 @@ func (x *index) find(key uint32, wanted func(i uint32) bool) uint32 {
 	s, home, tag := x.locate(key)
 	for step := range uint32(len(s.buckets)) {
 		b := s.at(home + step)
-		for places := b.match(tag); places != 0; places &= places - 1 {
-			stored := b.entries[bits.TrailingZeros32(places)]
+		for matches := b.match(tag); matches != 0; matches &= matches - 1 {
+			stored := b.entries[bits.TrailingZeros32(matches)]
 			if (stored^key)&^x.entryMask == 0 && wanted(stored&x.entryMask) {
 				return stored & x.entryMask
 			}
@@ -119,8 +119,8 @@ func (x *index) add(entries *pool[entry], key, i uint32) {
 	for position := home; ; position++ {
 		b := s.at(position)
 		if free := b.match(0); free != 0 {
-			place := bits.TrailingZeros32(free)
-			b.tags[place], b.entries[place] = tag, key&^x.entryMask|i
+			position := bits.TrailingZeros32(free)
+			b.tags[position], b.entries[position] = tag, key&^x.entryMask|i
 			return
 		}
 		b.passed.add(tag, 1)
@@ -128,13 +128,13 @@ func (x *index) add(entries *pool[entry], key, i uint32) {
 }
 
 // full reports whether the shard must grow before it takes another entry. At the size that the
-// memory bound allows for, it grows only if nearly all places are taken. That is 17 standard
+// memory bound allows for, it grows only if nearly all positions are taken. That is 17 standard
 // deviations above the mean, and needs hundreds of equal keys.
 func (s *shard) full() bool {
 	if len(s.buckets) < shardLen/bucketLoad {
 		return s.count >= len(s.buckets)*bucketLoad
 	}
-	return s.count >= len(s.buckets)*(bucketPlaces-1)
+	return s.count >= len(s.buckets)*(bucketSize-1)
 }
 
 // grow doubles a shard.
@@ -142,9 +142,9 @@ func (x *index) grow(entries *pool[entry], s *shard) {
 	moving := make([]uint32, 0, shardLen/2)
 	for k := range s.buckets {
 		b := &s.buckets[k]
-		for place, tag := range b.tags {
+		for position, tag := range b.tags {
 			if tag != 0 {
-				moving = append(moving, b.entries[place]&x.entryMask)
+				moving = append(moving, b.entries[position]&x.entryMask)
 			}
 		}
 	}
@@ -165,9 +165,9 @@ func (x *index) remove(key, i uint32) {
 	s.count--
 	for position := home; ; position++ {
 		b := s.at(position)
-		for places := b.match(tag); places != 0; places &= places - 1 {
-			if place := bits.TrailingZeros32(places); b.entries[place]&x.entryMask == i {
-				b.tags[place] = 0
+		for matches := b.match(tag); matches != 0; matches &= matches - 1 {
+			if position := bits.TrailingZeros32(matches); b.entries[position]&x.entryMask == i {
+				b.tags[position] = 0
 				return
 			}
 		}
@@ -210,8 +210,8 @@ func (m *Map) prefetchLookups(chain []uint64) {
 	for _, hash := range chain {
 		if s, home, tag := m.index.locate(uint32(hash)); len(s.buckets) > 0 {
 			b := s.at(home)
-			if places := b.match(tag); places != 0 {
-				prefetchTwoLines(unsafe.Pointer(m.entries.at(b.entries[bits.TrailingZeros32(places)] & m.index.entryMask)))
+			if matches := b.match(tag); matches != 0 {
+				prefetchTwoLines(unsafe.Pointer(m.entries.at(b.entries[bits.TrailingZeros32(matches)] & m.index.entryMask)))
 			}
 		}
 	}
@@ -237,7 +237,7 @@ func (m *Map) prefetchOldest(in *incarnation, n int) {
 		e := m.entries.at(i)
 		m.index.prefetch(e.key)
 		if m.ghosts != nil && e.leavesGhost() {
-			prefetchTwoLines(unsafe.Pointer(m.ghostPlace(e.hash())))
+			prefetchTwoLines(unsafe.Pointer(m.ghostOf(e.hash())))
 		}
 		i = e.newer
 	}
@@ -255,7 +255,7 @@ func (x *index) prefetch(key uint32) {
 // always leaves one.
 func (m *Map) prefetchGhosts(chain []uint64, from int) {
 	for n, gaps := nextMilestone(from, 0), 0; n <= len(chain) && m.ghosts != nil; n = nextMilestone(n, gaps/gapsPerSkip) {
-		prefetchTwoLines(unsafe.Pointer(m.ghostPlace(chain[n-1])))
+		prefetchTwoLines(unsafe.Pointer(m.ghostOf(chain[n-1])))
 		gaps++
 	}
 }

@@ -61,7 +61,7 @@ func wantEmptyIndex(t *testing.T, x *index) {
 		}
 		for _, b := range s.buckets {
 			for class := range uint8(8) {
-				if b.passed.count(class)%maxOverflow != 0 || b.tags != [bucketPlaces]uint8{} {
+				if b.passed.count(class)%maxOverflow != 0 || b.tags != [bucketSize]uint8{} {
 					t.Fatalf("a removal has left %+v behind", b)
 				}
 			}

@@ -31,11 +31,11 @@ func check(m *Map) error {
 func eachEntry(m *Map, f func(i uint32, e *entry) error) error {
 	for _, s := range m.index.shards {
 		for _, b := range s.buckets {
-			for place, tag := range b.tags {
+			for position, tag := range b.tags {
 				if tag == 0 {
 					continue
 				}
-				i := b.entries[place] & m.index.entryMask
+				i := b.entries[position] & m.index.entryMask
 				if err := f(i, m.entries.at(i)); err != nil {
 					return err
 				}
@@ -177,8 +177,8 @@ func checkFree(m *Map) error {
 	if used := int(m.entries.used) - 1; n+m.locations != used {
 		return fmt.Errorf("%d entries are free and %d in use, of %d", n, m.locations, used)
 	}
-	for s := range state.Slot(m.slots.top.Load()) {
-		if st := m.slots.get(s); st != nil && st.inc != 0 && m.incs.at(uint32(st.inc)).slot != s {
+	for s := range state.BackendNumber(m.backends.top.Load()) {
+		if st := m.backends.get(s); st != nil && st.inc != 0 && m.incs.at(uint32(st.inc)).number != s {
 			return fmt.Errorf("slot %d has another's incarnation", s)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 )
 
 // This file records that a backend holds a chain, the block hashes of a prompt from its first block (root) to its last (leaf). A location
-// says that one backend holds one block. A slot is a backend's number. Its generation counts the losses of its cache, and its incarnation
-// has the locations of the current one; earlier ones are void. Its mirror bounds them to the cache's size.
+// says that one backend holds one block. Its generation counts the losses of its cache, and its incarnation has the locations of the
+// current one; earlier ones are void. Its mirror bounds them to the cache's size.
 //
 // Blocks and locations are numbers of entries, with 0 for none. A block's first location also stands for the block, and the others are
 // "further" ones. An entry's fan counts the blocks that follow it. The flag incompletePrefix says that a backend may hold such a block
@@ -24,8 +24,8 @@ import (
 // recent: eviction takes leaves first, and what a backend holds stays closed
 // under prefixes. That is also why a long chain is worked in pieces from its
 // end: until the last piece is in, the chain is not known from its root.
-func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration) LearnResult {
-	st := m.slots.make(s)
+func (m *Map) Learn(s state.BackendNumber, gen uint64, chain []uint64, now time.Duration) LearnResult {
+	st := m.backends.make(s)
 	chain = chain[:m.recordableBlocks(st, len(chain))]
 	result := LearnResult{First: len(chain), Len: len(chain), OK: st.generation.Load() == gen}
 	for hi := len(chain); hi > 0; {
@@ -38,9 +38,9 @@ func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration)
 	return result
 }
 
-// recordableBlocks returns how many of a chain's n blocks fit into the map and the slot's mirror. The others
+// recordableBlocks returns how many of a chain's n blocks fit into the map and the backend's mirror. The others
 // would be evicted at once.
-func (m *Map) recordableBlocks(st *slotState, n int) int {
+func (m *Map) recordableBlocks(st *backendState, n int) int {
 	n = min(n, m.capacity())
 	if mirror := st.mirror.Load(); mirror > 0 {
 		n = min(n, int(mirror))
@@ -50,10 +50,10 @@ func (m *Map) recordableBlocks(st *slotState, n int) int {
 
 // learnPiece learns chain[lo:hi] in one hold of the lock; it returns false when
 // the rest is not to be learned.
-func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, now uint64, result *LearnResult) bool {
+func (m *Map) learnPiece(s state.BackendNumber, gen uint64, chain []uint64, lo, hi int, now uint64, result *LearnResult) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	st := m.slots.get(s)
+	st := m.backends.get(s)
 	if st.generation.Load() != gen {
 		return false
 	}
@@ -247,15 +247,15 @@ func (m *Map) idle(deadline, now uint32) uint32 {
 // Forget drops the locations of s of chain[from:], which the engine has
 // evidently evicted. What s holds of other chains with the same prefix stays:
 // until that is refreshed or gone, a walk may believe that s holds the gap too.
-func (m *Map) Forget(s state.Slot, chain []uint64, from int) {
+func (m *Map) Forget(s state.BackendNumber, chain []uint64, from int) {
 	from = max(from, 0)
 	for hi := len(chain); hi > from; hi -= m.piece {
 		m.forgetPiece(s, chain[max(from, hi-m.piece):hi])
 	}
 }
 
-func (m *Map) forgetPiece(s state.Slot, chain []uint64) {
-	st := m.slots.get(s)
+func (m *Map) forgetPiece(s state.BackendNumber, chain []uint64) {
+	st := m.backends.get(s)
 	if st == nil {
 		return
 	}

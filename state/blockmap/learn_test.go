@@ -114,7 +114,7 @@ func TestChainThatRepeatsABlockBreaksNothing(t *testing.T) {
 	learn(m, 1, chain, 0)
 	learn(m, 2, chain, 0)
 	for _, extend := range []bool{true, false} {
-		for s := range state.Slot(4) {
+		for s := range state.BackendNumber(4) {
 			merge(m, s, Run{Parent: 2, Hashes: chain, Idle: tick}, extend, 0)
 			merge(m, s, Run{Parent: 1, Hashes: []uint64{2, 5, 5, 2}}, extend, 0)
 			ensure(t, m)

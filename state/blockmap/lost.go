@@ -14,8 +14,8 @@ const RecentIdle = 10 * time.Minute
 
 // ForgetUnusedSince drops the locations of s that have not been used after a time, and takes no such locations from peers any more.
 // It takes the lock for a piece at a time.
-func (m *Map) ForgetUnusedSince(s state.Slot, usedAt time.Duration) {
-	st := m.slots.make(s)
+func (m *Map) ForgetUnusedSince(s state.BackendNumber, usedAt time.Duration) {
+	st := m.backends.make(s)
 	// The time may be before the epoch, for a location that came from a peer.
 	until := int64(usedAt>>tickBits) + 1
 	if was := st.lostUntil.Load(); was == 0 || until > was {
@@ -26,7 +26,7 @@ func (m *Map) ForgetUnusedSince(s state.Slot, usedAt time.Duration) {
 }
 
 // forgetOldest drops one piece of the locations that expire before a deadline, and reports whether there may be more.
-func (m *Map) forgetOldest(st *slotState, deadline uint32) bool {
+func (m *Map) forgetOldest(st *backendState, deadline uint32) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if st.inc == 0 {
@@ -43,14 +43,14 @@ func (m *Map) forgetOldest(st *slotState, deadline uint32) bool {
 		m.retire(in.oldest)
 		m.expired++
 		if leavesGhost && m.ghosts != nil && st.mirror.Load() > 0 { // a cache of unknown size may have evicted it
-			*m.ghostPlace(hash) |= ghostVoid
+			*m.ghostOf(hash) |= ghostVoid
 		}
 	}
 	return true
 }
 
 // hasLost reports whether ForgetUnusedSince has covered a location that was last used at a tick.
-func (st *slotState) hasLost(usedAt int64) bool {
+func (st *backendState) hasLost(usedAt int64) bool {
 	until := st.lostUntil.Load()
 	return until != 0 && usedAt < until
 }

@@ -83,7 +83,7 @@ func (m *Map) setDeadline(e *entry, deadline uint32) {
 // empty. A location may then be stuck behind one with a later deadline, which delays its removal
 // by the difference. It is still never used past its deadline.
 
-// maxSteps bounds each search for a place, so that it takes microseconds.
+// maxSteps bounds each search for a position, so that it takes microseconds.
 const maxSteps = 64
 
 // insert links entry i beside entry at, on the newer side; at the oldest end

@@ -10,15 +10,15 @@ import (
 )
 
 // This file has the map and what it keeps for each backend. A location says that one backend holds one block of a prompt; it is tentative
-// while its request is not answered. A slot is a backend's number. Its generation counts the losses of its cache, and each loss makes its
-// locations void. Its mirror is its locations, bounded to the size of its cache. A ghost remembers a dropped block.
+// while its request is not answered. Its generation counts the losses of its cache, and each loss makes its locations void. Its mirror is
+// its locations, bounded to the size of its cache. A ghost remembers a dropped block.
 
 // Map says which backend is believed to hold which block. It is safe for
 // concurrent use; readers don't block each other.
 type Map struct {
 	ttl      uint32 // ticks
 	maxBytes int64
-	slots    slots
+	backends backendTable
 	piece    int // maxPiece, less in a map that small and in tests
 	steps    int // maxSteps, less in tests
 
@@ -36,8 +36,8 @@ type Map struct {
 	// fullUntil is the tick until which the last evicted location counts as recent.
 	fullUntil uint64
 
-	ghosts      []ghost // nil until the first one
-	ghostPlaces int
+	ghosts     []ghost // nil until the first one
+	ghostCount int
 
 	freeInc, firstDead, lastDead uint16
 
@@ -76,7 +76,7 @@ func newMap(c Config, entries uint32, tentativeBytes int64) *Map {
 		expiry:    newExpiryHeap(),
 		tentative: tentative{segments: make(map[edge]*segment), maxBytes: tentativeBytes},
 
-		ghostPlaces: ghostPlaces(c.MaxBytes),
+		ghostCount: ghostCount(c.MaxBytes),
 	}
 }
 
@@ -122,7 +122,7 @@ func (c Config) Validate() error {
 // Stats has the map's size and its removal counters.
 type Stats struct {
 	Blocks, Locations int
-	Tentative         int   // pairs of a block and a slot
+	Tentative         int   // pairs of a block and a backend
 	Bytes             int64 // of all of these, never above MaxBytes
 	MaxBytes          int64
 	Full              bool   // locations take all but a 64th of their share of MaxBytes, and new ones evict recent ones (see RecentIdle)
@@ -168,35 +168,35 @@ func before(a, b uint32) bool { return int32(a-b) < 0 }
 
 func expired(deadline, now uint32) bool { return !before(now, deadline) }
 
-// slotState is what the map knows of one slot. The atomics are read without a
+// backendState is what the map knows of one backend. The atomics are read without a
 // lock; inc and added belong to Map.mu.
-type slotState struct {
+type backendState struct {
 	generation atomic.Uint64
-	// age holds the deadline of the slot's oldest location, and above it how full its mirror is, of fullMirror. It is 0 without a bound.
+	// age holds the deadline of the backend's oldest location, and above it how full its mirror is, of fullMirror. It is 0 without a bound.
 	age atomic.Uint64
 	// lostUntil is the tick before which uses are forgotten, or 0: see ForgetUnusedSince.
 	lostUntil atomic.Int64
 	mirror    atomic.Uint32
 	inc       uint16
-	// added counts the locations that the slot has got, over all generations.
+	// added counts the locations that the backend has got, over all generations.
 	added uint64
 }
 
 const (
 	pageLen = 256
-	// fillShift is where slotState.age has the fill, and fullMirror is that of a mirror without room.
+	// fillShift is where backendState.age has the fill, and fullMirror is that of a mirror without room.
 	fillShift  = 32
 	fullMirror = 256
 )
 
-// slots is a table that grows by pages and never moves, so that readers need no lock.
-type slots struct {
-	pages [1 << 16 / pageLen]atomic.Pointer[[pageLen]slotState]
-	top   atomic.Uint32 // highest slot ever used, plus one
+// backendTable is a table that grows by pages and never moves, so that readers need no lock.
+type backendTable struct {
+	pages [1 << 16 / pageLen]atomic.Pointer[[pageLen]backendState]
+	top   atomic.Uint32 // highest backend number ever used, plus one
 }
 
-// get may return nil for a slot that was never used.
-func (t *slots) get(s state.Slot) *slotState {
+// get may return nil for a backend that was never used.
+func (t *backendTable) get(s state.BackendNumber) *backendState {
 	page := t.pages[s/pageLen].Load()
 	if page == nil {
 		return nil
@@ -204,18 +204,18 @@ func (t *slots) get(s state.Slot) *slotState {
 	return &page[s%pageLen]
 }
 
-func (t *slots) make(s state.Slot) *slotState {
+func (t *backendTable) make(s state.BackendNumber) *backendState {
 	for top := t.top.Load(); uint32(s) >= top; top = t.top.Load() {
 		t.top.CompareAndSwap(top, uint32(s)+1)
 	}
 	page := &t.pages[s/pageLen]
 	if page.Load() == nil {
-		page.CompareAndSwap(nil, new([pageLen]slotState))
+		page.CompareAndSwap(nil, new([pageLen]backendState))
 	}
 	return &page.Load()[s%pageLen]
 }
 
-func (t *slots) generation(s state.Slot) uint64 {
+func (t *backendTable) generation(s state.BackendNumber) uint64 {
 	if st := t.get(s); st != nil {
 		return st.generation.Load()
 	}
@@ -224,10 +224,10 @@ func (t *slots) generation(s state.Slot) uint64 {
 
 // Void begins a new generation of s: all its locations and tentative ones are
 // void at once, whatever their number. RemoveExpired and Learn take their memory back
-// piece by piece. The mirror's bound stays; a new backend in the same slot
+// piece by piece. The mirror's bound stays; a new backend with the same number
 // needs its own.
-func (m *Map) Void(s state.Slot) {
-	st := m.slots.make(s)
+func (m *Map) Void(s state.BackendNumber) {
+	st := m.backends.make(s)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	st.generation.Add(1)
@@ -240,20 +240,20 @@ func (m *Map) Void(s state.Slot) {
 }
 
 // Generation counts the Voids of s.
-func (m *Map) Generation(s state.Slot) uint64 { return m.slots.generation(s) }
+func (m *Map) Generation(s state.BackendNumber) uint64 { return m.backends.generation(s) }
 
 // SetMirror bounds the locations of s to its cache's size in blocks; 0 takes
 // the bound away. Shrinking evicts the least recently used locations, a piece
 // for each hold of the lock.
-func (m *Map) SetMirror(s state.Slot, blocks int) {
-	st := m.slots.make(s)
+func (m *Map) SetMirror(s state.BackendNumber, blocks int) {
+	st := m.backends.make(s)
 	st.mirror.Store(uint32(min(max(blocks, 0), 1<<32-1)))
 	for m.shrink(st) {
 	}
 }
 
 // shrink evicts one piece of the locations beyond the mirror, and reports whether more remain.
-func (m *Map) shrink(st *slotState) bool {
+func (m *Map) shrink(st *backendState) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if st.inc == 0 {
@@ -267,7 +267,7 @@ func (m *Map) shrink(st *slotState) bool {
 
 // trimToMirror evicts at most limit locations that a live incarnation has beyond its
 // mirror, and reports whether there are more.
-func (m *Map) trimToMirror(st *slotState, in *incarnation, limit int) bool {
+func (m *Map) trimToMirror(st *backendState, in *incarnation, limit int) bool {
 	mirror := st.mirror.Load()
 	if mirror == 0 {
 		return false
@@ -284,7 +284,7 @@ func (m *Map) trimToMirror(st *slotState, in *incarnation, limit int) bool {
 // publishAge updates the value that Age reads, after a live incarnation's oldest location or its
 // number of locations has changed.
 func (m *Map) publishAge(in *incarnation) {
-	st := m.slots.get(in.slot)
+	st := m.backends.get(in.number)
 	word := uint64(0)
 	if mirror := st.mirror.Load(); mirror > 0 && in.count > 0 {
 		fill := uint64(fullMirror)
@@ -301,7 +301,7 @@ func (m *Map) publishAge(in *incarnation) {
 // Age tells for how long the block that s would evict next has been idle. full
 // is false while the mirror of s has room, or no bound: its age is then
 // endless. It takes no lock.
-func (m *Map) Age(s state.Slot, now time.Duration) (age time.Duration, full bool) {
+func (m *Map) Age(s state.BackendNumber, now time.Duration) (age time.Duration, full bool) {
 	if share, age := m.Fill(s, now); share == 1 {
 		return age, true
 	}
@@ -310,8 +310,8 @@ func (m *Map) Age(s state.Slot, now time.Duration) (age time.Duration, full bool
 
 // Fill tells what share of the mirror of s is in use, from 0 to 1, and for how long its oldest block has been idle. Both are 0 for a
 // mirror without a bound. It takes no lock.
-func (m *Map) Fill(s state.Slot, now time.Duration) (share float64, age time.Duration) {
-	st := m.slots.get(s)
+func (m *Map) Fill(s state.BackendNumber, now time.Duration) (share float64, age time.Duration) {
+	st := m.backends.get(s)
 	if st == nil {
 		return 0, 0
 	}
@@ -326,8 +326,8 @@ func (m *Map) Fill(s state.Slot, now time.Duration) (share float64, age time.Dur
 
 // Held is the number of locations of s, expired ones that RemoveExpired has not
 // removed included.
-func (m *Map) Held(s state.Slot) int {
-	st := m.slots.get(s)
+func (m *Map) Held(s state.BackendNumber) int {
+	st := m.backends.get(s)
 	if st == nil {
 		return 0
 	}
@@ -336,8 +336,8 @@ func (m *Map) Held(s state.Slot) int {
 	return int(m.incs.at(uint32(st.inc)).count)
 }
 
-// incarnation holds a slot's locations between two calls of Void. Voiding a slot marks its
-// incarnation dead, whatever the number of its locations, and queues it; the slot's next location
+// incarnation holds a backend's locations between two calls of Void. Voiding a backend marks its
+// incarnation dead, whatever the number of its locations, and queues it; the backend's next location
 // begins another. A number is used again when the last location of its dead incarnation has been
 // reclaimed.
 type incarnation struct {
@@ -345,7 +345,7 @@ type incarnation struct {
 	count          uint32
 	key            uint32 // in expiryHeap
 	at             uint32 // position in expiryHeap, 0 if it isn't there
-	slot           state.Slot
+	number         state.BackendNumber
 	next           uint16 // next dead or free incarnation
 	dead           bool
 	unsorted       bool // see lru.go
@@ -354,9 +354,9 @@ type incarnation struct {
 
 const maxIncarnations = 1 << 16 // the reserved 0 included
 
-// currentIncarnation returns a slot's incarnation, creating it if needed. It returns 0 if all
+// currentIncarnation returns a backend's incarnation, creating it if needed. It returns 0 if all
 // 65,535 are in use and reclaiming one piece has freed none.
-func (m *Map) currentIncarnation(s state.Slot, st *slotState) uint16 {
+func (m *Map) currentIncarnation(s state.BackendNumber, st *backendState) uint16 {
 	if st.inc != 0 {
 		return st.inc
 	}
@@ -372,7 +372,7 @@ func (m *Map) currentIncarnation(s state.Slot, st *slotState) uint16 {
 	default:
 		id = uint16(m.incs.fresh())
 	}
-	*m.incs.at(uint32(id)) = incarnation{slot: s}
+	*m.incs.at(uint32(id)) = incarnation{number: s}
 	st.inc = id
 	return id
 }

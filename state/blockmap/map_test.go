@@ -33,7 +33,7 @@ func random(r *rand.Rand, n int) []uint64 {
 
 func seeded() *rand.Rand { return rand.New(rand.NewPCG(1, 2)) }
 
-func learn(m *Map, s state.Slot, chain []uint64, now time.Duration) int {
+func learn(m *Map, s state.BackendNumber, chain []uint64, now time.Duration) int {
 	return m.Learn(s, m.Generation(s), chain, now).Added
 }
 
@@ -81,10 +81,10 @@ func TestWalkTellsDivergenceReplicasAndDepths(t *testing.T) {
 	}
 	learn(m, 900, []uint64{10}, 0)
 	w := walk(m, []uint64{10, 11, 12, 13}, tick)
-	if w.Divergence != 3 || !slices.Equal(w.Replicas, []state.Slot{1}) {
+	if w.Divergence != 3 || !slices.Equal(w.Replicas, []state.BackendNumber{1}) {
 		t.Fatalf("diverges at %d from %v, want 3 from [1]", w.Divergence, w.Replicas)
 	}
-	for s, want := range map[state.Slot]int{1: 3, 2: 2, 900: 1, 0: 0, 5000: 0} {
+	for s, want := range map[state.BackendNumber]int{1: 3, 2: 2, 900: 1, 0: 0, 5000: 0} {
 		if got := w.Matched(s); got != want {
 			t.Errorf("slot %d matches %d, want %d", s, got, want)
 		}
@@ -92,7 +92,7 @@ func TestWalkTellsDivergenceReplicasAndDepths(t *testing.T) {
 			t.Errorf("slot %d is expected to match %d, want %d", s, got, want)
 		}
 	}
-	if got := slices.Sorted(slices.Values(w.Holders())); !slices.Equal(got, []state.Slot{1, 2, 900}) {
+	if got := slices.Sorted(slices.Values(w.Holders())); !slices.Equal(got, []state.BackendNumber{1, 2, 900}) {
 		t.Errorf("holders are %v", got)
 	}
 	ensure(t, m)
@@ -100,7 +100,7 @@ func TestWalkTellsDivergenceReplicasAndDepths(t *testing.T) {
 
 func TestFanOutCountsDistinctKnownChildren(t *testing.T) {
 	m := testMap(t, time.Minute)
-	for s := range state.Slot(2) {
+	for s := range state.BackendNumber(2) {
 		for leaf := range uint64(5) {
 			learn(m, s, []uint64{1, 2, 100 + leaf}, 0)
 		}

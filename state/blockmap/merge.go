@@ -8,9 +8,9 @@ import (
 )
 
 // This file applies what peers send: a delta has blocks that were just used, and a repair has blocks that this node may have missed. A
-// location says that one backend holds one block. A slot is a backend's number. Its generation counts the losses of its cache, and its
-// incarnation has the locations of the current one. Its mirror bounds them to the cache's size. A location expires at its deadline, which a
-// refresh moves to one TTL after the use. A piece is as many blocks as are written in one hold of the lock.
+// location says that one backend holds one block. Its generation counts the losses of its cache, and its incarnation has the locations of
+// the current one. Its mirror bounds them to the cache's size. A location expires at its deadline, which a refresh moves to one TTL after
+// the use. A piece is as many blocks as are written in one hold of the lock.
 //
 // Blocks and locations are both uint32 indexes into m.entries, with 0 for none. A block's entry is also its first location, and addFurther
 // adds others. Each incarnation keeps its locations in a list by deadline, unless it is marked unsorted. An orphan is a block whose parent
@@ -38,17 +38,17 @@ type Run struct {
 //
 // The order and grouping of runs don't affect which locations result. With extend they don't affect
 // the runs' deadlines either.
-func (m *Map) Merge(s state.Slot, gen uint64, r Run, extend bool, now time.Duration) (added int) {
+func (m *Map) Merge(s state.BackendNumber, gen uint64, r Run, extend bool, now time.Duration) (added int) {
 	idle := uint64(0)
 	if r.Idle > 0 { // rounded up: it must not grow younger by being passed on
 		idle = (uint64(r.Idle)-1)>>tickBits + 1
 	}
-	st := m.slots.make(s)
+	st := m.backends.make(s)
 	if idle >= uint64(m.ttl) || st.hasLost(int64(ticks(now))-int64(idle)) {
 		return 0
 	}
 	g := merger{
-		slot: s, st: st, gen: gen, now: ticks(now),
+		number: s, st: st, gen: gen, now: ticks(now),
 		deadline: uint32(ticks(now)) + m.ttl - uint32(idle),
 	}
 	if extend {
@@ -61,8 +61,8 @@ func (m *Map) Merge(s state.Slot, gen uint64, r Run, extend bool, now time.Durat
 
 // merger is the state of a Merge.
 type merger struct {
-	slot     state.Slot
-	st       *slotState
+	number   state.BackendNumber
+	st       *backendState
 	gen      uint64
 	now      uint64
 	deadline uint32
@@ -72,8 +72,8 @@ type merger struct {
 	inc    uint16
 	in     *incarnation
 	parent uint32 // the block before, 0 if there is none or it is unknown
-	held   uint32 // the slot's location of it
-	gap    bool   // the block before is known, and not for this slot
+	held   uint32 // the backend's location of it
+	gap    bool   // the block before is known, and not for this backend
 }
 
 // beginMerge sets g up after the lock was taken, and reports whether the merge can continue.
@@ -81,7 +81,7 @@ func (m *Map) beginMerge(g *merger) bool {
 	if g.st.generation.Load() != g.gen {
 		return false
 	}
-	g.inc = m.currentIncarnation(g.slot, g.st)
+	g.inc = m.currentIncarnation(g.number, g.st)
 	if g.inc == 0 {
 		return false
 	}
@@ -90,12 +90,12 @@ func (m *Map) beginMerge(g *merger) bool {
 	return true
 }
 
-// setParent makes b the parent of the next block. held is the slot's location of b, or 0.
+// setParent makes b the parent of the next block. held is the backend's location of b, or 0.
 func (g *merger) setParent(b, held uint32) {
 	g.parent, g.held, g.gap = b, held, b != 0 && held == 0
 }
 
-// enterBlock makes b the parent of the next block, and looks up the slot's location of it.
+// enterBlock makes b the parent of the next block, and looks up the backend's location of it.
 func (m *Map) enterBlock(g *merger, b uint32) {
 	held := uint32(0)
 	if b != 0 {
@@ -104,7 +104,7 @@ func (m *Map) enterBlock(g *merger, b uint32) {
 	g.setParent(b, held)
 }
 
-// markIncompletePrefix marks the parent if the slot holds its child but not the parent itself, so
+// markIncompletePrefix marks the parent if the backend holds its child but not the parent itself, so
 // that walks don't infer its holders.
 func (m *Map) markIncompletePrefix(g *merger) {
 	if g.gap {
@@ -205,7 +205,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	return true
 }
 
-// extendBlock returns the slot's location of a block, 0 if there is none and
+// extendBlock returns the backend's location of a block, 0 if there is none and
 // none is to be added.
 func (m *Map) extendBlock(g *merger, hash uint64, add bool) (location uint32) {
 	b := m.lookupNext(g.parent, hash)
@@ -264,13 +264,13 @@ const (
 // parent's deadline, so the chain expires or is evicted that much early, and still from its leaf.
 // They are also refreshed once a sixteenth of the map has been evicted since the last refresh: after a
 // pause in the traffic, the ages of locations overstate their lifetime.
-func (m *Map) MergeLazily(s state.Slot, gen uint64, r Run, now time.Duration) (added int) {
+func (m *Map) MergeLazily(s state.BackendNumber, gen uint64, r Run, now time.Duration) (added int) {
 	return m.Merge(s, gen, r, m.needsRefresh(s, r, ticks(now)), now)
 }
 
 // needsRefresh is false for a run whose blocks are all new and continue a long, recently used chain.
-func (m *Map) needsRefresh(s state.Slot, r Run, now uint64) bool {
-	st := m.slots.get(s)
+func (m *Map) needsRefresh(s state.BackendNumber, r Run, now uint64) bool {
+	st := m.backends.get(s)
 	if st == nil || r.Parent == 0 || len(r.Hashes) == 0 {
 		return true
 	}
@@ -305,9 +305,9 @@ func (m *Map) countEviction() {
 	}
 }
 
-// expectedLifetime returns for how many ticks an unused location of a slot stays, up to RecentIdle: a refresh that is left out for longer
-// would make a live conversation look old. The slot must have a location.
-func (m *Map) expectedLifetime(st *slotState, now uint32) uint32 {
+// expectedLifetime returns for how many ticks an unused location of a backend stays, up to RecentIdle: a refresh that is left out for longer
+// would make a live conversation look old. The backend must have a location.
+func (m *Map) expectedLifetime(st *backendState, now uint32) uint32 {
 	in := m.incs.at(uint32(st.inc))
 	fill := float64(m.locations) / float64(m.capacity())
 	if mirror := st.mirror.Load(); mirror > 0 {
@@ -363,7 +363,7 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	return more
 }
 
-// repairBlock inserts a block if it is missing and fits, and reports whether the slot now holds it.
+// repairBlock inserts a block if it is missing and fits, and reports whether the backend now holds it.
 func (m *Map) repairBlock(g *merger, hash uint64) bool {
 	b := m.lookupNext(g.parent, hash)
 	location := uint32(0)

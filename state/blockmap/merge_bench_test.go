@@ -12,7 +12,7 @@ func chained(b *testing.B) *Map {
 	m := roomy(b)
 	r := seeded()
 	for i := range 1 << 20 / 64 {
-		learn(m, state.Slot(i%8), random(r, 64), time.Duration(i)*50*time.Microsecond)
+		learn(m, state.BackendNumber(i%8), random(r, 64), time.Duration(i)*50*time.Microsecond)
 	}
 	return m
 }
@@ -34,7 +34,7 @@ func BenchmarkSnapshot(b *testing.B) {
 	for b.Loop() {
 		to := roomy(b)
 		n := 0
-		for s := range state.Slot(8) {
+		for s := range state.BackendNumber(8) {
 			n += pull(to, from, s, nil, now, 512)
 		}
 		if n != 1<<20 {
@@ -49,7 +49,7 @@ func BenchmarkPage(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		n := 0
-		for s := range state.Slot(8) {
+		for s := range state.BackendNumber(8) {
 			var c Cursor
 			for !m.Page(&c, s, nil, time.Hour, 2*time.Second, 512, func(_, _ uint64, _ time.Duration) { n++ }) {
 			}
@@ -72,7 +72,7 @@ func BenchmarkMergeFollowUp(b *testing.B) {
 			suffix[j] = r.Uint64()
 		}
 		k := i * 7919 % len(chains)
-		m.Merge(state.Slot(k%1000), 0, Run{Parent: chains[k][59], Hashes: suffix, Idle: 20 * time.Millisecond}, true, time.Minute)
+		m.Merge(state.BackendNumber(k%1000), 0, Run{Parent: chains[k][59], Hashes: suffix, Idle: 20 * time.Millisecond}, true, time.Minute)
 	}
 }
 
@@ -82,7 +82,7 @@ func BenchmarkMergeRefresh(b *testing.B) {
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		k := i * 7919 % len(chains)
-		m.Merge(state.Slot(k%1000), 0, Run{Parent: chains[k][62], Hashes: chains[k][63:]}, true, time.Minute)
+		m.Merge(state.BackendNumber(k%1000), 0, Run{Parent: chains[k][62], Hashes: chains[k][63:]}, true, time.Minute)
 	}
 }
 
@@ -113,6 +113,6 @@ func BenchmarkMergeNew(b *testing.B) {
 			x = (x ^ x>>27) * 0x94d049bb133111eb
 			hashes[k] = x ^ x>>31
 		}
-		m.Merge(state.Slot(i%8), 0, Run{Hashes: hashes}, true, time.Duration(i)*time.Millisecond)
+		m.Merge(state.BackendNumber(i%8), 0, Run{Hashes: hashes}, true, time.Duration(i)*time.Millisecond)
 	}
 }

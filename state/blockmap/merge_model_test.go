@@ -14,7 +14,7 @@ import (
 
 // location is what merging has to agree on.
 type location struct {
-	s    state.Slot
+	s    state.BackendNumber
 	hash uint64
 }
 
@@ -25,7 +25,7 @@ func locations(m *Map, now time.Duration) map[location]uint32 {
 	_ = eachEntry(m, func(_ uint32, e *entry) error {
 		in := m.incs.at(uint32(e.inc))
 		if !in.dead && !expired(e.deadline, uint32(ticks(now))) {
-			all[location{in.slot, m.hash(e)}] = e.deadline
+			all[location{in.number, m.hash(e)}] = e.deadline
 		}
 		return nil
 	})
@@ -41,14 +41,14 @@ func sameSet(a, b map[location]uint32) bool {
 
 // telling is a run as drawn, with whom it is about.
 type telling struct {
-	s state.Slot
+	s state.BackendNumber
 	r Run
 }
 
-// run draws a path of the model's tree for a slot; from is where it starts,
+// run draws a path of the model's tree for a backend; from is where it starts,
 // given the chain to its end.
-func (x *model) run(t *rapid.T, from func(s state.Slot, chain []uint64) int) telling {
-	s, chain := x.slot(t), x.chain(t)
+func (x *model) run(t *rapid.T, from func(s state.BackendNumber, chain []uint64) int) telling {
+	s, chain := x.number(t), x.chain(t)
 	if len(chain) == 0 {
 		t.Skip("no block")
 	}
@@ -62,16 +62,18 @@ func (x *model) run(t *rapid.T, from func(s state.Slot, chain []uint64) int) tel
 
 // runAnywhere may leave what is before the run unsaid.
 func (x *model) runAnywhere(t *rapid.T) telling {
-	g := x.run(t, func(_ state.Slot, chain []uint64) int { return rapid.IntRange(0, len(chain)-1).Draw(t, "from") })
+	g := x.run(t, func(_ state.BackendNumber, chain []uint64) int {
+		return rapid.IntRange(0, len(chain)-1).Draw(t, "from")
+	})
 	if rapid.IntRange(0, 9).Draw(t, "parent unsaid") == 0 {
 		g.r.Parent = 0
 	}
 	return g
 }
 
-// connected starts a run at the root or behind what the slot holds.
-func (x *model) connected(t *rapid.T) func(state.Slot, []uint64) int {
-	return func(s state.Slot, chain []uint64) int {
+// connected starts a run at the root or behind what the backend holds.
+func (x *model) connected(t *rapid.T) func(state.BackendNumber, []uint64) int {
+	return func(s state.BackendNumber, chain []uint64) int {
 		n := 0
 		for n < len(chain)-1 && x.holds(s, chain[n]) {
 			n++
@@ -80,7 +82,7 @@ func (x *model) connected(t *rapid.T) func(state.Slot, []uint64) int {
 	}
 }
 
-func (x *model) deadline(s state.Slot, hash uint64) time.Duration {
+func (x *model) deadline(s state.BackendNumber, hash uint64) time.Duration {
 	for _, h := range x.held[s] {
 		if h.hash == hash {
 			return h.deadline
@@ -89,7 +91,7 @@ func (x *model) deadline(s state.Slot, hash uint64) time.Duration {
 	return 0
 }
 
-func (x *model) set(s state.Slot, hash uint64, deadline time.Duration) {
+func (x *model) set(s state.BackendNumber, hash uint64, deadline time.Duration) {
 	x.drop(s, hash)
 	x.held[s] = append(x.held[s], held{hash, deadline})
 }
@@ -155,15 +157,15 @@ func TestMapAgreesWithModelWhenMerging(t *testing.T) {
 func (x *model) checkWalk(t *rapid.T) {
 	chain := x.chain(t)
 	all := locations(x.m, x.now)
-	holds := func(s state.Slot, i int) bool {
+	holds := func(s state.BackendNumber, i int) bool {
 		_, ok := all[location{s, chain[i]}]
 		return ok
 	}
 	var w Walk
 	x.m.Walk(chain, x.now, &w)
 	for i := range chain {
-		var holders []state.Slot
-		for s := range state.Slot(modelSlots) {
+		var holders []state.BackendNumber
+		for s := range state.BackendNumber(modelSlots) {
 			if holds(s, i) {
 				holders = append(holders, s)
 			}
@@ -175,7 +177,7 @@ func (x *model) checkWalk(t *rapid.T) {
 			t.Fatalf("replicas are %v, want %v", w.Replicas, holders)
 		}
 	}
-	for s := range state.Slot(modelSlots) {
+	for s := range state.BackendNumber(modelSlots) {
 		n := 0
 		for n < len(chain) && holds(s, n) {
 			n++
@@ -205,20 +207,20 @@ func TestWalksFindEveryHolderWhateverIsMerged(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"Extend": tell(true), "Extend more": tell(true), "Fill": tell(false), "Fill more": tell(false),
-			"Learn":   func(t *rapid.T) { learn(x.m, x.slot(t), x.chain(t), x.now) },
+			"Learn":   func(t *rapid.T) { learn(x.m, x.number(t), x.chain(t), x.now) },
 			"Walk":    x.checkWalk,
 			"Advance": x.Advance, "Vacuum": x.Vacuum,
-			"Void": func(t *rapid.T) { x.m.Void(x.slot(t)) },
+			"Void": func(t *rapid.T) { x.m.Void(x.number(t)) },
 			"SetMirror": func(t *rapid.T) {
-				s := x.slot(t)
+				s := x.number(t)
 				mirror[s] = rapid.IntRange(0, 12).Draw(t, "blocks")
 				x.m.SetMirror(s, mirror[s])
 			},
-			"Forget": func(t *rapid.T) { x.m.Forget(x.slot(t), x.chain(t), 2) },
+			"Forget": func(t *rapid.T) { x.m.Forget(x.number(t), x.chain(t), 2) },
 			"": func(t *rapid.T) {
 				x.checkClosed(t)
 				for s, n := range mirror {
-					if got := x.m.Held(state.Slot(s)); n > 0 && got > n {
+					if got := x.m.Held(state.BackendNumber(s)); n > 0 && got > n {
 						t.Fatalf("slot %d holds %d, its mirror %d", s, got, n)
 					}
 				}
@@ -286,7 +288,7 @@ func TestDeltasFromTheRootGiveTheSameDeadlinesInAnyOrder(t *testing.T) {
 		x := newModel(nil)
 		var all []telling
 		for range rapid.IntRange(1, 12).Draw(t, "runs") {
-			all = append(all, x.run(t, func(state.Slot, []uint64) int { return 0 }))
+			all = append(all, x.run(t, func(state.BackendNumber, []uint64) int { return 0 }))
 		}
 		want := apply(all, true, time.Hour)
 		other := rapid.Permutation(append(slices.Clone(all), all[:len(all)/2]...)).Draw(t, "order")
@@ -300,7 +302,7 @@ func TestRepairToldTwiceChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(small(chunkLen, chunkLen))
 		for range 5 {
-			learn(x.m, x.slot(t), x.chain(t), x.now)
+			learn(x.m, x.number(t), x.chain(t), x.now)
 			x.Advance(t)
 		}
 		g := x.runAnywhere(t)

@@ -8,7 +8,7 @@ import (
 	"kvca/state"
 )
 
-func merge(m *Map, s state.Slot, r Run, extend bool, now time.Duration) int {
+func merge(m *Map, s state.BackendNumber, r Run, extend bool, now time.Duration) int {
 	return m.Merge(s, m.Generation(s), r, extend, now)
 }
 
@@ -125,7 +125,7 @@ func TestRepairAddsNothingThatAFullMirrorWouldEvict(t *testing.T) {
 	ensure(t, m)
 }
 
-// A repair that finds no place within its steps must not put new blocks among the oldest, nor old ones
+// A repair that finds no position within its steps must not put new blocks among the oldest, nor old ones
 // behind the prefix that all conversations share.
 func TestRepairFarFromBothEndsGoesToTheCloserOne(t *testing.T) {
 	for _, shared := range []bool{false, true} {

@@ -15,7 +15,7 @@ func (x *model) VacuumAll(t *rapid.T) {
 		t.Fatal("more after all")
 	}
 	blocks, total, soonest := map[uint64]bool{}, 0, time.Duration(0)
-	for s := range state.Slot(modelSlots) {
+	for s := range state.BackendNumber(modelSlots) {
 		x.held[s] = slices.DeleteFunc(x.held[s], func(h held) bool { return h.deadline <= x.now })
 		n := len(x.held[s])
 		total += n
@@ -41,7 +41,7 @@ func (x *model) VacuumAll(t *rapid.T) {
 	}
 }
 
-func (x *model) checkAge(t *rapid.T, s state.Slot) {
+func (x *model) checkAge(t *rapid.T, s state.BackendNumber) {
 	age, full := x.m.Age(s, x.now)
 	if want := x.mirror[s] > 0 && len(x.held[s]) >= x.mirror[s]; full != want {
 		t.Fatalf("mirror of slot %d is full: %v, want %v", s, full, want)
@@ -93,7 +93,7 @@ func (x *model) requests(chain []uint64) []int {
 }
 
 // awaited bounds the leading blocks of the chain that the requests under way bring to s.
-func (x *model) awaited(s state.Slot, chain []uint64) (least, most int) {
+func (x *model) awaited(s state.BackendNumber, chain []uint64) (least, most int) {
 	for _, p := range x.pending {
 		if p.s != s {
 			continue
@@ -120,8 +120,8 @@ func (x *model) Walk(t *rapid.T) {
 	if w.Divergence != divergence || len(w.Fan) != len(chain) {
 		t.Fatalf("diverges at %d, want %d", w.Divergence, divergence)
 	}
-	var replicas, holders []state.Slot
-	for s := range state.Slot(modelSlots) {
+	var replicas, holders []state.BackendNumber
+	for s := range state.BackendNumber(modelSlots) {
 		if divergence > 0 && x.holds(s, chain[divergence-1]) {
 			replicas = append(replicas, s)
 		}
@@ -138,7 +138,7 @@ func (x *model) Walk(t *rapid.T) {
 	}
 }
 
-func (x *model) checkDepth(t *rapid.T, w *Walk, s state.Slot, chain []uint64) {
+func (x *model) checkDepth(t *rapid.T, w *Walk, s state.BackendNumber, chain []uint64) {
 	matched := 0
 	for matched < len(chain) && x.holds(s, chain[matched]) {
 		matched++

@@ -15,7 +15,7 @@ const (
 	modelSlots = 5
 )
 
-// model is the map as simple as it can be said: what each slot holds, oldest
+// model is the map as simple as it can be said: what each backend holds, oldest
 // first, with nothing removed but by Void, Forget and the mirror.
 type model struct {
 	m       *Map
@@ -35,7 +35,7 @@ type held struct {
 
 // pending is a request under way.
 type pending struct {
-	s     state.Slot
+	s     state.BackendNumber
 	chain []uint64
 	// void says that s was voided since the request began.
 	void bool
@@ -69,16 +69,16 @@ func (x *model) chain(t *rapid.T) []uint64 {
 	return chain
 }
 
-func (x *model) slot(t *rapid.T) state.Slot {
-	return state.Slot(rapid.IntRange(0, modelSlots-1).Draw(t, "slot"))
+func (x *model) number(t *rapid.T) state.BackendNumber {
+	return state.BackendNumber(rapid.IntRange(0, modelSlots-1).Draw(t, "slot"))
 }
 
-func (x *model) holds(s state.Slot, hash uint64) bool {
+func (x *model) holds(s state.BackendNumber, hash uint64) bool {
 	return slices.ContainsFunc(x.held[s], func(h held) bool { return h.hash == hash && h.deadline > x.now })
 }
 
 func (x *model) known(hash uint64) bool {
-	for s := range state.Slot(modelSlots) {
+	for s := range state.BackendNumber(modelSlots) {
 		if x.holds(s, hash) {
 			return true
 		}
@@ -86,18 +86,18 @@ func (x *model) known(hash uint64) bool {
 	return false
 }
 
-func (x *model) trim(s state.Slot) {
+func (x *model) trim(s state.BackendNumber) {
 	if n := len(x.held[s]); x.mirror[s] > 0 && n > x.mirror[s] {
 		x.held[s] = x.held[s][n-x.mirror[s]:]
 	}
 }
 
-func (x *model) drop(s state.Slot, hash uint64) {
+func (x *model) drop(s state.BackendNumber, hash uint64) {
 	x.held[s] = slices.DeleteFunc(x.held[s], func(h held) bool { return h.hash == hash })
 }
 
 func (x *model) Learn(t *rapid.T) {
-	s, chain := x.slot(t), x.chain(t)
+	s, chain := x.number(t), x.chain(t)
 	gen := x.gen[s] - uint64(rapid.SampledFrom([]int{0, 0, 0, 0, 1}).Draw(t, "old"))
 	added := x.m.Learn(s, gen, chain, x.now).Added
 	want := 0
@@ -119,7 +119,7 @@ func (x *model) Learn(t *rapid.T) {
 }
 
 func (x *model) Void(t *rapid.T) {
-	s := x.slot(t)
+	s := x.number(t)
 	x.m.Void(s)
 	x.gen[s]++
 	x.held[s] = nil
@@ -132,14 +132,14 @@ func (x *model) Void(t *rapid.T) {
 }
 
 func (x *model) SetMirror(t *rapid.T) {
-	s, n := x.slot(t), rapid.IntRange(0, 12).Draw(t, "blocks")
+	s, n := x.number(t), rapid.IntRange(0, 12).Draw(t, "blocks")
 	x.m.SetMirror(s, n)
 	x.mirror[s] = n
 	x.trim(s)
 }
 
 func (x *model) Expect(t *rapid.T) {
-	p := pending{s: x.slot(t), chain: x.chain(t)}
+	p := pending{s: x.number(t), chain: x.chain(t)}
 	if !x.m.Expect(p.s, p.chain) {
 		t.Fatal("not recorded")
 	}
@@ -162,7 +162,7 @@ func (x *model) Unexpect(t *rapid.T) {
 }
 
 func (x *model) Forget(t *rapid.T) {
-	s, chain := x.slot(t), x.chain(t)
+	s, chain := x.number(t), x.chain(t)
 	from := rapid.IntRange(0, len(chain)).Draw(t, "from")
 	x.m.Forget(s, chain, from)
 	for _, h := range chain[from:] {
@@ -224,12 +224,12 @@ func TestFullMapStaysConsistent(t *testing.T) {
 		x.m.piece = rapid.SampledFrom([]int{1, 3, 15}).Draw(t, "piece")
 		actions := x.actions("Walk", "WalkMore", "VacuumAll", "Expect", "Learn", "LearnMore")
 		actions["Expect"] = func(t *rapid.T) {
-			if p := (pending{s: x.slot(t), chain: x.chain(t)}); x.m.Expect(p.s, p.chain) {
+			if p := (pending{s: x.number(t), chain: x.chain(t)}); x.m.Expect(p.s, p.chain) {
 				x.pending = append(x.pending, p)
 			}
 		}
 		actions["Learn"] = func(t *rapid.T) {
-			s, chain := x.slot(t), x.chain(t)
+			s, chain := x.number(t), x.chain(t)
 			x.m.Learn(s, x.gen[s], chain, x.now)
 			for i := len(chain) - 1; i >= 0; i-- {
 				x.drop(s, chain[i])

@@ -33,9 +33,9 @@ const (
 	maxRestarts = 16
 )
 
-// Cursor is a position in one slot's locations, for Page. The zero Cursor is before the newest one.
+// Cursor is a position in one backend's locations, for Page. The zero Cursor is before the newest one.
 type Cursor struct {
-	marks    [marks]pageMark // places passed, in this order
+	marks    [marks]pageMark // positions passed, in this order
 	n        int
 	seen     int    // locations looked at
 	last     uint32 // deadline of the last of them
@@ -66,10 +66,10 @@ type pageLine struct {
 //
 // A location that is used or removed between two calls may be missed or emitted twice. All others
 // are emitted, unless so many change that paging gives up (maxRestarts).
-func (m *Map) Page(c *Cursor, s state.Slot, b *Buckets, horizon, now time.Duration, limit int,
+func (m *Map) Page(c *Cursor, s state.BackendNumber, b *Buckets, horizon, now time.Duration, limit int,
 	emit func(parent, hash uint64, idle time.Duration),
 ) (done bool) {
-	st := m.slots.get(s)
+	st := m.backends.get(s)
 	if st == nil {
 		return true
 	}
@@ -110,7 +110,7 @@ type pager struct {
 	lines   [pagePiece]pageLine
 }
 
-func (m *Map) pagePiece(c *Cursor, st *slotState, p *pager, limit int) (done bool) {
+func (m *Map) pagePiece(c *Cursor, st *backendState, p *pager, limit int) (done bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	if st.inc == 0 || c.inc != 0 && c.inc != st.inc {
@@ -254,24 +254,24 @@ func (m *Map) minSharedDeadline(horizon time.Duration, now uint32) (deadline uin
 }
 
 // Digest computes the map's digest, taking the read lock for one chunk of entries at a time. For
-// each slot, of returns the backend's cluster-wide key, a horizon, and whether to include the slot.
+// each backend, of returns the backend's cluster-wide key, a horizon, and whether to include the backend.
 // Only locations used within the horizon count, so that those which one node is about to evict
 // don't show as a difference. Concurrent changes may or may not be included.
-func (m *Map) Digest(d *Digest, now time.Duration, of func(state.Slot) (key uint64, horizon time.Duration, ok bool)) {
+func (m *Map) Digest(d *Digest, now time.Duration, of func(state.BackendNumber) (key uint64, horizon time.Duration, ok bool)) {
 	*d = Digest{}
 	t := uint32(ticks(now))
-	slots := make([]digestSlot, m.slots.top.Load())
-	for s := range slots {
-		if key, horizon, ok := of(state.Slot(s)); ok {
-			slots[s] = digestSlot{key: key, soonest: m.minSharedDeadline(horizon, t), ok: true}
+	backends := make([]digestBackend, m.backends.top.Load())
+	for s := range backends {
+		if key, horizon, ok := of(state.BackendNumber(s)); ok {
+			backends[s] = digestBackend{key: key, soonest: m.minSharedDeadline(horizon, t), ok: true}
 		}
 	}
 	for from := uint32(1); from != 0; {
-		from = m.digestPiece(d, from, slots)
+		from = m.digestPiece(d, from, backends)
 	}
 }
 
-type digestSlot struct {
+type digestBackend struct {
 	key     uint64
 	soonest uint32 // deadline that counts
 	ok      bool
@@ -279,7 +279,7 @@ type digestSlot struct {
 
 // digestPiece adds the entries from the given one to the end of its chunk, and
 // returns the next one, 0 at the end.
-func (m *Map) digestPiece(d *Digest, from uint32, slots []digestSlot) (next uint32) {
+func (m *Map) digestPiece(d *Digest, from uint32, backends []digestBackend) (next uint32) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	end := min(from|chunkMask+1, m.entries.used)
@@ -289,10 +289,10 @@ func (m *Map) digestPiece(d *Digest, from uint32, slots []digestSlot) (next uint
 			continue // free
 		}
 		in := m.incs.at(uint32(e.inc))
-		if in.dead || int(in.slot) >= len(slots) {
+		if in.dead || int(in.number) >= len(backends) {
 			continue
 		}
-		s := &slots[in.slot]
+		s := &backends[in.number]
 		if !s.ok || before(e.deadline, s.soonest) {
 			continue
 		}

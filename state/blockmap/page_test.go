@@ -15,7 +15,7 @@ import (
 
 // pull copies what from holds in the given buckets to to, as repair does: pages
 // become runs, which are merged without extending anything.
-func pull(to, from *Map, s state.Slot, b *Buckets, now time.Duration, limit int) (added int) {
+func pull(to, from *Map, s state.BackendNumber, b *Buckets, now time.Duration, limit int) (added int) {
 	var r Run
 	flush := func() {
 		added += merge(to, s, r, false, now)
@@ -159,10 +159,10 @@ func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
 	trunk := random(r, 100)
 	for i := range 300 {
 		chain := append(slices.Clone(trunk[:r.IntN(100)]), random(r, 1+r.IntN(200))...)
-		learn(a, state.Slot(i%7), chain, now)
+		learn(a, state.BackendNumber(i%7), chain, now)
 		now += time.Duration(r.IntN(3)) * tick
 	}
-	for s := range state.Slot(7) {
+	for s := range state.BackendNumber(7) {
 		pull(b, a, s, nil, now, 100)
 	}
 	ensure(t, b)
@@ -187,10 +187,10 @@ func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
 func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
 	longtest.SkipIfShort(t)
 	nodes := [2]*Map{testMap(t, time.Hour), testMap(t, time.Hour)}
-	const slots = 5
+	const backends = 5
 	repair := func(to, from *Map, now time.Duration) {
 		b, _ := digest(from, now).Diff(digest(to, now))
-		for s := range state.Slot(slots) {
+		for s := range state.BackendNumber(backends) {
 			pull(to, from, s, &b, now, 50)
 		}
 	}
@@ -206,7 +206,7 @@ func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
 			r := rand.New(rand.NewPCG(uint64(n), 9))
 			for i := range 400 {
 				now := time.Duration(i) * tick
-				s, chain := state.Slot(r.IntN(slots)), chains[r.IntN(len(chains))]
+				s, chain := state.BackendNumber(r.IntN(backends)), chains[r.IntN(len(chains))]
 				m.Learn(s, 0, chain[:1+r.IntN(len(chain))], now)
 				if r.IntN(10) == 0 {
 					m.Forget(s, chain, r.IntN(len(chain)))
@@ -233,10 +233,10 @@ func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
 	ensure(t, nodes[1])
 }
 
-// keyed names a slot's backend as the cluster does: by something that is the
+// keyed names a backend's backend as the cluster does: by something that is the
 // same on every node.
-func keyed(horizon time.Duration) func(state.Slot) (uint64, time.Duration, bool) {
-	return func(s state.Slot) (uint64, time.Duration, bool) {
+func keyed(horizon time.Duration) func(state.BackendNumber) (uint64, time.Duration, bool) {
+	return func(s state.BackendNumber) (uint64, time.Duration, bool) {
 		return uint64(s)*0x9E3779B97F4A7C15 + 1, horizon, true
 	}
 }
@@ -272,7 +272,7 @@ func TestDigestsAreEqualWhereTheSetsAre(t *testing.T) {
 		x := newModel(nil)
 		var all []telling
 		for range rapid.IntRange(0, 8).Draw(t, "runs") {
-			g := x.run(t, func(state.Slot, []uint64) int { return 0 })
+			g := x.run(t, func(state.BackendNumber, []uint64) int { return 0 })
 			g.r.Idle = min(g.r.Idle, 30*tick)
 			all = append(all, g)
 		}
@@ -345,7 +345,7 @@ func TestDigestLeavesOutWhatIsVoidOrNotAsked(t *testing.T) {
 	want := digest(m, 0)
 	learn(m, 2, []uint64{1, 3}, 0)
 	var got Digest
-	m.Digest(&got, 0, func(s state.Slot) (uint64, time.Duration, bool) {
+	m.Digest(&got, 0, func(s state.BackendNumber) (uint64, time.Duration, bool) {
 		key, horizon, _ := keyed(time.Hour)(s)
 		return key, horizon, s != 2
 	})

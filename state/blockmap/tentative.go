@@ -9,13 +9,12 @@ import (
 	"kvca/state"
 )
 
-// A chain is the block hashes of a prompt. A slot is a backend's number, and its generation counts how often it was voided, which means
-// that it lost its cache.
+// A chain is the block hashes of a prompt. A backend's generation counts how often it was voided, which means that it lost its cache.
 
 // tentative keeps the blocks of requests that are routed but not yet answered, in a radix tree.
 // Adding or removing a chain takes one step for each branch on its way, not one for each block.
 type tentative struct {
-	pairs   atomic.Int64 // of a block and a slot; a walk of an empty table takes no lock
+	pairs   atomic.Int64 // of a block and a backend; a walk of an empty table takes no lock
 	dropped atomic.Uint64
 
 	mu       sync.RWMutex // guards all below
@@ -32,7 +31,7 @@ type tentative struct {
 // segment is a run of blocks that the same requests have.
 type segment struct {
 	hashes   []uint64
-	holders  []tentativeHolder // sorted by slot
+	holders  []tentativeHolder // sorted by backend number
 	requests uint32
 }
 
@@ -42,13 +41,13 @@ type edge struct {
 	first  uint64
 }
 
-// tentativeHolder is a slot that is going to hold a segment.
+// tentativeHolder is a backend that is going to hold a segment.
 type tentativeHolder struct {
-	generation uint32 // low bits of the slot's, as of live
-	// live counts the requests of the slot's generation, stale those that were
-	// under way when the slot was voided: they still have to be taken back.
+	generation uint32 // low bits of the backend's, as of live
+	// live counts the requests of the backend's generation, stale those that were
+	// under way when the backend was voided: they still have to be taken back.
 	live, stale uint32
-	slot        state.Slot
+	number      state.BackendNumber
 }
 
 const (
@@ -64,7 +63,7 @@ const (
 )
 
 // add counts a request of s on path, and returns for how many leading blocks there was room.
-func (t *tentative) add(root *segment, path []uint64, s state.Slot, generation uint32) (done int) {
+func (t *tentative) add(root *segment, path []uint64, s state.BackendNumber, generation uint32) (done int) {
 	root.requests++
 	for parent := root; done < len(path); {
 		seg := t.ensureSegment(parent, path[done:])
@@ -148,14 +147,14 @@ func (t *tentative) splitSegment(at edge, tail *segment, n int) *segment {
 	return head
 }
 
-func (seg *segment) findHolder(s state.Slot) (index int, found bool) {
-	return slices.BinarySearchFunc(seg.holders, s, func(h tentativeHolder, s state.Slot) int { return cmp.Compare(h.slot, s) })
+func (seg *segment) findHolder(s state.BackendNumber) (index int, found bool) {
+	return slices.BinarySearchFunc(seg.holders, s, func(h tentativeHolder, s state.BackendNumber) int { return cmp.Compare(h.number, s) })
 }
 
-func (t *tentative) addHolder(seg *segment, s state.Slot, generation uint32) {
+func (t *tentative) addHolder(seg *segment, s state.BackendNumber, generation uint32) {
 	i, found := seg.findHolder(s)
 	if !found {
-		seg.holders = slices.Insert(seg.holders, i, tentativeHolder{slot: s})
+		seg.holders = slices.Insert(seg.holders, i, tentativeHolder{number: s})
 		t.bytes += bytesPerHolder
 		t.pairs.Add(int64(len(seg.hashes)))
 	}
@@ -164,7 +163,7 @@ func (t *tentative) addHolder(seg *segment, s state.Slot, generation uint32) {
 	seg.requests++
 }
 
-// renew moves the live requests to stale if the slot was voided.
+// renew moves the live requests to stale if the backend was voided.
 func (h *tentativeHolder) renew(generation uint32) {
 	if h.generation != generation {
 		h.stale += h.live
@@ -174,7 +173,7 @@ func (h *tentativeHolder) renew(generation uint32) {
 }
 
 // remove undoes add for the blocks that it counted.
-func (t *tentative) remove(root *segment, path []uint64, s state.Slot, generation uint32) {
+func (t *tentative) remove(root *segment, path []uint64, s state.BackendNumber, generation uint32) {
 	root.requests--
 	for parent := root; len(path) > 0; {
 		at := edge{parent, path[0]}
@@ -192,7 +191,7 @@ func (t *tentative) remove(root *segment, path []uint64, s state.Slot, generatio
 }
 
 // removeHolder removes one request of s. Stale requests go first, since they began earlier.
-func (t *tentative) removeHolder(seg *segment, s state.Slot, generation uint32) {
+func (t *tentative) removeHolder(seg *segment, s state.BackendNumber, generation uint32) {
 	i, found := seg.findHolder(s)
 	if !found {
 		return

@@ -16,7 +16,7 @@ func TestTentativeLocationsCountInExpectedOnly(t *testing.T) {
 		t.Fatal("not recorded")
 	}
 	w := walk(m, chain, 0)
-	if w.Divergence != 2 || !slices.Equal(w.Replicas, []state.Slot{1}) || w.Matched(1) != 2 || w.Matched(2) != 0 {
+	if w.Divergence != 2 || !slices.Equal(w.Replicas, []state.BackendNumber{1}) || w.Matched(1) != 2 || w.Matched(2) != 0 {
 		t.Errorf("tentative locations count as learned: %+v", w)
 	}
 	if w.Expected(1) != 4 || w.Expected(2) != 3 || len(w.Holders()) != 2 {
@@ -99,7 +99,7 @@ func TestRequestsUnderWayCountAsContinuations(t *testing.T) {
 	m := testMap(t, time.Minute)
 	chains := [][]uint64{{1, 2, 10}, {1, 2, 11}, {1, 2, 12}, {1, 2}, {1, 20}}
 	for i, chain := range chains {
-		if !m.Expect(state.Slot(i%2), chain) {
+		if !m.Expect(state.BackendNumber(i%2), chain) {
 			t.Fatal("no room")
 		}
 	}
@@ -107,7 +107,7 @@ func TestRequestsUnderWayCountAsContinuations(t *testing.T) {
 		t.Errorf("fan-out is %v while five requests are under way", w.Fan)
 	}
 	for i, chain := range chains {
-		m.Unexpect(state.Slot(i%2), chain)
+		m.Unexpect(state.BackendNumber(i%2), chain)
 	}
 	if w := walk(m, []uint64{1, 2, 10, 100}, 0); !slices.Equal(w.Fan, []uint32{1, 1, 1, 1}) {
 		t.Errorf("fan-out is %v after they have ended", w.Fan)
@@ -123,7 +123,7 @@ func TestSuffixCountsForChainsThatReachIt(t *testing.T) {
 	if w.Expected(1) != 4 || w.Expected(2) != 4 || w.Divergence != 0 || !slices.Equal(w.Fan, []uint32{3, 3, 3, 3, 1}) {
 		t.Errorf("want 4 expected blocks on each of three slots, got %+v", w)
 	}
-	if got := walk(m, []uint64{1, 2, 8}, 0).Holders(); !slices.Equal(got, []state.Slot{3}) {
+	if got := walk(m, []uint64{1, 2, 8}, 0).Holders(); !slices.Equal(got, []state.BackendNumber{3}) {
 		t.Errorf("a chain that leaves before the suffixes has the holders %v, want 3", got)
 	}
 	ensure(t, m)

@@ -7,9 +7,9 @@ import (
 	"kvca/state"
 )
 
-// This file finds which backends hold how much of a chain, the block hashes of a prompt. A location says that one backend holds one
-// block. It is tentative while its request is not answered, and void once the backend has lost its cache. A slot is a backend's number. A
-// block's fan-out counts the different blocks that have followed it.
+// This file finds which backends hold how much of a chain, the block hashes of a prompt. A location says that one backend holds one block.
+// It is tentative while its request is not answered, and void once the backend has lost its cache. A block's fan-out counts the different
+// blocks that have followed it.
 //
 // Each location is an entry. A block's first entry also stands for the block, counts its locations, and links the others by more. An
 // entry's inc names an incarnation: one backend's locations between two losses of its cache. All those of a dead incarnation are void.
@@ -26,7 +26,7 @@ type Walk struct {
 	Divergence int
 	// Replicas are the unexpired locations of the block before the divergence
 	// point, in no order.
-	Replicas []state.Slot
+	Replicas []state.BackendNumber
 	// Fan[i] is the largest fan-out at or after block i among the known blocks of the chain, at
 	// least 1. Requests in flight that diverge from the chain after a block count as its children
 	// too.
@@ -34,15 +34,15 @@ type Walk struct {
 	// Idle is how long the deepest known block has been unused, at the first of its locations.
 	Idle time.Duration
 
-	holders []state.Slot
-	slots   []depth
-	epoch   uint32 // a depth of another epoch is of another walk
-	path    []step
+	holders  []state.BackendNumber
+	backends []depth
+	epoch    uint32 // a depth of another epoch is of another walk
+	path     []step
 
 	tentative tentativeMatches
 }
 
-// depth is how many leading blocks one slot holds.
+// depth is how many leading blocks one backend holds.
 type depth struct {
 	epoch, matched, expected uint32
 }
@@ -56,45 +56,45 @@ type step struct {
 }
 
 // Matched is how many leading blocks of the chain s holds.
-func (w *Walk) Matched(s state.Slot) int {
-	if int(s) < len(w.slots) && w.slots[s].epoch == w.epoch {
-		return int(w.slots[s].matched)
+func (w *Walk) Matched(s state.BackendNumber) int {
+	if int(s) < len(w.backends) && w.backends[s].epoch == w.epoch {
+		return int(w.backends[s].matched)
 	}
 	return 0
 }
 
 // Expected is how many leading blocks of the chain s holds or will hold once it has answered its
 // requests in flight.
-func (w *Walk) Expected(s state.Slot) int {
-	if int(s) < len(w.slots) && w.slots[s].epoch == w.epoch {
-		return int(w.slots[s].expected)
+func (w *Walk) Expected(s state.BackendNumber) int {
+	if int(s) < len(w.backends) && w.backends[s].epoch == w.epoch {
+		return int(w.backends[s].expected)
 	}
 	return 0
 }
 
-// Holders are the slots with Expected above 0, each once, in no order.
-func (w *Walk) Holders() []state.Slot { return w.holders }
+// Holders are the backends with Expected above 0, each once, in no order.
+func (w *Walk) Holders() []state.BackendNumber { return w.holders }
 
 func (w *Walk) reset() {
 	w.Divergence, w.Idle = 0, 0
 	w.Replicas, w.holders, w.path = w.Replicas[:0], w.holders[:0], w.path[:0]
 	w.epoch++
 	if w.epoch == 0 {
-		clear(w.slots)
+		clear(w.backends)
 		w.epoch = 1
 	}
 }
 
-// fit makes room for every slot there is.
+// fit makes room for every backend there is.
 func (w *Walk) fit(top uint32) {
-	if n := int(top) - len(w.slots); n > 0 {
-		w.slots = append(w.slots, make([]depth, n)...)
+	if n := int(top) - len(w.backends); n > 0 {
+		w.backends = append(w.backends, make([]depth, n)...)
 	}
 }
 
 // addHolder notes that s holds the first n blocks; the deepest is noted first.
-func (w *Walk) addHolder(s state.Slot, n int) {
-	if d := &w.slots[s]; d.epoch != w.epoch {
+func (w *Walk) addHolder(s state.BackendNumber, n int) {
+	if d := &w.backends[s]; d.epoch != w.epoch {
 		*d = depth{epoch: w.epoch, matched: uint32(n), expected: uint32(n)}
 		w.holders = append(w.holders, s)
 	}
@@ -120,7 +120,7 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	t := uint32(ticks(now))
 	w.reset()
 	// Tentative locations come first: a chain that is learned meanwhile is then in one of the two.
-	m.tentative.match(chain, &w.tentative, &m.slots)
+	m.tentative.match(chain, &w.tentative, &m.backends)
 	m.mu.RLock()
 	for rest := chain; len(rest) > 0; {
 		n := min(len(rest), walkPiece)
@@ -132,7 +132,7 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 			m.mu.RLock()
 		}
 	}
-	w.fit(m.slots.top.Load()) // in the last hold of the lock: there may be new ones
+	w.fit(m.backends.top.Load()) // in the last hold of the lock: there may be new ones
 	m.ascend(chain, t, w)
 	if w.Divergence > 0 {
 		w.Idle = time.Duration(m.idle(m.entries.at(w.path[w.Divergence-1].entry).deadline, t)) << tickBits
@@ -216,7 +216,7 @@ func (m *Map) visit(hash uint64, i int, now uint32, w *Walk) (again bool) {
 		case expired(e.deadline, now):
 			again = true
 		default:
-			w.addHolder(in.slot, i+1)
+			w.addHolder(in.number, i+1)
 		}
 		if e.more == 0 {
 			return again
@@ -229,27 +229,29 @@ func (m *Map) visit(hash uint64, i int, now uint32, w *Walk) (again bool) {
 // If the whole chain does not fit into the tentative table, it records nothing and returns false:
 // Unexpect must then not be called. Tentative locations count in Walk.Expected and, as
 // continuations, in Walk.Fan, and nowhere else.
-func (m *Map) Expect(s state.Slot, chain []uint64) bool {
+func (m *Map) Expect(s state.BackendNumber, chain []uint64) bool {
 	return m.expect(&m.tentative.chains, s, chain)
 }
 
-// Unexpect undoes one Expect that returned true. It must be called even if the slot was voided in
+// Unexpect undoes one Expect that returned true. It must be called even if the backend was voided in
 // between.
-func (m *Map) Unexpect(s state.Slot, chain []uint64) { m.unexpect(&m.tentative.chains, s, chain) }
+func (m *Map) Unexpect(s state.BackendNumber, chain []uint64) {
+	m.unexpect(&m.tentative.chains, s, chain)
+}
 
 // ExpectSuffix is Expect for a chain of which only the end is known. A walk that reaches the first
 // block of suffix expects s to hold all blocks before that one too.
-func (m *Map) ExpectSuffix(s state.Slot, suffix []uint64) bool {
+func (m *Map) ExpectSuffix(s state.BackendNumber, suffix []uint64) bool {
 	return m.expect(&m.tentative.suffixes, s, suffix)
 }
 
 // UnexpectSuffix undoes one ExpectSuffix that returned true.
-func (m *Map) UnexpectSuffix(s state.Slot, suffix []uint64) {
+func (m *Map) UnexpectSuffix(s state.BackendNumber, suffix []uint64) {
 	m.unexpect(&m.tentative.suffixes, s, suffix)
 }
 
-func (m *Map) expect(root *segment, s state.Slot, path []uint64) bool {
-	st := m.slots.make(s)
+func (m *Map) expect(root *segment, s state.BackendNumber, path []uint64) bool {
+	st := m.backends.make(s)
 	t := &m.tentative
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -262,22 +264,22 @@ func (m *Map) expect(root *segment, s state.Slot, path []uint64) bool {
 	return done == len(path)
 }
 
-func (m *Map) unexpect(root *segment, s state.Slot, path []uint64) {
+func (m *Map) unexpect(root *segment, s state.BackendNumber, path []uint64) {
 	t := &m.tentative
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.remove(root, path, s, uint32(m.slots.generation(s)))
+	t.remove(root, path, s, uint32(m.backends.generation(s)))
 }
 
 // tentativeMatches is what the tentative table has of one chain.
 type tentativeMatches struct {
-	holders  []slotMatch
+	holders  []backendMatch
 	branches []branch
 }
 
-// slotMatch says that a slot is going to hold so many leading blocks.
-type slotMatch struct {
-	slot   state.Slot
+// backendMatch says that a backend is going to hold so many leading blocks.
+type backendMatch struct {
+	number state.BackendNumber
 	blocks uint32
 }
 
@@ -288,7 +290,7 @@ type branch struct {
 }
 
 // match looks chain up and overwrites found.
-func (t *tentative) match(chain []uint64, found *tentativeMatches, slots *slots) {
+func (t *tentative) match(chain []uint64, found *tentativeMatches, backends *backendTable) {
 	found.holders = found.holders[:0]
 	found.branches = found.branches[:0]
 	if t.pairs.Load() == 0 || len(chain) == 0 {
@@ -296,19 +298,19 @@ func (t *tentative) match(chain []uint64, found *tentativeMatches, slots *slots)
 	}
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	t.matchFrom(&t.chains, chain, 0, found, slots)
+	t.matchFrom(&t.chains, chain, 0, found, backends)
 	if t.suffixes.requests == 0 {
 		return
 	}
 	for i, hash := range chain {
 		if t.starts[hash%startBuckets] > 0 {
-			t.matchFrom(&t.suffixes, chain, i, found, slots)
+			t.matchFrom(&t.suffixes, chain, i, found, backends)
 		}
 	}
 }
 
 // matchFrom follows chain[depth:] down from root.
-func (t *tentative) matchFrom(root *segment, chain []uint64, depth int, found *tentativeMatches, slots *slots) {
+func (t *tentative) matchFrom(root *segment, chain []uint64, depth int, found *tentativeMatches, backends *backendTable) {
 	for seg := t.segments[edge{root, chain[depth]}]; seg != nil; {
 		common := commonPrefix(seg.hashes, chain[depth:])
 		depth += common
@@ -322,27 +324,27 @@ func (t *tentative) matchFrom(root *segment, chain []uint64, depth int, found *t
 		}
 		if leaving > 0 { // otherwise the next segment has the same holders
 			found.branches = append(found.branches, branch{depth, leaving})
-			found.addHolders(seg, depth, slots)
+			found.addHolders(seg, depth, backends)
 		}
 		seg = next
 	}
 }
 
-func (f *tentativeMatches) addHolders(seg *segment, blocks int, slots *slots) {
+func (f *tentativeMatches) addHolders(seg *segment, blocks int, backends *backendTable) {
 	for _, h := range seg.holders {
-		if h.live > 0 && h.generation == uint32(slots.generation(h.slot)) {
-			f.holders = append(f.holders, slotMatch{h.slot, uint32(blocks)})
+		if h.live > 0 && h.generation == uint32(backends.generation(h.number)) {
+			f.holders = append(f.holders, backendMatch{h.number, uint32(blocks)})
 		}
 	}
 }
 
-// addTentativeHolders notes the slots that are going to hold leading blocks.
+// addTentativeHolders notes the backends that are going to hold leading blocks.
 func (w *Walk) addTentativeHolders() {
 	for _, h := range w.tentative.holders {
-		d := &w.slots[h.slot]
+		d := &w.backends[h.number]
 		if d.epoch != w.epoch {
 			*d = depth{epoch: w.epoch}
-			w.holders = append(w.holders, h.slot)
+			w.holders = append(w.holders, h.number)
 		}
 		d.expected = max(d.expected, h.blocks)
 	}

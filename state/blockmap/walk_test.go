@@ -19,7 +19,7 @@ func TestLongWalkMeetsNewBackends(t *testing.T) {
 		learn(m, 0, chain, 0)
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			for s := range state.Slot(300) {
+			for s := range state.BackendNumber(300) {
 				m.Expect(s, chain[:20])
 				learn(m, s, chain[:20], 0)
 			}

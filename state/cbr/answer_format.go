@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// This file places an answer's format and the choice of tools. Most engines make a grammar of them and leave the prompt alone, so five
+// This file positions an answer's format and the choice of tools. Most engines make a grammar of them and leave the prompt alone, so five
 // questions about one document share its cache, whatever their JSON schemas. These members therefore stand behind the messages, except
 // for the models that are known to render them.
 

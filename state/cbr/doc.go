@@ -120,7 +120,7 @@
 // The output is at most twice the body and a few bytes, besides what 256 pieces of media
 // have for their tokens (at most 4 MiB); scratch is in proportion
 // to the body: besides the output, 12 bytes for each member of the objects around the
-// place being read, and some 30 more where they have to be put in order.
+// position being read, and some 30 more where they have to be put in order.
 // Arrays and objects nest at most MaxDepth deep. Time is linear in the body, but
 // for the sorting of members. An Encoder keeps scratch of up to a few megabytes
 // and does not allocate for ordinary requests once it is warm.

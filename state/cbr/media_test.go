@@ -11,7 +11,7 @@ func photo(size int, fill string) string {
 	return "data:image/jpeg;base64," + strings.Repeat(fill, size/len(fill))
 }
 
-// mediaBodies are requests with one piece of media, %s, in every place where clients put one.
+// mediaBodies are requests with one piece of media, %s, in every position where clients put one.
 var mediaBodies = []struct {
 	ep   Endpoint
 	kind mediaKind

@@ -56,7 +56,7 @@ func (e *Encoder) beginMember() bool {
 	return true
 }
 
-// endMember closes the member at that place, the last one open, after its value.
+// endMember closes the member at that position, the last one open, after its value.
 func (e *Encoder) endMember(at int) *member {
 	m := &e.members[at]
 	m.end = uint32(len(e.out))

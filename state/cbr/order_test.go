@@ -49,7 +49,7 @@ func TestToolsAndSystemTextStandAsTheModelPrintsThem(t *testing.T) {
 }
 
 // Where a model prints the system text first, appending messages still changes nothing
-// before their place, whatever the first message is.
+// before their position, whatever the first message is.
 func TestAppendingKeepsThePlaceOfTools(t *testing.T) {
 	const tools = `"tools":["TOOLS"],"model":"gpt-oss"`
 	for _, list := range [][]string{

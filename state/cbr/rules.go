@@ -146,21 +146,21 @@ func checkIn(name string, options *Options) error {
 	return nil
 }
 
-// place is where a top-level member stands in the CBR.
-type place uint8
+// position is where a top-level member stands in the CBR.
+type position uint8
 
 const (
-	outside place = iota // nowhere: it can't change the prompt
-	before               // before the messages
-	behind               // behind them
+	outside position = iota // nowhere: it can't change the prompt
+	before                  // before the messages
+	behind                  // behind them
 	// These two are before the messages if the model renders answers' formats.
 	answerFormat // else behind them
 	nestedFormat // else its member "format" is behind them, and the others are before
 )
 
-// placeOf returns a member's position by its name alone. Encoder.placeOf adds the exceptions that
+// positionOf returns a member's position by its name alone. Encoder.positionOf adds the exceptions that
 // depend on the request.
-func (r *Rules) placeOf(name []byte, ep Endpoint) place {
+func (r *Rules) positionOf(name []byte, ep Endpoint) position {
 	if r != nil {
 		switch {
 		case r.out.has(name):

@@ -177,7 +177,7 @@ func TestLastOfDuplicateMembersCounts(t *testing.T) {
 	wantSame(t, Chat, withMessages(userSays(`"b"`)), withMessages(`{"role":"system","content":"a","content":"b","role":"user"}`))
 	wantSame(t, Chat, withMessages(userSays(`"b"`)), withMessages(userSays(`[{"type":"x","type":"text","text":1,"text":"b"}]`)))
 	wantSame(t, Chat, withMessages(`{"role":"user"}`), withMessages(`{"role":"user","content":"a","content":null}`))
-	// As in a Python dictionary, a key keeps the place where it stood first.
+	// As in a Python dictionary, a key keeps the position where it stood first.
 	wantSame(t, Chat, chatWith(`,"tools":[{"a":3,"b":2}]`), chatWith(`,"tools":[{"a":1,"b":2,"a":3}]`))
 	wantDifferent(t, Chat, chatWith(`,"tools":[{"b":2,"a":3}]`), chatWith(`,"tools":[{"a":1,"b":2,"a":3}]`))
 	wantSame(t, Chat, chatWith(`,"tools":{"a":{"x":2},"b":null}`), chatWith(`,"tools":{"a":{"x":1},"b":{"a":1},"a":{"x":1,"x":2},"b":null}`))

@@ -111,7 +111,7 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schema
 			out.writePlain(e.swap)
 			continue
 		}
-		switch e.placeOf(rules, model, name, value) {
+		switch e.positionOf(rules, model, name, value) {
 		case before:
 			switch string(name) {
 			case "tools":
@@ -133,9 +133,9 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schema
 	return l
 }
 
-// placeOf returns a member's position. Some members that are normally left out are included when
+// positionOf returns a member's position. Some members that are normally left out are included when
 // they do change the prompt. It never returns answerFormat, and nestedFormat only for an object.
-func (e *Encoder) placeOf(rules *Rules, model string, name, value []byte) place {
+func (e *Encoder) positionOf(rules *Rules, model string, name, value []byte) position {
 	changes := false
 	switch string(name) {
 	case "max_tokens", "max_completion_tokens":
@@ -146,7 +146,7 @@ func (e *Encoder) placeOf(rules *Rules, model string, name, value []byte) place 
 	if changes && !rules.forcesOut(name) {
 		return before
 	}
-	switch at := rules.placeOf(name, e.endpoint); {
+	switch at := rules.positionOf(name, e.endpoint); {
 	case at != answerFormat && at != nestedFormat:
 		return at
 	case at == nestedFormat && value[0] != tagObject, e.templateOf(model).rendersFormats: // SGLang's /generate has its prompt in text

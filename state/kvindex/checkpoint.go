@@ -105,12 +105,12 @@ func (s *Source) SetCheckpoint(hash uint64, on bool) {
 // setCheckpointOf finds the key of the engine's hash in known, and sets its checkpoint. pageOne returns that block if the source holds it,
 // and else nothing. The change is kept for the watcher, if there is one. feed and mu are held.
 func (s *Source) setCheckpointOf(hash uint64, on bool) {
-	place, ok := s.known.find(s.x.mix(hash))
+	position, ok := s.known.find(s.x.mix(hash))
 	if !ok {
 		return
 	}
 	var scratch [1]Held
-	for _, h := range s.pageOne(s.known.val(place).key(), scratch[:0]) {
+	for _, h := range s.pageOne(s.known.val(position).key(), scratch[:0]) {
 		s.setCheckpoint(h.Key, on)
 		if s.watch != nil {
 			h.HitEnd = s.checkpoints.hitEnd(h.Key)

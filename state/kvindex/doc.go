@@ -18,7 +18,7 @@
 // # Data
 //
 // There are two kinds of table, both of type table: open addressing with entries in the order of
-// their hashes, which grows and shrinks by 64 places at a time, so that no lock is held for a whole
+// their hashes, which grows and shrinks by 64 positions at a time, so that no lock is held for a whole
 // rehash. Memory comes in chunks of 256 entries that count against one bound.
 //
 //   - Of each source: the engine's hash -> key and copies in each tier, 20 bytes.

@@ -11,9 +11,9 @@ import (
 	"kvca/state/chain"
 )
 
-// This file has the KV index, which knows the blocks that engines report, with its listing and the sweep that frees its memory. A source
-// is the cache of one rank of a backend. An entry names its sources by number, in groups of 48. A source that is reset or closed leaves a
-// dead number, which the sweep takes out of all entries. A Slot is a backend's number, and a place is a position in a hash table.
+// This file has the KV index, which knows the blocks that engines report, with its listing and the sweep that frees its memory. A source is
+// the cache of one rank of a backend. An entry names its sources by number, in groups of 48. A source that is reset or closed leaves a dead
+// number, which the sweep takes out of all entries.
 //
 // A block's entries lie side by side in its shard's table, under the same hash. The first is its "head", with one source and the block's
 // first two tokens (the sample). Each further one is a group, with one bit for each source. A tier is where a source keeps the block, such
@@ -107,7 +107,7 @@ func (x *Index) rotateKey(key uint64) uint64 { return key<<x.shardBits | key>>(6
 func (x *Index) keyOf(hash uint64) uint64 { return hash>>x.shardBits | hash<<(64-x.shardBits) }
 
 // HasLiveSource reports whether a live source of a backend exists.
-func (x *Index) HasLiveSource(s state.Slot) bool { return x.view.Load().hasLiveSource(s) }
+func (x *Index) HasLiveSource(s state.BackendNumber) bool { return x.view.Load().hasLiveSource(s) }
 
 // Stats is what an index has.
 type Stats struct {
@@ -172,7 +172,7 @@ func (s *Source) Stats() SourceStats {
 // Filter chooses blocks; its zero value chooses all.
 type Filter struct {
 	Model string // empty: of any
-	Slot  state.Slot
+	Slot  state.BackendNumber
 	// BySlot and ByTier enable filtering by Slot and Tier.
 	BySlot bool
 	Tier   Tier
@@ -227,12 +227,12 @@ func (x *Index) List(f Filter, cursor uint64, limit int, dst []Block) ([]Block, 
 
 // block reads a block, under the lock; false where no holder is chosen.
 func (s *shard) block(hash uint64, all []*Source, f *Filter) (b Block, ok bool) {
-	place, _ := s.table.find(hash)
-	v := *s.table.val(place)
+	position, _ := s.table.find(hash)
+	v := *s.table.val(position)
 	b.add(headSource(v), headTiers(v), all, f)
 	sample := unpackSample(sampleOf(v))
-	for place++; s.table.hashAt(place) == hash; place++ {
-		v := *s.table.val(place)
+	for position++; s.table.hashAt(position) == hash; position++ {
+		v := *s.table.val(position)
 		for sources := v & groupSources; sources != 0; sources &= sources - 1 {
 			b.add(member(groupOf(v), bits.TrailingZeros64(sources)), groupTiers(v), all, f)
 		}
@@ -327,14 +327,14 @@ func (x *Index) retire(n sourceID) {
 }
 
 const (
-	// sweepStep is how many places a shard's lock is held for at most.
+	// sweepStep is how many positions a shard's lock is held for at most.
 	sweepStep = 64
-	// Each write sweeps so many places for each block, and one sweepStep for each event.
+	// Each write sweeps so many positions for each block, and one sweepStep for each event.
 	sweepPerBlock = 8
 	// maxShrinkSteps bounds the shrink steps after each sweep step. It is enough for a shard to reach
 	// its smallest size by the time the sweep leaves it.
 	maxShrinkSteps = 16
-	// sweepWhenFull is how many places a writer that finds no memory sweeps.
+	// sweepWhenFull is how many positions a writer that finds no memory sweeps.
 	sweepWhenFull = 1 << 14
 )
 
@@ -351,24 +351,24 @@ type sweeper struct {
 	hash  uint64 // where it goes on in the shard
 }
 
-// sweep goes over about so many places if there is anything to sweep for, and no other sweep is
+// sweep goes over about so many positions if there is anything to sweep for, and no other sweep is
 // running.
-func (x *Index) sweep(places int) {
+func (x *Index) sweep(positions int) {
 	if x.sweeper.due.Load() == 0 || !x.sweeper.mu.TryLock() {
 		return
 	}
 	defer x.sweeper.mu.Unlock()
-	for places > 0 && x.sweepOnce() {
-		places -= sweepStep
+	for positions > 0 && x.sweepOnce() {
+		positions -= sweepStep
 	}
 }
 
-// tidyPlaces is how many places one Tidy looks at: some tenths of a millisecond.
-const tidyPlaces = 1 << 16
+// tidyPositions is how many positions one Tidy looks at: some tenths of a millisecond.
+const tidyPositions = 1 << 16
 
 // Tidy frees memory of sources that were reset or closed. Events do so too, but none may come. Call
 // it about once a second.
-func (x *Index) Tidy() { x.sweep(tidyPlaces) }
+func (x *Index) Tidy() { x.sweep(tidyPositions) }
 
 // sweepAll goes on until nothing that is dead now is left.
 func (x *Index) sweepAll() {
@@ -461,19 +461,19 @@ func (s *shard) shrinkStep() bool {
 func (s *shard) sweep(from uint64, mask []uint64) (next uint64, more bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	place, ok := s.table.seek(from)
+	position, ok := s.table.seek(from)
 	for seen := 0; ok; {
-		hash := s.table.hashAt(place)
+		hash := s.table.hashAt(position)
 		if hash == 0 {
-			place, ok = s.table.seek(from)
+			position, ok = s.table.seek(from)
 			continue
 		}
 		if seen >= sweepStep {
 			return hash, true
 		}
-		seen += s.clean(place, hash, mask)
-		if s.table.hashAt(place) == hash {
-			for place++; s.table.hashAt(place) == hash; place++ {
+		seen += s.clean(position, hash, mask)
+		if s.table.hashAt(position) == hash {
+			for position++; s.table.hashAt(position) == hash; position++ {
 				seen++
 			}
 		}
@@ -484,10 +484,10 @@ func (s *shard) sweep(from uint64, mask []uint64) (next uint64, more bool) {
 	return 0, false
 }
 
-// clean takes the sources of the mask out of the block whose head is at place, and
+// clean takes the sources of the mask out of the block whose head is at position, and
 // returns how many entries it looked at.
-func (s *shard) clean(place, hash uint64, mask []uint64) (seen int) {
-	for p := place + 1; s.table.hashAt(p) == hash; seen++ {
+func (s *shard) clean(position, hash uint64, mask []uint64) (seen int) {
+	for p := position + 1; s.table.hashAt(p) == hash; seen++ {
 		v := s.table.val(p)
 		if g := groupOf(*v); g < uint64(len(mask)) {
 			if *v &^= mask[g]; *v&groupSources == 0 {
@@ -497,9 +497,9 @@ func (s *shard) clean(place, hash uint64, mask []uint64) (seen int) {
 		}
 		p++
 	}
-	n := headSource(*s.table.val(place))
+	n := headSource(*s.table.val(position))
 	if g := n.group(); g < uint64(len(mask)) && mask[g]&n.bit() != 0 {
-		s.removeHead(place, hash)
+		s.removeHead(position, hash)
 	}
 	return seen + 1
 }

@@ -21,8 +21,8 @@ func checkIndex(t failer, x *Index) {
 		s := &x.shards[i]
 		var entries []moved[uint64]
 		blocks, groups, holders := 0, map[uint64]bool{}, map[sourceID]bool{}
-		for place := range uint64(len(s.table.chunks)) << chunkBits {
-			at := s.table.at(place)
+		for position := range uint64(len(s.table.chunks)) << chunkBits {
+			at := s.table.at(position)
 			if at.hash() == 0 {
 				continue
 			}
@@ -235,7 +235,7 @@ func (w *world) check(t *rapid.T, r *Result) {
 	want := w.m.lookup(p)
 	for _, x := range []*Index{w.x, w.copied} {
 		x.Lookup(p, r)
-		for s := range state.Slot(8) {
+		for s := range state.BackendNumber(8) {
 			got, ok := r.Of(s)
 			got.BlockSize = 0 // the model does not say
 			match, heard := want[s]
@@ -253,7 +253,7 @@ func TestIndexIsWhatItsModelIs(t *testing.T) {
 		used := uint64(1)<<rapid.SampledFrom([]int{0, 30, groupSize - 3}).Draw(t, "used") - 1
 		w.x.ids.taken[0], w.copied.ids.taken[0] = used, used
 		for i := range rapid.IntRange(1, 30).Draw(t, "sources") {
-			w.open(t, Origin{Slot: state.Slot(i % 7), Rank: i / 7, Model: fmt.Sprint("m", i%2)})
+			w.open(t, Origin{Slot: state.BackendNumber(i % 7), Rank: i / 7, Model: fmt.Sprint("m", i%2)})
 			if rapid.IntRange(0, 3).Draw(t, "live") > 0 {
 				w.sources[i].SetLive(true)
 				w.copies[i].SetLive(true)

@@ -10,7 +10,7 @@ import (
 
 // This file finds how much of a prompt each source holds. A source is the cache of one rank of a backend, and a key is this index's own
 // hash of a block. A block's entries name its holders: the head has one, and each group has up to 48 with neighbouring numbers. A tier is
-// where a block lies, such as GPU or CPU memory. A slot is a backend's number, and a place is a position in a hash table.
+// where a block lies, such as GPU or CPU memory.
 //
 // A block's entries lie side by side in its shard's table, the head first. The head also has the block's first two tokens, in the bits of
 // sampleBoth. A checkpoint is a saved state at which a hit can end, in models with linear attention or a sliding window. For other models
@@ -88,10 +88,10 @@ func (x *Index) walkBatch(r *Result, keys []uint64) bool {
 	found := x.findAll(keys, &spots)
 	for i, key := range keys[:found] {
 		t, hash := &x.shards[key>>(64-x.shardBits)].table, x.rotateKey(key)
-		if r.walk.sameHolders(t, spots[i].place, hash) {
+		if r.walk.sameHolders(t, spots[i].position, hash) {
 			continue
 		}
-		r.walk.readHolders(t, spots[i].place, hash)
+		r.walk.readHolders(t, spots[i].position, hash)
 		if !r.walk.step(r) {
 			return false
 		}
@@ -103,11 +103,11 @@ func (x *Index) walkBatch(r *Result, keys []uint64) bool {
 func (x *Index) findAll(keys []uint64, spots *[batch]spot[uint64]) (found int) {
 	for i, key := range keys {
 		s, hash := x.shardOf(key)
-		place, ok := s.table.findNear(spots[i].place, hash)
+		position, ok := s.table.findNear(spots[i].position, hash)
 		if !ok {
 			return i
 		}
-		spots[i].place = place
+		spots[i].position = position
 	}
 	return len(keys)
 }
@@ -160,7 +160,7 @@ func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 // them a word. It is scratch that a Result keeps.
 type walk struct {
 	alive   []aliveGroup
-	at      []uint16           // by group: its place in alive, plus one
+	at      []uint16           // by group: its position in alive, plus one
 	lower   []lowerGroup       // sources that have the next block, but not on the GPU
 	last    []uint64           // entries of the previous block, if none of their sources is in lower
 	slow    [][Tiers - 1]int32 // by number: blocks whose fastest tier is not the GPU
@@ -200,20 +200,20 @@ func (w *walk) begin(f *family, numbers int) {
 	}
 }
 
-// sameHolders reports whether the next block, whose head is at a place, has the holders of the one
+// sameHolders reports whether the next block, whose head is at a position, has the holders of the one
 // before, as most blocks of a prompt do: the walk goes on with the same sources then. It is called
 // under the lock of the block's shard, like readHolders.
-func (w *walk) sameHolders(t *table[uint64], place, hash uint64) bool {
-	if len(w.last) == 0 || *t.val(place)&^sampleBoth != w.last[0] {
+func (w *walk) sameHolders(t *table[uint64], position, hash uint64) bool {
+	if len(w.last) == 0 || *t.val(position)&^sampleBoth != w.last[0] {
 		return false
 	}
 	for _, v := range w.last[1:] {
-		place++
-		if e := t.at(place); e.hash() != hash || e.val != v {
+		position++
+		if e := t.at(position); e.hash() != hash || e.val != v {
 			return false
 		}
 	}
-	if t.hashAt(place+1) == hash {
+	if t.hashAt(position+1) == hash {
 		return false
 	}
 	w.blocks++
@@ -221,13 +221,13 @@ func (w *walk) sameHolders(t *table[uint64], place, hash uint64) bool {
 }
 
 // readHolders reads the holders of the next block.
-func (w *walk) readHolders(t *table[uint64], place, hash uint64) {
-	v := *t.val(place)
+func (w *walk) readHolders(t *table[uint64], position, hash uint64) {
+	v := *t.val(position)
 	n := headSource(v)
 	w.addHolders(n.group(), n.bit(), headTiers(v))
 	w.last = append(w.last[:0], v&^sampleBoth)
-	for place++; ; place++ {
-		e := t.at(place)
+	for position++; ; position++ {
+		e := t.at(position)
 		if e.hash() != hash {
 			break
 		}
@@ -335,10 +335,10 @@ func (w *walk) end(r *Result) {
 type view struct {
 	families []family
 	sources  []sourceRef // by number
-	slots    []uint64    // a bit for each backend with a live source
-	layouts  []layout    // by slot
+	backends []uint64    // a bit for each backend with a live source
+	layouts  []layout    // by backend number
 	// ranks has the live ranks of each backend, sorted; nil where none has several.
-	ranks map[state.Slot][]int
+	ranks map[state.BackendNumber][]int
 }
 
 // layout describes the cache of a backend by one of its sources.
@@ -349,8 +349,8 @@ type layout struct {
 
 // sourceRef is the backend and rank that a sourceID stands for.
 type sourceRef struct {
-	slot state.Slot
-	rank int32
+	number state.BackendNumber
+	rank   int32
 	// hasSiblings says that the backend has further live ranks.
 	hasSiblings bool
 	checkpoints *checkpoints
@@ -371,8 +371,8 @@ type members struct {
 	sources uint64
 }
 
-func (v *view) hasLiveSource(s state.Slot) bool {
-	return int(s/64) < len(v.slots) && v.slots[s/64]>>(s%64)&1 != 0
+func (v *view) hasLiveSource(s state.BackendNumber) bool {
+	return int(s/64) < len(v.backends) && v.backends[s/64]>>(s%64)&1 != 0
 }
 
 // publishView makes a new view.
@@ -385,12 +385,12 @@ func (x *Index) publishView() {
 		if s == nil || !s.live {
 			continue
 		}
-		v.sources[n] = sourceRef{slot: s.origin.Slot, rank: int32(s.origin.Rank), checkpoints: &s.checkpoints}
+		v.sources[n] = sourceRef{number: s.origin.Slot, rank: int32(s.origin.Rank), checkpoints: &s.checkpoints}
 		severalRanks = severalRanks || v.hasLiveSource(s.origin.Slot)
-		for len(v.slots) <= int(s.origin.Slot/64) {
-			v.slots = append(v.slots, 0)
+		for len(v.backends) <= int(s.origin.Slot/64) {
+			v.backends = append(v.backends, 0)
 		}
-		v.slots[s.origin.Slot/64] |= 1 << (s.origin.Slot % 64)
+		v.backends[s.origin.Slot/64] |= 1 << (s.origin.Slot % 64)
 		if size := int(s.blockSize.Load()); size > 0 {
 			v.join(s, size, sourceID(n))
 			for len(v.layouts) <= int(s.origin.Slot) {
@@ -407,7 +407,7 @@ func (x *Index) publishView() {
 
 // listRanks fills ranks and marks the sources of backends that have several. Index.mu is held.
 func (v *view) listRanks(sources []*Source) {
-	v.ranks = make(map[state.Slot][]int)
+	v.ranks = make(map[state.BackendNumber][]int)
 	for _, s := range sources {
 		if s == nil || !s.live {
 			continue
@@ -418,7 +418,7 @@ func (v *view) listRanks(sources []*Source) {
 		}
 	}
 	for n := range v.sources {
-		v.sources[n].hasSiblings = len(v.ranks[v.sources[n].slot]) > 1
+		v.sources[n].hasSiblings = len(v.ranks[v.sources[n].number]) > 1
 	}
 }
 

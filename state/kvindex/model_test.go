@@ -218,8 +218,8 @@ func (m *modelSource) match(p *Prompt) (match Match) {
 }
 
 // lookup is the best match of each backend with a live source.
-func (m *model) lookup(p *Prompt) map[state.Slot]Match {
-	all := map[state.Slot]Match{}
+func (m *model) lookup(p *Prompt) map[state.BackendNumber]Match {
+	all := map[state.BackendNumber]Match{}
 	for _, s := range m.sources {
 		if !s.live {
 			continue

@@ -7,8 +7,8 @@ import (
 	"kvca/state/enginehash"
 )
 
-// A source is the cache of one rank of a backend, and a slot is a backend's number. A tier is where a block lies, such as GPU or CPU
-// memory. A checkpoint is a saved state at which a hit can end, in models with linear attention or a sliding window.
+// A source is the cache of one rank of a backend. A tier is where a block lies, such as GPU or CPU memory. A checkpoint is a saved state at
+// which a hit can end, in models with linear attention or a sliding window.
 
 // Match is how much of a prompt a backend holds.
 type Match struct {
@@ -32,7 +32,7 @@ type Match struct {
 // time.
 type Result struct {
 	view  *view
-	rows  []row // by slot
+	rows  []row // by backend number
 	stamp uint32
 	asOf  uint64 // Index.stores before the lookup
 	// byRank has the matches of all backends with several ranks.
@@ -55,7 +55,7 @@ type row struct {
 
 // Of is what a backend holds: that of its best rank. ok is false where the index
 // has no live source of it, and so knows nothing.
-func (r *Result) Of(s state.Slot) (m Match, ok bool) {
+func (r *Result) Of(s state.BackendNumber) (m Match, ok bool) {
 	if r.view == nil || !r.view.hasLiveSource(s) {
 		return Match{}, false
 	}
@@ -88,7 +88,7 @@ type sourceMatch struct {
 
 // AppendRanks appends a match for each live rank of a backend, by number. It appends nothing for
 // a backend with a single one.
-func (r *Result) AppendRanks(dst []RankMatch, s state.Slot) []RankMatch {
+func (r *Result) AppendRanks(dst []RankMatch, s state.BackendNumber) []RankMatch {
 	if r.view == nil || len(r.view.ranks[s]) < 2 {
 		return dst
 	}
@@ -97,7 +97,7 @@ func (r *Result) AppendRanks(dst []RankMatch, s state.Slot) []RankMatch {
 		dst = append(dst, RankMatch{Rank: rank})
 	}
 	for _, m := range r.byRank {
-		if m.slot == s {
+		if m.number == s {
 			at, _ := slices.BinarySearch(ranks, int(m.rank))
 			dst[from+at].Tokens = max(dst[from+at].Tokens, m.tokens)
 		}
@@ -119,13 +119,13 @@ func (r *Result) begin(x *Index) *view {
 // add notes what one source holds. The best of a backend counts: most tokens, most past its
 // checkpoint, least of them in slow tiers, then the lowest rank.
 func (r *Result) add(at sourceRef, tokens, pastCheckpoint int, slower [Tiers - 1]int32) {
-	for int(at.slot) >= len(r.rows) {
-		r.rows = append(r.rows, make([]row, int(at.slot)+1-len(r.rows))...)
+	for int(at.number) >= len(r.rows) {
+		r.rows = append(r.rows, make([]row, int(at.number)+1-len(r.rows))...)
 	}
 	if at.hasSiblings {
 		r.byRank = append(r.byRank, sourceMatch{at, tokens})
 	}
-	old := &r.rows[at.slot]
+	old := &r.rows[at.number]
 	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), past: int32(pastCheckpoint), slower: slower}
 	if old.stamp != r.stamp || now.better(old) {
 		*old = now

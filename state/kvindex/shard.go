@@ -5,13 +5,13 @@ import (
 	"sync"
 )
 
-// This file records which sources hold a block. A source is the cache of one rank of a backend. A tier is where it keeps the block, such
-// as GPU or CPU memory. A place is a position in the shard's hash table.
+// This file records which sources hold a block. A source is the cache of one rank of a backend. A tier is where it keeps the block, such as
+// GPU or CPU memory.
 
 // A block's holders are entries of its shard's table, side by side under its key.
 // The first is its head: one holder, and the block's first two tokens. Every other
 // is a group: up to 48 holders whose numbers are neighbours and that have the block
-// in the same tiers, one bit each. A holder is in one place only. So a block costs one
+// in the same tiers, one bit each. A holder is in one position only. So a block costs one
 // entry where one source has it, two where two have it, and one in 48 where all have
 // it in the same tiers.
 //
@@ -78,7 +78,7 @@ func unpackSample(s uint64) [2]uint32 {
 // bits, so that the bits that differ come first and the order is that of the keys. Its size is a
 // multiple of a cache line's, so that no shard's lock is on the line of another's.
 type shard struct {
-	mu     sync.Mutex // held for at most sweepStep places, and by lookups for a batch of blocks
+	mu     sync.Mutex // held for at most sweepStep positions, and by lookups for a batch of blocks
 	table  table[uint64]
 	blocks int
 }
@@ -89,8 +89,8 @@ type shard struct {
 func (s *shard) setHolder(hash uint64, n sourceID, keep, add uint8, sample uint64) (before, after uint8, ok bool) {
 	s.table.loose = s.table.n >= looseEntries*s.blocks
 	room := keep|add == 0 || s.table.reserve()
-	head, place := s.locate(hash, n)
-	if place == nowhere {
+	head, position := s.locate(hash, n)
+	if position == nowhere {
 		if add == 0 {
 			return 0, 0, true
 		}
@@ -99,34 +99,34 @@ func (s *shard) setHolder(hash uint64, n sourceID, keep, add uint8, sample uint6
 		}
 		return 0, add, true
 	}
-	before = entryTiers(*s.table.val(place))
+	before = entryTiers(*s.table.val(position))
 	after = before&keep | add
-	if place == head {
-		s.changeHead(place, hash, after, sample)
+	if position == head {
+		s.changeHead(position, hash, after, sample)
 		return before, after, true
 	}
-	after, ok = s.move(head, place, hash, n, after, room)
+	after, ok = s.move(head, position, hash, n, after, room)
 	return before, after, ok
 }
 
 // changeHead sets the tiers of a block's head.
-func (s *shard) changeHead(place, hash uint64, tiers uint8, sample uint64) {
-	v := s.table.val(place)
+func (s *shard) changeHead(position, hash uint64, tiers uint8, sample uint64) {
+	v := s.table.val(position)
 	if sampleOf(*v) == 0 {
 		*v |= sample // a store without tokens came first
 	}
 	*v = *v&^(0xf<<tiersAt) | uint64(tiers)<<tiersAt
 	if tiers == 0 {
-		s.removeHead(place, hash)
+		s.removeHead(position, hash)
 		s.table.shrinkStep()
 	}
 }
 
-// move transfers a source from the group at place to the group of its new tiers, if any, and
+// move transfers a source from the group at position to the group of its new tiers, if any, and
 // returns its resulting tiers. Without memory, it stays if it was only gaining tiers and is removed
 // otherwise.
-func (s *shard) move(head, place, hash uint64, n sourceID, tiers uint8, room bool) (after uint8, ok bool) {
-	v := s.table.val(place)
+func (s *shard) move(head, position, hash uint64, n sourceID, tiers uint8, room bool) (after uint8, ok bool) {
+	v := s.table.val(position)
 	before, alone := groupTiers(*v), *v&groupSources == n.bit()
 	if tiers == before {
 		return before, true
@@ -142,16 +142,16 @@ func (s *shard) move(head, place, hash uint64, n sourceID, tiers uint8, room boo
 		}
 		tiers, ok = 0, false
 	}
-	s.leave(place, n)
+	s.leave(position, n)
 	s.table.shrinkStep()
 	return tiers, ok
 }
 
-// leave takes a source out of the group at a place, which goes if it was the last.
-func (s *shard) leave(place uint64, n sourceID) {
-	v := s.table.val(place)
+// leave takes a source out of the group at a position, which goes if it was the last.
+func (s *shard) leave(position uint64, n sourceID) {
+	v := s.table.val(position)
 	if *v &^= n.bit(); *v&groupSources == 0 {
-		s.table.remove(place)
+		s.table.remove(position)
 	}
 }
 
@@ -160,12 +160,12 @@ func (s *shard) leave(place uint64, n sourceID) {
 // more memory than a block's only holder does.
 const looseEntries = 4
 
-// nowhere is no place of a table.
+// nowhere is no position of a table.
 const nowhere = 1<<64 - 1
 
-// locate returns the place of a block's head, or where it would be put, and that of the
+// locate returns the position of a block's head, or where it would be put, and that of the
 // entry which a source is in, or nowhere.
-func (s *shard) locate(hash uint64, n sourceID) (head, place uint64) {
+func (s *shard) locate(hash uint64, n sourceID) (head, position uint64) {
 	head, ok := s.table.find(hash)
 	if !ok {
 		return head, nowhere
@@ -174,9 +174,9 @@ func (s *shard) locate(hash uint64, n sourceID) (head, place uint64) {
 		return head, head
 	}
 	const which = groupMask << groupSize
-	for place = head + 1; s.table.hashAt(place) == hash; place++ {
-		if *s.table.val(place)&(which|n.bit()) == n.group()<<groupSize|n.bit() {
-			return head, place
+	for position = head + 1; s.table.hashAt(position) == hash; position++ {
+		if *s.table.val(position)&(which|n.bit()) == n.group()<<groupSize|n.bit() {
+			return head, position
 		}
 	}
 	return head, nowhere
@@ -198,35 +198,35 @@ func (s *shard) enter(head, hash uint64, n sourceID, tiers uint8, sample uint64,
 // where there is none; that needs room.
 func (s *shard) join(head, hash uint64, n sourceID, tiers uint8, room bool) bool {
 	group := groupIn(n.group(), tiers)
-	place := head + 1
-	for ; s.table.hashAt(place) == hash; place++ {
-		if v := s.table.val(place); *v&^groupSources == group {
+	position := head + 1
+	for ; s.table.hashAt(position) == hash; position++ {
+		if v := s.table.val(position); *v&^groupSources == group {
 			*v |= n.bit()
 			return true
 		}
 	}
-	return room && s.table.insert(place, hash, group|n.bit())
+	return room && s.table.insert(position, hash, group|n.bit())
 }
 
-// removeHead takes the holder out of a block's head: another holder takes its place,
+// removeHead takes the holder out of a block's head: another holder takes its position,
 // or the block goes.
-func (s *shard) removeHead(place, hash uint64) {
-	if s.table.hashAt(place+1) != hash {
-		s.table.remove(place)
+func (s *shard) removeHead(position, hash uint64) {
+	if s.table.hashAt(position+1) != hash {
+		s.table.remove(position)
 		s.blocks--
 		return
 	}
-	head, v := s.table.val(place), *s.table.val(place + 1)
+	head, v := s.table.val(position), *s.table.val(position + 1)
 	n := member(groupOf(v), bits.TrailingZeros64(v&groupSources))
 	*head = headOf(n, groupTiers(v), sampleOf(*head))
-	s.leave(place+1, n)
+	s.leave(position+1, n)
 }
 
 // tiers is in which tiers a source holds a block, under the lock.
 func (s *shard) tiers(hash uint64, n sourceID) (tiers uint8, sample uint64) {
-	head, place := s.locate(hash, n)
-	if place == nowhere {
+	head, position := s.locate(hash, n)
+	if position == nowhere {
 		return 0, 0
 	}
-	return entryTiers(*s.table.val(place)), sampleOf(*s.table.val(head))
+	return entryTiers(*s.table.val(position)), sampleOf(*s.table.val(head))
 }

@@ -11,12 +11,12 @@ import (
 
 // This file opens, resets and closes a source, lists its blocks for peers, and prefetches memory for its events. The feeder is the
 // goroutine that applies those events. An engine names a block by its own hash, and the index by a key that is the same on all nodes. A
-// tier is where a block lies, such as GPU or CPU memory. The sweep removes the entries of a retired id. A Slot is a backend's number.
+// tier is where a block lies, such as GPU or CPU memory. The sweep removes the entries of a retired id.
 //
 // The index says which engines have which blocks in their KV caches, by the events that they publish. Its entries lie in shards, and each
 // names its source by an id. Store and Remove feed a source from events, and Put from a peer's copy. A table keeps its entries in the order
-// of their hashes, so a hash can serve as a cursor. A place is a position in a table, and hashAt is 0 for an empty one. A checkpoint is a
-// block at which a model with linear attention or sliding windows can resume.
+// of their hashes, so a hash can serve as a cursor. hashAt is 0 for an empty position of a table. A checkpoint is a block at which a model
+// with linear attention or sliding windows can resume.
 
 // Source is one stream of events: a backend's, or one of its data-parallel ranks. Store, Remove,
 // SetCheckpoint, Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any
@@ -52,7 +52,7 @@ type Source struct {
 
 // Origin identifies a source.
 type Origin struct {
-	Slot state.Slot
+	Slot state.BackendNumber
 	// Rank is the data-parallel rank within the backend.
 	Rank int
 	// Model is shown by the admin API.
@@ -347,19 +347,19 @@ func (s *Source) pagePiece(cursor uint64, limit int, dst []Held) ([]Held, uint64
 	if s.keyed {
 		return s.pageKeyed(cursor, limit, dst)
 	}
-	place, ok := s.known.seek(cursor)
+	position, ok := s.known.seek(cursor)
 	for range limit {
-		if ok && s.known.hashAt(place) == 0 {
-			place, ok = s.known.seek(cursor)
+		if ok && s.known.hashAt(position) == 0 {
+			position, ok = s.known.seek(cursor)
 		}
 		if !ok {
 			return dst, 0
 		}
-		dst = s.pageOne(s.known.val(place).key(), dst)
-		if cursor = s.known.hashAt(place) + 1; cursor == 0 {
+		dst = s.pageOne(s.known.val(position).key(), dst)
+		if cursor = s.known.hashAt(position) + 1; cursor == 0 {
 			return dst, 0
 		}
-		place++
+		position++
 	}
 	return dst, cursor
 }
@@ -419,17 +419,17 @@ func (x *Index) scan(cursor uint64, blocks, hold int, f func(s *shard, hash uint
 func (s *shard) scan(from uint64, blocks int, f func(s *shard, hash uint64) bool) (last uint64, seen int, more bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	place, ok := s.table.seek(from)
+	position, ok := s.table.seek(from)
 	for ok && seen < blocks {
-		last = s.table.hashAt(place)
+		last = s.table.hashAt(position)
 		seen++
 		if !f(s, last) {
 			return last, seen, false
 		}
-		for place++; s.table.hashAt(place) == last; place++ {
+		for position++; s.table.hashAt(position) == last; position++ {
 		}
-		if s.table.hashAt(place) == 0 {
-			place, ok = s.table.seek(last + 1)
+		if s.table.hashAt(position) == 0 {
+			position, ok = s.table.seek(last + 1)
 		}
 		if last == 1<<64-1 {
 			break
@@ -440,8 +440,8 @@ func (s *shard) scan(from uint64, blocks int, f func(s *shard, hash uint64) bool
 
 // spot is where in a table the search for a hash begins.
 type spot[V any] struct {
-	chunk *chunk[V]
-	place uint64
+	chunk    *chunk[V]
+	position uint64
 }
 
 func (t *table[V]) spot(hash uint64) spot[V] {
@@ -455,7 +455,7 @@ func (t *table[V]) spot(hash uint64) spot[V] {
 // loads.
 func touch[V any](spots []spot[V]) (sum uint64) {
 	for i := range spots {
-		c, first := spots[i].chunk, spots[i].place&chunkMask
+		c, first := spots[i].chunk, spots[i].position&chunkMask
 		last := min(first+near-1, chunkMask)
 		sum += c.at(first).hash() + c.at((first+last)/2).hash() + c.at(last).hash()
 	}
@@ -489,10 +489,10 @@ func (s *Source) prefetch(hashes []uint64, r *run, from int) {
 	keys, chain := a.keys[:0], s.keyer.last
 	for i, hash := range hashes {
 		a.next[i] = step{}
-		place, ok := s.known.findFrom(a.known[i].place, s.x.mix(hash))
+		position, ok := s.known.findFrom(a.known[i].position, s.x.mix(hash))
 		switch {
 		case ok:
-			s.keyer.last = s.known.val(place).key()
+			s.keyer.last = s.known.val(position).key()
 		case r == nil || r.kind != chained && r.kind != byEngineHash:
 			continue
 		default:

@@ -36,7 +36,7 @@ func stored(hashes ...uint64) *Stored {
 
 func promptOf(e *Stored) *Prompt { return &Prompt{Tokens: append(slices.Clone(e.Tokens), 1)} }
 
-func tokensOf(x *Index, p *Prompt, s state.Slot) int {
+func tokensOf(x *Index, p *Prompt, s state.BackendNumber) int {
 	var r Result
 	x.Lookup(p, &r)
 	m, _ := r.Of(s)
@@ -222,7 +222,7 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 	x := newIndex(t, 8<<20)
 	sources := make([]*Source, MaxSources)
 	for i := range sources {
-		s, err := x.Open(Origin{Slot: state.Slot(i % state.MaxSlots), Rank: i / state.MaxSlots})
+		s, err := x.Open(Origin{Slot: state.BackendNumber(i % state.MaxSlots), Rank: i / state.MaxSlots})
 		if err != nil {
 			t.Fatal(i, err)
 		}

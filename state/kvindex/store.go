@@ -127,20 +127,20 @@ func (s *Source) beginChain(r *run) bool {
 		s.keyer.root(r.BlockSize, r.LoRA, r.Salt)
 		return true
 	}
-	place, ok := s.known.find(s.x.mix(r.Parent))
+	position, ok := s.known.find(s.x.mix(r.Parent))
 	if !ok {
 		return false
 	}
-	s.keyer.last = s.known.val(place).key()
+	s.keyer.last = s.known.val(position).key()
 	return s.keyer.last != 0
 }
 
 // storeBlock adds one copy of the i-th block; false where there is no memory for it.
 func (s *Source) storeBlock(r *run, i int) bool {
 	hash, room := s.x.mix(r.Hashes[i]), s.known.reserve()
-	place, ok := s.known.find(hash)
+	position, ok := s.known.find(hash)
 	if ok {
-		return s.storeCopy(r, i, s.known.val(place))
+		return s.storeCopy(r, i, s.known.val(position))
 	}
 	if r.kind == tierOnly {
 		s.counts.skipped.Add(1)
@@ -149,7 +149,7 @@ func (s *Source) storeBlock(r *run, i int) bool {
 	last := s.keyer.last
 	k := knownBlock{copies: refcounts(0).set(r.tier, 1)}
 	k.setKey(s.keyOf(r, i))
-	if !room || !s.known.insert(place, hash, k) {
+	if !room || !s.known.insert(position, hash, k) {
 		s.keyer.last = last
 		return false
 	}
@@ -162,7 +162,7 @@ func (s *Source) storeBlock(r *run, i int) bool {
 		ok = s.incref(keyTier{k.key(), r.tier})
 	}
 	if !ok {
-		s.known.remove(place)
+		s.known.remove(position)
 		s.keyer.last = last
 	}
 	return ok
@@ -390,11 +390,11 @@ func (s *Source) Remove(hashes []uint64, t Tier) (unknown int) {
 }
 
 func (s *Source) removeCopy(hash uint64, t Tier) bool {
-	place, ok := s.known.find(hash)
+	position, ok := s.known.find(hash)
 	if !ok {
 		return false
 	}
-	k := s.known.val(place)
+	k := s.known.val(position)
 	n, key := k.copies.of(t), k.key()
 	if n == 0 {
 		return false
@@ -402,7 +402,7 @@ func (s *Source) removeCopy(hash uint64, t Tier) bool {
 	k.copies = k.copies.set(t, n-1)
 	gone, changes := k.copies == 0, len(s.changes)
 	if gone {
-		s.known.remove(place)
+		s.known.remove(position)
 		s.known.shrinkStep()
 	}
 	if n == 1 && key != 0 && !s.decref(keyTier{key, t}) {
@@ -473,7 +473,7 @@ func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint 
 }
 
 // Forget is Source.Forget for the live source of a backend's rank.
-func (x *Index) Forget(s state.Slot, rank int, p *Prompt, fromTokens int) {
+func (x *Index) Forget(s state.BackendNumber, rank int, p *Prompt, fromTokens int) {
 	if found := x.liveSource(s, rank); found != nil {
 		found.Forget(p, fromTokens)
 	}
@@ -481,13 +481,13 @@ func (x *Index) Forget(s state.Slot, rank int, p *Prompt, fromTokens int) {
 
 // ForgetStale is Forget for blocks that the lookup r has found. It does nothing if the source has
 // stored blocks since. Those may be the same ones, computed again, and no later event would bring them back.
-func (x *Index) ForgetStale(r *Result, s state.Slot, rank int, p *Prompt, fromTokens int) {
+func (x *Index) ForgetStale(r *Result, s state.BackendNumber, rank int, p *Prompt, fromTokens int) {
 	if found := x.liveSource(s, rank); found != nil {
 		found.forget(p, fromTokens, r.asOf)
 	}
 }
 
-func (x *Index) liveSource(s state.Slot, rank int) (found *Source) {
+func (x *Index) liveSource(s state.BackendNumber, rank int) (found *Source) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, o := range x.ids.holders {

@@ -7,7 +7,7 @@ import (
 
 // table is an open-addressing hash table whose entries lie in the order of their
 // hashes (ordered linear probing): an entry's home is proportional to its hash,
-// its place is the home or the next places after it, and there is no empty place
+// its position is the home or the next positions after it, and there is no empty position
 // between the two. Several entries may have the same hash; they lie side by side.
 //
 // It resizes incrementally between two sizes, small and large. An entry uses its home at the small
@@ -24,7 +24,7 @@ type table[V any] struct {
 
 	pool  *pool[V]
 	owned int // allocated chunks
-	room  int // places, as far as spread out
+	room  int // positions, as far as spread out
 	n     int // entries
 	loose bool
 	moved []moved[V]
@@ -43,30 +43,30 @@ const (
 	looseGrowLoad   = 38 // 0.59
 	looseShrinkLoad = 26 // 0.41
 	cyclePart       = 8  // a cycle grows by one eighth
-	minPlaces       = 64
-	near            = 8 // places that findNear compares at once
+	minPositions    = 64
+	near            = 8 // positions that findNear compares at once
 )
 
-// moved is an entry on its way to another place.
+// moved is an entry on its way to another position.
 type moved[V any] struct {
-	hash, place uint64
-	val         V
+	hash, position uint64
+	val            V
 }
 
 func newTable[V any](p *pool[V]) table[V] {
 	return table[V]{
 		pool: p, chunks: []*chunk[V]{p.emptyChunk, p.emptyChunk},
-		small: minPlaces, large: minPlaces, split: minPlaces, room: minPlaces,
+		small: minPositions, large: minPositions, split: minPositions, room: minPositions,
 	}
 }
 
-// scale is the home of a hash among n places.
+// scale is the home of a hash among n positions.
 func scale(hash, n uint64) uint64 {
 	home, _ := bits.Mul64(hash, n)
 	return home
 }
 
-// home returns a hash's first possible place. It computes both candidates, since a branch would be
+// home returns a hash's first possible position. It computes both candidates, since a branch would be
 // unpredictable.
 func (t *table[V]) home(hash uint64) uint64 {
 	home, wider := scale(hash, t.small), scale(hash, t.large)
@@ -76,81 +76,81 @@ func (t *table[V]) home(hash uint64) uint64 {
 	return home
 }
 
-// at returns the entry at a place.
-func (t *table[V]) at(place uint64) *entry[V] { return t.chunks[place>>chunkBits].at(place) }
+// at returns the entry at a position.
+func (t *table[V]) at(position uint64) *entry[V] { return t.chunks[position>>chunkBits].at(position) }
 
-func (t *table[V]) hashAt(place uint64) uint64 { return t.at(place).hash() }
+func (t *table[V]) hashAt(position uint64) uint64 { return t.at(position).hash() }
 
-// val is the value at a place that has an entry.
-func (t *table[V]) val(place uint64) *V { return &t.at(place).val }
+// val is the value at a position that has an entry.
+func (t *table[V]) val(position uint64) *V { return &t.at(position).val }
 
 // find returns the place of the first entry of a hash, or where it would be put.
-func (t *table[V]) find(hash uint64) (place uint64, ok bool) {
+func (t *table[V]) find(hash uint64) (position uint64, ok bool) {
 	return t.findFrom(t.home(hash), hash)
 }
 
-func (t *table[V]) findFrom(place, hash uint64) (uint64, bool) {
+func (t *table[V]) findFrom(position, hash uint64) (uint64, bool) {
 	for {
-		c := t.chunks[place>>chunkBits]
-		for i := place & chunkMask; i < chunkLen; i++ {
-			// An empty place is 0, and 0-1 is not less than anything.
+		c := t.chunks[position>>chunkBits]
+		for i := position & chunkMask; i < chunkLen; i++ {
+			// An empty position is 0, and 0-1 is not less than anything.
 			if x := c.at(i).hash(); x-1 >= hash-1 {
-				return place&^chunkMask | i, x == hash
+				return position&^chunkMask | i, x == hash
 			}
 		}
-		place = place&^chunkMask + chunkLen
+		position = position&^chunkMask + chunkLen
 	}
 }
 
-// findNear is findFrom for a hash that is most likely among the next few places: it compares them
+// findNear is findFrom for a hash that is most likely among the next few positions: it compares them
 // all, which is cheaper than a mispredicted branch.
-func (t *table[V]) findNear(place, hash uint64) (uint64, bool) {
-	if place&chunkMask > chunkLen-near {
-		return t.findFrom(place, hash)
+func (t *table[V]) findNear(position, hash uint64) (uint64, bool) {
+	if position&chunkMask > chunkLen-near {
+		return t.findFrom(position, hash)
 	}
 	less := uint64(0)
-	few := (*[near]entry[V])(unsafe.Pointer(t.at(place)))
+	few := (*[near]entry[V])(unsafe.Pointer(t.at(position)))
 	for i := range few {
 		_, below := bits.Sub64(few[i].hash()-1, hash-1, 0)
 		less += below
 	}
 	if less == near {
-		return t.findFrom(place+near, hash)
+		return t.findFrom(position+near, hash)
 	}
-	return place + less, t.hashAt(place+less) == hash
+	return position + less, t.hashAt(position+less) == hash
 }
 
 // seek returns the place of the first entry whose hash is not below the given
 // one; ok is false where there is none.
-func (t *table[V]) seek(hash uint64) (place uint64, ok bool) {
-	place, _ = t.find(max(hash, 1))
+func (t *table[V]) seek(hash uint64) (position uint64, ok bool) {
+	position, _ = t.find(max(hash, 1))
 	for {
-		if t.hashAt(place) != 0 {
-			return place, true
+		if t.hashAt(position) != 0 {
+			return position, true
 		}
-		place++
-		if place&chunkMask == 0 {
-			for place>>chunkBits < uint64(len(t.chunks)) && t.chunks[place>>chunkBits] == t.pool.emptyChunk {
-				place += chunkLen
+		position++
+		if position&chunkMask == 0 {
+			for position>>chunkBits < uint64(len(t.chunks)) && t.chunks[position>>chunkBits] == t.pool.emptyChunk {
+				position += chunkLen
 			}
 		}
-		if place>>chunkBits >= uint64(len(t.chunks)) {
+		if position>>chunkBits >= uint64(len(t.chunks)) {
 			return 0, false
 		}
 	}
 }
 
-// nextEmpty is the first empty place from one on.
-func (t *table[V]) nextEmpty(place uint64) uint64 {
-	for t.hashAt(place) != 0 {
-		place++
+// nextEmpty is the first empty position from one on.
+func (t *table[V]) nextEmpty(position uint64) uint64 {
+	for t.hashAt(position) != 0 {
+		position++
 	}
-	return place
+	return position
 }
 
-// allocChunk allocates a place's chunk if needed. It returns false at the memory limit.
-func (t *table[V]) allocChunk(place uint64) bool {
-	i := place >> chunkBits
+// allocChunk allocates a position's chunk if needed. It returns false at the memory limit.
+func (t *table[V]) allocChunk(position uint64) bool {
+	i := position >> chunkBits
 	if t.chunks[i] != t.pool.emptyChunk {
 		return true
 	}
@@ -166,42 +166,42 @@ func (t *table[V]) allocChunk(place uint64) bool {
 	return true
 }
 
-// insert puts an entry at a place that find or a walk along equal hashes returned,
+// insert puts an entry at a position that find or a walk along equal hashes returned,
 // and moves those after it on. false: no memory, nothing is changed.
-func (t *table[V]) insert(place, hash uint64, val V) bool {
-	free := t.nextEmpty(place)
+func (t *table[V]) insert(position, hash uint64, val V) bool {
+	free := t.nextEmpty(position)
 	if !t.allocChunk(free) {
 		return false
 	}
-	t.shift(place, free)
-	t.at(place).set(hash, val)
+	t.shift(position, free)
+	t.at(position).set(hash, val)
 	t.n++
 	return true
 }
 
-// shift moves the entries from a place on one place on, into the empty one.
-func (t *table[V]) shift(place, free uint64) {
-	for free > place {
+// shift moves the entries from a position on one position on, into the empty one.
+func (t *table[V]) shift(position, free uint64) {
+	for free > position {
 		i := free & chunkMask
 		if i == 0 {
 			*t.at(free) = *t.at(free - 1)
 			free--
 			continue
 		}
-		c, from := t.chunks[free>>chunkBits], i-min(i, free-place)
+		c, from := t.chunks[free>>chunkBits], i-min(i, free-position)
 		copy(c[from+1:i+1], c[from:i])
 		free -= i - from
 	}
 }
 
-// remove takes out the entry at a place and moves those after it back.
-func (t *table[V]) remove(place uint64) {
+// remove takes out the entry at a position and moves those after it back.
+func (t *table[V]) remove(position uint64) {
 	t.n--
-	for e := t.at(place); ; {
-		place++
-		next := t.at(place)
+	for e := t.at(position); ; {
+		position++
+		next := t.at(position)
 		hash := next.hash()
-		if hash == 0 || t.home(hash) == place {
+		if hash == 0 || t.home(hash) == position {
 			*e = entry[V]{}
 			return
 		}
@@ -209,7 +209,7 @@ func (t *table[V]) remove(place uint64) {
 	}
 }
 
-// resizeBatch is how many places one resize step moves: enough for sequential memory access, and
+// resizeBatch is how many positions one resize step moves: enough for sequential memory access, and
 // few enough to take about a microsecond.
 const resizeBatch = 64
 
@@ -234,23 +234,23 @@ func (t *table[V]) densestSize() int {
 	return int(t.small)
 }
 
-// shrinkStep shrinks a table with far too many places by one step, and reports whether it can
+// shrinkStep shrinks a table with far too many positions by one step, and reports whether it can
 // shrink further. It moves entries.
 func (t *table[V]) shrinkStep() bool {
 	limit := shrinkLoad
 	if t.loose {
 		limit = looseShrinkLoad
 	}
-	return t.room > minPlaces && t.n*64 < t.room*limit && t.shrink()
+	return t.room > minPositions && t.n*64 < t.room*limit && t.shrink()
 }
 
-// grow spreads out a batch of places; false where there is no memory for it.
+// grow spreads out a batch of positions; false where there is no memory for it.
 func (t *table[V]) grow() bool {
 	if t.split == 0 {
 		t.small, t.split = t.large, t.large
 	}
 	if t.small == t.large {
-		t.large += max(t.large/cyclePart, minPlaces/2)
+		t.large += max(t.large/cyclePart, minPositions/2)
 		t.cover(t.large)
 	}
 	low := t.split - min(t.split, resizeBatch)
@@ -265,11 +265,11 @@ func (t *table[V]) grow() bool {
 	return true
 }
 
-// shrink draws a batch of places together; false where that is not possible.
+// shrink draws a batch of positions together; false where that is not possible.
 func (t *table[V]) shrink() bool {
 	if t.split == t.small {
 		t.large = t.small
-		smaller := max(t.large-t.large/(cyclePart+1), minPlaces)
+		smaller := max(t.large-t.large/(cyclePart+1), minPositions)
 		if smaller == t.large {
 			return false
 		}
@@ -291,11 +291,11 @@ func (t *table[V]) shrink() bool {
 // false.
 func (t *table[V]) rehome(low, high, from, to, f uint64) bool {
 	first, end := t.collect(low, high, from, to)
-	places := t.large
+	positions := t.large
 	if f == high {
-		places = t.small
+		positions = t.small
 	}
-	if !t.makeRoom(places, high*t.large/t.small) {
+	if !t.makeRoom(positions, high*t.large/t.small) {
 		return false
 	}
 	if len(t.moved) > 0 {
@@ -305,11 +305,11 @@ func (t *table[V]) rehome(low, high, from, to, f uint64) bool {
 	t.room = int(f + t.large - f*t.large/t.small)
 	for i := range t.moved {
 		m := &t.moved[i]
-		if e := t.at(m.place); e.hash() == 0 {
+		if e := t.at(m.position); e.hash() == 0 {
 			e.set(m.hash, m.val)
 			t.n++
 		} else {
-			t.insert(m.place, m.hash, m.val)
+			t.insert(m.position, m.hash, m.val)
 		}
 	}
 	if cap(t.moved) > 16*resizeBatch {
@@ -319,14 +319,14 @@ func (t *table[V]) rehome(low, high, from, to, f uint64) bool {
 }
 
 // collect copies the entries that rehome moves, and returns where the first of them
-// is and the place after the last.
+// is and the position after the last.
 func (t *table[V]) collect(low, high, from, to uint64) (first, end uint64) {
 	t.moved = t.moved[:0]
-	for place := from; ; place++ {
-		e := t.at(place)
+	for position := from; ; position++ {
+		e := t.at(position)
 		hash := e.hash()
 		if hash == 0 {
-			if place >= to {
+			if position >= to {
 				return first, end
 			}
 			continue
@@ -339,30 +339,30 @@ func (t *table[V]) collect(low, high, from, to uint64) (first, end uint64) {
 			continue
 		}
 		if len(t.moved) == 0 {
-			first = place
+			first = position
 		}
-		end = place + 1
+		end = position + 1
 		t.moved = append(t.moved, moved[V]{hash: hash, val: e.val})
 	}
 }
 
-// makeRoom assigns the collected entries their places in a table of the given size, and allocates
+// makeRoom assigns the collected entries their positions in a table of the given size, and allocates
 // those. It also allocates room for the entries that they displace, which start at others.
-func (t *table[V]) makeRoom(places, others uint64) bool {
+func (t *table[V]) makeRoom(positions, others uint64) bool {
 	if len(t.moved) == 0 {
 		return true
 	}
-	next := scale(t.moved[0].hash, places)
+	next := scale(t.moved[0].hash, positions)
 	for hash := t.hashAt(next); hash != 0 && hash < t.moved[0].hash; hash = t.hashAt(next) {
 		next++
 	}
 	for i := range t.moved {
 		m := &t.moved[i]
-		m.place = max(next, scale(m.hash, places))
-		if !t.allocChunk(m.place) {
+		m.position = max(next, scale(m.hash, positions))
+		if !t.allocChunk(m.position) {
 			return false
 		}
-		next = m.place + 1
+		next = m.position + 1
 	}
 	for more := int64(next - others); more > 0; more-- {
 		if others = t.nextEmpty(others); !t.allocChunk(others) {
@@ -373,11 +373,11 @@ func (t *table[V]) makeRoom(places, others uint64) bool {
 	return true
 }
 
-// vacate empties the places of what was collected, and moves what comes after back.
+// vacate empties the positions of what was collected, and moves what comes after back.
 func (t *table[V]) vacate(first, end uint64) {
 	t.n -= len(t.moved)
-	for place := first; place < end; place++ {
-		*t.at(place) = entry[V]{}
+	for position := first; position < end; position++ {
+		*t.at(position) = entry[V]{}
 	}
 	for next := first; ; end++ {
 		e := t.at(end)
@@ -394,14 +394,14 @@ func (t *table[V]) vacate(first, end uint64) {
 	}
 }
 
-// cover extends the chunk list to that many places, plus the empty chunk at the end.
-func (t *table[V]) cover(places uint64) {
-	for uint64(len(t.chunks)) < places>>chunkBits+2 {
+// cover extends the chunk list to that many positions, plus the empty chunk at the end.
+func (t *table[V]) cover(positions uint64) {
+	for uint64(len(t.chunks)) < positions>>chunkBits+2 {
 		t.chunks = append(t.chunks, t.pool.emptyChunk)
 	}
 }
 
-// release gives back the chunks beyond the last place that have become empty.
+// release gives back the chunks beyond the last position that have become empty.
 func (t *table[V]) release() {
 	for last := len(t.chunks) - 1; last > 1 && uint64(last-1)<<chunkBits >= t.large; last-- {
 		if !t.freeChunkIfEmpty(uint64(last - 1)) {

@@ -12,21 +12,21 @@ import (
 )
 
 // checkTable fails unless the entries lie in order, none before its home, with no
-// empty place between home and entry, and the figures are right.
+// empty position between home and entry, and the figures are right.
 func checkTable(t failer, tab *table[uint64], want []moved[uint64]) {
 	t.Helper()
 	var got []moved[uint64]
-	empty := uint64(0) // place after the last empty one
-	for place := range uint64(len(tab.chunks)) << chunkBits {
-		e := tab.at(place)
+	empty := uint64(0) // position after the last empty one
+	for position := range uint64(len(tab.chunks)) << chunkBits {
+		e := tab.at(position)
 		hash := e.hash()
 		if hash == 0 {
-			empty = place + 1
+			empty = position + 1
 			continue
 		}
 		home := tab.home(hash)
-		if home > place || home < empty {
-			t.Fatalf("place %d has the home %d, the last empty place is %d", place, home, int(empty)-1)
+		if home > position || home < empty {
+			t.Fatalf("place %d has the home %d, the last empty place is %d", position, home, int(empty)-1)
 		}
 		got = append(got, moved[uint64]{hash: hash, val: e.val})
 	}
@@ -71,12 +71,12 @@ func TestTableKeepsOrderWhileItGrowsAndShrinks(t *testing.T) {
 					if !tab.reserve() {
 						continue
 					}
-					place, _ := tab.find(h)
-					for tab.hashAt(place) == h {
-						place++
+					position, _ := tab.find(h)
+					for tab.hashAt(position) == h {
+						position++
 					}
 					v := r.Uint64()
-					if !tab.insert(place, h, v) {
+					if !tab.insert(position, h, v) {
 						continue
 					}
 					i, _ := slices.BinarySearchFunc(want, h, func(m moved[uint64], h uint64) int {
@@ -88,14 +88,14 @@ func TestTableKeepsOrderWhileItGrowsAndShrinks(t *testing.T) {
 					want = slices.Insert(want, i, moved[uint64]{hash: h, val: v})
 				} else if len(want) > 0 {
 					i := r.IntN(len(want))
-					place, ok := tab.find(want[i].hash)
+					position, ok := tab.find(want[i].hash)
 					if !ok {
 						t.Fatalf("%x not found", want[i].hash)
 					}
-					for *tab.val(place) != want[i].val {
-						place++
+					for *tab.val(position) != want[i].val {
+						position++
 					}
-					tab.remove(place)
+					tab.remove(position)
 					want = slices.Delete(want, i, i+1)
 					tab.shrinkStep()
 				}
@@ -129,16 +129,16 @@ func TestTableGivesMemoryBackAsItShrinks(t *testing.T) {
 	for range 200_000 {
 		h := r.Uint64() | 1
 		tab.reserve()
-		place, _ := tab.find(h)
-		tab.insert(place, h, 1)
+		position, _ := tab.find(h)
+		tab.insert(position, h, 1)
 		hashes = append(hashes, h)
 		if n := len(hashes); n > 20_000 && float64(b.used.Load()-14*p.size()) > 16/0.76*float64(n) {
 			t.Fatalf("%d bytes for %d entries", b.used.Load(), n)
 		}
 	}
 	for i, h := range hashes {
-		place, _ := tab.find(h)
-		tab.remove(place)
+		position, _ := tab.find(h)
+		tab.remove(position)
 		tab.shrinkStep()
 		if n := len(hashes) - i - 1; n > 20_000 && float64(b.used.Load()) > 36*float64(n) {
 			t.Fatalf("%d bytes for %d entries", b.used.Load(), n)

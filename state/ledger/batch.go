@@ -8,12 +8,11 @@ import (
 )
 
 // This file sums up over all nodes what the running requests take of each backend: their contexts (Batch) and their KV memory (Memory). A
-// slot is a backend's number. A hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical
-// byte representation of a prompt.
+// hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical byte representation of a prompt.
 //
-// The ledger keeps each holder's part by slot, and adds every change of a part to the sums in l.batches and l.rows. This node's parts
+// The ledger keeps each holder's part by backend number, and adds every change of a part to the sums in l.batches and l.rows. This node's parts
 // (Self) come from its holds, and a peer's from its reports. l.views has each backend's load as this node sees it. A hold is current while
-// its backend still has the slot. at reads a table, and gives the zero value beyond its end.
+// its backend still has its number. at reads a table, and gives the zero value beyond its end.
 
 // Batch is the requests on one backend whose contexts are known. An engine reads all contexts of
 // its batch in every step. Nodes up to 0.3.0 tell no contexts, so Requests may be below Load.Active.
@@ -51,7 +50,7 @@ type Totals struct {
 	Novel int64
 }
 
-// batchRow is the batch of one slot over all holders, and its totals up to a time.
+// batchRow is the batch of one backend over all holders, and its totals up to a time.
 type batchRow struct {
 	Batch
 	totals Totals
@@ -68,16 +67,16 @@ func (l *Ledger) JoinBatch(id ID, contextBytes int64, now time.Duration) {
 	if !ok || n.contextBytes > 0 || !l.isCurrent(n) {
 		return
 	}
-	l.advanceTotals(n.slot, now)
+	l.advanceTotals(n.number, now)
 	n.contextBytes = min(max(contextBytes, 1), maxContextBytes)
 	t.holds[id] = n
-	l.addBatch(t, n.slot, n.batch())
-	l.markChanged(n.slot)
+	l.addBatch(t, n.number, n.batch())
+	l.markChanged(n.number)
 }
 
-// SetPeerBatch replaces peer h's part of the batch on slot s. Call it before the SetPeerLoad of the
+// SetPeerBatch replaces peer h's part of the batch on backend s. Call it before the SetPeerLoad of the
 // same report, with the zero Batch for a peer that tells none.
-func (l *Ledger) SetPeerBatch(h Holder, s state.Slot, b Batch, now time.Duration) {
+func (l *Ledger) SetPeerBatch(h Holder, s state.BackendNumber, b Batch, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if h == Self || h >= MaxHolders {
@@ -90,11 +89,11 @@ func (l *Ledger) SetPeerBatch(h Holder, s state.Slot, b Batch, now time.Duration
 	l.addBatch(t, s, b.minus(at(t.batches, s)))
 }
 
-// BackendLoads appends the load of each slot to dst, all as of one moment.
-func (l *Ledger) BackendLoads(dst []BackendLoad, slots []state.Slot) []BackendLoad {
+// BackendLoads appends the load of each backend to dst, all as of one moment.
+func (l *Ledger) BackendLoads(dst []BackendLoad, numbers []state.BackendNumber) []BackendLoad {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, s := range slots {
+	for _, s := range numbers {
 		var load BackendLoad
 		if int(s) < len(l.views) {
 			load = BackendLoad{l.views[s], l.batches[s].Batch}
@@ -104,9 +103,9 @@ func (l *Ledger) BackendLoads(dst []BackendLoad, slots []state.Slot) []BackendLo
 	return dst
 }
 
-// Totals returns the totals of slot s up to now. Release is not told the time, so call Totals just before
+// Totals returns the totals of backend s up to now. Release is not told the time, so call Totals just before
 // it: the request would otherwise not count since the last call.
-func (l *Ledger) Totals(s state.Slot, now time.Duration) Totals {
+func (l *Ledger) Totals(s state.BackendNumber, now time.Duration) Totals {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.row(s)
@@ -114,8 +113,8 @@ func (l *Ledger) Totals(s state.Slot, now time.Duration) Totals {
 	return l.batches[s].totals
 }
 
-// advanceTotals adds the time up to now to the totals of slot s, which has a row.
-func (l *Ledger) advanceTotals(s state.Slot, now time.Duration) {
+// advanceTotals adds the time up to now to the totals of backend s, which has a row.
+func (l *Ledger) advanceTotals(s state.BackendNumber, now time.Duration) {
 	b := &l.batches[s]
 	if now <= b.at {
 		return
@@ -130,8 +129,8 @@ func (l *Ledger) advanceTotals(s state.Slot, now time.Duration) {
 	b.at = now
 }
 
-// addBatch adds d to a holder's part of the batch on slot s, which has a row.
-func (l *Ledger) addBatch(t *holder, s state.Slot, d Batch) {
+// addBatch adds d to a holder's part of the batch on backend s, which has a row.
+func (l *Ledger) addBatch(t *holder, s state.BackendNumber, d Batch) {
 	if d == (Batch{}) {
 		return
 	}
@@ -153,8 +152,8 @@ func (l *Ledger) clearBatches(t *holder, kept map[state.BackendNumber]bool, now 
 	}
 }
 
-// Occupancy returns that of slot s, over all nodes.
-func (l *Ledger) Occupancy(s state.Slot) Occupancy {
+// Occupancy returns that of backend s, over all nodes.
+func (l *Ledger) Occupancy(s state.BackendNumber) Occupancy {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if int(s) >= len(l.rows) {
@@ -179,13 +178,13 @@ func (l *Ledger) SetMemory(id ID, m Memory) {
 	defer l.mu.Unlock()
 	t := l.holders[Self]
 	if n, ok := t.holds[id]; ok && l.isCurrent(n) {
-		l.setMemory(t, n.slot, m)
-		l.markChanged(n.slot)
+		l.setMemory(t, n.number, m)
+		l.markChanged(n.number)
 	}
 }
 
-// SetPeerMemory replaces peer h's memory on slot s. Call it before the SetPeerBatch of the same report.
-func (l *Ledger) SetPeerMemory(h Holder, s state.Slot, m Memory) {
+// SetPeerMemory replaces peer h's memory on backend s. Call it before the SetPeerBatch of the same report.
+func (l *Ledger) SetPeerMemory(h Holder, s state.BackendNumber, m Memory) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if h != Self && h < MaxHolders {
@@ -193,14 +192,14 @@ func (l *Ledger) SetPeerMemory(h Holder, s state.Slot, m Memory) {
 	}
 }
 
-// SentMemory returns this node's memory on slot s, as of the last call of Changes.
-func (l *Ledger) SentMemory(s state.Slot) Memory {
+// SentMemory returns this node's memory on backend s, as of the last call of Changes.
+func (l *Ledger) SentMemory(s state.BackendNumber) Memory {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return at(l.rows, s).sentMemory
 }
 
-func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
+func (l *Ledger) setMemory(t *holder, s state.BackendNumber, m Memory) {
 	m.Prompts = min(max(m.Prompts, 0), maxContextBytes)
 	m.Answers = min(max(m.Answers, 0), maxContextBytes)
 	m.ExtraSequences = min(max(m.ExtraSequences, 0), maxContextBytes)
@@ -242,7 +241,7 @@ func (l *Ledger) setMemory(t *holder, s state.Slot, m Memory) {
 	}
 }
 
-func (l *Ledger) prefillingRanks(s state.Slot) (ranks uint64) {
+func (l *Ledger) prefillingRanks(s state.BackendNumber) (ranks uint64) {
 	for _, t := range &l.holders {
 		if t != nil {
 			ranks |= at(t.memory, s).PrefillingRanks
@@ -251,8 +250,8 @@ func (l *Ledger) prefillingRanks(s state.Slot) (ranks uint64) {
 	return ranks
 }
 
-// sumModels adds up the ModelLoads of all nodes on slot s.
-func (l *Ledger) sumModels(s state.Slot) (sum *ModelLoads) {
+// sumModels adds up the ModelLoads of all nodes on backend s.
+func (l *Ledger) sumModels(s state.BackendNumber) (sum *ModelLoads) {
 	for _, t := range &l.holders {
 		if t == nil {
 			continue
@@ -266,8 +265,8 @@ func (l *Ledger) sumModels(s state.Slot) (sum *ModelLoads) {
 	return sum
 }
 
-// PeersWithPrefix returns how many other nodes run requests on slot s that begin with the prefix of that hash.
-func (l *Ledger) PeersWithPrefix(s state.Slot, hash uint64) (peers int) {
+// PeersWithPrefix returns how many other nodes run requests on backend s that begin with the prefix of that hash.
+func (l *Ledger) PeersWithPrefix(s state.BackendNumber, hash uint64) (peers int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	isWanted := func(p Prefix) bool { return p.Hash == hash }
@@ -279,7 +278,7 @@ func (l *Ledger) PeersWithPrefix(s state.Slot, hash uint64) (peers int) {
 	return peers
 }
 
-func (l *Ledger) sumPrefixes(s state.Slot) (sum prefixBytes) {
+func (l *Ledger) sumPrefixes(s state.BackendNumber) (sum prefixBytes) {
 	seen := make(map[uint64]bool)
 	for _, t := range &l.holders {
 		if t == nil {
@@ -297,7 +296,7 @@ func (l *Ledger) sumPrefixes(s state.Slot) (sum prefixBytes) {
 	return sum
 }
 
-func (l *Ledger) sumRunningWork(s state.Slot) {
+func (l *Ledger) sumRunningWork(s state.BackendNumber) {
 	sum := &l.row(s).memory.Work
 	sum.ClearRunning()
 	for _, t := range &l.holders {

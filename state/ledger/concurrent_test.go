@@ -16,14 +16,14 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	for h := Holder(1); h <= 4; h++ {
 		held := make([]Held, 2*adoptBatch)
 		for i := range held {
-			held[i] = Held{ID: ID{uint64(i), uint64(h)}, Slot: state.Slot(i % 4), Novel: 10}
+			held[i] = Held{ID: ID{uint64(i), uint64(h)}, Slot: state.BackendNumber(i % 4), Novel: 10}
 		}
 		wg.Go(func() {
 			for i := range uint64(20) {
 				o := order(i, 0, 1, 2, 3)
 				o.ID = ID{1 << 40, uint64(h)<<32 + i}
 				l.ReserveFor(h, o, math.Inf(1))
-				l.SetPeerLoad(h, state.Slot(i%4), Load{Active: int64(i)})
+				l.SetPeerLoad(h, state.BackendNumber(i%4), Load{Active: int64(i)})
 				l.Replace(h, held, nil)
 				l.Holds(h, nil, nil)
 			}
@@ -44,7 +44,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for s := range state.Slot(4) {
+	for s := range state.BackendNumber(4) {
 		if got, want := l.Load(s), (Load{Novel: 4 * adoptBatch / 2 * 10, Active: 4 * adoptBatch / 2}); got != want {
 			t.Errorf("slot %d: %+v, want %+v", s, got, want)
 		}

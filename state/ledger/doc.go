@@ -55,7 +55,7 @@
 // until the next Replace; ids whose grant is on its way are therefore named as
 // pending.
 //
-// Reset makes a slot another backend. Holds of the one before carry an older incarnation: they
+// Reset gives a number to another backend. Holds of the one before carry an older incarnation: they
 // count for nothing, are never listed, and their release is harmless. Adopt books such a hold anew.
 //
 // # Bounds
@@ -63,9 +63,9 @@
 //   - Holds: MaxHeld of this node, and again MaxHeld of all peers together, about
 //     100 bytes each. Beyond that Reserve still chooses but books nothing and says
 //     so; Adopt and Replace leave out what has no room.
-//   - Tables: a row, a view and a batch per slot seen (720 bytes), and for each of at most MaxHolders two loads and a batch per slot seen
+//   - Tables: a row, a view and a batch per backend seen (720 bytes), and for each of at most MaxHolders two loads and a batch per backend seen
 //     (48 bytes), grown when needed: 62 MB with 64 nodes and 16,384 backends. Memory, where it is booked, adds 280 bytes for each holder
-//     and slot. Drop frees a peer's.
+//     and backend. Drop frees a peer's.
 //   - Released ids: two generations of releasedPerGeneration, which is how long a booking
 //     may come later than its release and still book nothing.
 //   - Values: what a peer claims of one hold or one subtotal is cut to a range in
@@ -75,5 +75,5 @@
 //
 // One mutex guards everything, and there are no goroutines. It is held for one
 // pass at most: over the candidates (1,000 take about three microseconds), over
-// one holder's holds, or over the slots. Replace takes holds over in pieces.
+// one holder's holds, or over the backends. Replace takes holds over in pieces.
 package ledger

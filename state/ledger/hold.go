@@ -9,14 +9,14 @@ import (
 )
 
 // This file books and releases holds, and records the loads that peers report. A hold is one live reservation, and its holder is the node
-// that routed the request; Self is this node. A slot is a backend's number, and its incarnation changes when another backend gets that
-// number. A note is the owner's latest figure for the load of all other nodes. CBR is the canonical byte representation of a prompt.
+// that routed the request; Self is this node. A backend number's incarnation changes when another backend gets that number. A note is the
+// owner's latest figure for the load of all other nodes. CBR is the canonical byte representation of a prompt.
 //
 // A backend's owner is the node that books the holds of all nodes on it. A Load is the bytes of prompt that are still to be computed
 // (Novel), and the number of requests (Active). A Batch counts the requests whose context is known, and sums up those contexts.
 //
-// A slot's row has three figures for the load of other nodes: granted sums up their holds here, reported is what they say of themselves,
-// and the third is the note. The slot's view is the load that decisions read: this node's own plus one of these. The owner takes granted,
+// A backend's row has three figures for the load of other nodes: granted sums up their holds here, reported is what they say of themselves,
+// and the third is the note. The backend's view is the load that decisions read: this node's own plus one of these. The owner takes granted,
 // or while it is new the greater of granted and reported. Other nodes take the note while it is valid, and else reported.
 
 // hold is one live reservation: 24 bytes, since there are many.
@@ -24,7 +24,7 @@ type hold struct {
 	novel        int64
 	contextBytes int64 // 0 unless it has joined the batch, which only holds of Self do
 	incarnation  uint32
-	slot         state.Slot
+	number       state.BackendNumber
 	prefilled    bool
 }
 
@@ -39,13 +39,13 @@ func (n hold) load() Load {
 // batch is what the hold adds to its backend's batch.
 func (n hold) batch() Batch { return Batch{min(n.contextBytes, 1), n.contextBytes} }
 
-// newHold is a hold on the backend that is now in slot s.
-func (l *Ledger) newHold(s state.Slot, novel int64) hold {
-	return hold{novel: min(max(novel, 0), maxNovel), slot: s, incarnation: l.row(s).incarnation}
+// newHold is a hold on backend s.
+func (l *Ledger) newHold(s state.BackendNumber, novel int64) hold {
+	return hold{novel: min(max(novel, 0), maxNovel), number: s, incarnation: l.row(s).incarnation}
 }
 
-// isCurrent is whether the hold's backend is still the one in its slot.
-func (l *Ledger) isCurrent(n hold) bool { return l.rows[n.slot].incarnation == n.incarnation }
+// isCurrent is whether the hold's backend is still the one with its number.
+func (l *Ledger) isCurrent(n hold) bool { return l.rows[n.number].incarnation == n.incarnation }
 
 // canBook is whether a new hold of h may be booked.
 func (l *Ledger) canBook(h Holder, id ID) bool {
@@ -75,8 +75,8 @@ func (l *Ledger) setHold(h Holder, t *holder, id ID, n, was hold, held bool) boo
 		l.forPeers++
 	}
 	t.holds[id] = n
-	l.addLoad(h, t, n.slot, n.load())
-	l.addBatch(t, n.slot, n.batch())
+	l.addLoad(h, t, n.number, n.load())
+	l.addBatch(t, n.number, n.batch())
 	return true
 }
 
@@ -92,14 +92,14 @@ func (l *Ledger) removeHold(h Holder, t *holder, id ID, n hold) {
 // subtractHold takes a hold out of the sums, where it still counts.
 func (l *Ledger) subtractHold(h Holder, t *holder, n hold) {
 	if l.isCurrent(n) {
-		l.addLoad(h, t, n.slot, Load{}.minus(n.load()))
-		l.addBatch(t, n.slot, Batch{}.minus(n.batch()))
+		l.addLoad(h, t, n.number, Load{}.minus(n.load()))
+		l.addBatch(t, n.number, Batch{}.minus(n.batch()))
 	}
 }
 
-// addLoad adds d to all sums that h's holds on slot s, which has a row, are in.
+// addLoad adds d to all sums that h's holds on backend s, which has a row, are in.
 // This node's own are in its view whatever the role.
-func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
+func (l *Ledger) addLoad(h Holder, t *holder, s state.BackendNumber, d Load) {
 	if int(s) >= len(t.booked) {
 		t.booked = grown(t.booked, s)
 	}
@@ -115,13 +115,13 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	l.updateView(s)
 }
 
-// SlotOf is the slot that this node's own reservation of that id is booked on;
+// SlotOf is the backend that this node's own reservation of that id is booked on;
 // false where there is none.
-func (l *Ledger) SlotOf(id ID) (state.Slot, bool) {
+func (l *Ledger) SlotOf(id ID) (state.BackendNumber, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n, ok := l.holders[Self].holds[id]
-	return n.slot, ok
+	return n.number, ok
 }
 
 // Prefilled releases the novel-block load of one of this node's reservations:
@@ -142,7 +142,7 @@ func (l *Ledger) PrefilledFor(h Holder, id ID) bool {
 		return false
 	}
 	if l.isCurrent(n) {
-		l.addLoad(h, t, n.slot, Load{Novel: -n.novel})
+		l.addLoad(h, t, n.number, Load{Novel: -n.novel})
 	}
 	n.prefilled = true
 	t.holds[id] = n
@@ -213,12 +213,12 @@ const adoptBatch = 512
 // Held is one live reservation as its holder knows it.
 type Held struct {
 	ID        ID
-	Slot      state.Slot
+	Slot      state.BackendNumber
 	Novel     int64 // bytes of CBR
 	Prefilled bool
 }
 
-// Adopt books a hold as its holder reports it, or moves it if it is booked on another slot. A
+// Adopt books a hold as its holder reports it, or moves it if it is booked on another backend. A
 // prefilled hold that does not move stays prefilled, since a report to the contrary is older. Adopt
 // returns false if the id was already released or there is no room.
 func (l *Ledger) Adopt(h Holder, d Held) bool {
@@ -235,7 +235,7 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 	n := l.newHold(d.Slot, d.Novel)
 	n.prefilled = d.Prefilled
 	was, held := t.holds[d.ID]
-	if held && was.slot == n.slot && was.incarnation == n.incarnation {
+	if held && was.number == n.number && was.incarnation == n.incarnation {
 		n.prefilled = n.prefilled || was.prefilled
 		n.contextBytes = was.contextBytes
 		if n == was {
@@ -312,10 +312,10 @@ func (l *Ledger) adoptAll(h Holder, held []Held) {
 	}
 }
 
-// Holds appends to dst what h holds on the slots that keep returns true for, on
+// Holds appends to dst what h holds on the backends that keep returns true for, on
 // all of them where keep is nil; holds of backends that are gone are left out.
 // The lock is held meanwhile: keep must not call the ledger.
-func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.Slot) bool) []Held {
+func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.BackendNumber) bool) []Held {
 	dst = slices.Grow(dst, l.HeldBy(h))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -324,16 +324,16 @@ func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.Slot) bool) []Held 
 		return dst
 	}
 	for id, n := range t.holds {
-		if l.isCurrent(n) && (keep == nil || keep(n.slot)) {
-			dst = append(dst, Held{ID: id, Slot: n.slot, Novel: n.novel, Prefilled: n.prefilled})
+		if l.isCurrent(n) && (keep == nil || keep(n.number)) {
+			dst = append(dst, Held{ID: id, Slot: n.number, Novel: n.novel, Prefilled: n.prefilled})
 		}
 	}
 	return dst
 }
 
-// SetPeerLoad records the load that peer h reports for itself on slot s, replacing its previous report.
+// SetPeerLoad records the load that peer h reports for itself on backend s, replacing its previous report.
 // It raises an earlier note to the sum of the reports, which in a burst soon exceed it.
-func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
+func (l *Ledger) SetPeerLoad(h Holder, s state.BackendNumber, sub Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if h == Self || h >= MaxHolders {
@@ -350,7 +350,7 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.updateView(s)
 }
 
-// PeerReport returns what peer h has last reported of slot s.
+// PeerReport returns what peer h has last reported of backend s.
 func (l *Ledger) PeerReport(h Holder, s state.BackendNumber) (Load, Batch, Memory) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -378,14 +378,14 @@ func (l *Ledger) KeepPeerLoads(h Holder, listed map[state.BackendNumber]bool, no
 		if load != (Load{}) && !listed[state.BackendNumber(s)] {
 			l.rows[s].reported, t.reported[s] = l.rows[s].reported.minus(load), Load{}
 			l.setAwaited(t, state.BackendNumber(s), 0)
-			l.updateView(state.Slot(s))
+			l.updateView(state.BackendNumber(s))
 		}
 	}
 }
 
-// Note records what the owner of the backend in slot s said of others' load on
+// Note records what the owner of backend s said of others' load on
 // it, beyond what this node holds. It is valid until the second NextEpoch.
-func (l *Ledger) Note(s state.Slot, others Load) {
+func (l *Ledger) Note(s state.BackendNumber, others Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r := l.row(s)
@@ -413,9 +413,9 @@ func (l *Ledger) NextEpoch() {
 	l.noted = live
 }
 
-// Others returns the load of slot s without h's share. An owner sends this to h, which knows its
+// Others returns the load of backend s without h's share. An owner sends this to h, which knows its
 // own load best.
-func (l *Ledger) Others(h Holder, s state.Slot) Load {
+func (l *Ledger) Others(h Holder, s state.BackendNumber) Load {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if int(s) >= len(l.rows) {

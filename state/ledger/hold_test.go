@@ -89,11 +89,11 @@ func TestReplaceTakesSetsOfAnySize(t *testing.T) {
 	for _, n := range []int{1, adoptBatch, 3*adoptBatch + 1, 0} {
 		held := make([]Held, n)
 		for i := range held {
-			held[i] = Held{ID: ID{uint64(i), 2}, Slot: state.Slot(i % 7), Novel: 2}
+			held[i] = Held{ID: ID{uint64(i), 2}, Slot: state.BackendNumber(i % 7), Novel: 2}
 		}
 		l.Replace(4, held, nil)
 		var sum Load
-		for s := range state.Slot(7) {
+		for s := range state.BackendNumber(7) {
 			sum = sum.plus(l.Load(s))
 		}
 		if want := (Load{Novel: 2 * int64(n), Active: int64(n)}); sum != want || l.HeldBy(4) != n {
@@ -109,7 +109,7 @@ func TestHoldsAreListedByHolderAndSlot(t *testing.T) {
 	l.Prefilled(ID{2, 1})
 	grantTo(t, l, 1, 3, 1)
 	first := Held{ID: ID{9, 9}}
-	got := l.Holds(Self, []Held{first}, func(s state.Slot) bool { return s == 1 })
+	got := l.Holds(Self, []Held{first}, func(s state.BackendNumber) bool { return s == 1 })
 	want := []Held{first, {ID: ID{2, 1}, Slot: 1, Novel: 1000, Prefilled: true}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

@@ -7,26 +7,25 @@ import (
 	"kvca/state"
 )
 
-// A hold is one live reservation, and its holder is the node that routed the request. A slot is a backend's number, except that a free
-// slot is room for one more request on an engine. A backend's view is its load as this node sees it. A subtotal is one node's own load
-// there, and a note is the owner's latest figure for all other nodes. A batch sums up the running requests' contexts. CBR is the
-// canonical byte representation of a prompt.
+// A hold is one live reservation, and its holder is the node that routed the request. A backend's view is its load as this node sees it. A
+// subtotal is one node's own load there, and a note is the owner's latest figure for all other nodes. A batch sums up the running requests'
+// contexts. CBR is the canonical byte representation of a prompt.
 
 // Ledger is the load of every backend and the reservations it consists of. Its
 // methods may be called from any goroutine.
 type Ledger struct {
 	mu        sync.Mutex
-	views     []Load     // by slot: all that choosing reads
-	rows      []row      // by slot: what a view is made of
-	batches   []batchRow // by slot
+	views     []Load     // by backend number: all that choosing reads
+	rows      []row      // by backend number: what a view is made of
+	batches   []batchRow // by backend number
 	holders   [MaxHolders]*holder
-	forPeers  int          // live holds of all peers
-	changed   []state.Slot // where Self's subtotal may have changed since Changes
-	noted     []state.Slot // where a note may be live
+	forPeers  int                   // live holds of all peers
+	changed   []state.BackendNumber // where Self's subtotal may have changed since Changes
+	noted     []state.BackendNumber // where a note may be live
 	changeLog changeLog
 	released  releasedIDs
 	counters  Counters
-	onDrop    func(s state.Slot, requests int64) // nil for none
+	onDrop    func(s state.BackendNumber, requests int64) // nil for none
 }
 
 // MaxHeld bounds the live reservations of this node, and again those of all
@@ -61,9 +60,9 @@ func New() *Ledger {
 	return l
 }
 
-// Load is the load of the backend in slot s as seen here: what this node holds,
+// Load is the load of backend s as seen here: what this node holds,
 // and what is known of others.
-func (l *Ledger) Load(s state.Slot) Load {
+func (l *Ledger) Load(s state.BackendNumber) Load {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return at(l.views, s)
@@ -71,7 +70,7 @@ func (l *Ledger) Load(s state.Slot) Load {
 
 // MostActive is Load(s).Active, or more where peers have reported more. A note can be older than a report that
 // arrived before it. Choosing can bear that, but a count of free slots would give a taken one away.
-func (l *Ledger) MostActive(s state.Slot) int64 {
+func (l *Ledger) MostActive(s state.BackendNumber) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	active := at(l.views, s).Active
@@ -82,7 +81,7 @@ func (l *Ledger) MostActive(s state.Slot) int64 {
 }
 
 // Own is the part of Load that this node itself holds.
-func (l *Ledger) Own(s state.Slot) Load {
+func (l *Ledger) Own(s state.BackendNumber) Load {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return at(l.holders[Self].booked, s)
@@ -108,9 +107,9 @@ func (l *Ledger) Counters() Counters {
 	return l.counters
 }
 
-// Reset makes slot s a new backend without load. Reservations on the previous
+// Reset gives the number s to a new backend without load. Reservations on the previous
 // backend no longer count. The role stays.
-func (l *Ledger) Reset(s state.Slot) {
+func (l *Ledger) Reset(s state.BackendNumber) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r := l.row(s)
@@ -169,7 +168,7 @@ func (l Load) clamped(most int64) Load {
 }
 
 // at is a table's entry for s, the zero value beyond its end.
-func at[T any](table []T, s state.Slot) (entry T) {
+func at[T any](table []T, s state.BackendNumber) (entry T) {
 	if int(s) < len(table) {
 		return table[s]
 	}
@@ -177,7 +176,7 @@ func at[T any](table []T, s state.Slot) (entry T) {
 }
 
 // grown is the table with an entry for s.
-func grown[T any](table []T, s state.Slot) []T {
+func grown[T any](table []T, s state.BackendNumber) []T {
 	if missing := int(s) + 1 - len(table); missing > 0 {
 		table = append(table, make([]T, missing)...)
 	}
@@ -206,8 +205,8 @@ const noteEpochs = 2
 // neverSent is an impossible subtotal, so that the next one counts as changed.
 var neverSent = Load{-1, -1}
 
-// row is what is known of one slot, apart from what each holder holds. The
-// incarnation tells a backend from an earlier one in the same slot: holds of an
+// row is what is known of one backend, apart from what each holder holds. The
+// incarnation tells a backend from an earlier one with the same number: holds of an
 // earlier one no longer count.
 type row struct {
 	granted     Load   // sum of what peers hold here
@@ -240,8 +239,8 @@ func (r *row) others() Load {
 	}
 }
 
-// SetRole says what this node is to the backend in slot s from now on.
-func (l *Ledger) SetRole(s state.Slot, role Role) {
+// SetRole says what this node is to backend s from now on.
+func (l *Ledger) SetRole(s state.BackendNumber, role Role) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.row(s).role = role
@@ -251,8 +250,8 @@ func (l *Ledger) SetRole(s state.Slot, role Role) {
 	l.updateView(s)
 }
 
-// AwaitHolds is for a node that has just begun Learning on slot s. The requests that peers report beyond their holds here count beside
-// new grants, until each peer's Replace names the slot. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5
+// AwaitHolds is for a node that has just begun Learning on backend s. The requests that peers report beyond their holds here count beside
+// new grants, until each peer's Replace names the backend. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5
 // until its next report, and those 3 slots would be given away again. A further call never lowers what is awaited.
 func (l *Ledger) AwaitHolds(s state.BackendNumber) {
 	l.mu.Lock()
@@ -266,7 +265,7 @@ func (l *Ledger) AwaitHolds(s state.BackendNumber) {
 	l.updateView(s)
 }
 
-// setAwaited sets how many of a holder's holds on slot s, which has a row, are still to come. The caller updates the view.
+// setAwaited sets how many of a holder's holds on backend s, which has a row, are still to come. The caller updates the view.
 func (l *Ledger) setAwaited(t *holder, s state.BackendNumber, holds int64) {
 	if was := at(t.awaited, s); holds != was {
 		t.awaited = grown(t.awaited, s)
@@ -283,8 +282,8 @@ func (l *Ledger) forgetAwaited(s state.BackendNumber) {
 	}
 }
 
-// row returns slot s's row, growing the tables; the caller holds the lock.
-func (l *Ledger) row(s state.Slot) *row {
+// row returns backend s's row, growing the tables; the caller holds the lock.
+func (l *Ledger) row(s state.BackendNumber) *row {
 	if int(s) >= len(l.rows) {
 		l.rows, l.views = grown(l.rows, s), grown(l.views, s)
 		l.batches = grown(l.batches, s)
@@ -292,8 +291,8 @@ func (l *Ledger) row(s state.Slot) *row {
 	return &l.rows[s]
 }
 
-// updateView renews the view of slot s, which has a row. It follows every change.
-func (l *Ledger) updateView(s state.Slot) {
+// updateView renews the view of backend s, which has a row. It follows every change.
+func (l *Ledger) updateView(s state.BackendNumber) {
 	l.views[s] = at(l.holders[Self].booked, s).plus(l.rows[s].others())
 	l.changeLog.add(s)
 }
@@ -309,7 +308,7 @@ type Holder uint8
 const Self Holder = 0
 
 // holder is what one node holds here, and for a peer what it reported of itself. The
-// tables are by slot and as long as the highest one seen.
+// tables are by backend number and as long as the highest one seen.
 type holder struct {
 	holds    map[ID]hold
 	booked   []Load // what the holds add up to, earlier incarnations' left out
@@ -321,8 +320,8 @@ type holder struct {
 
 func newHolder() *holder { return &holder{holds: make(map[ID]hold)} }
 
-// forget clears what is known of slot s.
-func (t *holder) forget(s state.Slot) {
+// forget clears what is known of backend s.
+func (t *holder) forget(s state.BackendNumber) {
 	for _, table := range [...][]Load{t.booked, t.reported} {
 		if int(s) < len(table) {
 			table[s] = Load{}
@@ -353,7 +352,7 @@ func (l *Ledger) ensureHolder(h Holder) *holder {
 
 // OnDrop sets a function that Drop calls for each backend on which it forgets requests. It runs under the ledger's lock, so
 // it must not call the ledger.
-func (l *Ledger) OnDrop(dropped func(s state.Slot, requests int64)) {
+func (l *Ledger) OnDrop(dropped func(s state.BackendNumber, requests int64)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.onDrop = dropped
@@ -375,21 +374,21 @@ func (l *Ledger) DropAt(h Holder, now time.Duration) {
 	l.forPeers -= len(t.holds)
 	l.clearBatches(t, nil, now)
 	for s := range max(len(t.booked), len(t.reported)) {
-		slot := state.Slot(s)
-		if requests := max(at(t.booked, slot).Active, at(t.reported, slot).Active); requests > 0 && l.onDrop != nil {
-			l.onDrop(slot, requests)
+		number := state.BackendNumber(s)
+		if requests := max(at(t.booked, number).Active, at(t.reported, number).Active); requests > 0 && l.onDrop != nil {
+			l.onDrop(number, requests)
 		}
-		r := l.row(slot)
-		r.granted = r.granted.minus(at(t.booked, slot))
-		r.reported = r.reported.minus(at(t.reported, slot))
-		l.setAwaited(t, slot, 0)
-		l.updateView(slot)
+		r := l.row(number)
+		r.granted = r.granted.minus(at(t.booked, number))
+		r.reported = r.reported.minus(at(t.reported, number))
+		l.setAwaited(t, number, 0)
+		l.updateView(number)
 	}
 }
 
 // Subtotal is what this node itself holds on one backend.
 type Subtotal struct {
-	Slot state.Slot
+	Slot state.BackendNumber
 	Load
 }
 
@@ -420,22 +419,22 @@ func (l *Ledger) Subtotals(dst []Subtotal) []Subtotal {
 	defer l.mu.Unlock()
 	for s := range l.rows {
 		if sent := l.rows[s].sent; sent != (Load{}) {
-			dst = append(dst, Subtotal{state.Slot(s), sent})
+			dst = append(dst, Subtotal{state.BackendNumber(s), sent})
 		}
 	}
 	return dst
 }
 
-// SentBatch returns this node's part of the batch on slot s, as of the last call of Changes.
-func (l *Ledger) SentBatch(s state.Slot) Batch {
+// SentBatch returns this node's part of the batch on backend s, as of the last call of Changes.
+func (l *Ledger) SentBatch(s state.BackendNumber) Batch {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return at(l.rows, s).sentBatch
 }
 
-// markChanged puts slot s, which has a row, among those that Changes looks at. There are never more
-// of them than slots, even if Changes is never called.
-func (l *Ledger) markChanged(s state.Slot) {
+// markChanged puts backend s, which has a row, among those that Changes looks at. There are never more
+// of them than backends, even if Changes is never called.
+func (l *Ledger) markChanged(s state.BackendNumber) {
 	if r := &l.rows[s]; !r.changed {
 		r.changed = true
 		l.changed = append(l.changed, s)

@@ -11,9 +11,9 @@ import (
 	"kvca/state"
 )
 
-func order(id uint64, slots ...state.Slot) *Order {
+func order(id uint64, numbers ...state.BackendNumber) *Order {
 	o := &Order{ID: ID{id, 1}, ActiveBytes: 512, LoadScale: 1, Tie: id}
-	for _, s := range slots {
+	for _, s := range numbers {
 		o.Candidates = append(o.Candidates, Candidate{Slot: s, Slowness: 1, Novel: 1000})
 	}
 	return o
@@ -21,12 +21,12 @@ func order(id uint64, slots ...state.Slot) *Order {
 
 func TestReserveChoosesTheLeastLoaded(t *testing.T) {
 	l := New()
-	seen := map[state.Slot]int{}
+	seen := map[state.BackendNumber]int{}
 	for i := range uint64(40) {
 		o := order(i, 0, 1, 2, 3)
 		seen[o.Candidates[l.Reserve(o).Index].Slot]++
 	}
-	for s := range state.Slot(4) {
+	for s := range state.BackendNumber(4) {
 		if seen[s] != 10 {
 			t.Errorf("slot %d got %d of 40 equal requests, want 10: %v", s, seen[s], seen)
 		}
@@ -117,14 +117,14 @@ func TestReleaseBeforeReserveBooksNothing(t *testing.T) {
 func TestReserveTwiceAnswersTheSame(t *testing.T) {
 	l := New()
 	first := order(1, 0, 1, 2, 3)
-	slot := first.Candidates[l.Reserve(first).Index].Slot
+	number := first.Candidates[l.Reserve(first).Index].Slot
 	again := order(1, 3, 2, 1, 0)
 	again.Tie = 99
-	if got := again.Candidates[l.Reserve(again).Index].Slot; got != slot {
-		t.Errorf("the same id got slot %d, then %d", slot, got)
+	if got := again.Candidates[l.Reserve(again).Index].Slot; got != number {
+		t.Errorf("the same id got slot %d, then %d", number, got)
 	}
-	if l.Load(slot).Active != 1 {
-		t.Errorf("booked %d times", l.Load(slot).Active)
+	if l.Load(number).Active != 1 {
+		t.Errorf("booked %d times", l.Load(number).Active)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestConcurrentReservationsStayIndivisible(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for s := range state.Slot(8) {
+	for s := range state.BackendNumber(8) {
 		if got := l.Load(s).Active; got != 100 {
 			t.Errorf("slot %d holds %d of 800 requests, want 100", s, got)
 		}
@@ -176,7 +176,7 @@ func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 				l.Release(id)
 			case 4:
 				if rapid.IntRange(0, 9).Draw(t, "reset") == 0 {
-					l.Reset(state.Slot(id[0] % 3))
+					l.Reset(state.BackendNumber(id[0] % 3))
 				}
 			}
 			check(t, l)
@@ -189,7 +189,7 @@ func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 			l.Replace(Self, nil, nil)
 		}
 		check(t, l)
-		for s := range state.Slot(3) {
+		for s := range state.BackendNumber(3) {
 			if got := l.Load(s); got != (Load{}) {
 				t.Fatalf("slot %d ends with %+v", s, got)
 			}
@@ -207,15 +207,15 @@ func check(t *rapid.T, l *Ledger) {
 		booked := make([]Load, len(l.rows))
 		for _, n := range holder.holds {
 			if l.isCurrent(n) {
-				booked[n.slot] = booked[n.slot].plus(n.load())
+				booked[n.number] = booked[n.number].plus(n.load())
 			}
 		}
 		for s := range l.rows {
-			slot := state.Slot(s)
-			if got := at(holder.booked, slot); got != booked[s] || got.Active < 0 || got.Novel < 0 {
+			number := state.BackendNumber(s)
+			if got := at(holder.booked, number); got != booked[s] || got.Active < 0 || got.Novel < 0 {
 				t.Fatalf("slot %d: %+v is booked for %d, its holds add up to %+v", s, got, h, booked[s])
 			}
-			reported[s] = reported[s].plus(at(holder.reported, slot))
+			reported[s] = reported[s].plus(at(holder.reported, number))
 			if Holder(h) != Self {
 				granted[s] = granted[s].plus(booked[s])
 			}
@@ -228,11 +228,11 @@ func check(t *rapid.T, l *Ledger) {
 		t.Fatalf("%d holds of peers are counted, there are %d", l.forPeers, live)
 	}
 	for s := range l.rows {
-		checkRow(t, l, state.Slot(s), granted[s], reported[s])
+		checkRow(t, l, state.BackendNumber(s), granted[s], reported[s])
 	}
 }
 
-func checkRow(t *rapid.T, l *Ledger, s state.Slot, granted, reported Load) {
+func checkRow(t *rapid.T, l *Ledger, s state.BackendNumber, granted, reported Load) {
 	r := l.rows[s]
 	if r.granted != granted || r.reported != reported {
 		t.Fatalf("slot %d: granted %+v, want %+v; reported %+v, want %+v", s, r.granted, granted, r.reported, reported)
@@ -280,7 +280,7 @@ func BenchmarkReserveRelease(b *testing.B) {
 			l := New()
 			o := order(0)
 			for s := range n {
-				o.Candidates = append(o.Candidates, Candidate{Slot: state.Slot(s), Slowness: 1, Novel: 1000})
+				o.Candidates = append(o.Candidates, Candidate{Slot: state.BackendNumber(s), Slowness: 1, Novel: 1000})
 			}
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
@@ -366,7 +366,7 @@ func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 			id := ID{rapid.Uint64Range(0, 5).Draw(t, "id"), 1}
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
 			case 0:
-				l.Adopt(Self, Held{ID: id, Slot: state.Slot(id[0] % 3), Novel: 7})
+				l.Adopt(Self, Held{ID: id, Slot: state.BackendNumber(id[0] % 3), Novel: 7})
 			case 1:
 				l.Prefilled(id)
 			case 2:
@@ -379,7 +379,7 @@ func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 			}
 		}
 		report(l.Changes(nil))
-		for s := range state.Slot(3) {
+		for s := range state.BackendNumber(3) {
 			peer.SetRole(s, Follower)
 			if got, want := peer.Load(s), l.Own(s); got != want {
 				t.Fatalf("slot %d: the peer knows %+v, the truth is %+v", s, got, want)

@@ -49,8 +49,8 @@ type Occupancy struct {
 // engines' gauges then show the memory. So each implementation should assert this interface.
 type MemoryBooks interface {
 	SetMemory(id ID, m Memory)
-	Occupancy(s state.Slot) Occupancy
-	PeersWithPrefix(s state.Slot, hash uint64) int
+	Occupancy(s state.BackendNumber) Occupancy
+	PeersWithPrefix(s state.BackendNumber, hash uint64) int
 }
 
 var _ MemoryBooks = (*Ledger)(nil)

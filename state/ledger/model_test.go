@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	modelSlots   = state.Slot(3)
+	modelSlots   = state.BackendNumber(3)
 	modelHolders = Holder(3) // peers 1 to 3
 )
 
@@ -50,11 +50,15 @@ func TestSumsSurviveAnyOrderOfCalls(t *testing.T) {
 // anyCalls are the ledger's calls with arguments drawn at random.
 func anyCalls(t *rapid.T, l *Ledger) map[string]func() {
 	id := func() ID { return ID{rapid.Uint64Range(0, 9).Draw(t, "id"), 1} }
-	slot := func() state.Slot { return state.Slot(rapid.Uint16Range(0, uint16(modelSlots)-1).Draw(t, "slot")) }
+	backendNumber := func() state.BackendNumber {
+		return state.BackendNumber(rapid.Uint16Range(0, uint16(modelSlots)-1).Draw(t, "slot"))
+	}
 	holder := func() Holder { return Holder(rapid.Uint8Range(0, uint8(modelHolders)).Draw(t, "holder")) }
 	number := rapid.OneOf(rapid.Int64Range(-5, 5000), rapid.Int64())
 	load := func() Load { return Load{number.Draw(t, "novel"), number.Draw(t, "active")} }
-	held := func() Held { return Held{id(), slot(), number.Draw(t, "novel"), rapid.Bool().Draw(t, "prefilled")} }
+	held := func() Held {
+		return Held{id(), backendNumber(), number.Draw(t, "novel"), rapid.Bool().Draw(t, "prefilled")}
+	}
 	return map[string]func(){
 		"reserve": func() {
 			o := order(id()[0], 0, 1, 2)
@@ -68,12 +72,12 @@ func anyCalls(t *rapid.T, l *Ledger) map[string]func() {
 			set := rapid.SliceOfN(rapid.Custom(func(*rapid.T) Held { return held() }), 0, 4)
 			l.Replace(holder(), set.Draw(t, "held"), []ID{id()})
 		},
-		"report": func() { l.SetPeerLoad(holder(), slot(), load()) },
-		"note":   func() { l.Note(slot(), load()) },
+		"report": func() { l.SetPeerLoad(holder(), backendNumber(), load()) },
+		"note":   func() { l.Note(backendNumber(), load()) },
 		"epoch":  func() { l.NextEpoch() },
 		"drop":   func() { l.Drop(holder()) },
-		"role":   func() { l.SetRole(slot(), Role(rapid.Uint8Range(0, 2).Draw(t, "role"))) },
-		"reset":  func() { l.Reset(slot()) },
+		"role":   func() { l.SetRole(backendNumber(), Role(rapid.Uint8Range(0, 2).Draw(t, "role"))) },
+		"reset":  func() { l.Reset(backendNumber()) },
 		"report changes": func() {
 			for _, sub := range l.Changes(nil) {
 				if own := l.Own(sub.Slot); sub.Load != own {
@@ -222,7 +226,7 @@ func (p *peer) ask() {
 }
 
 // answered takes a grant for what it says, if it still waits for it.
-func (p *peer) answered(id ID, s state.Slot, others Load) {
+func (p *peer) answered(id ID, s state.BackendNumber, others Load) {
 	if !p.stopWaiting(id) {
 		return
 	}

@@ -7,10 +7,8 @@ import (
 	"kvca/state/ring"
 )
 
-// This file chooses the cheapest backend for a request, and books it in the same step. "Slot" has two meanings here. A state.Slot is a
-// backend's number. A free slot is a part of an engine's capacity: room for one more request under MaxActive. A view is a backend's load
-// as this node sees it. A hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical byte
-// representation of a prompt.
+// This file chooses the cheapest backend for a request, and books it in the same step. A view is a backend's load as this node sees it. A
+// hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical byte representation of a prompt.
 
 // Candidate is one backend that a reservation may go to.
 type Candidate struct {
@@ -28,7 +26,7 @@ type Candidate struct {
 	// Ref is for the caller's use; the ledger ignores it.
 	Ref int32
 	// Slot is the backend's number.
-	Slot state.Slot
+	Slot state.BackendNumber
 }
 
 // Order asks for one reservation.
@@ -89,7 +87,7 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	t := l.ensureHolder(h)
 	was, held := t.holds[o.ID]
 	if held && l.isCurrent(was) {
-		if i := indexOf(o.Candidates, was.slot); i >= 0 {
+		if i := indexOf(o.Candidates, was.number); i >= 0 {
 			return Grant{Index: i, Booked: true}, true
 		}
 	}
@@ -163,7 +161,7 @@ func freeScore(views []Load, o *Order, c *Candidate) float64 {
 	return o.LoadScale*weight*c.Slowness + c.Cost
 }
 
-func indexOf(candidates []Candidate, s state.Slot) int {
+func indexOf(candidates []Candidate, s state.BackendNumber) int {
 	for i := range candidates {
 		if candidates[i].Slot == s {
 			return i
@@ -245,7 +243,7 @@ func (l *Ledger) Scores(o *Order, dst []float64) []float64 {
 func (l *Ledger) Shortlist(o *Order, n, begin int, dst []int32) []int32 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	h := shortlist{places: dst, base: len(dst)}
+	h := shortlist{indexes: dst, base: len(dst)}
 	for k := range o.Candidates {
 		i := begin + k
 		if i >= len(o.Candidates) {
@@ -253,7 +251,7 @@ func (l *Ledger) Shortlist(o *Order, n, begin int, dst []int32) []int32 {
 		}
 		h.offer(int32(i), score(l.views, o, &o.Candidates[i]), n)
 	}
-	return h.places
+	return h.indexes
 }
 
 // maxShortlist bounds a shortlist.
@@ -261,28 +259,28 @@ const maxShortlist = 256
 
 // shortlist is a heap with the most expensive candidate on top.
 type shortlist struct {
-	places []int32
-	base   int // places before it are not of the heap
-	scores [maxShortlist]float64
+	indexes []int32
+	base    int // places before it are not of the heap
+	scores  [maxShortlist]float64
 }
 
-func (h *shortlist) offer(place int32, score float64, n int) {
-	size := len(h.places) - h.base
+func (h *shortlist) offer(index int32, score float64, n int) {
+	size := len(h.indexes) - h.base
 	if size < min(n, maxShortlist) {
-		h.places = append(h.places, place)
+		h.indexes = append(h.indexes, index)
 		h.scores[size] = score
 		h.up(size)
 		return
 	}
 	if size > 0 && score < h.scores[0] {
-		h.places[h.base], h.scores[0] = place, score
+		h.indexes[h.base], h.scores[0] = index, score
 		h.down(size)
 	}
 }
 
 func (h *shortlist) swap(i, j int) {
 	h.scores[i], h.scores[j] = h.scores[j], h.scores[i]
-	h.places[h.base+i], h.places[h.base+j] = h.places[h.base+j], h.places[h.base+i]
+	h.indexes[h.base+i], h.indexes[h.base+j] = h.indexes[h.base+j], h.indexes[h.base+i]
 }
 
 func (h *shortlist) up(i int) {

@@ -184,7 +184,7 @@ func TestChoosingAllocatesNothing(t *testing.T) {
 	l := New()
 	o := order(1)
 	ownerOf, best := make([]uint8, 100), make([]Best, 0, 8)
-	for s := range state.Slot(100) {
+	for s := range state.BackendNumber(100) {
 		o.Candidates = append(o.Candidates, Candidate{Slot: s, Slowness: 1})
 		ownerOf[s] = uint8(s % 8)
 	}
@@ -232,7 +232,7 @@ func TestShortlistHoldsTheCheapest(t *testing.T) {
 		l, o := New(), &Order{ActiveBytes: 512, LoadScale: 1}
 		costs := rapid.SliceOfN(rapid.IntRange(0, 30), 1, 200).Draw(t, "costs")
 		for i, c := range costs {
-			o.Candidates = append(o.Candidates, Candidate{Slot: state.Slot(i), Slowness: 1, Cost: float64(c)})
+			o.Candidates = append(o.Candidates, Candidate{Slot: state.BackendNumber(i), Slowness: 1, Cost: float64(c)})
 		}
 		n := rapid.IntRange(0, 80).Draw(t, "n")
 		got := l.Shortlist(o, n, rapid.IntRange(0, len(costs)-1).Draw(t, "begin"), nil)
@@ -252,7 +252,9 @@ func TestShortlistHoldsTheCheapest(t *testing.T) {
 	})
 }
 
-func batchOn(l *Ledger, s state.Slot) Batch { return l.BackendLoads(nil, []state.Slot{s})[0].Batch }
+func batchOn(l *Ledger, s state.BackendNumber) Batch {
+	return l.BackendLoads(nil, []state.BackendNumber{s})[0].Batch
+}
 
 func TestBatchLosesARequestHoweverItEnds(t *testing.T) {
 	for name, c := range map[string]struct {

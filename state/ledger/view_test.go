@@ -8,13 +8,13 @@ import (
 )
 
 // peerOrder is an order for one slot, distinct from those of order.
-func peerOrder(id uint64, s state.Slot) *Order {
+func peerOrder(id uint64, s state.BackendNumber) *Order {
 	o := order(id, s)
 	o.ID[1] = 2
 	return o
 }
 
-func grantTo(t *testing.T, l *Ledger, h Holder, id uint64, s state.Slot) ID {
+func grantTo(t *testing.T, l *Ledger, h Holder, id uint64, s state.BackendNumber) ID {
 	t.Helper()
 	o := peerOrder(id, s)
 	if g, ok := l.ReserveFor(h, o, math.Inf(1)); !ok || !g.Booked {

@@ -176,7 +176,7 @@ func (d *Detector) compareByEnding(t *turn, scope uint64, o *cbr.Outline) {
 // compareHeads returns how the head of o differs from an earlier one, with which it shares messages of so many bytes. It returns no change
 // if fewer than least bytes are repeated.
 func (d *Detector) compareHeads(last, next *head, o *cbr.Outline, messages, least int) Change {
-	c, first, place := Change{LostBytes: messages}, -1, 0
+	c, first, position := Change{LostBytes: messages}, -1, 0
 	for i, part := range o.Head {
 		if last[i] == next[i] {
 			if first >= 0 {
@@ -193,7 +193,7 @@ func (d *Detector) compareHeads(last, next *head, o *cbr.Outline, messages, leas
 				return Change{}
 			}
 			first = i
-			place = same
+			position = same
 			behind -= same
 		}
 		replaced := 0
@@ -206,7 +206,7 @@ func (d *Detector) compareHeads(last, next *head, o *cbr.Outline, messages, leas
 	if first < 0 || c.LostBytes < least {
 		return Change{}
 	}
-	c.Where = o.Head[first].Locate(place)
+	c.Where = o.Head[first].Locate(position)
 	return c
 }
 

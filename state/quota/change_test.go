@@ -31,8 +31,8 @@ func TestNewOwnerStartsEmptyAndFills(t *testing.T) {
 }
 
 func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
-	for slots, few := range map[int]int{4: 1, 160: 10} {
-		o, l := NewOwner(0), Limit{Concurrent: slots}
+	for permits, few := range map[int]int{4: 1, 160: 10} {
+		o, l := NewOwner(0), Limit{Concurrent: permits}
 		ask := func(seq uint64, held int) int {
 			g := o.Grant(0, 1, &Ask{Seq: seq, Limit: l, Held: held, Need: Amount{Slots: 1}, Want: Amount{Slots: 1}})
 			return g.Given.Slots
@@ -42,15 +42,15 @@ func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
 			got += ask(seq, got)
 		}
 		if got != few {
-			t.Errorf("%d of %d slots given, want %d", got, slots, few)
+			t.Errorf("%d of %d slots given, want %d", got, permits, few)
 		}
-		o.ApplyReport(0, 2, &Report{Held: slots - got - 1})
+		o.ApplyReport(0, 2, &Report{Held: permits - got - 1})
 		o.FinishLearning()
 		if n := ask(100, got); n != 1 {
-			t.Errorf("the last of %d slots is not given", slots)
+			t.Errorf("the last of %d slots is not given", permits)
 		}
 		if n := ask(101, got+1); n != 0 {
-			t.Errorf("more than %d slots are given", slots)
+			t.Errorf("more than %d slots are given", permits)
 		}
 		o.Drop(2)
 		if n := ask(102, got+1); n != 1 {
@@ -97,8 +97,8 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 			case 6:
 				deliver(&back)
 			}
-			if i := o.find(1); len(there) == 0 && i >= 0 && o.claims[i].slots < h.inUse {
-				t.Fatalf("the owner knows of %d slots, %d are in use", o.claims[i].slots, h.inUse)
+			if i := o.find(1); len(there) == 0 && i >= 0 && o.claims[i].permits < h.inUse {
+				t.Fatalf("the owner knows of %d slots, %d are in use", o.claims[i].permits, h.inUse)
 			}
 		}
 		for len(there)+len(back) > 0 {
@@ -107,8 +107,8 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 		}
 		r := h.Report(Amount{})
 		o.ApplyReport(now, 1, &r)
-		if i := o.find(1); h.slots > 0 && (i < 0 || o.claims[i].slots != h.slots) || h.slots > 5 {
-			t.Fatalf("the owner knows of %+v, the holder has %d", o.claims, h.slots)
+		if i := o.find(1); h.permits > 0 && (i < 0 || o.claims[i].permits != h.permits) || h.permits > 5 {
+			t.Fatalf("the owner knows of %+v, the holder has %d", o.claims, h.permits)
 		}
 	})
 }

@@ -9,7 +9,8 @@ import (
 )
 
 // This file has the limit of a key (a tenant, or a tenant's model), its token buckets, and the messages about it. The key's owner is the
-// node that hands the limit out, and a holder is a node that has a part of it. A slot is one concurrent request.
+// node that hands the limit out, and a holder is a node that has a part of it. A permit allows one concurrent request, and released names
+// say Slots for it.
 
 // Limit is what one key may use over the whole cluster. A field that is zero
 // bounds nothing.
@@ -259,7 +260,7 @@ type Ask struct {
 	Seq uint64
 	// Limit is as configured at the asker.
 	Limit Limit
-	// Held is how many slots the asker has.
+	// Held is how many permits the asker has.
 	Held int
 	// Need is what the waiting request lacks, or zero for a prefetch. Want also covers the requests
 	// expected next.
@@ -276,11 +277,11 @@ type Grant struct {
 	// Retry is how long to wait before asking again. Why names what is exhausted.
 	Retry time.Duration
 	Why   Why
-	// Scarce says that slots which are not used are to be given back at once.
+	// Scarce says that permits which are not used are to be given back at once.
 	Scarce bool
 }
 
-// Report states the slots that a holder has, replacing the owner's record, and returns unused
+// Report states the permits that a holder has, replacing the owner's record, and returns unused
 // quota.
 type Report struct {
 	Seq     uint64

@@ -52,7 +52,7 @@ func (b *LocalLimiter) Take(now time.Duration, l Limit, inUse int, tokens int64)
 	b.requests.fill(now, l.Requests, rooms[0])
 	b.tokens.fill(now, l.Tokens, rooms[1])
 	if l.Concurrent > 0 && inUse >= l.Concurrent {
-		v = Verdict{Why: Concurrency, RetryAfter: slotRetry}
+		v = Verdict{Why: Concurrency, RetryAfter: permitRetry}
 	}
 	if wait := b.tokens.until(1, l.Tokens); wait > v.RetryAfter {
 		v = Verdict{Why: Tokens, RetryAfter: wait}

@@ -5,14 +5,13 @@ import (
 	"time"
 )
 
-// A key is a tenant, or a tenant's model, and its owner is the node that hands out its limit. A node asks the owner for a slice, enough
-// for about 100 ms, and admits requests from that without a call. A slot is one concurrent request. A debt is the tokens that the key has
-// used beyond what it was granted.
+// A key is a tenant, or a tenant's model, and its owner is the node that hands out its limit. A node asks the owner for a slice, enough for
+// about 100 ms, and admits requests from that without a call. A debt is the tokens that the key has used beyond what it was granted.
 //
 // For each request the caller uses RecordDemand, and then Take. If that fails and there is no CachedRefusal, it sends the owner an Ask,
 // passes the Grant to Apply, and tries again. Settle corrects the tokens of an admitted request, and Release ends it. Return gives back
-// what is not needed, in a Report for the owner. Slots are scarce while the owner is short of them, and a recall is its request to have the
-// free ones back.
+// what is not needed, in a Report for the owner. Permits are scarce while the owner is short of them, and a recall is its request to have
+// the free ones back.
 
 // NodeShare is the part of one key's quota that the owner has granted to this node. It is not safe for
 // concurrent use.
@@ -21,7 +20,7 @@ type NodeShare struct {
 	limit      Limit // as the owner has it
 
 	requests, tokens int64 // available; tokens may be negative
-	slots, inUse     int   // slots includes those in use
+	permits, inUse   int   // permits includes those in use
 	grantedAt        time.Duration
 	fromOldOwner     bool // the last grant came from a previous owner
 
@@ -36,16 +35,16 @@ type NodeShare struct {
 	// quota again.
 	refusedUntil, retryAt time.Duration
 	why                   Why
-	scarceUntil           time.Duration // until then free slots are given back at once
+	scarceUntil           time.Duration // until then free permits are given back at once
 }
 
 const (
 	// sliceDuration is how long a grant should last at the node's recent rate. Longer means fewer calls to
 	// the owner, and more unused quota.
 	sliceDuration = 100 * time.Millisecond
-	// spareSlotsFor is the same for free slots, while they are not scarce.
-	spareSlotsFor = 50 * time.Millisecond
-	// scarceFor is how long a node returns free slots at once after a recall.
+	// sparePermitsFor is the same for free permits, while they are not scarce.
+	sparePermitsFor = 50 * time.Millisecond
+	// scarceFor is how long a node returns free permits at once after a recall.
 	scarceFor = time.Second
 	// maxRefusalAge caps how long a refusal is cached, since limits may be raised.
 	maxRefusalAge = time.Second
@@ -96,7 +95,7 @@ func (h *NodeShare) take(now time.Duration, tokens int64, lacking Amount) bool {
 // Begin counts a request as admitted. Take calls it; so does a caller that decided without the owner.
 func (h *NodeShare) Begin(now time.Duration, tokens int64) {
 	h.inUse++
-	h.slots = max(h.slots, h.inUse)
+	h.permits = max(h.permits, h.inUse)
 	h.spent.add(now, 1)
 	if h.limit.Tokens > 0 {
 		h.spentTokens.add(now, float64(tokens))
@@ -111,7 +110,7 @@ func (h *NodeShare) shortfall(tokens int64) (a Amount) {
 	if h.limit.Tokens > 0 && h.tokens < tokens {
 		a.Tokens = min(tokens-h.tokens, maxTokens)
 	}
-	if h.limit.Concurrent > 0 && h.inUse >= h.slots {
+	if h.limit.Concurrent > 0 && h.inUse >= h.permits {
 		a.Slots = 1
 	}
 	return a
@@ -142,11 +141,11 @@ func (h *NodeShare) NeedsPrefetch(now time.Duration) bool {
 
 // Ask builds the next request to the owner. tokens is the cost of the waiting request, or 0 for a
 // prefetch; behind is the sum of other waiting requests. From now on, grants for earlier asks carry
-// no slots.
+// no permits.
 func (h *NodeShare) Ask(now time.Duration, tokens int64, behind Amount) Ask {
 	h.seq++
 	h.asking = true
-	a := Ask{Seq: h.seq, Limit: h.configured, Held: h.slots}
+	a := Ask{Seq: h.seq, Limit: h.configured, Held: h.permits}
 	if tokens > 0 {
 		a.Need = h.shortfall(tokens)
 	}
@@ -160,7 +159,7 @@ func (h *NodeShare) Ask(now time.Duration, tokens int64, behind Amount) Ask {
 		a.Want.Tokens = max(a.Need.Tokens+behind.Tokens, prefetchAmount(h.demandTokens.rate)-max(h.tokens, 0))
 	}
 	if h.limit.Concurrent > 0 && a.Need.Slots > 0 {
-		a.Want.Slots += behind.Slots + h.spareSlots(now)
+		a.Want.Slots += behind.Slots + h.sparePermits(now)
 	}
 	return a
 }
@@ -173,15 +172,15 @@ func prefetchAmount(rate float64) int64 {
 	return 0
 }
 
-// spareSlots returns how many free slots may be kept.
-func (h *NodeShare) spareSlots(now time.Duration) int {
+// sparePermits returns how many free permits may be kept.
+func (h *NodeShare) sparePermits(now time.Duration) int {
 	if now < h.scarceUntil {
 		return 0
 	}
-	return int(min(h.demand.rate*spareSlotsFor.Seconds(), MaxSlots))
+	return int(min(h.demand.rate*sparePermitsFor.Seconds(), MaxSlots))
 }
 
-// Apply adds a grant. A grant for an earlier ask adds no slots, because the owner no longer counts
+// Apply adds a grant. A grant for an earlier ask adds no permits, because the owner no longer counts
 // them.
 func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 	if g.Seq > h.seq || g.Seq <= h.applied {
@@ -199,7 +198,7 @@ func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 		return
 	}
 	h.applied, h.asking = g.Seq, false
-	h.slots = min(h.slots+given.Slots, MaxSlots)
+	h.permits = min(h.permits+given.Slots, MaxSlots)
 	if !g.Limit.None() {
 		h.limit = g.Limit.Clamp()
 	}
@@ -209,7 +208,7 @@ func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 	}
 }
 
-// MarkScarce records that the owner is short of slots.
+// MarkScarce records that the owner is short of permits.
 func (h *NodeShare) MarkScarce(now time.Duration) { h.scarceUntil = now + scarceFor }
 
 // GiveUp ends the wait for an answer, which may come yet.
@@ -260,10 +259,10 @@ func (h *NodeShare) Overdrawn(now time.Duration) (v Verdict, ok bool) {
 	return Verdict{Why: Tokens, RetryAfter: h.retryAt - now, Degraded: true}, true
 }
 
-// Release ends a request, and says whether slots are to be given back at once.
+// Release ends a request, and says whether permits are to be given back at once.
 func (h *NodeShare) Release(now time.Duration) (urgent bool) {
 	h.inUse = max(h.inUse-1, 0)
-	return h.limit.Concurrent > 0 && h.slots > h.inUse && now < h.scarceUntil
+	return h.limit.Concurrent > 0 && h.permits > h.inUse && now < h.scarceUntil
 }
 
 // Cancel takes a request back that has not begun.
@@ -277,16 +276,16 @@ func (h *NodeShare) Cancel(now time.Duration, tokens int64) {
 
 // HasBalance reports whether Return may have something to return, now or later.
 func (h *NodeShare) HasBalance() bool {
-	return h.requests != 0 || h.tokens != 0 || h.slots > h.inUse
+	return h.requests != 0 || h.tokens != 0 || h.permits > h.inUse
 }
 
-// Return gives up unused slots and any quota beyond the recent rate. ok is false if there is
+// Return gives up unused permits and any quota beyond the recent rate. ok is false if there is
 // nothing to report. Quota from a previous owner is dropped.
 func (h *NodeShare) Return(now time.Duration) (r Report, ok bool) {
 	h.demand.roll(now)
 	h.demandTokens.roll(now)
-	if kept := h.inUse + h.spareSlots(now); h.slots > kept {
-		h.slots, ok = kept, h.limit.Concurrent > 0
+	if kept := h.inUse + h.sparePermits(now); h.permits > kept {
+		h.permits, ok = kept, h.limit.Concurrent > 0
 	}
 	if now-h.grantedAt >= sliceDuration {
 		r.Back.Requests = max(h.requests-prefetchAmount(h.demand.rate), 0)
@@ -304,19 +303,19 @@ func (h *NodeShare) Return(now time.Duration) (r Report, ok bool) {
 	return h.Report(r.Back), ok || r.Back != Amount{}
 }
 
-// ReturnSlots returns all free slots. The owner's node uses it, since asking again is free there.
+// ReturnSlots returns all free permits. The owner's node uses it, since asking again is free there.
 func (h *NodeShare) ReturnSlots() Report {
-	h.slots = h.inUse
+	h.permits = h.inUse
 	return h.Report(Amount{})
 }
 
 // Report builds a report that returns back.
 func (h *NodeShare) Report(back Amount) Report {
-	return Report{Seq: h.seq, Applied: h.applied == h.seq, Held: h.slots, Back: back}
+	return Report{Seq: h.seq, Applied: h.applied == h.seq, Held: h.permits, Back: back}
 }
 
-// HoldsSlots reports whether the node has slots, or may be about to get some.
-func (h *NodeShare) HoldsSlots() bool { return h.limit.Concurrent > 0 && (h.slots > 0 || h.asking) }
+// HoldsSlots reports whether the node has permits, or may be about to get some.
+func (h *NodeShare) HoldsSlots() bool { return h.limit.Concurrent > 0 && (h.permits > 0 || h.asking) }
 
 // Idle reports whether the key is not in use here, nor owes anything.
 func (h *NodeShare) Idle() bool { return h.inUse == 0 && !h.asking && !h.HasBalance() }

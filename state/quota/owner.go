@@ -6,11 +6,10 @@ import (
 )
 
 // This file hands out the limit of a key (a tenant, or a tenant's model) to the nodes that ask for it, its holders. Requests and tokens
-// come from token buckets. A slot is one concurrent request, and holders report how many they have. A debt is the tokens that the key has
-// used beyond its limit.
+// come from token buckets. Holders report how many permits they have. A debt is the tokens that the key has used beyond its limit.
 //
 // One node owns each key. A holder sends it an Ask, whose Need is what a waiting request lacks, and whose Want also covers the requests
-// that it expects next. Seq numbers its asks, and Held is the slots that it has. A Report states Held too, and gives unused quota Back,
+// that it expects next. Seq numbers its asks, and Held is the permits that it has. A Report states Held too, and gives unused quota Back,
 // where negative tokens are a debt. Its Applied says that Held includes the grant for Seq.
 
 // Owner is the state of one key on the node that owns it. It is not safe for concurrent use.
@@ -26,7 +25,7 @@ type Owner struct {
 	owed   int64
 	owedAt time.Duration
 
-	// learning means that some holders have not reported their slots yet. leeway is how many slots
+	// learning means that some holders have not reported their permits yet. leeway is how many permits
 	// may be granted meanwhile.
 	learning bool
 	leeway   int
@@ -40,8 +39,8 @@ const (
 	// askInterval is how long a holder waits after a partial grant. Shorter, and a flood of refused
 	// requests becomes a flood of asks.
 	askInterval = 20 * time.Millisecond
-	// slotRetry is the same where all slots are taken: one may come free at any time.
-	slotRetry = 5 * time.Millisecond
+	// permitRetry is the same where all permits are taken: one may come free at any time.
+	permitRetry = 5 * time.Millisecond
 	// ownLimitTTL is how long the owner prefers its own node's limit after that node's last ask.
 	ownLimitTTL = time.Minute
 	// claimTTL expires a claim that is not renewed, in case its release was lost.
@@ -56,10 +55,10 @@ const Self = 0
 // claim is what one holder has.
 type claim struct {
 	holder    uint8
-	scarce    bool // it was told that slots are scarce
-	slots     int
+	scarce    bool // it was told that permits are scarce
+	permits   int
 	seq       uint64 // of its last ask
-	last      int    // how many slots the answer gave
+	last      int    // how many permits the answer gave
 	renewedAt time.Duration
 	fairness
 }
@@ -87,7 +86,7 @@ func (o *Owner) find(holder uint8) int {
 	return slices.IndexFunc(o.claims, func(c claim) bool { return c.holder == holder })
 }
 
-// FinishLearning records that all holders have reported their slots.
+// FinishLearning records that all holders have reported their permits.
 func (o *Owner) FinishLearning() { o.learning = false }
 
 // Learning reports whether reports are still missing.
@@ -130,17 +129,17 @@ func (o *Owner) Grant(now time.Duration, holder uint8, a *Ask) Grant {
 	o.adoptLimit(now, holder, a.Limit)
 	need, want := o.limited(a.Need), o.limited(a.Want)
 	c := o.claim(holder)
-	c.slots, c.seq, c.last, c.renewedAt = min(max(a.Held, 0), MaxSlots), a.Seq, 0, now
+	c.permits, c.seq, c.last, c.renewedAt = min(max(a.Held, 0), MaxSlots), a.Seq, 0, now
 	g := Grant{Seq: a.Seq, Limit: o.limit}
 	there := o.available()
 	waiting, before := o.waitingHolders(now, c)
 	if why, retry := o.shortage(there, need); why != Nothing {
 		g.Why, g.Retry = why, max(retry, askInterval)
 		if why == Concurrency {
-			g.Retry = slotRetry
+			g.Retry = permitRetry
 		}
 	} else if before && o.contended(there, need, want, waiting) {
-		g.Why, g.Retry = o.yieldReason(need), slotRetry
+		g.Why, g.Retry = o.yieldReason(need), permitRetry
 	}
 	if g.Why != Nothing {
 		if need != (Amount{}) {
@@ -157,7 +156,7 @@ func (o *Owner) Grant(now time.Duration, holder uint8, a *Ask) Grant {
 	case want.Tokens > g.Given.Tokens:
 		g.Why, g.Retry = Tokens, askInterval
 	case want.Slots > g.Given.Slots:
-		g.Why, g.Retry = Concurrency, slotRetry
+		g.Why, g.Retry = Concurrency, permitRetry
 	}
 	return o.markScarce(g, c)
 }
@@ -179,14 +178,14 @@ func (o *Owner) limited(a Amount) Amount {
 
 // available returns the quota that can be granted now.
 func (o *Owner) available() Amount {
-	return Amount{Requests: int64(o.requests.level), Tokens: int64(o.tokens.level), Slots: o.freeSlots()}
+	return Amount{Requests: int64(o.requests.level), Tokens: int64(o.tokens.level), Slots: o.freePermits()}
 }
 
-// freeSlots returns the number of unclaimed slots.
-func (o *Owner) freeSlots() int {
+// freePermits returns the number of unclaimed permits.
+func (o *Owner) freePermits() int {
 	free := o.limit.Concurrent
 	for i := range o.claims {
-		free -= o.claims[i].slots
+		free -= o.claims[i].permits
 	}
 	if o.learning {
 		free = min(free, o.leeway)
@@ -231,7 +230,7 @@ func (o *Owner) bookGrant(now time.Duration, c *claim, g *Grant, need, part Amou
 	g.Given = Amount{Requests: max(need.Requests, part.Requests), Tokens: max(need.Tokens, part.Tokens), Slots: max(need.Slots, part.Slots)}
 	o.requests.take(float64(g.Given.Requests), l.Requests, l.capacity(l.Requests))
 	o.tokens.take(float64(g.Given.Tokens), l.Tokens, l.capacity(l.Tokens))
-	c.slots, c.last = c.slots+g.Given.Slots, g.Given.Slots
+	c.permits, c.last = c.permits+g.Given.Slots, g.Given.Slots
 	if o.learning {
 		o.leeway = max(o.leeway-g.Given.Slots, 0)
 	}
@@ -240,24 +239,24 @@ func (o *Owner) bookGrant(now time.Duration, c *claim, g *Grant, need, part Amou
 	o.advanceTag(c, g.Given)
 }
 
-// scarceSlots reports whether so few slots are free that unused ones should be recalled.
-func (o *Owner) scarceSlots(free int) bool {
+// scarcePermits reports whether so few permits are free that unused ones should be recalled.
+func (o *Owner) scarcePermits(free int) bool {
 	return o.limit.Concurrent > 0 && free < max(o.limit.Concurrent/4, 2)
 }
 
 func (o *Owner) markScarce(g Grant, c *claim) Grant {
-	g.Scarce = o.scarceSlots(o.freeSlots())
+	g.Scarce = o.scarcePermits(o.freePermits())
 	c.scarce = g.Scarce
 	return g
 }
 
-// Recall appends the holders that have slots and do not yet know that slots are scarce.
+// Recall appends the holders that have permits and do not yet know that permits are scarce.
 func (o *Owner) Recall(dst []uint8) []uint8 {
-	if !o.scarceSlots(o.freeSlots()) {
+	if !o.scarcePermits(o.freePermits()) {
 		return dst
 	}
 	for i := range o.claims {
-		if c := &o.claims[i]; !c.scarce && c.slots > 0 && c.holder != Self {
+		if c := &o.claims[i]; !c.scarce && c.permits > 0 && c.holder != Self {
 			c.scarce = true
 			dst = append(dst, c.holder)
 		}
@@ -276,9 +275,9 @@ func (o *Owner) ApplyReport(now time.Duration, holder uint8, r *Report) {
 		o.refund(now, Amount{Tokens: r.Back.Tokens})
 		return
 	}
-	c.slots, c.renewedAt = min(max(r.Held, 0), MaxSlots), now
+	c.permits, c.renewedAt = min(max(r.Held, 0), MaxSlots), now
 	if r.Seq == c.seq && !r.Applied {
-		c.slots = min(c.slots+c.last, MaxSlots)
+		c.permits = min(c.permits+c.last, MaxSlots)
 	}
 	o.refund(now, r.Back)
 }
@@ -320,7 +319,7 @@ func (o *Owner) Debt(now time.Duration) int64 {
 	return o.owed + o.tokens.debt(o.limit.Tokens)
 }
 
-// Idle reports whether the buckets are full, and no slots are claimed and no tokens owed.
+// Idle reports whether the buckets are full, and no permits are claimed and no tokens owed.
 func (o *Owner) Idle(now time.Duration) bool {
 	if o.owed > 0 && now-o.owedAt < seconds(maxDebt) {
 		return false
@@ -328,7 +327,7 @@ func (o *Owner) Idle(now time.Duration) bool {
 	o.fill(now)
 	l := &o.limit
 	for i := range o.claims {
-		if o.claims[i].slots > 0 {
+		if o.claims[i].permits > 0 {
 			return false
 		}
 	}
@@ -341,7 +340,7 @@ func (o *Owner) Used(now time.Duration) Rates {
 	o.givenTokens.roll(now)
 	u := Rates{Requests: max(o.given.rate, 0), Tokens: max(o.givenTokens.rate, 0)}
 	for i := range o.claims {
-		u.Concurrent += o.claims[i].slots
+		u.Concurrent += o.claims[i].permits
 	}
 	return u
 }

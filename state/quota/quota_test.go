@@ -86,7 +86,7 @@ func TestDemandBelowTheLimitIsAdmitted(t *testing.T) {
 
 func TestSlotsAreNeverExceededAndAreUsed(t *testing.T) {
 	for _, c := range []struct {
-		slots   int
+		permits int
 		demand  float64
 		service time.Duration
 		parts   []float64
@@ -99,8 +99,8 @@ func TestSlotsAreNeverExceededAndAreUsed(t *testing.T) {
 		{100, 2000, 200 * time.Millisecond, mostlyOne},
 		{300, 900, time.Second, evenly},
 	} {
-		t.Run(fmt.Sprintf("%d slots, %v", c.slots, c.parts), func(t *testing.T) {
-			s := newSim(4, 8, Limit{Concurrent: c.slots})
+		t.Run(fmt.Sprintf("%d slots, %v", c.permits, c.parts), func(t *testing.T) {
+			s := newSim(4, 8, Limit{Concurrent: c.permits})
 			s.service = c.service
 			s.share(c.demand, c.parts...)
 			s.run(2 * time.Second)
@@ -108,10 +108,10 @@ func TestSlotsAreNeverExceededAndAreUsed(t *testing.T) {
 			s.run(10 * time.Second)
 			mean := s.slotTime.Seconds() / 10
 			t.Logf("%.2f in use, %v", mean, s.admitted)
-			if s.mostInUse > c.slots {
+			if s.mostInUse > c.permits {
 				t.Errorf("%d in use at once", s.mostInUse)
 			}
-			if mean < 0.95*float64(c.slots) {
+			if mean < 0.95*float64(c.permits) {
 				t.Errorf("%.2f in use on average", mean)
 			}
 		})
@@ -276,7 +276,7 @@ func TestAnythingMayBeSaid(t *testing.T) {
 				o.Recall(nil)
 				o.ExpireClaims(now)
 			}
-			if free := o.freeSlots(); free < 0 || free > MaxSlots {
+			if free := o.freePermits(); free < 0 || free > MaxSlots {
 				t.Fatalf("%d slots are free", free)
 			}
 			for _, level := range []float64{o.requests.level, o.tokens.level} {
@@ -284,7 +284,7 @@ func TestAnythingMayBeSaid(t *testing.T) {
 					t.Fatalf("a bucket has %v", level)
 				}
 			}
-			if h.slots < h.inUse || h.requests < 0 || h.slots > MaxSlots+1 {
+			if h.permits < h.inUse || h.requests < 0 || h.permits > MaxSlots+1 {
 				t.Fatalf("a holder has %+v", h)
 			}
 		}

@@ -35,7 +35,7 @@ func (r *Ring) Owner(key uint64) string {
 func (r *Ring) Index(key uint64) int { return r.IndexAmong(key, func(int) bool { return true }) }
 
 // IndexAmong is Index over the nodes whose place is eligible.
-func (r *Ring) IndexAmong(key uint64, eligible func(place int) bool) int {
+func (r *Ring) IndexAmong(key uint64, eligible func(index int) bool) int {
 	owner, most := -1, uint64(0)
 	for i, hash := range r.hashes {
 		if score := Score(key, hash); (owner < 0 || score > most) && eligible(i) {

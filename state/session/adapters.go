@@ -47,17 +47,17 @@ type adapterList struct {
 
 // adapterTable has its own lock, since a decision reads it once for each backend.
 type adapterTable struct {
-	mu     sync.RWMutex
-	bySlot []adapterList
+	mu        sync.RWMutex
+	byBackend []adapterList
 }
 
 func (t *adapterTable) record(turn Turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if missing := int(turn.Slot) + 1 - len(t.bySlot); missing > 0 {
-		t.bySlot = append(t.bySlot, make([]adapterList, missing)...)
+	if missing := int(turn.Slot) + 1 - len(t.byBackend); missing > 0 {
+		t.byBackend = append(t.byBackend, make([]adapterList, missing)...)
 	}
-	l := &t.bySlot[turn.Slot]
+	l := &t.byBackend[turn.Slot]
 	if turn.Generation > l.generation {
 		*l = adapterList{generation: turn.Generation}
 	}
@@ -79,21 +79,21 @@ func (l *adapterList) add(use adapterUse) {
 	l.uses = l.uses[:min(len(l.uses), MaxAdapters)]
 }
 
-// AdapterMemory looks up the adapter use.Key on the backend use.Slot in use.Generation. places is how many adapters the backend has room
-// for, and it is taken to keep those that it has used last. places is clamped to 1 to MaxAdapters.
-func (t *Table) AdapterMemory(use Turn, places int) AdapterMemory {
+// AdapterMemory looks up the adapter use.Key on the backend use.Slot in use.Generation. capacity is how many adapters the backend has room
+// for, and it is taken to keep those that it has used last. capacity is clamped to 1 to MaxAdapters.
+func (t *Table) AdapterMemory(use Turn, capacity int) AdapterMemory {
 	a := &t.adapters
 	a.mu.RLock()
 	defer a.mu.RUnlock()
-	if int(use.Slot) >= len(a.bySlot) || a.bySlot[use.Slot].generation != use.Generation {
+	if int(use.Slot) >= len(a.byBackend) || a.byBackend[use.Slot].generation != use.Generation {
 		return AdapterMemory{}
 	}
-	places = min(max(places, 1), MaxAdapters)
-	for i, u := range a.bySlot[use.Slot].uses {
+	capacity = min(max(capacity, 1), MaxAdapters)
+	for i, u := range a.byBackend[use.Slot].uses {
 		switch {
 		case u.key == use.Key:
 			return AdapterMemory{Loaded: true, LastUse: u.at}
-		case i == places-1:
+		case i == capacity-1:
 			return AdapterMemory{Full: true, LastUse: u.at}
 		}
 	}
@@ -105,9 +105,9 @@ func (t *adapterTable) recent(n int) (turns []Turn) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for rank := range MaxAdapters {
-		for slot, l := range t.bySlot {
+		for number, l := range t.byBackend {
 			if rank < len(l.uses) && len(turns) < n {
-				turns = append(turns, Turn{Key: l.uses[rank].key, Slot: state.Slot(slot), Generation: l.generation, At: l.uses[rank].at})
+				turns = append(turns, Turn{Key: l.uses[rank].key, Slot: state.BackendNumber(number), Generation: l.generation, At: l.uses[rank].at})
 			}
 		}
 	}

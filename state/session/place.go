@@ -9,8 +9,7 @@ import (
 )
 
 // A resident is a session that has its place: its turn runs, or it has paused and keeps the place. A question is a single request that is
-// not expected to go on. A chain is the block hashes of a prompt, and CBR is its canonical byte representation. A Slot is a backend's
-// number.
+// not expected to go on. A chain is the block hashes of a prompt, and CBR is its canonical byte representation.
 
 // Place is the part of a backend's cache that one session has, or waits for.
 type Place struct {
@@ -87,7 +86,7 @@ type Owner struct {
 
 // Cache names one KV cache: a backend, and its data-parallel rank from 0 to MaxRanks-1.
 type Cache struct {
-	Slot state.Slot
+	Slot state.BackendNumber
 	Rank int
 }
 

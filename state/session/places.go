@@ -33,7 +33,7 @@ type Places struct {
 	// Each counted entry is either open, because it waits or runs, or in expiry. The open ones are kept by placeEntry.node.
 	open   map[string]map[*placeEntry]struct{}
 	expiry expiryHeap
-	caches [][]cachePlaces // by slot and rank
+	caches [][]cachePlaces // by backend number and rank
 	models map[Key]*modelPlaces
 	// watchers has the channels of Watch, by the key of a landmark.
 	watchers map[uint64]map[chan struct{}]struct{}

@@ -22,8 +22,8 @@ import (
 	"kvca/state"
 )
 
-// A turn is one request of a session. A backend's residents are the sessions whose last turn ran there. A Slot is a backend's number, and
-// its generation counts the losses of its cache. CBR is the canonical byte representation of a prompt.
+// A turn is one request of a session. A backend's residents are the sessions whose last turn ran there. Its generation counts the losses of
+// its cache. CBR is the canonical byte representation of a prompt.
 
 const (
 	// MaxSessions bounds the table, to about 8 MiB. Beyond it the least recently used
@@ -52,7 +52,7 @@ func NameKey(name string) Key {
 type Turn struct {
 	Key Key
 	// Slot is the backend, and Generation its generation in the block map at that time.
-	Slot       state.Slot
+	Slot       state.BackendNumber
 	Generation uint64
 	// Bytes is the prompt's length in bytes of CBR; at most FullBytes until an answer has begun.
 	Bytes int64
@@ -68,7 +68,7 @@ type Table struct {
 	turns     list.List // of *Turn, the most recently used first
 	residents [len(fadeTimes)]residentSums
 	// recent has the latest turns of each backend, in the order in which they were recorded.
-	recent map[state.Slot][]*Turn
+	recent map[state.BackendNumber][]*Turn
 
 	adapters adapterTable
 }
@@ -154,7 +154,7 @@ const maxRecent = 32
 // addRecent lists a turn among the latest of its backend, in place of the oldest if need be.
 func (t *Table) addRecent(turn *Turn) {
 	if t.recent == nil {
-		t.recent = make(map[state.Slot][]*Turn)
+		t.recent = make(map[state.BackendNumber][]*Turn)
 	}
 	turns := t.recent[turn.Slot]
 	if len(turns) == maxRecent {

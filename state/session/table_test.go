@@ -19,7 +19,7 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 		for range rapid.IntRange(1, 30).Draw(t, "turns") {
 			now += time.Duration(rapid.IntRange(1, 1200).Draw(t, "gap")) * time.Second
 			turn := Turn{
-				Key: Key(rapid.IntRange(1, 6).Draw(t, "key")), Slot: state.Slot(rapid.IntRange(0, 2).Draw(t, "slot")),
+				Key: Key(rapid.IntRange(1, 6).Draw(t, "key")), Slot: state.BackendNumber(rapid.IntRange(0, 2).Draw(t, "slot")),
 				Bytes: rapid.Int64Range(0, 1<<20).Draw(t, "bytes"), At: now,
 			}
 			turns, last[turn.Key] = append(turns, turn, turn), turn
@@ -37,9 +37,9 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 			want[turn.Slot].Sessions += weight * min(float64(turn.Bytes)/FullBytes, 1)
 			want[turn.Slot].Bytes += weight * float64(turn.Bytes)
 		}
-		for slot, got := range table.Residents(nil, 0, now) {
-			if math.Abs(got.Sessions-want[slot].Sessions) > 1e-6 || math.Abs(got.Bytes-want[slot].Bytes) > 1 {
-				t.Fatalf("slot %d has %+v, want %+v", slot, got, want[slot])
+		for number, got := range table.Residents(nil, 0, now) {
+			if math.Abs(got.Sessions-want[number].Sessions) > 1e-6 || math.Abs(got.Bytes-want[number].Bytes) > 1 {
+				t.Fatalf("slot %d has %+v, want %+v", number, got, want[number])
 			}
 		}
 	})
@@ -124,8 +124,8 @@ func TestResidentsFadeInTheTimeThatIsAskedFor(t *testing.T) {
 	}
 }
 
-func useOf(adapter int, slot state.Slot, at time.Duration) Turn {
-	return Turn{Key: AdapterKey(fmt.Sprint("adapter-", adapter)), Slot: slot, At: at}
+func useOf(adapter int, number state.BackendNumber, at time.Duration) Turn {
+	return Turn{Key: AdapterKey(fmt.Sprint("adapter-", adapter)), Slot: number, At: at}
 }
 
 func TestAdapterKeyIsTheSameInEveryVersion(t *testing.T) {

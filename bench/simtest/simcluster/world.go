@@ -208,8 +208,8 @@ func (n *Node) Serve(tb testing.TB, cfg cluster.Config, backends int) {
 		defer close(n.Done)
 		n.Core.Run(ctx)
 	}()
-	for slot, b := range rand.New(rand.NewPCG(cfg.Boot, 6)).Perm(backends) {
-		n.Core.Open(state.Slot(slot), BackendID(b))
+	for number, b := range rand.New(rand.NewPCG(cfg.Boot, 6)).Perm(backends) {
+		n.Core.Open(state.BackendNumber(number), BackendID(b))
 	}
 }
 

@@ -69,7 +69,7 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	for flag, err := range s.check() {
 		note(flag, err)
 	}
-	slices.SortStableFunc(wrong, func(a, b fault) int { return strings.Compare(a.place, b.place) })
+	slices.SortStableFunc(wrong, func(a, b fault) int { return strings.Compare(a.position, b.position) })
 	s.LogFormat, s.LogLevel = settings.LogFormat, settings.LogLevel
 	return s, wrong.Err()
 }

@@ -142,7 +142,7 @@ func (s *Settings) NeedsRestart(name string) bool {
 		return false // it changes at the source
 	}
 	from := cmp.Or(s.origins[o.key()], byDefault)
-	return !o.Reloadable || s.file.name == "" || from != byDefault && from.place != s.file.name
+	return !o.Reloadable || s.file.name == "" || from != byDefault && from.position != s.file.name
 }
 
 // WarnIfFileGrew logs a warning if the configuration file has come close to its size limit

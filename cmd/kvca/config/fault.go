@@ -21,26 +21,26 @@ type fault struct {
 // origin is where a value came from.
 type origin struct {
 	// place is a flag with its dashes, a variable name or a file name.
-	place string
+	position string
 	// line is the line in a file, 0 elsewhere.
 	line int
 }
 
 // byDefault is the origin of default values.
-var byDefault = origin{place: "default"}
+var byDefault = origin{position: "default"}
 
 func (o origin) String() string {
 	if o.line > 0 {
-		return fmt.Sprintf("%s:%d", o.place, o.line)
+		return fmt.Sprintf("%s:%d", o.position, o.line)
 	}
-	return o.place
+	return o.position
 }
 
 // isNamedLike reports whether the origin is the flag or variable of key, so a message need not repeat it.
 func (o origin) isNamedLike(key string) bool {
-	name, flag := strings.CutPrefix(o.place, "--")
+	name, flag := strings.CutPrefix(o.position, "--")
 	if !flag {
-		name, _ = strings.CutPrefix(o.place, "KVCA_")
+		name, _ = strings.CutPrefix(o.position, "KVCA_")
 	}
 	plain := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "_")) }
 	return o.line == 0 && plain(name) == plain(key)
@@ -61,24 +61,24 @@ func (fs Faults) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// maxPlaces keeps the places of a file that is wrong throughout small enough to be sent to peers.
-const maxPlaces = 50
+// maxPositions keeps the places of a file that is wrong throughout small enough to be sent to peers.
+const maxPositions = 50
 
 // Places says where the first faults are, as in "line 7 (policy)". It quotes no value and no unknown key, which may be secrets.
-func (fs Faults) Places() (places []string) {
+func (fs Faults) Places() (positions []string) {
 	table := Options()
-	for _, f := range fs[:min(len(fs), maxPlaces)] {
+	for _, f := range fs[:min(len(fs), maxPositions)] {
 		key, _, _ := strings.Cut(f.key, ":")
 		switch isOption := optionOf(table, key) != nil; {
 		case f.line > 0 && isOption:
-			places = append(places, fmt.Sprintf("line %d (%s)", f.line, key))
+			positions = append(positions, fmt.Sprintf("line %d (%s)", f.line, key))
 		case f.line > 0:
-			places = append(places, fmt.Sprintf("line %d", f.line))
+			positions = append(positions, fmt.Sprintf("line %d", f.line))
 		case isOption:
-			places = append(places, key)
+			positions = append(positions, key)
 		}
 	}
-	return slices.Compact(places)
+	return slices.Compact(positions)
 }
 
 // FaultOf returns err as Faults, at the place that has set an option. key is the option's name in a file.
@@ -88,7 +88,7 @@ func (s *Settings) FaultOf(key string, err error) error {
 
 // AddFlag records a fault of a flag, named without dashes.
 func (fs *Faults) AddFlag(flag, text string) {
-	*fs = append(*fs, fault{origin{place: "--" + flag}, flag, text})
+	*fs = append(*fs, fault{origin{position: "--" + flag}, flag, text})
 }
 
 // Want records a fault of a flag unless ok.

@@ -108,7 +108,7 @@ func (s *Settings) hasOwnValue(o *Option) bool {
 	return from != byDefault && from != s.learned.origin()
 }
 
-func (l *Learned) origin() origin { return origin{place: "learned from " + l.Source} }
+func (l *Learned) origin() origin { return origin{position: "learned from " + l.Source} }
 
 // WithLearned returns a copy of s that has a peer's values wherever s has none of its own, in place of any that it has learned before. It
 // opens no file, and skips the options that this release does not learn. The error is of type [Faults]. It is for a value that is wrong

@@ -79,11 +79,11 @@ func (r *resolver) resolveOption(o *Option, src *Sources, inFile map[string]sour
 // apply reads the values of one source into the settings.
 func (r *resolver) apply(o *Option, g sourceValues) {
 	for _, it := range g.items {
-		at := origin{g.place, cmp.Or(it.Line, g.line)}
+		at := origin{g.position, cmp.Or(it.Line, g.line)}
 		switch {
 		case o.setValue != nil:
 			for _, f := range o.setValue(it) {
-				f.place = at.place
+				f.position = at.position
 				r.faults = append(r.faults, f)
 			}
 		case it.Kind != document.Scalar:
@@ -168,12 +168,12 @@ type sourceValues struct {
 // valuesOf returns the values that flag, variable and file give o, in that order, or else its default.
 // A variable's list is split at commas, so a value with a comma needs a flag or the file.
 func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given []sourceValues) {
-	if values := src.flagValues(o); values.place != "" {
+	if values := src.flagValues(o); values.position != "" {
 		given = append(given, values)
 	}
 	if src.Env != nil {
 		if text, _ := src.Env(o.variable()); text != "" {
-			given = append(given, sourceValues{origin{place: o.variable()}, scalars(o.splitVariable(text))})
+			given = append(given, sourceValues{origin{position: o.variable()}, scalars(o.splitVariable(text))})
 		}
 	}
 	if values, ok := inFile[o.key()]; ok {
@@ -217,7 +217,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, fa
 	if text == nil {
 		var err error
 		if text, err = filewatch.ReadSetting(src.File, maxFileBytes); err != nil {
-			return nil, facts, Faults{{origin{place: src.File}, "", err.Error()}}
+			return nil, facts, Faults{{origin{position: src.File}, "", err.Error()}}
 		}
 	}
 	facts = fileInfo{name: src.File, bytes: len(text)}

@@ -238,15 +238,15 @@ func (s *Settings) simulateOptions() []*Option {
 // SimulatedID returns the ID of a node's i-th simulated backend.
 func SimulatedID(i int) string { return fmt.Sprintf("sim-%d", i) }
 
-// fieldPlace selects one of the CBR's field lists.
-type fieldPlace func(*cbr.Options) *[]string
+// fieldList selects one of the CBR's field lists.
+type fieldList func(*cbr.Options) *[]string
 
 func fieldOut(o *cbr.Options) *[]string    { return &o.Out }
 func fieldIn(o *cbr.Options) *[]string     { return &o.In }
 func fieldBehind(o *cbr.Options) *[]string { return &o.Behind }
 
 // addField returns a setter for [MODEL=]FIELD. Only the model may contain =.
-func (s *Settings) addField(place fieldPlace) setter {
+func (s *Settings) addField(position fieldList) setter {
 	return func(v string) error {
 		model, field := "", v
 		if i := strings.LastIndex(v, "="); i >= 0 {
@@ -256,11 +256,11 @@ func (s *Settings) addField(place fieldPlace) setter {
 			return fmt.Errorf("%q: want FIELD or MODEL=FIELD", v)
 		}
 		var alone cbr.Options
-		*place(&alone) = []string{field}
+		*position(&alone) = []string{field}
 		if _, err := cbr.Compile(alone); err != nil {
 			return err
 		}
-		list := place(s.fieldsOf(model))
+		list := position(s.fieldsOf(model))
 		*list = append(*list, field)
 		return nil
 	}
@@ -313,9 +313,9 @@ func (s *Settings) fieldsOf(model string) *cbr.Options {
 func (s *Settings) fieldsText() string {
 	var lines []string
 	for model, options := range s.fields {
-		for place, fields := range map[string][]string{"out": options.Out, "in": options.In, "behind": options.Behind} {
+		for position, fields := range map[string][]string{"out": options.Out, "in": options.In, "behind": options.Behind} {
 			for _, field := range fields {
-				lines = append(lines, fmt.Sprintf("%s %q %q", place, model, field))
+				lines = append(lines, fmt.Sprintf("%s %q %q", position, model, field))
 			}
 		}
 		if options.Order != cbr.DefaultOrder {

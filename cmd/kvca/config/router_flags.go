@@ -233,7 +233,7 @@ func (r *resolver) reportForeignFlags(src *Sources) {
 			r.settings.warn("--%s is ignored: %s", name, advice)
 			continue
 		}
-		r.faults = append(r.faults, fault{origin{place: "--" + name}, "", "has no counterpart here: " + advice})
+		r.faults = append(r.faults, fault{origin{position: "--" + name}, "", "has no counterpart here: " + advice})
 	}
 }
 
@@ -243,7 +243,7 @@ func (r *resolver) checkConnector(src *Sources) {
 		switch {
 		case name != backend.TransferMooncake:
 			text := fmt.Sprintf("%.40q is not supported: want nixl or mooncake, and engines with vLLM's connector of that name", name)
-			r.faults = append(r.faults, fault{origin{place: "--" + connectorFlag}, "", text})
+			r.faults = append(r.faults, fault{origin{position: "--" + connectorFlag}, "", text})
 		case src.Flags["prefill"] == nil || src.Flags["decode"] == nil || src.Flags["discover"] != nil:
 			r.settings.warn("--%s applies only to --prefill and --decode: give other backends kv_transfer: %s", connectorFlag, name)
 		}
@@ -265,16 +265,16 @@ func (src *Sources) withConnector(backends []document.Value) []document.Value {
 
 // flagValues returns what an option's own flag and its aliases give it; the place is "" if none is given.
 func (src *Sources) flagValues(o *Option) (given sourceValues) {
-	var places []string
+	var positions []string
 	if values, ok := src.Flags[o.Name]; ok {
-		places, given.items = []string{"--" + o.Name}, scalars(values)
+		positions, given.items = []string{"--" + o.Name}, scalars(values)
 	}
 	var address []document.Value
 	for _, f := range routerFlags {
 		if f.option != o.Name || src.Flags[f.name] == nil || f.name == connectorFlag {
 			continue
 		}
-		places = append(places, "--"+f.name)
+		positions = append(positions, "--"+f.name)
 		for _, text := range src.Flags[f.name] {
 			switch {
 			case f.convert == nil:
@@ -286,7 +286,7 @@ func (src *Sources) flagValues(o *Option) (given sourceValues) {
 			}
 		}
 	}
-	given.place, given.items = strings.Join(places, ", "), append(src.withConnector(given.items), address...)
+	given.position, given.items = strings.Join(positions, ", "), append(src.withConnector(given.items), address...)
 	return given
 }
 

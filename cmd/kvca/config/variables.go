@@ -12,7 +12,7 @@ import (
 
 // warnOfVariables checks the values that are in force for an option.
 func (s *Settings) warnOfVariables(o *Option, given sourceValues) {
-	warnings := document.Value{List: given.items}.VariableWarnings(given.place, o.key())
+	warnings := document.Value{List: given.items}.VariableWarnings(given.position, o.key())
 	for _, warning := range warnings {
 		if given.line > 0 {
 			warning += ", or set " + o.variable()

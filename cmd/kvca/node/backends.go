@@ -11,8 +11,7 @@ import (
 )
 
 // This file connects the pool, which holds a node's backends and their health, to the router and the cluster. The registries pass the
-// pool's changes on, and poolAdapter applies those of peers. A "slot" is a backend's number on this node. A "learned" backend is one
-// that only a peer has configured.
+// pool's changes on, and poolAdapter applies those of peers. A "learned" backend is one that only a peer has configured.
 
 // clusterRegistry registers the pool's backends with the router and the cluster.
 type clusterRegistry struct {

@@ -110,7 +110,7 @@ func (n *Node) openPeers() error {
 	s.Router.Places = places
 	ranks := sessionsync.NewRanks()
 	s.Router.Ranks = ranks
-	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
+	sizes := sizesync.New(func(number state.BackendNumber, tokens int64) { n.router.SetLearnedCache(number, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
 	p.probes = probesync.New(s.Proxy.Node, func(id string, o backend.PeerObservation) error { return p.fleet.pool.TakeObservation(id, o) })
 	n.learner = newLearner(n)

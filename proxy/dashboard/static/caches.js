@@ -223,7 +223,7 @@ export class Caches {
       return Object.assign(card.element, { card });
     }, ({ card }, m) => card.update({ ...m, loaded: whereLoaded(m.name, this.backends) }));
     const covers = `The last ${plural(Math.round(windowS / 60), 'minute')}${lacks.length ? `, without the requests of ${names(lacks)}` : ' on all nodes'}.`;
-    const young = coveredS < windowS ? ' KVCA started within that time, and takes earlier prompts for new.' : '';
+    const young = coveredS < windowS ? ' KVCA started within that time, and counts prompts from before its start as new.' : '';
     setText($('caches-note'), models.length ? covers + young : `${covers} No prompt was answered.`);
     setAttr($('caches-note'), 'class', lacks.length ? 'note warn' : 'note');
     setHidden($('saved'), !saved);

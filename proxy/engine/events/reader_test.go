@@ -75,9 +75,9 @@ func newRig(t *testing.T, replay string, room func(*kvindex.Index) func() bool) 
 	return r
 }
 
-func open(t *testing.T, x *kvindex.Index, slot state.Slot) *kvindex.Source {
+func open(t *testing.T, x *kvindex.Index, number state.BackendNumber) *kvindex.Source {
 	t.Helper()
-	s, err := x.Open(kvindex.Origin{Slot: slot})
+	s, err := x.Open(kvindex.Origin{Slot: number})
 	if err != nil {
 		t.Fatal(err)
 	}

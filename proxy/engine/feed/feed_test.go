@@ -366,7 +366,7 @@ func TestAnIndexIsFed(t *testing.T) {
 	r.until("a match", func() bool {
 		var found kvindex.Result
 		x.Lookup(&prompt, &found)
-		m, ok := found.Of(state.Slot(3))
+		m, ok := found.Of(state.BackendNumber(3))
 		return ok && m.Tokens == 4
 	})
 	r.stop()

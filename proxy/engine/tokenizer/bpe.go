@@ -45,14 +45,14 @@ func (b *bpe) append(dst []uint32, word string) []uint32 {
 	if len(word) > recentBytes {
 		return b.merge(dst, word)
 	}
-	place := &b.recent[maphash.String(b.seed, word)%recentWords]
-	if known := place.Load(); known != nil && known.text == word {
+	entry := &b.recent[maphash.String(b.seed, word)%recentWords]
+	if known := entry.Load(); known != nil && known.text == word {
 		return append(dst, known.ids...)
 	}
 	start := len(dst)
 	dst = b.merge(dst, word)
 	// The word is part of a whole request, and must not keep it alive.
-	place.Store(&recentWord{string([]byte(word)), append([]uint32(nil), dst[start:]...)})
+	entry.Store(&recentWord{string([]byte(word)), append([]uint32(nil), dst[start:]...)})
 	return dst
 }
 
@@ -224,8 +224,8 @@ func (c candidates) down(i int) {
 // an open hash table without deletions: a lookup, of which a long text takes millions, is one
 // multiplication and mostly one cache line.
 type pairs struct {
-	slots []pair
-	shift uint
+	entries []pair
+	shift   uint
 }
 
 type pair struct {
@@ -244,21 +244,21 @@ func newPairs(n int) pairs {
 
 func pairKey(a, b uint32) uint64 { return (uint64(a)<<32 | uint64(b)) + 1 }
 
-func (p *pairs) slot(key uint64) int {
+func (p *pairs) position(key uint64) int {
 	i := int(key * 0x9e3779b97f4a7c15 >> p.shift)
-	for p.slots[i].key != key && p.slots[i].key != 0 {
-		i = (i + 1) & (len(p.slots) - 1)
+	for p.entries[i].key != key && p.entries[i].key != 0 {
+		i = (i + 1) & (len(p.entries) - 1)
 	}
 	return i
 }
 
 func (p *pairs) set(a, b, rank, id uint32) {
 	key := pairKey(a, b)
-	p.slots[p.slot(key)] = pair{key, uint64(rank)<<32 | uint64(id)}
+	p.entries[p.position(key)] = pair{key, uint64(rank)<<32 | uint64(id)}
 }
 
 func (p *pairs) get(a, b uint32) uint64 {
-	if s := p.slots[p.slot(pairKey(a, b))]; s.key != 0 {
+	if s := p.entries[p.position(pairKey(a, b))]; s.key != 0 {
 		return s.value
 	}
 	return noPair

@@ -166,7 +166,7 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 	if a.null() {
 		return nil, nil
 	}
-	hashes, places := map[string][]string{}, map[string][]kvindex.Media{}
+	hashes, positions := map[string][]string{}, map[string][]kvindex.Media{}
 	err := a.members(func(name string) error {
 		switch {
 		case a.null():
@@ -174,14 +174,14 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 		case name == "mm_hashes":
 			return byModality(a, hashes, a.text)
 		case name == "mm_placeholders":
-			return byModality(a, places, a.readPlaceholder)
+			return byModality(a, positions, a.readPlaceholder)
 		}
 		return a.d.SkipValue()
 	})
 	if err != nil {
 		return nil, err
 	}
-	return pairMedia(hashes, places)
+	return pairMedia(hashes, positions)
 }
 
 func byModality[T any](a *answerReader, into map[string][]T, read func() (T, error)) error {
@@ -216,9 +216,9 @@ func (a *answerReader) readPlaceholder() (m kvindex.Media, err error) {
 	return m, err
 }
 
-func pairMedia(hashes map[string][]string, places map[string][]kvindex.Media) ([]kvindex.Media, error) {
+func pairMedia(hashes map[string][]string, positions map[string][]kvindex.Media) ([]kvindex.Media, error) {
 	var all []kvindex.Media
-	for modality, at := range places {
+	for modality, at := range positions {
 		ids := hashes[modality]
 		if len(ids) != len(at) {
 			return nil, fmt.Errorf("answer: %d places of %d media items", len(at), len(ids))

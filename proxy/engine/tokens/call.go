@@ -263,8 +263,8 @@ var tokenizeFields = map[string]bool{
 // splicer puts a body together from pieces of another. Values are copied as the
 // client spelled them, since templates print tools and arguments in that order.
 type splicer struct {
-	places map[string]int // into pieces
-	pieces []member
+	positions map[string]int // into pieces
+	pieces    []member
 }
 
 // member is a member of a JSON object, with its value as it is spelled.
@@ -274,7 +274,7 @@ type member struct {
 }
 
 func (s *splicer) get(name string) []byte {
-	if at, ok := s.places[name]; ok {
+	if at, ok := s.positions[name]; ok {
 		return s.pieces[at].value
 	}
 	return nil
@@ -283,14 +283,14 @@ func (s *splicer) get(name string) []byte {
 // set keeps a member at the place of its first value and with its last one, as
 // Python's dictionaries do.
 func (s *splicer) set(name string, value []byte) {
-	if at, ok := s.places[name]; ok {
+	if at, ok := s.positions[name]; ok {
 		s.pieces[at].value = value
 		return
 	}
-	if s.places == nil {
-		s.places = make(map[string]int, 8)
+	if s.positions == nil {
+		s.positions = make(map[string]int, 8)
 	}
-	s.places[name] = len(s.pieces)
+	s.positions[name] = len(s.pieces)
 	s.pieces = append(s.pieces, member{name, value})
 }
 

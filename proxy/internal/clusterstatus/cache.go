@@ -41,7 +41,7 @@ func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
 		account := m.Account()
 		least := max(int64(minRemedyShare*float64(m.PromptTokens)), minJudgedTokens)
 		if o.CoveredS < o.WindowS && account.New >= least {
-			m.Text += fmt.Sprintf(" KVCA started %v ago, and takes earlier prompts for new.", time.Duration(o.CoveredS)*time.Second)
+			m.Text += fmt.Sprintf(" KVCA started %v ago, and counts prompts from before its start as new.", time.Duration(o.CoveredS)*time.Second)
 		}
 		for _, cause := range largeCauses(&account, least) {
 			if text := s.remedy(m.Model, cause, &account); text != "" {

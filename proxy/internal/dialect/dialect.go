@@ -64,11 +64,11 @@ type Dialect struct {
 	ownsCard func(ModelCard) bool
 
 	// ReadyPath is asked in place of HealthPath, which may make this engine generate a token. It fails during a
-	// pause. An engine whose Canary has failed may fail ReadyPath until a Canary succeeds.
+	// pause. An engine whose TestRequest has failed may fail ReadyPath until a TestRequest succeeds.
 	ReadyPath string
-	// Canary tests the engine's scheduler. Engines with slots have none: it would overwrite a cached
+	// TestRequest tests the engine's scheduler. Engines with slots have none: it would overwrite a cached
 	// prompt, or load a model.
-	Canary *Canary
+	TestRequest *TestRequest
 	// PausedPath is where it says whether it is paused, and IsPaused reads that answer.
 	PausedPath string
 	IsPaused   func(body []byte) bool
@@ -144,16 +144,16 @@ type Dialect struct {
 // refuses the path with a 4xx.
 type Getter func(path string, into any) error
 
-// Canary is a request for one token.
-type Canary struct {
+// TestRequest is a request for one token.
+type TestRequest struct {
 	Path string
-	// Body makes the JSON to post. Without it the canary is a health check, sent by GET: that succeeds
+	// Body makes the JSON to post. Without it the test request is a health check, sent by GET: that succeeds
 	// whenever the scheduler is seen to work, and answers 503 if it is not.
 	Body func(baseModel string) []byte
 }
 
-// IsHealthCheck reports whether the canary has no Body.
-func (c *Canary) IsHealthCheck() bool { return c.Body == nil }
+// IsHealthCheck reports whether the test request has no Body.
+func (c *TestRequest) IsHealthCheck() bool { return c.Body == nil }
 
 // Properties is what an engine says of itself outside its metrics.
 type Properties struct {

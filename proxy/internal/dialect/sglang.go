@@ -11,8 +11,8 @@ import (
 	"kvca/router"
 )
 
-// This file describes SGLang: its paths, its metrics and the words of its errors. A canary is a test request for one token. A rank is one
-// data-parallel replica inside an engine, with a cache of its own.
+// This file describes SGLang: its paths, its metrics and the words of its errors. A rank is one data-parallel replica inside an engine,
+// with a cache of its own.
 
 const (
 	sglangOwner = "sglang"
@@ -33,7 +33,7 @@ var sglang = &Dialect{
 
 	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
 	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
-	Canary: &Canary{Path: "/health_generate"},
+	TestRequest: &TestRequest{Path: "/health_generate"},
 
 	WeightsPath: "/model_info",
 

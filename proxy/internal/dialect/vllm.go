@@ -9,9 +9,8 @@ import (
 	"strings"
 )
 
-// This file describes vLLM: its paths, its metrics and the words of its errors. A canary is a test request for one token. A connector
-// moves KV blocks to a tier behind the GPU or to another engine. A rank is one data-parallel replica inside an engine, with a cache of
-// its own.
+// This file describes vLLM: its paths, its metrics and the words of its errors. A connector moves KV blocks to a tier behind the GPU or to
+// another engine. A rank is one data-parallel replica inside an engine, with a cache of its own.
 //
 // A scraper reads one page of metrics into s.load, and what it learns of the pool of KV blocks into s.pool. It calls the function in
 // `metrics` for each line of that metric, so once for each rank. rest is the line behind the name: its labels and its value.
@@ -24,9 +23,9 @@ var vllm = &Dialect{
 
 	cachedTokensFlag: "--enable-prompt-tokens-details",
 
-	Canary:     &Canary{Path: "/v1/completions", Body: oneTokenCompletion},
-	PausedPath: "/is_paused",
-	IsPaused:   vllmIsPaused,
+	TestRequest: &TestRequest{Path: "/v1/completions", Body: oneTokenCompletion},
+	PausedPath:  "/is_paused",
+	IsPaused:    vllmIsPaused,
 
 	WeightsPath: "/weight_info",
 
@@ -92,7 +91,7 @@ func NumbersRanksOverGroup(owner string) bool { return owner == rustFrontendOwne
 // port. vLLM's Python frontend then leaves its open connections silent for good. Other servers close the port first.
 func ClosesPortLast(owner string) bool { return owner == vllmOwner }
 
-// HasGenerated reports whether the answer to a Canary with a Body has its token.
+// HasGenerated reports whether the answer to a TestRequest with a Body has its token.
 func HasGenerated(answer []byte) bool {
 	var completion struct {
 		Choices []struct {
@@ -226,8 +225,8 @@ func readVLLMTier(s *scraper, rest []byte, sizeLabel string) (tier vllmTier) {
 		case "engine":
 			tier.rank = number(value)
 		case "tier": // such as 0:primary or 1:fs
-			place, _, _ := bytes.Cut(value, []byte(":"))
-			tier.isFurther = number(place) > 0
+			position, _, _ := bytes.Cut(value, []byte(":"))
+			tier.isFurther = number(position) > 0
 		case "lazy_offload":
 			tier.isLazy = string(value) == "true"
 		case sizeLabel:

@@ -88,8 +88,8 @@ type Call struct {
 
 	Service *Service
 
-	heldID        string // see ClaimBodyID
-	hasSocketSlot bool   // the call counts toward Config.MaxSockets
+	heldID          string // see ClaimBodyID
+	hasSocketPermit bool   // the call counts toward Config.MaxSockets
 }
 
 // AbortCursor is how far a call has read the node's list of abort commands.
@@ -163,24 +163,24 @@ func (call *Call) Accept(defaultClass int) {
 	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
 }
 
-// AcquireSocketSlot counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
+// AcquireSocketPermit counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
 // so that concurrent handshakes stay within the bound, and none waits in vain.
-func (call *Call) AcquireSocketSlot() error {
+func (call *Call) AcquireSocketPermit() error {
 	if !call.Client.Endpoint.Socket {
 		return nil
 	}
 	most := call.Config.MaxSockets - int(call.Headroom()*float64(call.Config.MaxSockets))
-	if call.hasSocketSlot = call.Service.Sockets.AcquireSlot(most); !call.hasSocketSlot {
+	if call.hasSocketPermit = call.Service.Sockets.AcquirePermit(most); !call.hasSocketPermit {
 		return apierror.Unavailable("gateway_busy", "The gateway is at its limit of open WebSockets. Try again shortly.")
 	}
 	return nil
 }
 
-// ReleaseSocketSlot undoes AcquireSocketSlot. A second call does nothing.
-func (call *Call) ReleaseSocketSlot() {
-	if call.hasSocketSlot {
-		call.hasSocketSlot = false
-		call.Service.Sockets.ReleaseSlot()
+// ReleaseSocketPermit undoes AcquireSocketPermit. A second call does nothing.
+func (call *Call) ReleaseSocketPermit() {
+	if call.hasSocketPermit {
+		call.hasSocketPermit = false
+		call.Service.Sockets.ReleasePermit()
 	}
 }
 
@@ -194,7 +194,7 @@ func (call *Call) Close() {
 	defer call.Account.Close()
 	defer call.Body.Release()
 	defer call.releaseBodyID()
-	defer call.ReleaseSocketSlot()
+	defer call.ReleaseSocketPermit()
 	defer call.Caller.Permit.Close()
 	call.Caller.Permit.SettleTokens(call.Record.usedTokens())
 }

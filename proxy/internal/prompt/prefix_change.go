@@ -54,8 +54,8 @@ func (p *PrefixChanges) observe(r *reader) {
 	p.add(r.Prompt, clusterstatus.PrefixChange{Where: change.Where, LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes))})
 }
 
-// rewritePlaces has PrefixChange.Where for each cause.
-var rewritePlaces = map[router.RewriteCause]string{
+// rewrittenParts has PrefixChange.Where for each cause.
+var rewrittenParts = map[router.RewriteCause]string{
 	router.MovedSystemText:  "the end of the system text",
 	router.DroppedReasoning: "the start of the last tool loop",
 	router.DroppedTools:     "the tools",
@@ -64,7 +64,7 @@ var rewritePlaces = map[router.RewriteCause]string{
 // NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
 func (p *Prompt) NoteRewrite(r router.Rewrite) {
 	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
-		p.service.PrefixChanges.add(p, clusterstatus.PrefixChange{Cause: r.Cause, Where: rewritePlaces[r.Cause], LostTokens: r.LostTokens})
+		p.service.PrefixChanges.add(p, clusterstatus.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
 	}
 }
 

@@ -51,7 +51,7 @@ func (c *Responder) Deliver(t *Try) error {
 	c.call.Record.FirstByte = time.Since(c.call.Record.Began)
 	t.Feedback.NoteOutput(o)
 	t.releaseBody(a.Response)
-	c.call.ReleaseSocketSlot() // a refusal may be long, and is no WebSocket
+	c.call.ReleaseSocketPermit() // a refusal may be long, and is no WebSocket
 	if !a.TakesComments() && c.keepalive.stop() {
 		c.refuseInStream(a, o.Cause)
 		return nil

@@ -215,7 +215,7 @@ type retryBudget struct {
 	}
 }
 
-func (b *retryBudget) slot(now time.Time) int {
+func (b *retryBudget) bucketAt(now time.Time) int {
 	at := now.Unix()
 	i := int(at % RetrySeconds)
 	if b.seconds[i].at != at {
@@ -227,14 +227,14 @@ func (b *retryBudget) slot(now time.Time) int {
 func (b *retryBudget) countRequest(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.seconds[b.slot(now)].requests++
+	b.seconds[b.bucketAt(now)].requests++
 }
 
 // allow books one retry if the window has room for it beside a part, headroom, that stays free, or if must is set.
 func (b *retryBudget) allow(now time.Time, headroom float64, must bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	current := b.slot(now)
+	current := b.bucketAt(now)
 	requests, retries := 0, 0
 	for _, s := range b.seconds {
 		if now.Unix()-s.at < RetrySeconds {

@@ -16,11 +16,11 @@ import (
 	"kvca/proxy/socket"
 )
 
-// This file ends the requests that wait in vain: their backend is silent, computes nothing, or a command has aborted them. A drought is a
+// This file ends the requests that wait in vain: their backend is silent, computes nothing, or a command has aborted them. A progress gap is a
 // time in which requests wait and the engine shows no progress. To evict a request is to end it, so that another backend can take it.
 //
-// A roundTrip is one request to the backend, and also the body of its response. This file only measures a drought. The backend's watcher
-// judges it, and orders evictions by setting Drought.Evict through UpdateDrought.
+// A roundTrip is one request to the backend, and also the body of its response. This file only measures a progress gap. The backend's watcher
+// judges it, and orders evictions by setting ProgressGap.Evict through UpdateProgressGap.
 
 // Errors of Do, and of reading its response, for a wait that the gateway has ended.
 var (
@@ -313,8 +313,8 @@ const (
 // abandonAfterTicks is how many ticks a client must have waited for its leaving to count.
 const abandonAfterTicks = 2
 
-// Drought is what has happened at a backend since its last progress.
-type Drought struct {
+// ProgressGap is what has happened at a backend since its last progress.
+type ProgressGap struct {
 	Epoch     uint64        // grows with each progress
 	Waited    time.Duration // for so long at least one request has waited
 	Abandoned int           // requests whose clients left before any output
@@ -323,8 +323,8 @@ type Drought struct {
 
 // progress is the part of a stallWatch that follows its engine's progress.
 type progress struct {
-	made    atomic.Bool // since drought was last brought up to date
-	drought Drought     // guarded by stallWatch.mu
+	made atomic.Bool // since progress gap was last brought up to date
+	gap  ProgressGap // guarded by stallWatch.mu
 }
 
 // markProgress records that the engine has computed something.
@@ -334,28 +334,28 @@ func (w *stallWatch) markProgress() {
 	}
 }
 
-// currentDrought returns the drought for reading and writing. w.mu is held.
-func (w *stallWatch) currentDrought() *Drought {
+// currentGap returns the progress gap for reading and writing. w.mu is held.
+func (w *stallWatch) currentGap() *ProgressGap {
 	p := &w.progress
 	if p.made.Swap(false) {
-		p.drought = Drought{Epoch: p.drought.Epoch + 1}
+		p.gap = ProgressGap{Epoch: p.gap.Epoch + 1}
 	}
-	return &p.drought
+	return &p.gap
 }
 
-// MarkProgress records that the engine has computed something, which ends its drought.
+// MarkProgress records that the engine has computed something, which ends its progress gap.
 func (c *Client) MarkProgress() { c.stalls.markProgress() }
 
-// UpdateDrought calls f with the drought, under the stall watch's lock. f may change it.
-func (c *Client) UpdateDrought(f func(*Drought)) {
+// UpdateProgressGap calls f with the progress gap, under the stall watch's lock. f may change it.
+func (c *Client) UpdateProgressGap(f func(*ProgressGap)) {
 	c.stalls.mu.Lock()
 	defer c.stalls.mu.Unlock()
-	f(c.stalls.currentDrought())
+	f(c.stalls.currentGap())
 }
 
-// tickProgress adds a tick to the drought, and evicts requests. w.mu is held.
+// tickProgress adds a tick to the progress gap, and evicts requests. w.mu is held.
 func (w *stallWatch) tickProgress(step time.Duration) {
-	d, waits := w.currentDrought(), false
+	d, waits := w.currentGap(), false
 	for e := range w.requests {
 		if !e.computes || e.waited.Load() == notWaiting {
 			continue
@@ -390,7 +390,7 @@ func (w *stallWatch) countAbandoned(e *roundTrip) {
 		return
 	}
 	if cause := context.Cause(e.ctx); cause != nil && cause != ErrLost && cause != ErrAborted {
-		w.currentDrought().Abandoned++
+		w.currentGap().Abandoned++
 	}
 }
 

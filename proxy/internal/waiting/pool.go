@@ -11,8 +11,8 @@ import (
 	"kvca/router"
 )
 
-// This file finds the set of backends for which a request waits, and counts its free slots. A slot is room for one running request. In a
-// trial, groups of backends get shares of a model's conversations. A side is one such group, or all other backends together.
+// This file finds the set of backends for which a request waits, and counts its free slots. In a trial, groups of backends get shares of a
+// model's conversations. A side is one such group, or all other backends together.
 //
 // A request's choices are the backends among which routing would choose for it. A view is a pool's backends at one moment. A backend's
 // Eligibility is 0 while it is in service, and higher the worse its state is. A source is a means of discovering backends, such as a

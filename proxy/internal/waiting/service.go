@@ -26,8 +26,8 @@ import (
 // the part of the queue that decides which waiter is next.
 //
 // The queue knows a pool by a name, which ParsePool reads: a model, a side (the group of its backends that gets a share of the traffic),
-// and perhaps Only one backend. A slot is room for one request. A fingerprint is a hash by which nodes check that they see a pool alike.
-// Reserves are room that is kept for certain tenants.
+// and perhaps Only one backend. A fingerprint is a hash by which nodes check that they see a pool alike. Reserves are room that is kept for
+// certain tenants.
 
 // Config has the parts that a Service works with for as long as it lives.
 type Config struct {

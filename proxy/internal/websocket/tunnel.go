@@ -38,13 +38,13 @@ type socketTunnel struct {
 // Set holds the open WebSockets. The zero value is ready.
 type Set struct {
 	mu     sync.Mutex
-	taken  int // slots of open WebSockets and of handshakes
+	taken  int // permits of open WebSockets and of handshakes
 	open   map[*socketTunnel]struct{}
 	closed bool // no more are opened
 }
 
-// AcquireSlot takes a slot, or returns false at the limit.
-func (s *Set) AcquireSlot(most int) bool {
+// AcquirePermit takes a permit, or returns false at the limit.
+func (s *Set) AcquirePermit(most int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || s.taken >= most {
@@ -54,15 +54,15 @@ func (s *Set) AcquireSlot(most int) bool {
 	return true
 }
 
-// Slots returns how many slots are taken.
-func (s *Set) Slots() int {
+// Slots returns how many permits are taken.
+func (s *Set) Permits() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.taken
 }
 
-// ReleaseSlot undoes AcquireSlot.
-func (s *Set) ReleaseSlot() {
+// ReleasePermit undoes AcquirePermit.
+func (s *Set) ReleasePermit() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taken--

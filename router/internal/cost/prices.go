@@ -7,8 +7,8 @@ import (
 
 // This file prices each candidate backend for one request. Each price function is one rule, and adds its part to the costs. A cost is a
 // time, given as the bytes of prompt that the model prefills in that time. Novel bytes are those that a backend has not cached. A step
-// writes one token of each running answer. A slot is one of the requests that an engine runs at once. Residents are the other sessions
-// whose last turn ran on a backend, and a session's home is the backend of its own last turn.
+// writes one token of each running answer. Residents are the other sessions whose last turn ran on a backend, and a session's home is the
+// backend of its own last turn.
 //
 // Of a candidate, Held is the leading bytes of the prompt that it has cached, Queued the novel bytes that it has yet to compute (its
 // novel-block load), and Slowness 1 over its speed. Ahead is how many requests must end before it has a free slot. Pinned is the share of

@@ -52,7 +52,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	const cacheBlocks = 400
 	g := routertest.New(t, 1, nil)
-	slot := g.Members[0].Slot
+	number := g.Members[0].Slot
 	engine := newLRU(cacheBlocks)
 	prompts := make([]*router.Request, 80)
 	for i := range prompts {
@@ -67,7 +67,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 		ticket.Close()
 		g.Clock += time.Second
 	}
-	if held := g.Blocks.Held(slot); held < cacheBlocks*3/4 || held > cacheBlocks*4/3 {
+	if held := g.Blocks.Held(number); held < cacheBlocks*3/4 || held > cacheBlocks*4/3 {
 		t.Errorf("%d locations are believed in, of a cache of %d blocks", held, cacheBlocks)
 	}
 }
@@ -78,7 +78,7 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	g := routertest.New(t, 1, nil)
-	slot := g.Members[0].Slot
+	number := g.Members[0].Slot
 	prompts := make([]*router.Request, 50)
 	for i := range prompts {
 		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*20))
@@ -96,17 +96,17 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	for i := range 5000 {
 		ask(i, all)
 	}
-	if held := g.Blocks.Held(slot); held < 50*20 {
+	if held := g.Blocks.Held(number); held < 50*20 {
 		t.Errorf("%d of %d blocks are believed in of an endless cache", held, 50*20)
 	}
 	for i := range 2000 {
 		ask(i%2, func(int64) int64 { return 0 })
 	}
-	small := g.Blocks.Held(slot)
+	small := g.Blocks.Held(number)
 	for i := range 20_000 {
 		ask(i, all)
 	}
-	if held := g.Blocks.Held(slot); held < 50*20 {
+	if held := g.Blocks.Held(number); held < 50*20 {
 		t.Errorf("%d of %d blocks are believed in long after an engine that said nothing was cached; %d then", held, 50*20, small)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"kvca/internal/room"
 )
 
-// A scrape is one reading of an engine's metrics. This file records it, and learns from it how much room the engine has. A slot is one of
-// the requests that an engine runs at once. Room is booked only under AutoMaxActive.
+// A scrape is one reading of an engine's metrics. This file records it, and learns from it how much room the engine has. Room is booked
+// only under AutoMaxActive.
 //
 // AutoMaxActive is --max-active auto, under which an engine's KV memory, pending prefill and slots limit its requests. To book room is to
 // count each request against those. In the other modes only the slots are learned. AccountOf(b) has b's bookings and what was learned, and

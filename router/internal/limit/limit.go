@@ -19,9 +19,8 @@ import (
 	"kvca/router/internal/tables"
 )
 
-// A grant lists the backends on which a scheduler has found room for the request. A slot is one of the requests that an engine runs at
-// once. Gathering keeps the streams of a high priority on few engines, and leaves the others to lower priorities. Backends in lockstep
-// take every step together, and count as one engine.
+// A grant lists the backends on which a scheduler has found room for the request. Gathering keeps the streams of a high priority on few
+// engines, and leaves the others to lower priorities. Backends in lockstep take every step together, and count as one engine.
 
 // Limits says which of the eligible backends have room for a request.
 type Limits struct {

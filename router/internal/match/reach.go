@@ -224,9 +224,9 @@ func (f *reachFinder) findPreviousTurn(r *Reach) {
 // extend moves the end of all places that reach as far as Seen.
 func (r *Reach) extend(bytes int64) {
 	seen := r.Seen
-	for _, place := range [...]*int64{&r.Here, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
-		if *place >= seen {
-			*place = bytes
+	for _, field := range [...]*int64{&r.Here, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
+		if *field >= seen {
+			*field = bytes
 		}
 	}
 }

@@ -137,7 +137,7 @@ func (s *Session) OthersSince(i int, at time.Duration) int {
 
 // adapterTracker is implemented by Sessions that keep the uses of adapters, as session.Table does.
 type adapterTracker interface {
-	AdapterMemory(use session.Turn, places int) session.AdapterMemory
+	AdapterMemory(use session.Turn, capacity int) session.AdapterMemory
 }
 
 // defaultMaxAdapters is how many adapters an engine keeps if it does not say: SGLang's default.

@@ -134,7 +134,7 @@ type Batches interface {
 	// JoinBatch adds a reservation to its backend's batch until it is released.
 	JoinBatch(id ledger.ID, contextBytes int64, now time.Duration)
 	// BackendLoads appends the load of each backend to dst. slots has their numbers.
-	BackendLoads(dst []ledger.BackendLoad, slots []state.BackendNumber) []ledger.BackendLoad
+	BackendLoads(dst []ledger.BackendLoad, numbers []state.BackendNumber) []ledger.BackendLoad
 	// Totals sums up a backend's load until now.
 	Totals(s state.BackendNumber, now time.Duration) ledger.Totals
 }
@@ -153,8 +153,8 @@ func (noBatches) JoinBatch(ledger.ID, int64, time.Duration) {}
 
 func (noBatches) Totals(state.BackendNumber, time.Duration) ledger.Totals { return ledger.Totals{} }
 
-func (n noBatches) BackendLoads(dst []ledger.BackendLoad, slots []state.BackendNumber) []ledger.BackendLoad {
-	for _, s := range slots {
+func (n noBatches) BackendLoads(dst []ledger.BackendLoad, numbers []state.BackendNumber) []ledger.BackendLoad {
+	for _, s := range numbers {
 		dst = append(dst, ledger.BackendLoad{Load: n.loads.Load(s)})
 	}
 	return dst

@@ -70,12 +70,12 @@ func Workload(r *recording.Recording, speed float64) *trace.Trace {
 // workloadOf is Workload for lines. A turn waits for the answer before it, and then for as long as it did when it
 // was recorded. If that answer has no recorded end, the turn comes at its recorded time.
 func workloadOf(lines []*recording.Line, speed float64) workload {
-	type place struct {
+	type position struct {
 		session, request int
 		end              float64 // ms
 		hasEnd           bool
 	}
-	w, places, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]place, len(lines)), make(origins)
+	w, positions, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]position, len(lines)), make(origins)
 	var answers answerRounding
 	for _, l := range lines {
 		r, start := request(l, &answers), float64(l.Timestamp-lines[0].Timestamp)
@@ -83,7 +83,7 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 		if recording.Millis(start) < warmTime {
 			cached = origins.cachedBefore(r.Names, recording.Units(l.Cached))
 		}
-		before, continues := places[l.After]
+		before, continues := positions[l.After]
 		own := conversation{len(w.Sessions), 1}
 		if continues {
 			own = w.conversations[before.session]
@@ -98,7 +98,7 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 		}
 		s := &w.Sessions[before.session]
 		if l.ID != 0 {
-			places[l.ID] = place{before.session, len(s.Requests), start + l.Duration, l.Duration > 0 && l.Unanswered == ""}
+			positions[l.ID] = position{before.session, len(s.Requests), start + l.Duration, l.Duration > 0 && l.Unanswered == ""}
 		}
 		s.Requests = append(s.Requests, r)
 	}

@@ -53,8 +53,8 @@ func (s *Service) Publish(id string, observation []byte) {
 	receivers := s.peersBehind(key)
 	head := binary.LittleEndian.AppendUint64(make([]byte, 0, 16), key)
 	for i, p := range receivers {
-		place := binary.AppendUvarint(head, uint64(i+1))
-		p.Send(link.Deltas, wire.Observation, binary.AppendUvarint(place, uint64(len(receivers))), observation)
+		position := binary.AppendUvarint(head, uint64(i+1))
+		p.Send(link.Deltas, wire.Observation, binary.AppendUvarint(position, uint64(len(receivers))), observation)
 	}
 }
 
@@ -90,10 +90,10 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 func readFrame(body []byte) (key uint64, o backend.PeerObservation, ok bool) {
 	r := wire.NewReader(body)
 	key = r.U64()
-	place := r.Uvarint()
+	position := r.Uvarint()
 	receivers := r.Uvarint()
-	if r.Bad() || place == 0 || place > receivers || receivers > maxReceivers {
+	if r.Bad() || position == 0 || position > receivers || receivers > maxReceivers {
 		return 0, o, false
 	}
-	return key, backend.PeerObservation{Place: int(place), Nodes: int(receivers) + 1, Body: body[len(body)-r.Rest():]}, true
+	return key, backend.PeerObservation{Place: int(position), Nodes: int(receivers) + 1, Body: body[len(body)-r.Rest():]}, true
 }

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-func frame(place, receivers uint64, observation string) []byte {
+func frame(position, receivers uint64, observation string) []byte {
 	b := binary.LittleEndian.AppendUint64(nil, 77)
-	return append(binary.AppendUvarint(binary.AppendUvarint(b, place), receivers), observation...)
+	return append(binary.AppendUvarint(binary.AppendUvarint(b, position), receivers), observation...)
 }
 
 func TestReadFrameRefusesImpossiblePlaces(t *testing.T) {

@@ -69,8 +69,8 @@ func (e *entry) shareNothing() {
 	e.Units = []Run{{ring.Mix(uint64(e.number)), uint64(e.Input / trace.UnitTokens)}}
 }
 
-// prefixSlots is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
-const prefixSlots = 1 << 19
+// prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
+const prefixEntries = 1 << 19
 
 // recentPrefixes has the hashes of the latest prompts' blocks. A new one replaces the one in its slot.
 type recentPrefixes []uint64
@@ -82,13 +82,13 @@ func (seen *recentPrefixes) setRepeated(e *entry) {
 		hashes = e.prompt.Chain
 	}
 	if len(hashes) > 0 && *seen == nil {
-		*seen = make(recentPrefixes, prefixSlots)
+		*seen = make(recentPrefixes, prefixEntries)
 	}
 	for i, hash := range slices.Backward(hashes) {
-		slot := &(*seen)[hash%prefixSlots]
-		if *slot == hash && e.Repeated == 0 {
+		entry := &(*seen)[hash%prefixEntries]
+		if *entry == hash && e.Repeated == 0 {
 			e.Repeated = e.inputTokens() * (i + 1) / len(hashes)
 		}
-		*slot = hash
+		*entry = hash
 	}
 }

@@ -30,7 +30,7 @@ type table struct {
 	text      func() *text
 	separator rune
 	header    []string // nil until it is found
-	places    [columnCount]int
+	positions [columnCount]int
 	burstGPT  bool
 	// log reads the rows of a table that describes answers too, as JSON lines with memberNames. It is nil for tables of
 	// arrivals and lengths, which have millions of rows and take a quicker path.
@@ -68,7 +68,7 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 		return false, err
 	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // joined files repeat their header
 		return false, nil
-	case len(cells) <= slices.Max(f.places[:sessionColumn]): // a required column or the model is cut off
+	case len(cells) <= slices.Max(f.positions[:sessionColumn]): // a required column or the model is cut off
 		return false, shortRowError{len(cells), len(f.header)}
 	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
@@ -84,15 +84,15 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 // members returns a row as the object that an export as JSON would have.
 func (f *table) members(cells []string) object {
 	members := make(object)
-	for place, cell := range cells[:min(len(cells), len(f.header))] {
-		if isEmptyCell(cell) || f.memberNames[place] == "" {
+	for position, cell := range cells[:min(len(cells), len(f.header))] {
+		if isEmptyCell(cell) || f.memberNames[position] == "" {
 			continue
 		}
 		value := []byte(cell)
 		if !json.Valid(value) {
 			value, _ = json.Marshal(cell) // a string: can't fail
 		}
-		members[f.memberNames[place]] = value
+		members[f.memberNames[position]] = value
 	}
 	return members
 }
@@ -103,11 +103,11 @@ func isEmptyCell(cell string) bool {
 
 // cell returns a row's value in a column, "" if it has none.
 func (f *table) cell(cells []string, column int) string {
-	place := f.places[column]
-	if place < 0 || place >= len(cells) || isEmptyCell(cells[place]) {
+	position := f.positions[column]
+	if position < 0 || position >= len(cells) || isEmptyCell(cells[position]) {
 		return ""
 	}
-	return cells[place]
+	return cells[position]
 }
 
 func (f *table) readRow(cells []string, e *entry) error {
@@ -117,13 +117,13 @@ func (f *table) readRow(cells []string, e *entry) error {
 	}
 	var faults [3]error
 	e.millis, faults[0] = f.clock.millis(at, e.number)
-	e.Input, faults[1] = parseTokens(f.header[f.places[inputColumn]], cmp.Or(input, "0"))
-	e.Output, faults[2] = parseTokens(f.header[f.places[outputColumn]], cmp.Or(output, "0"))
+	e.Input, faults[1] = parseTokens(f.header[f.positions[inputColumn]], cmp.Or(input, "0"))
+	e.Output, faults[2] = parseTokens(f.header[f.positions[outputColumn]], cmp.Or(output, "0"))
 	if err := errors.Join(faults[:]...); err != nil {
 		return err
 	}
-	if place := f.places[modelColumn]; place >= 0 {
-		e.Model = strings.Clone(cells[place])
+	if position := f.positions[modelColumn]; position >= 0 {
+		e.Model = strings.Clone(cells[position])
 	}
 	if seconds, err := strconv.ParseFloat(cmp.Or(f.cell(cells, elapsedColumn), "0"), 64); f.burstGPT && err == nil && seconds > 0 { // the unit of others is unknown
 		e.Duration = min(1000*seconds, maxMillis)
@@ -145,9 +145,9 @@ func (f *table) readRow(cells []string, e *entry) error {
 func (f *table) findHeader(line []byte) error {
 	for _, separator := range ",;\t|" {
 		cells := splitHeader(line, separator)
-		places, twice := placesOf(cells)
-		if missing := slices.Index(places[:modelColumn], -1); missing >= 0 {
-			if !slices.Contains(places[missing+1:modelColumn], -1) { // the others are there
+		positions, twice := positionsOf(cells)
+		if missing := slices.Index(positions[:modelColumn], -1); missing >= 0 {
+			if !slices.Contains(positions[missing+1:modelColumn], -1) { // the others are there
 				return fmt.Errorf("the header lacks a column such as %s: rename the one that has it", usualNames[missing])
 			}
 			continue
@@ -155,9 +155,9 @@ func (f *table) findHeader(line []byte) error {
 		if twice != nil {
 			return twice
 		}
-		f.separator, f.header, f.places = separator, cells, places
-		f.burstGPT = letters(cells[places[inputColumn]]) == "requesttokens"
-		switch name := letters(cells[places[timeColumn]]); {
+		f.separator, f.header, f.positions = separator, cells, positions
+		f.burstGPT = letters(cells[positions[inputColumn]]) == "requesttokens"
+		switch name := letters(cells[positions[timeColumn]]); {
 		case name == "timestampms":
 			f.clock.usual = time.Millisecond
 		case name == "timestamps", name == "arrivedat", f.burstGPT:
@@ -174,11 +174,11 @@ func (f *table) chooseReader() {
 	switch {
 	case isSpendLog(f.header):
 		f.memberNames = f.header
-	case f.places[endColumn] >= 0, f.places[cachedColumn] >= 0:
+	case f.positions[endColumn] >= 0, f.positions[cachedColumn] >= 0:
 		f.memberNames = make([]string, len(f.header))
-		for column, place := range f.places {
-			if place >= 0 {
-				f.memberNames[place] = fieldNames[column][0]
+		for column, position := range f.positions {
+			if position >= 0 {
+				f.memberNames[position] = fieldNames[column][0]
 			}
 		}
 	default:
@@ -194,26 +194,26 @@ func isSpendLog(header []string) bool {
 	return has("startTime") && has("prompt_tokens") && has("completion_tokens") && (has("model_group") || has("completionStartTime"))
 }
 
-// placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
-func placesOf(header []string) (places [columnCount]int, twice error) {
+// positionsOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
+func positionsOf(header []string) (positions [columnCount]int, twice error) {
 	for column, names := range fieldSpellings {
-		found := placesNamed(header, names.exclusive)
+		found := positionsNamed(header, names.exclusive)
 		if len(found) > 1 {
 			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[found[0]], header[found[1]])
 		}
-		places[column] = slices.Concat(found, placesNamed(header, names.further), []int{-1})[0]
+		positions[column] = slices.Concat(found, positionsNamed(header, names.further), []int{-1})[0]
 	}
-	return places, twice
+	return positions, twice
 }
 
-func placesNamed(header, names []string) (places []int) {
-	for place, cell := range header {
+func positionsNamed(header, names []string) (positions []int) {
+	for position, cell := range header {
 		cell = letters(cell)
 		if slices.ContainsFunc(names, func(name string) bool { return letters(name) == cell }) {
-			places = append(places, place)
+			positions = append(positions, position)
 		}
 	}
-	return places
+	return positions
 }
 
 func letters(name string) string {

@@ -121,8 +121,8 @@ func (w *Writer) hold(r *tap.Request) {
 	if r.Unanswered == "" {
 		m.answers.add(int(cmp.Or(max(r.OutputTokens, 0), r.Chunks)))
 	}
-	place, _ := slices.BinarySearchFunc(w.held, r.Began+1, func(held *tap.Request, at time.Duration) int { return cmp.Compare(held.Began, at) })
-	w.held = slices.Insert(w.held, place, r)
+	position, _ := slices.BinarySearchFunc(w.held, r.Began+1, func(held *tap.Request, at time.Duration) int { return cmp.Compare(held.Began, at) })
+	w.held = slices.Insert(w.held, position, r)
 	w.heldBytes += r.Size()
 	w.Recorded++
 }

@@ -1,7 +1,7 @@
 package health
 
 // This file tracks whether an engine stands still on purpose. A command is a control request, such as /pause or an update of the weights.
-// A drought is a time in which requests wait and the engine shows no progress.
+// A progress gap is a time in which requests wait and the engine shows no progress.
 
 // Effect is what a control request does to an engine's scheduler.
 type Effect uint8
@@ -29,8 +29,8 @@ type PauseState struct {
 	Doubted  bool   // the next health check is to ask the engine
 }
 
-// ExcusesDrought reports whether a lack of progress has a known cause.
-func (p *PauseState) ExcusesDrought() bool {
+// ExplainsStall reports whether a lack of progress has a known cause.
+func (p *PauseState) ExplainsStall() bool {
 	return p.Paused || p.Commands > 0 || p.atPeers != NoEffect
 }
 

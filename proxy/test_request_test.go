@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A proxy before a hung engine may give up on the canary before the gateway does.
-func TestOnlyARefusedCanaryHidesAHungScheduler(t *testing.T) {
+// A proxy before a hung engine may give up on the test request before the gateway does.
+func TestOnlyARefusedTestRequestHidesAHungScheduler(t *testing.T) {
 	for name, c := range map[string]struct {
 		end        http.HandlerFunc
 		wantReason string
