@@ -106,7 +106,8 @@ type streak struct {
 // refusalStreaks finds an engine that refuses what others serve, whatever its status and its words. Such an engine
 // has the least load, so it would draw most requests.
 type refusalStreaks struct {
-	count atomic.Int32 // of byKind; written under mu
+	backend *Backend
+	count   atomic.Int32 // of byKind; written under mu
 	// When the engine last began an answer, and refused an id, in Unix nanoseconds; 0 for never.
 	servedAt, idRefusedAt atomic.Int64
 
@@ -141,25 +142,25 @@ type Refusal struct {
 }
 
 // ReportRefusal records a refusal that has no known cause. bare says that the request had nothing of the gateway's.
-func (b *Backend) ReportRefusal(kind RequestKind, bare bool) (r Refusal) {
-	b.streaks.update(kind, func(s *streak) {
+func (r *refusalStreaks) ReportRefusal(kind RequestKind, bare bool) (past Refusal) {
+	r.update(kind, func(s *streak) {
 		s.length++
 		s.last = time.Now()
 		s.first = cmp.Or(s.first, s.last)
-		r.InARow, r.Since = s.length, s.first
+		past.InARow, past.Since = s.length, s.first
 		if bare {
 			s.bareRefused = s.last
 		}
-		r.AlsoBare = s.last.Sub(s.bareRefused) < refusingTime
+		past.AlsoBare = s.last.Sub(s.bareRefused) < refusingTime
 	})
-	return r
+	return past
 }
 
 // BlameRefusal counts the refusal of ReportRefusal against the backend, and reports whether requests of the kind avoid it. If all that it
 // has refused were of one client, only that client's do. That happens after refusalsToAvoid such refusals. The caller blames a backend only
 // while others seem to serve.
-func (b *Backend) BlameRefusal(kind RequestKind, client string) (avoided bool) {
-	b.streaks.update(kind, func(s *streak) {
+func (r *refusalStreaks) BlameRefusal(kind RequestKind, client string) (avoided bool) {
+	r.update(kind, func(s *streak) {
 		if s.blamed > 0 && client != s.client {
 			client = ""
 		}
@@ -168,55 +169,55 @@ func (b *Backend) BlameRefusal(kind RequestKind, client string) (avoided bool) {
 		avoided = s.blamed >= refusalsToAvoid
 	})
 	if avoided {
-		b.pool.avoid(b.facts, Scope{Kind: kind, Client: client}, avoidRefusing, refusingTime)
+		r.backend.pool.avoid(r.backend.facts, Scope{Kind: kind, Client: client}, avoidRefusing, refusingTime)
 	}
 	return avoided
 }
 
 // ExcuseRefusals undoes BlameRefusal, because other backends refuse such requests too.
-func (b *Backend) ExcuseRefusals(kind RequestKind) {
+func (r *refusalStreaks) ExcuseRefusals(kind RequestKind) {
 	var before streak
-	b.streaks.update(kind, func(s *streak) {
+	r.update(kind, func(s *streak) {
 		before = *s
 		s.blamed = 0
 	})
 	if before.blamed >= refusalsToAvoid {
-		b.pool.avoided.expire(b.facts, Scope{Kind: kind, Client: before.client}, avoidRefusing)
+		r.backend.pool.avoided.expire(r.backend.facts, Scope{Kind: kind, Client: before.client}, avoidRefusing)
 	}
 }
 
 // Refuses reports whether the backend has refused the last request of a kind. It takes no lock while there is none.
-func (b *Backend) Refuses(kind RequestKind) (refuses bool) {
-	if b.streaks.count.Load() > 0 {
-		b.streaks.update(kind, func(s *streak) { refuses = s.length > 0 })
+func (r *refusalStreaks) Refuses(kind RequestKind) (refuses bool) {
+	if r.count.Load() > 0 {
+		r.update(kind, func(s *streak) { refuses = s.length > 0 })
 	}
 	return refuses
 }
 
 // ReportServed ends the backend's refusals of a kind. It takes no lock while there are none.
-func (b *Backend) ReportServed(kind RequestKind) {
-	b.streaks.servedAt.Store(time.Now().UnixNano())
-	b.noteServedPath(kind.Path)
-	if b.streaks.count.Load() > 0 {
-		b.streaks.update(kind, func(s *streak) { *s = streak{} })
+func (r *refusalStreaks) ReportServed(kind RequestKind) {
+	r.servedAt.Store(time.Now().UnixNano())
+	r.backend.noteServedPath(kind.Path)
+	if r.count.Load() > 0 {
+		r.update(kind, func(s *streak) { *s = streak{} })
 	}
 }
 
 // IsServing reports whether the engine runs requests, or has begun an answer since a time.
-func (b *Backend) IsServing(since time.Time) bool {
-	return b.pool.registry.Active(b.facts) > 0 || b.streaks.servedAt.Load() > since.UnixNano()
+func (r *refusalStreaks) IsServing(since time.Time) bool {
+	return r.backend.pool.registry.Active(r.backend.facts) > 0 || r.servedAt.Load() > since.UnixNano()
 }
 
 // ReportRefusedID says that the engine has refused a request with the gateway's X-Request-Id, and served it without.
-func (b *Backend) ReportRefusedID() {
-	if b.TakesID() {
-		b.pool.log.Warn("backend refuses the gateway's X-Request-Id, so it gets none for a while", "backend", b.config.ID, "for", idRefusedTime)
+func (r *refusalStreaks) ReportRefusedID() {
+	if r.TakesID() {
+		r.backend.pool.log.Warn("backend refuses the gateway's X-Request-Id, so it gets none for a while", "backend", r.backend.config.ID, "for", idRefusedTime)
 	}
-	b.streaks.idRefusedAt.Store(time.Now().UnixNano())
+	r.idRefusedAt.Store(time.Now().UnixNano())
 }
 
 // TakesID reports whether a request may have an X-Request-Id of the gateway's.
-func (b *Backend) TakesID() bool {
-	at := b.streaks.idRefusedAt.Load()
+func (r *refusalStreaks) TakesID() bool {
+	at := r.idRefusedAt.Load()
 	return at == 0 || time.Since(time.Unix(0, at)) >= idRefusedTime
 }

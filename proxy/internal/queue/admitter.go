@@ -47,7 +47,7 @@ func (a *admitter) handleEvents(e *events, fleet Fleet, now time.Time) (late []*
 	for _, w := range late {
 		a.cluster.withdrawWaiter(w)
 	}
-	a.cluster.expireWaiters(now)
+	a.cluster.remote.expire(now)
 	a.unfinished = a.unfinished[:0]
 	for _, g := range a.regroup(e.pools, fleet, now) {
 		if a.admitWaiters(g, now) == maxAdmissionsPerRound {
@@ -55,7 +55,7 @@ func (a *admitter) handleEvents(e *events, fleet Fleet, now time.Time) (late []*
 		}
 	}
 	if hasNewWaiter {
-		a.cluster.announce(now)
+		a.cluster.remote.announce(now)
 	}
 	a.metrics.countWork(a.scheduler.Work)
 	a.scheduler.Work = admission.Work{}
@@ -99,7 +99,7 @@ func (a *admitter) admitWaiters(g wokenGroup, now time.Time) int {
 	for _, next := range admitted {
 		if next.ID.Node != "" {
 			a.metrics.admissions.WithLabelValues("other").Inc()
-			a.cluster.admitRemote(next, g.name, now)
+			a.cluster.remote.admit(next, g.name, now)
 		} else {
 			a.metrics.admissions.WithLabelValues("own").Inc()
 			a.cluster.admitOwn(next, g.name)

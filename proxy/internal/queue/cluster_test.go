@@ -137,9 +137,9 @@ func (s *queueCluster) audit() error {
 			}
 		}
 		h := &q.cluster
-		if q.local.Len()+q.scheduler.List.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced)+len(h.admittedBy) > 0 {
+		if q.local.Len()+q.scheduler.List.Len()+len(h.localByID)+len(h.schedulers)+len(h.remote.waiters)+len(h.remote.announced)+len(h.admittedBy) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
-				i, q.local.Len(), q.scheduler.List.Len(), len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
+				i, q.local.Len(), q.scheduler.List.Len(), len(h.localByID), len(h.schedulers), len(h.remote.waiters), len(h.remote.announced))
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 // For example, the scheduler can use the engines A and B, and gw-2 can use B and C. The scheduler's announcements and admissions carry
 // a fingerprint of {A, B}. gw-2 has another one, so it asks for the list, and finds two differences:
 //
-//   - It lacks A, and tells the scheduler. Its waiters keep their places there, but are admitted only onto B.
+//   - It lacks A, and tells the scheduler. Its waiters keep their turn there, but are admitted only onto B.
 //   - C is extra: the scheduler can't see its room. So gw-2's waiters also stand in gw-2's own scheduler, for C alone. Whichever of
 //     the two admits a waiter first withdraws it from the other.
 //
@@ -74,6 +74,12 @@ func (c *cluster) fingerprint(pool string) uint64 {
 	return c.lists.List(pool).Fingerprint
 }
 
+// comparisons has the pools in which this node has other engines than their scheduler.
+type comparisons struct {
+	cluster *cluster
+	byPool  map[string]*comparison
+}
+
 // comparison is how this node's engines of a pool differ from those of its scheduler. It outlasts the waiters, so that each short
 // burst need not wait for disagreeFor again.
 type comparison struct {
@@ -93,28 +99,28 @@ type difference struct {
 	countsFrom time.Time
 }
 
-// compareEngines takes the fingerprint of a peer's engines in a pool, which is 0 from releases up to 0.10.0.
-func (c *cluster) compareEngines(node, pool string, theirs uint64, now time.Time) {
-	known := c.comparisons[pool]
-	if p := c.schedulers[pool]; p != nil && p.node != node || p == nil && (known == nil || known.scheduler != node) {
+// compare takes the fingerprint of a peer's engines in a pool, which is 0 from releases up to 0.10.0.
+func (c *comparisons) compare(node, pool string, theirs uint64, now time.Time) {
+	known := c.byPool[pool]
+	if p := c.cluster.schedulers[pool]; p != nil && p.node != node || p == nil && (known == nil || known.scheduler != node) {
 		return
 	}
-	ours := c.fingerprint(pool)
+	ours := c.cluster.fingerprint(pool)
 	if ours == theirs || ours == 0 || theirs == 0 {
-		c.endComparison(pool, now)
+		c.end(pool, now)
 		return
 	}
 	if known == nil || known.scheduler != node {
-		c.endComparison(pool, now)
+		c.end(pool, now)
 		known = &comparison{scheduler: node}
-		c.comparisons[pool] = known
+		c.byPool[pool] = known
 	} else if now.Sub(known.at) < compareEvery {
 		return
 	}
 	known.at = now
 	if known.ours != ours || known.theirs != theirs {
-		c.boundComparisons(now)
-		c.peers.Send(node, &queuemsg.Message{Op: queuemsg.AskEngines, Pool: pool}) // if this fails, the next comparison asks again
+		c.bound(now)
+		c.cluster.peers.Send(node, &queuemsg.Message{Op: queuemsg.AskEngines, Pool: pool}) // if this fails, the next comparison asks again
 		return
 	}
 	c.applyDifferences(pool, known, now)
@@ -129,12 +135,12 @@ func (c *cluster) handleAskEngines(node, pool string) {
 }
 
 // handleListEngines compares the scheduler's list with this node's.
-func (c *cluster) handleListEngines(node string, m *queuemsg.Message, now time.Time) {
-	known := c.comparisons[m.Pool]
+func (c *comparisons) handleListEngines(node string, m *queuemsg.Message, now time.Time) {
+	known := c.byPool[m.Pool]
 	if known == nil || known.scheduler != node || m.Engines == nil {
 		return
 	}
-	ours := c.lists.List(m.Pool)
+	ours := c.cluster.lists.List(m.Pool)
 	differences := make(map[uint64]difference)
 	add := func(has, other *queuemsg.Engines, isOurs bool) {
 		for key, isDown := range unusable(has.Usable, other) {
@@ -153,7 +159,7 @@ func (c *cluster) handleListEngines(node string, m *queuemsg.Message, now time.T
 	known.ours, known.theirs = ours.Fingerprint, m.Fingerprint
 	known.differences = differences
 	c.applyDifferences(m.Pool, known, now)
-	c.boundComparisons(now)
+	c.bound(now)
 }
 
 // unusable returns those of keys that a node can't use, each with true if the node lists it as down.
@@ -174,7 +180,7 @@ func unusable(keys []uint64, at *queuemsg.Engines) map[uint64]bool {
 }
 
 // applyDifferences acts on the differences that count by now.
-func (c *cluster) applyDifferences(pool string, known *comparison, now time.Time) {
+func (c *comparisons) applyDifferences(pool string, known *comparison, now time.Time) {
 	var extra, lacked []uint64
 	for key, d := range known.differences {
 		switch {
@@ -186,48 +192,48 @@ func (c *cluster) applyDifferences(pool string, known *comparison, now time.Time
 		}
 	}
 	if len(lacked) > 0 {
-		c.peers.Send(known.scheduler, &queuemsg.Message{Op: queuemsg.LackEngines, Pool: pool, Engines: &queuemsg.Engines{Down: lacked}})
+		c.cluster.peers.Send(known.scheduler, &queuemsg.Message{Op: queuemsg.LackEngines, Pool: pool, Engines: &queuemsg.Engines{Down: lacked}})
 	}
 	c.setExtra(pool, known, NewSubset(pool, extra, true), now)
 }
 
 // setExtra replaces the engines onto which this node admits its own waiters. extra may be nil.
-func (c *cluster) setExtra(pool string, known *comparison, extra *Subset, now time.Time) {
+func (c *comparisons) setExtra(pool string, known *comparison, extra *Subset, now time.Time) {
 	old := known.extra
-	known.extra = c.subsets.replace(old, extra)
-	if p := c.schedulers[pool]; known.extra == old || p == nil || p.node != known.scheduler {
+	known.extra = c.cluster.subsets.replace(old, extra)
+	if p := c.cluster.schedulers[pool]; known.extra == old || p == nil || p.node != known.scheduler {
 		return
 	}
-	for _, e := range ownersOf(c.queue.local.Entries(pool)) {
-		c.queue.scheduler.Drop(&e.scheduled)
+	for _, e := range ownersOf(c.cluster.queue.local.Entries(pool)) {
+		c.cluster.queue.scheduler.Drop(&e.scheduled)
 		c.scheduleOnExtra(e, known.scheduler, now)
 	}
 }
 
 // scheduleOnExtra lets a local waiter also wait for the engines that its scheduler lacks, if there are any.
-func (c *cluster) scheduleOnExtra(e *entry, scheduler string, now time.Time) {
-	if known := c.comparisons[e.pool]; known != nil && known.scheduler == scheduler && known.extra != nil {
-		c.schedule(e, known.extra, now)
+func (c *comparisons) scheduleOnExtra(e *entry, scheduler string, now time.Time) {
+	if known := c.byPool[e.pool]; known != nil && known.scheduler == scheduler && known.extra != nil {
+		c.cluster.schedule(e, known.extra, now)
 	}
 }
 
-func (c *cluster) endComparison(pool string, now time.Time) {
-	if known := c.comparisons[pool]; known != nil {
+func (c *comparisons) end(pool string, now time.Time) {
+	if known := c.byPool[pool]; known != nil {
 		c.setExtra(pool, known, nil, now)
-		delete(c.comparisons, pool)
+		delete(c.byPool, pool)
 	}
 }
 
-// boundComparisons ends the oldest comparisons until the others are within their bounds.
-func (c *cluster) boundComparisons(now time.Time) {
+// bound ends the oldest comparisons until the others are within their bounds.
+func (c *comparisons) bound(now time.Time) {
 	keys := 0
-	for _, known := range c.comparisons {
+	for _, known := range c.byPool {
 		keys += len(known.differences)
 	}
-	for len(c.comparisons) > maxComparisons || keys > maxListedKeys {
-		oldest := slices.MinFunc(slices.Collect(maps.Keys(c.comparisons)), func(a, b string) int { return c.comparisons[a].at.Compare(c.comparisons[b].at) })
-		keys -= len(c.comparisons[oldest].differences)
-		c.endComparison(oldest, now)
+	for len(c.byPool) > maxComparisons || keys > maxListedKeys {
+		oldest := slices.MinFunc(slices.Collect(maps.Keys(c.byPool)), func(a, b string) int { return c.byPool[a].at.Compare(c.byPool[b].at) })
+		keys -= len(c.byPool[oldest].differences)
+		c.end(oldest, now)
 	}
 }
 
@@ -236,9 +242,10 @@ type peerPool struct{ node, pool string }
 
 // lacks is what a scheduler knows of the engines that its peers can't use.
 type lacks struct {
-	byPeer map[peerPool]lack
-	keys   int // in all of them
-	// checkedAt is when expireLacks has last looked at them.
+	cluster *cluster
+	byPeer  map[peerPool]lack
+	keys    int // in all of them
+	// checkedAt is when expire has last looked at them.
 	checkedAt time.Time
 }
 
@@ -249,58 +256,58 @@ type lack struct {
 }
 
 // handleLackEngines keeps a peer's waiters off the engines that it can't use.
-func (c *cluster) handleLackEngines(from peerPool, engines *queuemsg.Engines, now time.Time) {
-	if c.lists == nil || engines == nil {
+func (l *lacks) handleLackEngines(from peerPool, engines *queuemsg.Engines, now time.Time) {
+	if l.cluster.lists == nil || engines == nil {
 		return
 	}
-	c.expireLacks(now)
-	entries, keys := len(c.lacks.byPeer)+1, c.lacks.keys+len(engines.Down)
-	if old, isKnown := c.lacks.byPeer[from]; isKnown {
+	l.expire(now)
+	entries, keys := len(l.byPeer)+1, l.keys+len(engines.Down)
+	if old, isKnown := l.byPeer[from]; isKnown {
 		entries--
 		keys -= len(old.left.keys)
 	}
 	if entries <= maxLacks && keys <= maxListedKeys {
-		c.setLack(from, NewSubset(from.pool, slices.Clone(engines.Down), false), now)
+		l.set(from, NewSubset(from.pool, slices.Clone(engines.Down), false), now)
 	}
 }
 
-// setLack replaces the engines that are left to a peer's waiters; nil is all. The waiters keep their age, and so their places.
-func (c *cluster) setLack(from peerPool, left *Subset, now time.Time) {
-	old := c.lacks.byPeer[from].left
-	left = c.subsets.replace(old, left)
+// set replaces the engines that are left to a peer's waiters; nil is all. The waiters keep their age, and so their turn.
+func (l *lacks) set(from peerPool, left *Subset, now time.Time) {
+	old := l.byPeer[from].left
+	left = l.cluster.subsets.replace(old, left)
 	if old != nil {
-		c.lacks.keys -= len(old.keys)
-		delete(c.lacks.byPeer, from)
+		l.keys -= len(old.keys)
+		delete(l.byPeer, from)
 	}
 	if left != nil {
-		c.lacks.keys += len(left.keys)
-		c.lacks.byPeer[from] = lack{left, now}
+		l.keys += len(left.keys)
+		l.byPeer[from] = lack{left, now}
 	}
 	if left == old {
 		return
 	}
 	var moved []*entry
-	for id, e := range c.remoteWaiters {
+	for id, e := range l.cluster.remote.waiters {
 		if id.Node == from.node && e.pool == from.pool {
 			moved = append(moved, e)
 		}
 	}
 	slices.SortFunc(moved, func(a, b *entry) int { return cmp.Compare(a.id.Number, b.id.Number) })
 	for _, e := range moved {
-		c.queue.scheduler.Drop(&e.scheduled)
-		c.schedule(e, left, now)
+		l.cluster.queue.scheduler.Drop(&e.scheduled)
+		l.cluster.schedule(e, left, now)
 	}
 }
 
-// expireLacks ends the lacks that were not repeated. It looks once in compareEvery.
-func (c *cluster) expireLacks(now time.Time) {
-	if now.Sub(c.lacks.checkedAt) < compareEvery {
+// expire ends the lacks that were not repeated. It looks once in compareEvery.
+func (l *lacks) expire(now time.Time) {
+	if now.Sub(l.checkedAt) < compareEvery {
 		return
 	}
-	c.lacks.checkedAt = now
-	for from, l := range c.lacks.byPeer {
-		if now.Sub(l.at) > lacksTTL {
-			c.setLack(from, nil, now)
+	l.checkedAt = now
+	for from, known := range l.byPeer {
+		if now.Sub(known.at) > lacksTTL {
+			l.set(from, nil, now)
 		}
 	}
 }

@@ -219,8 +219,8 @@ func TestWaitersReturnToAnEngineThatTheirNodeRegains(t *testing.T) {
 		}
 		for i, q := range s.nodes {
 			q.mu.Lock()
-			if c := &q.cluster; len(c.subsets)+len(c.comparisons)+len(c.lacks.byPeer)+c.lacks.keys > 0 {
-				t.Errorf("node %d keeps %v, %v and %+v", i, c.subsets, c.comparisons, c.lacks)
+			if c := &q.cluster; len(c.subsets)+len(c.comparisons.byPool)+len(c.lacks.byPeer)+c.lacks.keys > 0 {
+				t.Errorf("node %d keeps %v, %v and %+v", i, c.subsets, c.comparisons.byPool, c.lacks)
 			}
 			q.mu.Unlock()
 		}
@@ -317,17 +317,17 @@ func TestPeersCannotGrowWhatIsKeptOfTheirEngines(t *testing.T) {
 			c := &q.cluster
 			for i := range min(maxLacks, maxListedKeys/len(keys)) + 2 {
 				pool, now := fmt.Sprint(i), time.Now()
-				c.handleLackEngines(peerPool{"0", pool}, &queuemsg.Engines{Down: keys}, now)
+				c.lacks.handleLackEngines(peerPool{"0", pool}, &queuemsg.Engines{Down: keys}, now)
 				c.schedulers[pool] = &schedulingNode{node: "0"}
-				c.compareEngines("0", pool, 2, now)
-				c.handleListEngines("0", &queuemsg.Message{Pool: pool, Fingerprint: 2, Engines: &queuemsg.Engines{Usable: keys}}, now)
+				c.comparisons.compare("0", pool, 2, now)
+				c.comparisons.handleListEngines("0", &queuemsg.Message{Pool: pool, Fingerprint: 2, Engines: &queuemsg.Engines{Usable: keys}}, now)
 				time.Sleep(time.Microsecond)
 			}
-			if len(c.lacks.byPeer) > maxLacks || c.lacks.keys > maxListedKeys || len(c.comparisons) > min(maxComparisons, maxListedKeys/len(keys)) {
-				t.Errorf("it keeps %d lacks with %d keys, and %d comparisons", len(c.lacks.byPeer), c.lacks.keys, len(c.comparisons))
+			if len(c.lacks.byPeer) > maxLacks || c.lacks.keys > maxListedKeys || len(c.comparisons.byPool) > min(maxComparisons, maxListedKeys/len(keys)) {
+				t.Errorf("it keeps %d lacks with %d keys, and %d comparisons", len(c.lacks.byPeer), c.lacks.keys, len(c.comparisons.byPool))
 			}
-			if len(c.subsets) != len(c.lacks.byPeer)+len(c.comparisons) {
-				t.Errorf("it keeps %d subsets for %d lacks and %d comparisons", len(c.subsets), len(c.lacks.byPeer), len(c.comparisons))
+			if len(c.subsets) != len(c.lacks.byPeer)+len(c.comparisons.byPool) {
+				t.Errorf("it keeps %d subsets for %d lacks and %d comparisons", len(c.subsets), len(c.lacks.byPeer), len(c.comparisons.byPool))
 			}
 		}
 	})

@@ -1,0 +1,122 @@
+package backend
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/internal/dialect"
+)
+
+// metricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,
+// and one path for each loaded model for llama.cpp in router mode. It is safe for concurrent use.
+type metricsReader struct {
+	backend       *Backend
+	isNIM         atomic.Bool  // the metrics are at dialect.NIMMetricsPath
+	nimRuledOutAt atomic.Int64 // when there last were none, Unix nanoseconds
+}
+
+// Counters are an engine's totals of tokens since its start.
+type Counters = dialect.Counters
+
+// Reading is what an engine's metrics say at one moment. It is the zero value for an engine without metrics.
+type Reading struct {
+	Counters
+	HasMetrics bool
+	// Requests are those that run or wait.
+	Requests int
+}
+
+// ReadMetrics asks the engine for its metrics now, apart from the pool's own scrapes. ctx bounds the wait.
+func (m *metricsReader) ReadMetrics(ctx context.Context) (Reading, error) {
+	var load dialect.Load
+	switch status, err := m.readMetrics(ctx, m.getAsRequest, &load); {
+	case err != nil:
+		return Reading{}, fmt.Errorf("read metrics: %w", err)
+	case noMetrics(status):
+		return Reading{}, nil
+	case status != http.StatusOK:
+		return Reading{}, fmt.Errorf("read metrics: status %d", status)
+	}
+	return Reading{Counters: load.Counters, HasMetrics: load.Dialect != nil, Requests: int(min(load.Running+load.Waiting, maxSlots))}, nil
+}
+
+// pageGetter asks the engine for a path, and hands the body of a 200 to read. Backend.get is one.
+type pageGetter func(ctx context.Context, path string, read func(body []byte) error) (status int, err error)
+
+// getAsRequest is a pageGetter that leaves the watcher's connection alone.
+func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
+	resp, err := m.backend.Do(ctx, http.MethodGet, path, nil, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxProbeBytes))
+	if err == nil && resp.StatusCode == http.StatusOK {
+		err = read(body)
+	}
+	return resp.StatusCode, err
+}
+
+// readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status. An engine that may be NIM and
+// lacks the usual path is asked for NIM's, twice a minute at most.
+func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *dialect.Load) (status int, err error) {
+	if paths, perModel := m.modelMetricsPaths(); perModel {
+		return readModelMetrics(ctx, get, paths, load)
+	}
+	parse := func(body []byte) error { *load = dialect.ParseMetrics(body); return nil }
+	if m.isNIM.Load() {
+		if status, err = get(ctx, dialect.NIMMetricsPath, parse); !isMissingPath(status) {
+			return status, err
+		}
+		m.isNIM.Store(false) // another engine has the address
+	}
+	status, err = get(ctx, m.backend.Dialect().MetricsPath(), parse)
+	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2 // the retry has jitter
+	if status != http.StatusNotFound || isRuledOut || !m.mayBeNIM() {
+		return status, err
+	}
+	if _, err := get(ctx, dialect.NIMMetricsPath, parse); err != nil || load.Dialect == nil {
+		m.nimRuledOutAt.Store(time.Now().UnixNano())
+		*load = dialect.Load{}
+		return status, nil
+	}
+	m.isNIM.Store(true)
+	return http.StatusOK, nil
+}
+
+// mayBeNIM reports whether the engine's kind or its model list fits NIM.
+func (m *metricsReader) mayBeNIM() bool {
+	return m.backend.Dialect().MayBeNIM || dialect.MayBeNIM1(m.backend.cards())
+}
+
+func (m *metricsReader) modelMetricsPaths() (paths []string, perModel bool) {
+	return m.backend.Dialect().ModelMetricsPaths(m.backend.cards())
+}
+
+// readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded models has an empty load.
+func readModelMetrics(ctx context.Context, get pageGetter, paths []string, load *dialect.Load) (status int, err error) {
+	var all []byte
+	result := http.StatusOK
+	for _, path := range paths {
+		status, err := get(ctx, path, func(body []byte) error {
+			all = append(append(all, body...), '\n')
+			return nil
+		})
+		switch {
+		case err != nil:
+			return 0, err
+		case status == http.StatusOK, status == http.StatusBadRequest: // 400: the model has been evicted since it was listed
+		default:
+			result = status
+		}
+	}
+	if len(all) > 0 {
+		result = http.StatusOK
+	}
+	*load = dialect.ParseMetrics(all)
+	return result, nil
+}
