@@ -14,10 +14,11 @@ import (
 	"kvca/router"
 )
 
-// This file finds the backends that may take a request's next attempt, and says why each other one is excluded. The gateway's additions
-// are the request id and the data-parallel rank that it may add; a bare request has neither. The CBR (canonical byte representation)
-// encodes all of a request that can change its prompt. The block map records which backends have which prompts. A split request runs on a
-// pair of backends: one computes its prompt, and the other writes its answer.
+// This file finds the backends that may take a request's next attempt, and says why each other one is excluded.
+//
+// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is too long for gpu-2's context. ReadFleet
+// excludes both, since they must not get the request. ReadPreferred also excludes a backend that is only a poor choice, such as one that
+// has just refused similar requests, but only while another is left. So gpu-3 gets the next attempt in any case.
 
 // The reasons for which a request passes over a backend that it has not tried. /explain shows them.
 var (

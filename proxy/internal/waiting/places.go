@@ -18,13 +18,13 @@ import (
 	"kvca/state/session"
 )
 
-// This file holds back a session's request, called a turn, until the session has a place: room for its prompt in an engine's cache. Under
-// --session-wait that keeps sessions from evicting each other. A pool is the set of backends for which the turn waits. The CBR (canonical
-// byte representation) encodes all of a request that can change its prompt.
+// This file holds back a session's request, called a turn, until the session has a place: its part of an engine's cache. Under
+// --session-wait that keeps sessions from evicting each other.
 //
-// A side is a group of backends that has a share of the conversations (Settings.Shares), or the rest of the backends. Each side of a model
-// is a pool of its own. Residents are the sessions that have a place. A turn asks the router for a place, waits in Config.SessionQueue if
-// it gets none at once, and then enters it.
+// Say the caches hold 16 sessions, and a turn of a 17th arrives. takePlace asks the router for a place, and gets none. The turn then waits
+// in Config.SessionQueue, with the other turns for the same backends (their Pool). When one of the 16 ends or has to give way, the queue
+// admits the turn, and it enters that place. If its longest hold is over first, it goes on without one. During a canary trial, the canary's
+// backends and the others are two sides, each with a Pool of its own. Sizes are in bytes of the prompt.
 
 // placePoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it. It is part of the
 // peer protocol.
