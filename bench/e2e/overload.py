@@ -64,7 +64,8 @@ class OverloadedNode:
         until(self.holds_many, 360, "few turns are held", pause=1)
 
     def holds_many(self) -> bool:
-        return self.node.admin.metric("kvca_sessions_waiting") >= PATIENT_AGENTS / 2
+        waiting: float = self.node.admin.metric("kvca_sessions_waiting")
+        return waiting >= PATIENT_AGENTS / 2
 
     def converse(self, kind: str, timeout: int) -> None:
         """Play one session until the end. The access log has its failures."""

@@ -280,7 +280,9 @@ func StreamChat(ctx context.Context, client *http.Client, url string, body []byt
 }
 
 // streamChat stops the timer timeout at the first token, unless that is nil.
-func streamChat(ctx context.Context, client *http.Client, url string, header http.Header, body []byte, timeout *time.Timer) (*StreamAnswer, error) {
+func streamChat(
+	ctx context.Context, client *http.Client, url string, header http.Header, body []byte, timeout *time.Timer,
+) (*StreamAnswer, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/chat/completions", bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("make a request: %w", err)

@@ -218,7 +218,7 @@ func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
 
 func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		n := f.startWithSmallCache("")
+		n := f.startWithSmallCache("drain_delay: 1m") // the running agents keep their places meanwhile
 		f.keepSending(patientAgents("", 10))
 		f.awaitHeldTurns(n)
 		held := make(chan int, 1)
@@ -229,6 +229,7 @@ func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
 		if status := <-held; status != http.StatusOK || time.Since(began) > 30*time.Second {
 			f.Errorf("status %d after %v", status, time.Since(began))
 		}
+		time.Sleep(2 * time.Minute)
 	})
 }
 
