@@ -258,6 +258,7 @@ var (
 		named(60 * time.Second), named(120 * time.Second),
 		unnamed(60 * time.Second), unnamed(120 * time.Second), unnamed(300 * time.Second), unnamed(600 * time.Second),
 	}
+	mostlyHoldable = slices.Concat(otherClients, slices.Repeat(holdableClients, 9))
 )
 
 // clientMixes say how the sessions are divided among kinds of client.
@@ -267,7 +268,7 @@ var clientMixes = []struct {
 }{
 	{"all name 300 s", holdableClients[:1]},
 	{"all name 600 s", holdableClients[1:]},
-	{"three in four can be held", slices.Concat(otherClients, slices.Repeat(holdableClients, 9))},
+	{"three in four can be held", mostlyHoldable},
 	{"half can be held", slices.Concat(otherClients, slices.Repeat(holdableClients, 3))},
 	{"one in four can be held", slices.Concat(otherClients, holdableClients)},
 }

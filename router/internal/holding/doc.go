@@ -40,5 +40,8 @@
 //     others wait, they have questionShare of the caches, and beyond that wait too.
 //   - A resident runs on until it has to yield: the residents of its cache have outgrown that, its tenant has more
 //     than its share, or it has had its stay while others wait.
-//   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost.
+//   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost. Questions
+//     that are not held leave each cache at least one session.
+//   - Under --session-wait auto, some turns can't be held. They take their places at once, and residents yield to them.
+//     Package place decides when auto asks for places at all.
 package holding

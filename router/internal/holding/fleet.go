@@ -197,7 +197,14 @@ func (f *Fleet) find(name session.Cache) *Cache {
 // Admits reports whether the next waiter may enter, which needs so many bytes of CBR.
 func (f *Fleet) Admits(bytes int64) bool {
 	onlyQuestionsWait := !f.hasSessions() && f.state.Waiters.Sessions > 0
-	return !f.Pays() || onlyQuestionsWait || f.hasRoom(bytes)
+	return !f.Pays() || onlyQuestionsWait || f.hasRoom(bytes) || f.questionsKeepSessionsOut()
+}
+
+// questionsKeepSessionsOut reports whether a cache has no session although only sessions wait. Questions that need next to no room are
+// never held, and the prefix that they share may fill a small cache for as long as they keep coming.
+func (f *Fleet) questionsKeepSessionsOut() bool {
+	s := &f.state
+	return s.Waiters.Sessions > 0 && s.WaitingQuestions.Sessions == 0 && s.Residents.Sessions-s.Questions.Sessions < len(f.Caches)
 }
 
 // hasSessions reports whether any resident or waiter is more than a question. Only then is there a prompt to protect.

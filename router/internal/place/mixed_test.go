@@ -118,6 +118,21 @@ func TestQuestionsDoNotWaitOnceNoSessionIsLeft(t *testing.T) {
 	}
 }
 
+func TestQuestionsThatAreNotHeldLeaveACacheOneSession(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	call := g.question()
+	call.messages[0] = routertest.Text(-1, 4*agentBytes+agentBytes/2)
+	call.begin()
+	defer call.end()
+	first, second := g.agent(agentBytes), g.agent(agentBytes)
+	if !first.ask() || !second.ask() || !g.hasPlace() {
+		t.Fatal("a question keeps all sessions out")
+	}
+	if first.request.Place.Enter(g.Members); g.hasPlace() {
+		t.Error("a second session enters the full cache")
+	}
+}
+
 func TestHugePromptBlocksNoWaiter(t *testing.T) {
 	const cacheBytes = 4 * placeRigTokens
 	g := newPlaceRig(t, 1)

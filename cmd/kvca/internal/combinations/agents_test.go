@@ -75,6 +75,21 @@ var agentFeatures = []feature{
 		s.start(d, (*world).sendSingleCalls)
 	}},
 	{"tools", 2, func(*scenario, dice) {}}, // see sendSingleCalls
+	{"default-wait", 1.5, func(s *scenario, _ dice) {
+		delete(s.settings, "session-wait")
+		if s.agents.pays {
+			s.agents.judged = span{s.agents.judged.from + measuringTime, s.agents.judged.to + measuringTime}
+		}
+	}},
+	{"no-wait", 0.5, func(s *scenario, _ dice) { s.settings["session-wait"] = "0s" }},
+}
+
+// measuringTime is enough for each of a few nodes to see that busy agents thrash.
+const measuringTime = time.Minute
+
+// holdsAgents reports whether the agents' turns wait if that pays. Under auto they need keep-alives.
+func (w *world) holdsAgents() bool {
+	return !w.has("no-wait") && !(w.has("default-wait") && w.ever("stream-keepalive", "0s"))
 }
 
 // change edits the nodes' files at changeTime.
@@ -93,7 +108,7 @@ func (w *world) runCalmAgents(d dice) {
 	for i := range plan.count {
 		d := d.fork()
 		agents.Go(func() {
-			c := &conversation{tenant: plan.tenant, model: mainModel, name: fmt.Sprint("agent-", i)}
+			c := &conversation{tenant: plan.tenant, model: mainModel, name: fmt.Sprint("agent-", i), namesTimeout: true}
 			time.Sleep(d.duration(0, 2*time.Second))
 			for text := d.words(plan.bytes); w.now() < plan.judged.to; text = d.words(10) {
 				w.talk(d, c, text, plan.tokens)
@@ -110,10 +125,7 @@ func (w *world) sendSingleCalls(d dice) {
 	if w.has("tools") {
 		members["tools"] = []any{map[string]any{"type": "function", "function": map[string]any{"name": "label"}}}
 	}
-	longestPause := 300 * time.Millisecond
-	if w.has("hybrid") { // each call takes a state or windows, which are about 10 % of these small caches
-		longestPause *= 10
-	}
+	const longestPause = 300 * time.Millisecond
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	for time.Sleep(changeTime); w.now() < w.agents.judged.to; time.Sleep(d.duration(0, longestPause)) {
@@ -150,6 +162,7 @@ func (w *world) checkAgents() {
 		return
 	}
 	var prompts, cached float64
+	isHeld := plan.pays && w.holdsAgents()
 	for _, r := range w.requests {
 		v := w.answering(r)
 		if v == nil || r.tenant != plan.tenant || r.fresh {
@@ -159,11 +172,11 @@ func (w *world) checkAgents() {
 			prompts += v.count(promptTokens)
 			cached += v.count(cachedTokens)
 		}
-		if wait := (span{r.from, v.from}); !plan.pays && wait.overlaps(plan.judged) {
+		if wait := (span{r.from, v.from}); !isHeld && wait.overlaps(plan.judged) {
 			w.expectAtMost(promiseNotHeld, wait.within(plan.judged), 1, "seconds for which it was held within %v: %v", plan.judged, r)
 		}
 	}
-	if plan.pays {
+	if isHeld {
 		w.expectAtMost(promiseCached, 1-cached/max(prompts, 1), 0.7, "the part of the agents' %.0f prompt tokens that was computed from %v", prompts, plan.judged)
 	}
 }

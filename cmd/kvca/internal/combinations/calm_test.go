@@ -23,8 +23,8 @@ var workloads = []workload{
 		"adapter-team", "old-turns", "follow-ups", "stored-turns", "team-person", "flex-team", "policy", "picker",
 	}},
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker", "cpu-tier", "long-replies"}},
-	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker"}},
-	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial"}},
+	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker", "default-wait", "no-wait"}},
+	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial", "default-wait"}},
 	{feature{"full-engines", 2, drawFullEngines}, []string{
 		"chats-first", "full-adapter", "shared-documents", "chat-time-per-token", "team-weights", "idle-reserves", "policy", "picker",
 	}},
@@ -49,6 +49,10 @@ var clashes = map[string][]string{
 	// With these a team's backlog can outlast the short --queue-wait of old-turns.
 	"old-turns": {"trial", "late-teams", "reserved-team", "idle-reserves", "adapter-team"},
 	"flex-team": {"old-turns"},
+	// Each sets --session-wait.
+	"no-wait": {"default-wait"},
+	// Under auto, half of the turns could be held, so that it depends on chance whether any is.
+	"picker": {"default-wait"},
 	// Each sets the time of a step.
 	"long-replies": {"long-answers"},
 	// Together these could reserve all slots.
@@ -147,8 +151,10 @@ type conversation struct {
 	model  string
 	name   string // of its session; "" for none
 	system string // its system prompt; "" for none
-	turns  []string
-	last   *request
+	// namesTimeout says that it tells its patience.
+	namesTimeout bool
+	turns        []string
+	last         *request
 }
 
 // talk sends the next turn, which gets an answer of so many tokens, with the engine's count of them.
@@ -159,6 +165,9 @@ func (w *world) talk(d dice, c *conversation, text string, tokens int) *request 
 	r.system = c.system
 	if c.name != "" {
 		r.header.Set("X-Session-Id", c.name)
+	}
+	if c.namesTimeout {
+		r.header.Set(timeoutHeader, fmt.Sprint(patience.Seconds()))
 	}
 	members := map[string]any{"max_tokens": tokens, "stream": false, "stream_options": nil}
 	if d.chance(w.streaming) {

@@ -6,6 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"kvca/cmd/kvca/config"
+	"kvca/router"
+
 	"kvca/bench/engine"
 )
 
@@ -45,6 +48,19 @@ func (w *world) longest(option, def string) (longest time.Duration) {
 	return longest
 }
 
+// longestHold is the most for which --session-wait may have held a request. Under auto that takes a client which names its timeout.
+func (w *world) longestHold(r *request) (longest time.Duration) {
+	for _, value := range w.values("session-wait", "auto") {
+		d, err := config.ParseSessionWait(value)
+		w.must(err)
+		if d == router.AutoSessionWait && r.header.Get(timeoutHeader) != "" {
+			d = router.MaxAutoWait
+		}
+		longest = max(longest, d)
+	}
+	return longest
+}
+
 // queueWaits returns the waits that the queue may have allowed a request.
 func (w *world) queueWaits(r *request) (waits []time.Duration) {
 	if r.tenant != nil && r.tenant.QueueWait > 0 {
@@ -64,7 +80,7 @@ func (w *world) queueWaits(r *request) (waits []time.Duration) {
 
 // longestTime bounds a request: its hold, a wait for each attempt at two models, the incidents, and the engines' work.
 func (w *world) longestTime(r *request) time.Duration {
-	limit := w.longest("session-wait", "0s") + 6*slices.Max(w.queueWaits(r)) + time.Minute
+	limit := w.longestHold(r) + 6*slices.Max(w.queueWaits(r)) + time.Minute
 	for _, i := range w.incidents {
 		limit += i.to - i.from
 	}
@@ -195,7 +211,7 @@ func (w *world) checkIdleFleet(r *request) {
 		end = r.visits[0].from
 	}
 	isQueued := len(r.lines) == 1 && r.lines[0].Queued >= (end-r.from-onItsWay).Seconds() && r.lines[0].Attempts <= len(r.visits)
-	if isQueued && end-r.from > maxIdleTime+onItsWay && w.longest("session-wait", "0s") == 0 {
+	if isQueued && end-r.from > maxIdleTime+onItsWay && w.longestHold(r) == 0 {
 		w.expect(promiseIdleFleet, w.busyEngine(r, span{end - maxIdleTime, end}.widened(onItsWay, -onItsWay)) != nil, "%v", r)
 	}
 }

@@ -271,7 +271,7 @@ var reloadable = []struct {
 	values []any
 }{
 	{"max-active", []any{0, 1, 3, "auto"}},
-	{"session-wait", []any{"0s", "2s", "30s"}},
+	{"session-wait", []any{"0s", "2s", "30s", "auto"}},
 	{"policy", policies},
 	{"stream-keepalive", []any{"0s", "500ms"}},
 	{"keep-stream-options", []any{true, false}},

@@ -129,7 +129,7 @@ var optionFeatures = []feature{
 		s.set(d, "queue-size", 2, 8)
 		s.set(d, "queue-bytes", "1MiB", "256MiB")
 	}},
-	{"session-wait", 3, func(s *scenario, d dice) { s.set(d, "session-wait", "3s", "20s", "1m") }},
+	{"session-wait", 3, func(s *scenario, d dice) { s.set(d, "session-wait", "3s", "20s", "1m", "0s", "auto") }},
 	{"policy", 1, func(s *scenario, d dice) {
 		s.set(d, "policy", policies...)
 		if slices.Contains(s.models, spareModel) {

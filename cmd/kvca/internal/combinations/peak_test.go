@@ -80,7 +80,7 @@ func (w *world) callLikeSDK(d dice) (answered bool) {
 		r := w.newPeakRequest(d, w.surge.tenant)
 		r.leaveAfter = w.surge.timeout
 		if w.surge.namesTimeout {
-			r.header.Set("X-Stainless-Read-Timeout", fmt.Sprint(r.leaveAfter.Seconds()))
+			r.header.Set(timeoutHeader, fmt.Sprint(r.leaveAfter.Seconds()))
 		}
 		w.send(d, r)
 		if r.succeeded {
@@ -106,7 +106,7 @@ func (w *world) runPatientBatch(d dice) {
 		time.Sleep(2 * time.Second)
 		own := d.fork()
 		r := w.newPeakRequest(own, w.surge.batch)
-		r.header.Set("X-Stainless-Read-Timeout", "600")
+		r.header.Set(timeoutHeader, "600")
 		clients.Go(func() { w.send(own, r) })
 	}
 }

@@ -27,6 +27,7 @@ const (
 
 const (
 	numberHeader  = "X-Request-Number"
+	timeoutHeader = "X-Stainless-Read-Timeout"
 	pathPrefix    = "/llm"
 	steeringField = "engine_knob"
 	// patience is longer than any wait that the drawn settings allow.
