@@ -6,6 +6,7 @@ import (
 
 	"kvca/router"
 	"kvca/router/internal/routertest"
+	"kvca/state/cbr"
 	"kvca/state/session"
 )
 
@@ -98,6 +99,23 @@ func TestTurnsBeginOnlyWhereAgentsThatWillWaitThrashAndHoldingPays(t *testing.T)
 				t.Errorf("a turn has the place %v", a.request.Place)
 			}
 		})
+	}
+}
+
+func TestSingleCallsHideThrashingOnlyIfTheyAreMostOfThePrefill(t *testing.T) {
+	for isOwnText, want := range map[bool]bool{false: true, true: false} {
+		g := newAutoRig(t, nil)
+		g.thrash(tooManyAgents, shortPause, nil)
+		for i := range 300 {
+			seed := -1
+			if isOwnText {
+				seed = -1 - i
+			}
+			g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(seed, agentBytes)))
+		}
+		if got := g.Fleet.Model("m").Thrashing(1, g.Clock); got.HoldingWouldCure != want || want && got.Holdable != 1 {
+			t.Errorf("with own texts: %v, got %+v", isOwnText, got)
+		}
 	}
 }
 

@@ -14,6 +14,7 @@ type agentPlan struct {
 	count, bytes int
 	tokens       int // of an answer
 	pause        time.Duration
+	system       string // their common system prompt, or ""
 	// pays says that their pauses are well below two fifths of the refill time. Otherwise they are far above it.
 	pays bool
 	// The checks look at the turns of judged, which ends with the agents' work. Whatever changes does so at changeTime.
@@ -75,14 +76,24 @@ var agentFeatures = []feature{
 		s.start(d, (*world).sendSingleCalls)
 	}},
 	{"tools", 2, func(*scenario, dice) {}}, // see sendSingleCalls
-	{"default-wait", 1.5, func(s *scenario, _ dice) {
+	// On a hybrid model each call takes a state or windows, which are about 10 % of these small caches. So the usual rate leaves no prompt cached.
+	{"many-calls", 2, func(*scenario, dice) {}},
+	{"default-wait", 1.5, func(s *scenario, d dice) {
+		s.agents.system = d.words(shortSystemBytes)
 		delete(s.settings, "session-wait")
 		if s.agents.pays {
 			s.agents.judged = span{s.agents.judged.from + measuringTime, s.agents.judged.to + measuringTime}
 		}
 	}},
-	{"no-wait", 0.5, func(s *scenario, _ dice) { s.settings["session-wait"] = "0s" }},
+	{"no-wait", 0.5, func(s *scenario, d dice) {
+		s.agents.system = d.words(shortSystemBytes)
+		s.settings["session-wait"] = "0s"
+	}},
 }
+
+// shortSystemBytes is the length of a system prompt that still hits while agents thrash. Status takes an engine without any hit for one
+// whose prefix caching is off.
+const shortSystemBytes = 600
 
 // measuringTime is enough for each of a few nodes to see that busy agents thrash.
 const measuringTime = time.Minute
@@ -108,7 +119,7 @@ func (w *world) runCalmAgents(d dice) {
 	for i := range plan.count {
 		d := d.fork()
 		agents.Go(func() {
-			c := &conversation{tenant: plan.tenant, model: mainModel, name: fmt.Sprint("agent-", i), namesTimeout: true}
+			c := &conversation{tenant: plan.tenant, model: mainModel, name: fmt.Sprint("agent-", i), system: plan.system, namesTimeout: true}
 			time.Sleep(d.duration(0, 2*time.Second))
 			for text := d.words(plan.bytes); w.now() < plan.judged.to; text = d.words(10) {
 				w.talk(d, c, text, plan.tokens)
@@ -125,7 +136,10 @@ func (w *world) sendSingleCalls(d dice) {
 	if w.has("tools") {
 		members["tools"] = []any{map[string]any{"type": "function", "function": map[string]any{"name": "label"}}}
 	}
-	const longestPause = 300 * time.Millisecond
+	longestPause := 300 * time.Millisecond
+	if w.has("hybrid") && !w.has("many-calls") {
+		longestPause *= 10
+	}
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	for time.Sleep(changeTime); w.now() < w.agents.judged.to; time.Sleep(d.duration(0, longestPause)) {
@@ -176,7 +190,9 @@ func (w *world) checkAgents() {
 			w.expectAtMost(promiseNotHeld, wait.within(plan.judged), 1, "seconds for which it was held within %v: %v", plan.judged, r)
 		}
 	}
-	if isHeld {
+	w.expect(promiseAgentsGoOn, prompts > 0, "no turn of an agent began from %v", plan.judged)
+	callsFillCaches := w.has("hybrid") && w.has("new-tenant") && w.has("many-calls")
+	if isHeld && !callsFillCaches {
 		w.expectAtMost(promiseCached, 1-cached/max(prompts, 1), 0.7, "the part of the agents' %.0f prompt tokens that was computed from %v", prompts, plan.judged)
 	}
 }

@@ -23,7 +23,7 @@ var workloads = []workload{
 		"adapter-team", "old-turns", "follow-ups", "stored-turns", "team-person", "flex-team", "policy", "picker",
 	}},
 	{feature{"conversations", 3, drawConversations}, []string{"trial", "no-metrics", "long-answers", "metered-team", "picker", "cpu-tier", "long-replies"}},
-	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "tools", "picker", "default-wait", "no-wait"}},
+	{feature{"busy-agents", 3, drawBusyAgents}, []string{"trial", "new-share", "new-engine", "new-tenant", "many-calls", "tools", "picker", "default-wait", "no-wait"}},
 	{feature{"pausing-agents", 1, drawPausingAgents}, []string{"trial", "default-wait"}},
 	{feature{"full-engines", 2, drawFullEngines}, []string{
 		"chats-first", "full-adapter", "shared-documents", "chat-time-per-token", "team-weights", "idle-reserves", "policy", "picker",

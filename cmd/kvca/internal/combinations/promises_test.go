@@ -74,6 +74,7 @@ var (
 	promiseShare        = newPromise("a trial gets its share")
 	promiseSameEngine   = newPromise("conversations keep their engine")
 	promiseCached       = newPromise("prompts stay cached where holding pays")
+	promiseAgentsGoOn   = newPromise("nothing keeps all agents waiting")
 	promiseNotHeld      = newPromise("no turn is held where holding does not pay")
 )
 
