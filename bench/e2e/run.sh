@@ -503,7 +503,7 @@ if wanted f; then
   fi
 fi
 
-on_testbed g migrate.py sglang-router vllm-router-0.2 ollama model
+on_testbed g migrate.py sglang-router vllm-router ollama model
 on_testbed h picker.py envoy envoy-1.38
 if [[ ${E2E_ENGINES:-yes} == no ]]; then
   reason[i]="left out by E2E_ENGINES=no"

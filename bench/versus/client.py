@@ -11,7 +11,7 @@ from typing import Any
 
 from processes import HOST
 
-SILENCE_SECONDS = 300  # after which a request fails; KVCA may hold a turn for 240
+SILENCE_SECONDS = 600  # after which a request fails, as with OpenAI's SDK
 TOKEN = re.compile(rb'"content":"[^"]')
 TAIL_BYTES = 2000  # enough of a stream's end for the event with its usage
 CHAT_PATH = "/v1/chat/completions"

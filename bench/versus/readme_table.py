@@ -29,6 +29,7 @@ NOT_RUN = "llm-d 1.0.0 reads priorities only from Kubernetes, so it is not run b
 DETAILS = {
     "workload": "workload",
     "chunks": "chunks",
+    "is_hybrid": "hybrid",
     "router": "router",
     "seed": "seed",
     "answer_seconds": "mean answer, s",
@@ -58,6 +59,7 @@ class Row:
     # Each name begins with its column. A cell shows the one with the shortest answers.
     routers: tuple[str, ...]
     chunks: bool = False  # vLLM computes prompts in chunks of 512 tokens
+    is_hybrid: bool = False  # the engines have Qwen3.5's layout of linear attention
 
     def workload_of(self, router: str) -> str:
         """Return the workload of a router's runs. nginx's hash has no state, so one run stands for any number of replicas."""
@@ -106,13 +108,30 @@ ROWS = {
         LONG, title=f"{LONG.title}, which vLLM computes in chunks", chunks=True
     ),
 }
-# README's rows have KVCA, nginx, and the best other router of that row in ROWS. README.md beside this file has their tuning.
+# README's rows have KVCA, nginx, vllm-router, and the best other router of that row in ROWS. README.md beside this file has their tuning.
 LEADS = {
-    "unnamed": replace(ROWS["unnamed"], routers=("kvca", "nginx", SMG_MESH)),
-    "overload": replace(
-        ROWS["overload"], routers=(KVCA_AGENTS, "nginx-hash", "llm-d-thunder-3s-100")
+    "unnamed": replace(
+        ROWS["unnamed"], routers=("kvca", "nginx", SMG_MESH, "vllm-router-events")
     ),
-    "long": replace(LONG, routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3")),
+    "hybrid": Row(
+        "agents without session names, on Qwen3.5's layout, one router",
+        "agents",
+        ("kvca", "nginx", "smg", "vllm-router"),
+        is_hybrid=True,
+    ),
+    "overload": replace(
+        ROWS["overload"],
+        routers=(
+            "kvca",
+            "nginx-hash",
+            "vllm-router-programs-deepseek",
+            "llm-d-thunder-3s-100",
+        ),
+    ),
+    "long": replace(
+        LONG,
+        routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3", "vllm-router-priority"),
+    ),
 }
 
 
@@ -177,8 +196,8 @@ class ReadmeResults:
     def __init__(self, path: Path, table: Table) -> None:
         self.layout = table
         self.runs = {
-            (r["workload"], r["chunks"], r["router"], r["seed"]): r
-            for r in read_runs(path)
+            (r["workload"], r["chunks"], r["is_hybrid"], r["router"], r["seed"]): r
+            for r in ({"is_hybrid": False} | run for run in read_runs(path))
             if r.get("profile", "") == table.profile
         }
 
@@ -188,7 +207,8 @@ class ReadmeResults:
             [
                 run
                 for key, run in self.runs.items()
-                if key[:3] == (row.workload_of(router), row.chunks, router)
+                if key[:4]
+                == (row.workload_of(router), row.chunks, row.is_hybrid, router)
             ]
             for router in row.routers
             if router.startswith(column)
@@ -223,7 +243,7 @@ class ReadmeResults:
 
     def promises(self) -> Promises:
         """Yield what makes the table unsound. A loss of KVCA is a result, and breaks nothing."""
-        for (workload, _, router, seed), run in self.runs.items():
+        for (workload, _, _, router, seed), run in self.runs.items():
             name = f"{workload}, {router}, seed {seed}"
             if run["failed"]:
                 yield False, f"{name}: {run['failed']} requests failed"

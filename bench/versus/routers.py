@@ -84,7 +84,8 @@ def start_rival(
             if port != ports[0]:
                 options += [f"--mesh-peer-urls={HOST}:{mesh[ports[0]]}"]
         options += flags
-        path = bed.tools / program / "bin" / program
+        folder = "vllm-router-0.2" if program == "vllm-router" else program
+        path = bed.tools / folder / "bin" / program
         replica = bed.start(path, *options, "--worker-urls", *urls, HF_HUB_OFFLINE="1")
         replica.wait_until(partial(serves_all, port, bed.model, len(urls)))
 

@@ -3,10 +3,13 @@
 import zlib
 from dataclasses import dataclass
 
+from client import SILENCE_SECONDS
 from mock_clients import Clients
 from tuned import TUNED, program_context
 from workloads import KVCA_NAMED
 
+# Every router is told the clients' timeout, as the SDKs of OpenAI and Anthropic tell it.
+SDK_HEADERS = {"X-Stainless-Timeout": str(SILENCE_SECONDS)}
 TOOL = {"name": "shell", "parameters": {"type": "object", "properties": {}}}
 # vLLM would need a parser for calls, and the engines make none.
 TOOL_MEMBERS = {
@@ -24,7 +27,8 @@ class TimedClients(Clients):
     def headers(self, session: int, last: bool) -> dict[str, str]:
         tuned = TUNED.get(self.router)
         named = tuned.names_sessions if tuned else self.router == KVCA_NAMED
-        return {"X-Session-Id": self.session_name(session)} if named else {}
+        name = {"X-Session-Id": self.session_name(session)} if named else {}
+        return SDK_HEADERS | name
 
     def session_name(self, session: int) -> str:
         """Return a name that differs by the workload's seed, so that a hash has other luck with each."""

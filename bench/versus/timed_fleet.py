@@ -31,6 +31,7 @@ ROUTER_ARGUMENTS = [
     "--enable-prefix-caching",
     "--enable-prompt-tokens-details",
     "--enable-scale-out",
+    "--prefix-caching-hash-algo=sha256_cbor",
 ]
 
 
@@ -48,6 +49,7 @@ class TimedEngine:
         events = {
             "enable_kv_cache_events": True,
             "publisher": "zmq",
+            "topic": f"engine-{self.port}",  # vllm-router wants one
             "endpoint": f"tcp://*:{self.events}",
             "replay_endpoint": f"tcp://{HOST}:{self.replay}",
             "buffer_steps": 100,  # else a router would begin with the events of earlier runs
@@ -146,6 +148,7 @@ def launch_timed_engines(
         SCRIPTED_FLAGS=str(bed.scratch),
         TIMED_WHOLE_METRICS="1" if whole_metrics else "",
         VLLM_CACHE_ROOT=str(bed.tools / "vllm/cache"),
+        VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES="0",  # vllm-router wants whole hashes
         VLLM_USE_FASTOKENS="1",
     )
     for engine in engines:

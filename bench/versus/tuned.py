@@ -59,8 +59,39 @@ def behind_hash(
     nginx(SESSION_HASH, bed, replicas, ports)
 
 
-def program_scheduling(bed: Testbed, engines: list[int], ports: list[int]) -> None:
-    """Start vllm-router's admission of sessions, with the costs of gpu_timing.py.
+# What vllm-router is told of the engines' timing: that of gpu_timing.py, and that of the profile deepseek-v3.
+LLAMA_COSTS: dict[str, object] = {
+    "prefill_cost_model": {
+        "intercept_seconds": 0.01,
+        "linear_seconds_per_1k_tokens": 0.107,
+        "quadratic_seconds_per_1k_tokens_squared": 0.00097,
+        "decode_throughput_alpha": 0.15,
+    },
+    "decode_throughput_model": {
+        "fixed_step_seconds": 0.029,
+        "batch_step_seconds_per_request": 0.00024,
+        "context_step_seconds_per_token": 3.5e-8,
+    },
+}
+DEEPSEEK_COSTS: dict[str, object] = {
+    "prefill_cost_model": {
+        "intercept_seconds": 0.029,
+        "linear_seconds_per_1k_tokens": 0.033,
+        "quadratic_seconds_per_1k_tokens_squared": 0.00173,
+        "decode_throughput_alpha": 0.15,
+    },
+    "decode_throughput_model": {
+        "fixed_step_seconds": 0.0076,
+        "batch_step_seconds_per_request": 0.00068,
+        "context_step_seconds_per_token": 1.8e-8,
+    },
+}
+
+
+def program_scheduling(
+    costs: dict[str, object], bed: Testbed, engines: list[int], ports: list[int]
+) -> None:
+    """Start vllm-router's admission of sessions.
 
     Several replicas are each told half of a cache. With a third, the longest sessions fit nowhere and
     wait beside idle engines. With all of it, the replicas admit too many.
@@ -73,17 +104,7 @@ def program_scheduling(bed: Testbed, engines: list[int], ports: list[int]) -> No
         "binding_strategy": "reasoning_token_balance",
         "cross_rank_headroom_ratio": 1.0,
         "low_watermark_ratio": 0.8,
-        "prefill_cost_model": {
-            "intercept_seconds": 0.01,
-            "linear_seconds_per_1k_tokens": 0.107,
-            "quadratic_seconds_per_1k_tokens_squared": 0.00097,
-            "decode_throughput_alpha": 0.15,
-        },
-        "decode_throughput_model": {
-            "fixed_step_seconds": 0.029,
-            "batch_step_seconds_per_request": 0.00024,
-            "context_step_seconds_per_token": 3.5e-8,
-        },
+        **costs,
     }
     flags = [
         "--enable-program-scheduling",
@@ -179,7 +200,7 @@ TUNED = {
     ),
     "vllm-router-programs": TunedRouter(
         "program scheduling, told the engines' timing and cache size, and each session's name, pauses and end; replicas get half of the caches each, behind a session hash",
-        partial(behind_hash, program_scheduling),
+        partial(behind_hash, partial(program_scheduling, LLAMA_COSTS)),
         names_sessions=True,
         describes_turns=True,
     ),
@@ -223,3 +244,20 @@ TUNED |= {
         ("balance", "--balance-abs-threshold=4"),
     )
 }
+TUNED["vllm-router-programs-deepseek"] = replace(
+    TUNED["vllm-router-programs"],
+    start=partial(behind_hash, partial(program_scheduling, DEEPSEEK_COSTS)),
+)
+TUNED["vllm-router-events"] = TunedRouter(
+    "`kv_aware`; the engines need `/render`, and KV events with a topic and whole hashes of `sha256_cbor`",
+    with_flags("vllm-router", "--policy=kv_aware"),
+)
+TUNED["vllm-router-balance"] = TunedRouter(
+    "`--balance-abs-threshold=4`",
+    with_flags("vllm-router", "--balance-abs-threshold=4"),
+)
+TUNED["vllm-router-priority-least"] = replace(
+    TUNED["vllm-router-priority"],
+    tuning="`least_load` and vLLM's priority",
+    start=with_flags("vllm-router", "--policy=least_load"),
+)

@@ -12,8 +12,9 @@ from itertools import product
 
 import versus_tenants
 import versus_vllm
+from admission_setups import LINEAR_FLAGS
 from processes import Testbed, testbed
-from readme_table import COLUMNS, ROWS, TABLES, TUNING, ReadmeResults, Run
+from readme_table import COLUMNS, LEADS, ROWS, TABLES, TUNING, ReadmeResults, Run
 from report import append_run, begin_runs, new_parser, write_report
 from tenant_clients import BATCHES
 from tenant_results import Setup
@@ -26,20 +27,21 @@ class Job:
 
     workload: str
     chunks: bool
+    is_hybrid: bool
     router: str
     seed: int
 
     @property
-    def engines(self) -> tuple[bool, bool]:
-        """Whether they serve a batch, and whether in chunks. Jobs that agree in both share their engines."""
-        return self.workload in BATCHES, self.chunks
+    def engines(self) -> tuple[bool, bool, bool]:
+        """Whether they serve a batch, in chunks, and with linear attention. Jobs that agree in all share their engines."""
+        return self.workload in BATCHES, self.chunks, self.is_hybrid
 
 
 def list_jobs(args: argparse.Namespace) -> list[Job]:
     """Return each job once. Odd seeds reverse the routers, so that a drift of the machine favours none."""
     rows = TABLES[args.table].rows
     jobs = [
-        Job(row.workload_of(router), row.chunks, router, seed)
+        Job(row.workload_of(router), row.chunks, row.is_hybrid, router, seed)
         for seed, row in product(args.seeds, (rows[name] for name in args.rows or rows))
         for router in (args.routers or row.routers)[:: -1 if seed % 2 else 1]
         if router.startswith(tuple(args.columns))
@@ -74,7 +76,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.set_defaults(recordings=None)
     add = parser.add_argument
     add("--table", choices=TABLES, default="full")
-    add("--rows", nargs="+", choices=ROWS, default=[], help="default: the table's")
+    rows = ROWS | LEADS
+    add("--rows", nargs="+", choices=rows, default=[], help="default: the table's")
     add("--routers", nargs="+", choices=TUNING, help="to try in place of each row's")
     add("--columns", nargs="+", choices=COLUMNS, default=COLUMNS)
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
@@ -93,17 +96,20 @@ def main() -> int:
     jobs = list_jobs(args)
     table = TABLES[args.table]
     timing = {"profile": table.profile}
-    timing_flag = f"--additional-config={json.dumps(timing)}"
-    for batch, chunks in dict.fromkeys(job.engines for job in jobs):
+    for batch, chunks, is_hybrid in dict.fromkeys(job.engines for job in jobs):
+        layout = {"layout": "linear"} if is_hybrid else {}
+        flags = [f"--additional-config={json.dumps(timing | layout)}"]
+        if is_hybrid:
+            flags += LINEAR_FLAGS.split()
         with testbed(args.tools, args.kvca) as bed:
             if batch:
                 fleet = versus_tenants.start_engines(
-                    bed, chunks, "--scheduling-policy=priority", timing_flag
+                    bed, chunks, "--scheduling-policy=priority", *flags
                 )
             else:
-                fleet = start_timed_fleet(bed, flags=[timing_flag])
+                fleet = start_timed_fleet(bed, flags=flags)
             for job in jobs:
-                if job.engines == (batch, chunks):
+                if job.engines == (batch, chunks, is_hybrid):
                     figures = measure(args, bed, fleet, job)
                     append_run(args, asdict(job) | timing | figures)
     results = ReadmeResults(args.out, table)
