@@ -67,7 +67,8 @@ func TestTurnsAreHeldThroughFaults(t *testing.T) {
 			c.Nodes = nodes
 			c.Disturb = []Disturbance{
 				{At: 5 * time.Minute, Kind: RestartBackend, Down: 10 * time.Second},
-				{At: 7 * time.Minute, Kind: KillNode}, {At: 7*time.Minute + 20*time.Second, Kind: StartNode},
+				{At: 7 * time.Minute, Kind: KillNode},
+				{At: 7*time.Minute + 20*time.Second, Kind: StartNode},
 			}
 		})
 		if got.Held == 0 || got.Failed == 0 || got.Failed > 32 {

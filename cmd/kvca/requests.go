@@ -236,8 +236,11 @@ func requestFacts(r *dashboard.Request) [][2]string {
 		facts = append(facts, [2]string{"failed at", fmt.Sprintf("%s after %s: %s", a.Backend, durationText(a.Duration), how)})
 	}
 	return append(facts, [][2]string{
-		{"tokens", tokensText(r)}, {"cache miss", missText(r)}, {"held", heldText(r)},
-		{"backlog", backlogText(r)}, {"first token", firstTokenText(r)},
+		{"tokens", tokensText(r)},
+		{"cache miss", missText(r)},
+		{"held", heldText(r)},
+		{"backlog", backlogText(r)},
+		{"first token", firstTokenText(r)},
 	}...)
 }
 
