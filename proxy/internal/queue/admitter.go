@@ -15,9 +15,11 @@ import (
 // It names a waiter of this node and one of gw-2. The first is woken, and gw-2 gets a message for the second.
 //
 // A poll is a round that a timer starts for all pools with waiters. A pool is in fallback while this node stands in for the node that
-// should schedule it. Only polls admit waiters in fallback, so that a node which has all the room does not keep it by refilling it at once.
+// should schedule it. Only polls admit waiters in fallback. Otherwise a node would refill each of its slots the moment it is free, and its
+// peers would never get one.
 
-// maxAdmissionsPerRound bounds the time for which a round holds the lock, and for which a new chat waits behind a burst.
+// maxAdmissionsPerRound bounds the time for which a round holds the lock, and for which a new chat waits behind a burst. It is the
+// scheduler's MaxAdmissions.
 const maxAdmissionsPerRound = 64
 
 // admitter turns the events of a round into admissions. It has no lock, timer or goroutine: its caller holds Queue.mu.
@@ -28,7 +30,7 @@ type admitter struct {
 	leases    *leases
 	metrics   *metrics
 
-	// These are kept for their memory.
+	// These are reused, to save allocations.
 	woken      map[string]wokenGroup
 	unfinished []wokenGroup
 }
@@ -66,7 +68,7 @@ func (a *admitter) handleEvents(e *events, fleet Fleet, now time.Time) (late []*
 func (a *admitter) handleMessages(e *events, now time.Time) (hasNewWaiter bool) {
 	for _, m := range e.messages {
 		switch {
-		case m.Message == nil:
+		case m.Message == nil: // the peer has left
 			a.leases.dropPeerUsage(now, func(from peerGroup, _ *peerUsage) bool { return from.node == m.node })
 			a.cluster.dropPeer(m.node, now)
 		case a.cluster.peers != nil && a.cluster.handleMessage(m.node, m.Message, now):

@@ -16,9 +16,9 @@ import (
 
 // This file decides when a model's agents take turns under --session-wait auto, and for how long one may be held.
 //
-// Say 40 agents need twice the cache that the engines have. At first no request asks for a place. Then one node measures that the engines
-// thrash, and puts a note that all nodes find. From then on every request takes a place, and agents wait for theirs. Each hold renews the
-// note, so the agents take turns until an hour after the last one.
+// Say 40 agents need twice the cache that the engines have. At first no request asks for a place, which is its session's part of
+// a cache. Then one node measures that the engines thrash, and puts a note that all nodes find. From then on every request takes a place,
+// and agents wait for theirs. Each hold renews the note, so the agents take turns until an hour after the last one.
 //
 // Two other notes stop that where it harms. Requests that can't be held may take the places, so that the agents only wait. Or held clients
 // may leave, such as behind a proxy with a short timeout. A note is a hash in the table of sessions, whose age all nodes know.
@@ -32,7 +32,7 @@ const (
 	// A share that fell as the engines' queues grow would let more turns in, and so make those queues longer still.
 	holdShare = 0.4
 	// settlesIn is how long it takes until the requests from before the turns have left the caches. They have no place, so a miss in that
-	// time does not show that the residents take too much.
+	// time does not show that the sessions with a place take too much.
 	settlesIn = 4 * time.Minute
 
 	// reviewEvery is how often a node looks at a model's measurements and notes.
@@ -43,7 +43,7 @@ const (
 	// minHoldable is the share of the repeated prompts that must belong to agents which can be held, or turns do not begin. With half,
 	// they gain nothing.
 	minHoldable = 2.0 / 3
-	// nearlyAllHoldable is the share from which a duration would hold no more.
+	// nearlyAllHoldable is the share from which a duration, such as --session-wait 4m, would hold no more.
 	nearlyAllHoldable = 0.9
 	// Turns stop once requests that can't be held have had over maxUnheld of the places for crowdedFor, while agents wait.
 	maxUnheld  = 0.5
@@ -55,6 +55,8 @@ const (
 	leaveTogether = 2 * time.Second
 	// gainMemory is the time in which the prefill that places have saved fades to 37 %.
 	gainMemory = 5 * time.Minute
+	// minGainTime is for how long turns must have been taken before their gain is told.
+	minGainTime = time.Minute
 )
 
 // noteKind is what a note says of its subject. Nodes must agree on the salts.
@@ -142,7 +144,7 @@ func (a *Auto) review(now time.Duration) {
 	}
 }
 
-// isNeeded reports whether the notes ask for turns. After a stop they must have been needed anew.
+// isNeeded reports whether the notes ask for turns. After a stop, the need must be noted again once the stop has expired.
 func (a *Auto) isNeeded() bool {
 	age, found := a.tables.NoteAge(noteNeeded.key(a.key))
 	if !found || age >= noteNeeded.lasts {
@@ -176,7 +178,7 @@ func (a *Auto) Turns() Turns {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if turns.Active && a.saved.value > 0 && now-a.activeSince >= renewEvery {
+	if turns.Active && a.saved.value > 0 && now-a.activeSince >= minGainTime {
 		seconds := gainMemory.Seconds() * (1 - fading{1, a.activeSince}.read(now)) // that have passed, faded alike
 		turns.Gain = 1 + a.saved.read(now)/seconds
 	}

@@ -102,6 +102,7 @@ func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
 }
 
 // findPrefixes returns what this node's running requests have of the prompt, and its shared prefix, which peers report too.
+// The scheduler counts the memory of a prefix once for each engine.
 func (p *Plan) findPrefixes(size *room.Size) (prefixes []admission.Prefix) {
 	if p.Match.Longest == 0 {
 		return nil

@@ -2,19 +2,29 @@ package ticket
 
 import "kvca/router/internal/fleet"
 
-// This file works out how many of a prompt's tokens were known in each place, and how far the engine's hit went. It begins with the
-// ticket's match.Reach, which has those lengths in bytes of CBR, the canonical byte representation of the prompt.
+// This file works out how many of a prompt's tokens were cached somewhere in the fleet, and how far the engine's hit went. It begins with
+// the ticket's match.Reach, which has those lengths in bytes of CBR, the canonical byte representation of the prompt:
+//
+//	| system prompt | earlier turns        | previous answer | new message |
+//	0               Shared    Here         Seen              Seen+Answer   bytes
+//
+// The chosen backend was believed to hold the prompt up to Here, and some request has sent it up to Seen. A ruler converts bytes to tokens
+// between the points at which an engine has counted them.
 //
 // A hit that is shorter than expected may only show that the estimate was wrong. So each length has a least number of tokens, for which
 // the rest of the prompt is taken to be far denser. Instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. If the record
 // is 3 times as dense, the instructions have 882. A hit of 992 is then a whole one, although an even spread would give them 1,667.
 
-// knownTokens is a match.Reach in tokens. A place that the hit has covered is no longer than the hit.
+// knownTokens is a match.Reach in tokens. Only what exceeds the hit explains a miss, so the zero value says that nothing was missed.
 type knownTokens struct {
-	here, mapped, eligible, gone, seen int64
+	here     int64 // on the chosen backend; 0 if the hit covers that
+	eligible int64 // on any backend that could take the request
+	mapped   int64 // the part of eligible that the block map still had
+	gone     int64 // on a backend that has restarted, or could not take the request
+	seen     int64 // in any earlier request
 	// history is what a follow-up repeats of its conversation, if its beginning has changed.
 	history int64
-	// tested is how many of seen put the block map's belief to a test. A shared prefix is too hot for that.
+	// tested is how many of seen put the block map's belief to a test. A shared prefix is always cached, so its hit proves nothing.
 	tested int64
 }
 
@@ -120,15 +130,18 @@ func (h *hitReader) read() knownTokens {
 	case hasAll:
 		h.learnFromWholeHit(&scale, end.bytes, isCounted)
 		end.tokens = h.cached
-	case hasHere && h.cached > 0 && scale.add(point{r.Here, h.cached}) && !isCounted:
-		end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
+	case hasHere && h.cached > 0: // the hit has counted the tokens up to Here
+		isNewPoint := scale.add(point{r.Here, h.cached})
+		if isNewPoint && !isCounted {
+			end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
+		}
 	}
 	scale.add(end)
-	return h.measurePlaces(&scale, end, hasHere)
+	return h.measureReach(&scale, end, hasHere)
 }
 
-// measurePlaces converts the reach to tokens. end is that of all that was sent before.
-func (h *hitReader) measurePlaces(scale *ruler, end point, hasHere bool) knownTokens {
+// measureReach converts the reach to tokens. end is that of all that was sent before.
+func (h *hitReader) measureReach(scale *ruler, end point, hasHere bool) knownTokens {
 	r := &h.reach
 	at := func(bytes int64) int64 {
 		if bytes >= r.Seen {
@@ -194,7 +207,10 @@ func (h *hitReader) hitHash() uint64 {
 func (h *hitReader) judge(scale *ruler, end point) (hasHere, hasAll bool) {
 	r, density := &h.reach, h.density().Mean.Or(1)
 	doubt := h.doubt()
-	if h.countsPrefix() || h.cached > 0 && r.IsFresh && !h.media && !r.OnSlots { // media fill a cache faster than its mirror
+	// A fresh prompt was used so lately that no eviction is expected. But media fill a cache faster than the block map knows, and any
+	// request may overwrite a slot.
+	cannotBeEvicted := h.cached > 0 && r.IsFresh && !h.media && !r.OnSlots
+	if h.countsPrefix() || cannotBeEvicted {
 		doubt = utmostDoubt
 	}
 	whole := r.Seen
@@ -206,7 +222,8 @@ func (h *hitReader) judge(scale *ruler, end point) (hasHere, hasAll bool) {
 		return hasAll, hasAll
 	}
 	hasHere = h.reaches(scale.tokensAt(r.Here, density*doubt))
-	// An engine may keep more than the map believes, in a tier or in a larger cache.
+	// An engine may keep more than the map believes, in a tier or in a larger cache. The hit shows that if it is nearer to the end than
+	// to Here, or longer than even the densest text up to Here.
 	exceedsHere := 2*h.cached > scale.tokensAt(r.Here, density)+end.tokens || h.cached > scale.tokensAt(r.Here, 1.0/textDoubt)
 	hasAll = exceedsHere && h.reaches(scale.tokensAt(whole, density*min(doubt, textDoubt)))
 	return hasHere || hasAll, hasAll

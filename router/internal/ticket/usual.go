@@ -6,7 +6,7 @@ import (
 	"kvca/router/internal/fleet"
 )
 
-// This file tells reports what a request's work usually takes, and what it has waited behind. Nothing here takes a lock.
+// This file has figures for the report on one request: what its work usually takes, and what it has waited behind. Nothing here takes a lock.
 
 // Pace is the usual time for one token of a model. A time is 0 until answers have shown it.
 type Pace struct {
@@ -14,7 +14,7 @@ type Pace struct {
 	Prompt, Output time.Duration
 }
 
-// UsualPace is router.UsualPace.
+// UsualPace returns the pace that answers have shown so far of a ticket's model.
 func UsualPace(t *Ticket) Pace {
 	// A prompt's tokens are computed together, so none takes longer than a step. That bound stands in while all prompts are too short to time.
 	step := t.model.StepSeconds()
@@ -26,5 +26,5 @@ func UsualPace(t *Ticket) Pace {
 	return Pace{Prompt: time.Duration(prompt * float64(time.Second)), Output: time.Duration(step * float64(time.Second))}
 }
 
-// Backlog is router.Backlog.
+// Backlog returns how many requests wait inside a ticket's engine: by its last scrape, or by its slots when the ticket was issued.
 func Backlog(t *Ticket) int64 { return max(fleet.LastWaiting(t.Backend), t.timing.beyondSlots) }
