@@ -256,9 +256,12 @@ func batchSpeed(ctx context.Context, client *load.SessionClient, requests int) f
 	for i := range streams {
 		group.Go(func() error {
 			o := client.Ask(ctx, probeTurn(shortPromptTokens, speedAnswerTokens))
+			if o.Err != nil {
+				return o.Err
+			}
 			last := time.Since(began)
 			streams[i] = stream{first: last - o.Elapsed + o.Answer.TTFT, last: last, tokens: o.Answer.Output}
-			return o.Err
+			return nil
 		})
 	}
 	if group.Wait() != nil {

@@ -76,3 +76,14 @@ func TestRepeatedPromptHitsOnASlowEngineWithLargeBlocks(t *testing.T) {
 		}
 	})
 }
+
+func TestBatchThatFailsHasNoSpeed(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	checks := []EngineCheck{{DecodeSpeed: 1000}}
+	b := Benchmark{Model: "m", Engines: []*Engine{{Endpoint: Endpoint{URLs: []string{"http://127.0.0.1:1"}, HTTP: new(http.Client)}}}}
+	b.measureBatchSpeeds(ctx, checks)
+	if speeds := checks[0].BatchSpeeds; speeds != nil {
+		t.Errorf("got %v", speeds)
+	}
+}
