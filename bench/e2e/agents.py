@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from contextlib import ExitStack
 from urllib.parse import urlsplit
 
 from checks import Checks, until, want
@@ -150,7 +151,14 @@ class LongAnswer:
     mark = "long-answer-"
 
     def __init__(self, node, engine):
-        for i in range(100):  # a new prompt goes to whichever engine is least busy
+        # A new prompt goes to whichever engine is least busy, so the answers that miss keep theirs busy until one has hit.
+        with ExitStack() as misses:
+            self.find(node, engine, misses)
+        self.bytes, self.over = 0, False
+        threading.Thread(target=self.read, daemon=True).start()
+
+    def find(self, node, engine, misses):
+        for i in range(100):
             body = {"model": "coder", "stream": True, "messages": [{"role": "user", "content": f"{engine} {i}\nSCRIPT /long long"}]}
             self.connection = http.client.HTTPConnection("127.0.0.1", urlsplit(node.base).port, timeout=30)
             self.connection.request("POST", "/v1/chat/completions", json.dumps(body), {
@@ -158,12 +166,10 @@ class LongAnswer:
             })
             self.answer = self.connection.getresponse()
             if self.answer.headers["X-KVCA-Backend"] == engine:
-                break
-            self.close()
-        else:
-            raise AssertionError(f"no long answer came to {engine}")
-        self.bytes, self.over = 0, False
-        threading.Thread(target=self.read, daemon=True).start()
+                return
+            misses.callback(self.answer.close)
+            misses.callback(self.connection.close)
+        raise AssertionError(f"no long answer came to {engine}")
 
     def read(self):
         try:
