@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -41,6 +42,7 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 	defer watching.Wait()
 	watching.Go(func() { p.watchTimers(ctx) })
 	var log finding.Log
+	var takingTurns []string
 	for pause := diagnoseEvery; timing.Sleep(ctx, pause); {
 		if askPeers != nil {
 			reports, bytes := askPeers(ctx), 0
@@ -54,7 +56,29 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 		p.backendStats.Trials.SetGroups(p.statusSources().GroupsOfModels())
 		p.forgetAccounts()
 		log.Write(p.env.Logger, p.currentFindings(m), time.Now())
+		takingTurns = p.logTurns(takingTurns)
 	}
+}
+
+// logTurns returns the models whose agents take turns under --session-wait auto, and logs how that differs from before.
+func (p *Proxy) logTurns(before []string) (models []string) {
+	isAuto := p.config().SessionWait == router.AutoSessionWait
+	for _, model := range p.env.Pool.Models() {
+		var turns router.Turns
+		if isAuto {
+			turns = p.env.Router.Turns(model)
+		}
+		if turns.Active {
+			models = append(models, model)
+		}
+		switch wasActive := slices.Contains(before, model); {
+		case turns.Active && !wasActive:
+			p.env.Logger.Info("agents take turns at the caches", "model", model)
+		case wasActive && !turns.Active:
+			p.env.Logger.Info("agents no longer take turns", "model", model, "clients_left", turns.ClientsLeft, "peer_differs", turns.PeerDiffers)
+		}
+	}
+	return models
 }
 
 // watchTimers measures how late this node's timers are, until ctx ends. They are late when the node lacks CPU.
@@ -112,6 +136,10 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
 	case wait == 0:
 		return "set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) + " so that sessions take turns, or add engines"
+	case turns.ClientsLeft:
+		return "add engines or cache: agents take no turns for an hour, because held clients have left; check the timeouts of those clients, and of proxies in front"
+	case turns.DurationHoldsMore && turns.PeerDiffers:
+		return "give all nodes the same release and the same --session-wait, so that agents take turns, or add engines"
 	case turns.DurationHoldsMore:
 		return "add engines or cache, or set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) +
 			" if all clients wait that long: by default, only agents that stream and are known to wait take turns"

@@ -212,6 +212,8 @@ func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
 		if s := f.statusOf(n).Sessions; len(s.Models) > 0 && (s.Models[0].TakingTurns || s.Models[0].Waiting > 0) {
 			f.Errorf("turns are still held: %+v", s)
 		}
+		f.awaitFinding("thrashing", true)
+		f.expectWords(f.finding("thrashing"), "held clients have left")
 		f.expectNoFailure()
 	})
 }
@@ -239,7 +241,8 @@ func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
 		n := f.start(oneEngine)
 		f.keepSending(patientAgents("", 10))
 		time.Sleep(overloadTime / 2)
-		f.expectWords(f.finding("nodes_differ"), "session-wait")
+		f.expectWords(f.finding("nodes_differ"), "session-wait", "hold no turns")
+		f.expectWords(f.finding("thrashing"), "the same --session-wait")
 		if held := f.heldTurns(); held > 0 || f.statusOf(n).Sessions.Models[0].Waiting > 0 {
 			f.Errorf("%d turns were held: %+v", held, f.statusOf(n).Sessions)
 		}

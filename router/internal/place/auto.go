@@ -86,6 +86,10 @@ type Turns struct {
 	Gain float64
 	// DurationHoldsMore says that the model thrashes, and that a duration would hold requests which auto lets pass.
 	DurationHoldsMore bool
+	// ClientsLeft says that turns are stopped because held clients have left.
+	ClientsLeft bool
+	// PeerDiffers says that no turns can be taken, because a peer has another --session-wait or is of an earlier release.
+	PeerDiffers bool
 }
 
 // Auto is the state of --session-wait auto for one model. It is safe for concurrent use.
@@ -172,8 +176,8 @@ func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.Backend
 // Turns returns the model's state for people.
 func (a *Auto) Turns() Turns {
 	now := a.tables.Now()
-	turns := Turns{Active: a.IsActive()}
-	if t := a.thrashing(now); t.HoldingWouldCure && !a.hasLeft(a.key) {
+	turns := Turns{Active: a.IsActive(), ClientsLeft: a.hasLeft(a.key), PeerDiffers: !a.tables.AllTakePlaces()}
+	if t := a.thrashing(now); t.HoldingWouldCure && !turns.ClientsLeft {
 		turns.DurationHoldsMore = !turns.Active || t.Holdable < nearlyAllHoldable
 	}
 	a.mu.Lock()
