@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math"
 	"net/http"
 	"os"
 	"slices"
@@ -209,23 +210,37 @@ func (r *recorder) fleetOf(model string) (f recording.Fleet) {
 	if time.Since(r.listed) >= recordFleetInterval {
 		_ = r.readBackends(context.Background()) // else the last list will do
 	}
-	poolTokens := 0
+	var poolTokens, alike int // of the engines with the first kind of attention
+	tierSize := 0.0
 	for _, b := range r.backends {
-		if c := &b.Capacity; b.Health == "healthy" && slices.Contains(b.Models, model) {
-			f.Engines++
-			layout := recording.LayoutOf(c, b.CacheTokens)
-			f.Layout = cmp.Or(f.Layout, layout)
+		c := &b.Capacity
+		if b.Health != "healthy" || !slices.Contains(b.Models, model) {
+			continue
+		}
+		f.Engines++
+		layout := recording.LayoutOf(c, b.CacheTokens)
+		f.Layout = cmp.Or(f.Layout, layout)
+		switch {
+		case layout == recording.Layout{}:
+		case layout.Attention == f.Attention:
 			poolTokens += layout.PoolTokens
-			f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == router.CacheTiers
-			if c.Kind.Value == router.CacheSlots {
-				f.Slots += c.Slots.Value
-			} else {
-				f.GPUTokens += cmp.Or(c.GPUTokens, c.Tokens.Value)
-			}
+			alike++
+		default:
+			f.MixedLayouts = true
+		}
+		f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == router.CacheTiers
+		tierSize += b.CPUTierSize
+		if c.Kind.Value == router.CacheSlots {
+			f.Slots += c.Slots.Value
+		} else {
+			f.GPUTokens += cmp.Or(c.GPUTokens, c.Tokens.Value)
 		}
 	}
 	f.Engines = max(f.Engines, 1)
-	f.PoolTokens = poolTokens / f.Engines
+	f.PoolTokens = poolTokens / max(alike, 1)
+	if f.CPUTier {
+		f.CPUTierSize = min(math.Round(100*tierSize/float64(f.Engines))/100, sim.MaxCPUTier)
+	}
 	f.GPUTokens, f.Slots = f.GPUTokens/f.Engines, min(f.Slots/f.Engines, sim.MaxSlots)
 	return f
 }

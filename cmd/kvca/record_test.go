@@ -21,7 +21,9 @@ import (
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/backend"
 	"kvca/proxy/observe/tap"
+	"kvca/router"
 )
 
 func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
@@ -179,5 +181,19 @@ func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	if notes, err := recordUnderLoad(t, fullDisk{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(notes, "recorded") {
 		t.Errorf("error %v, %s", err, notes)
+	}
+}
+
+func TestFleetHasTheTiersSizeAndThePoolOfItsFirstLayout(t *testing.T) {
+	engineWith := func(layout router.Layout) backend.Status {
+		tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers}
+		return backend.Status{Health: "healthy", Models: []string{"m"}, CPUTierSize: 2, Capacity: router.Capacity{Kind: tiers, GPUTokens: 90_000, Layout: layout}}
+	}
+	linear := engineWith(router.Layout{BlockTokens: 512, Checkpoints: true, PoolTokens: 100_000, CheckpointTokens: 1536})
+	for isMixed, other := range map[bool]backend.Status{false: linear, true: engineWith(router.Layout{BlockTokens: 16})} {
+		r := recorder{listed: time.Now(), backends: []backend.Status{linear, other}}
+		if f := r.fleetOf("m"); f.MixedLayouts != isMixed || f.PoolTokens != 100_000 || f.CPUTierSize != 2 {
+			t.Errorf("mixed: %v, got %+v", isMixed, f)
+		}
 	}
 }

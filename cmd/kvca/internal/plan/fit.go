@@ -175,7 +175,7 @@ func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention 
 	}
 	fleet.CPUTier = fleet.CPUTier || e.CPUTier > 0
 	f.describeFleet(fleet, lines)
-	f.Config.CPUTier = e.CPUTier
+	f.Config.CPUTier = cmp.Or(e.CPUTier, fleet.CPUTierSize)
 	f.needsCosts = f.timed() && (fleet.CPUTier && fleet.Slots == 0 || recording.HasLongPrompts(lines))
 	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
@@ -368,7 +368,7 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 func (f *Fit) explain(r *recording.Recording, e Engines) {
 	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: %s; try a longer recording, or another --profile",
 		strings.Join(f.misses(), ", and "))
-	f.noteAttention(e)
+	f.noteAttention(e, r.Fleet.Layout)
 	f.suggestTier(e)
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
 	p := &f.Config.Profile

@@ -220,9 +220,12 @@ func (f *Fit) stepsPerPrompt() float64 {
 }
 
 // noteAttention says which kind is guessed or assumed, and names the flag.
-func (f *Fit) noteAttention(e Engines) {
+func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
 	const flag = "for a model such as Qwen3.5 set --attention linear, and for one such as Gemma 3 --attention window"
+	told, isTold := recorded.Kind()
 	switch source := f.Sources.Layout; {
+	case source == given && isTold && told != f.attention() && !e.Unfitted:
+		f.note(true, "the recorded engines reported %s, so --attention %s does not describe them: leave it out, or try it with kvca simulate", attentionWords[told], f.attention())
 	case e.Unfitted, source == given, source == reported:
 	case f.isGuessedHybrid():
 		f.note(true, "the file's cache looks like one of checkpoints, so the engines are fitted with %s: if your model has another kind, set --attention",

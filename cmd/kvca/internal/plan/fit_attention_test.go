@@ -189,3 +189,25 @@ func TestTrafficFactorGivesTheFleetForTwiceTheUsers(t *testing.T) {
 		t.Errorf("want %d engines to carry twice the users, and half of them not:\n%s", fleet, text)
 	}
 }
+
+func TestAttentionThatContradictsTheRecordingGetsANote(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r := trafficOn(engine.LinearAttention, oneDocument).record(t, 2, "")
+	for attention, want := range map[engine.Attention]bool{engine.FullAttention: true, engine.LinearAttention: false} {
+		if f := mustFit(t, r, Engines{Attention: &attention}); namesAttention(f.Notes) != want {
+			t.Errorf("--attention %s has the notes %q", attention, f.Notes)
+		}
+	}
+}
+
+func TestRecordedSizeOfATierIsUsedUnlessOneIsGiven(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r := trafficOn(engine.LinearAttention, oneDocument).record(t, 2, "")
+	r.Fleet.CPUTier = true
+	r.Fleet.CPUTierSize = 2
+	for flag, want := range map[float64]float64{0: 2, 3: 3} {
+		if f := mustFit(t, r, Engines{CPUTier: flag}); f.Config.CPUTier != want {
+			t.Errorf("with --cpu-tier %v, the tier has the size %v: want %v", flag, f.Config.CPUTier, want)
+		}
+	}
+}

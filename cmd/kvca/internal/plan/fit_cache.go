@@ -29,7 +29,8 @@ func (f *Fit) choosePolicy(s *simulator, e Engines) {
 	if e.CacheTokens > 0 || e.CPUTier > 0 && e.Profile != "" {
 		tokens = max(cmp.Or(e.CacheTokens, f.start.KVTokens), f.longest)
 	}
-	if f.hitRateWith(s, tokens) < f.recorded.figures().HitRate-hitTolerance {
+	// The other half of the tolerance is for the rest of the fit, whose smaller cache and other speeds cost some hits.
+	if f.hitRateWith(s, tokens) < f.recorded.figures().HitRate-hitTolerance/2 {
 		f.Config.Policy = "cost"
 	}
 }
@@ -58,12 +59,14 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 		f.Sources.Cache = fitted
 		least := float64(f.leastCache(s))
 		f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { cfg.Profile.KVTokens = int(size * least) })
+		f.note(true, "the cache size is fitted to the recorded hit rate and batches, and the real one may be larger: set --cache-tokens")
 		return
 	}
 	cfg.Profile.KVTokens = max(tokens, f.longest*max(cfg.Slots, 1))
 	f.note(cfg.Slots == 0 && tokens < f.longest, "the longest request does not fit a cache of %d tokens, so the simulated one is larger", tokens)
-	if fleet.CPUTier && e.CPUTier == 0 && f.recorded != nil {
+	if fleet.CPUTier && cfg.CPUTier == 0 && f.recorded != nil {
 		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
+		f.note(true, "the CPU tier's size is fitted to the recorded hit rate, and the real one may be larger: set --cpu-tier")
 	}
 }
 
@@ -95,7 +98,6 @@ func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
 	enough := max(f.recorded.figures().ComputedTokens, computedAt(most)) * 102 / 100
 	_, size := bisect(1, most, cacheRounds, func(size float64) bool { return computedAt(size) <= enough })
 	set(size)
-	f.note(true, "the cache size is fitted to the recorded hit rate and batches, and the real one may be larger")
 }
 
 // bisect narrows the range in which a condition turns true, on a logarithmic scale.

@@ -25,9 +25,10 @@
 //	lost                         requests that the file lacks, beyond those of earlier lines
 //	fleet                        on a model's first line, and after its engines have changed in number
 //
-// A fleet has engines; one engine's gpu_tokens, slots and cpu_tier; the gateway's policy, max_active or max_active_auto, and
-// session_wait_ms or session_wait_auto; and with_unanswered if all nodes reported such requests. It also has the members of a
+// A fleet has engines; one engine's gpu_tokens, slots, cpu_tier and cpu_tier_size; the gateway's policy, max_active or max_active_auto,
+// and session_wait_ms or session_wait_auto; and with_unanswered if all nodes reported such requests. It also has the members of a
 // [Layout], as far as the engines report them: attention, block_tokens, pool_tokens, checkpoint_tokens and max_checkpoints.
+// mixed_layouts says that the engines differ in their kind of attention.
 //
 // Unanswered requests count as demand. Those that a tenant's limit refused are not recorded, since more engines would
 // not help them. A recording that falls behind loses requests and says how many, and kill -9 loses its last two minutes.

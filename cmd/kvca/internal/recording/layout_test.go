@@ -42,7 +42,15 @@ func TestLayoutOfAFileIsReadOrRefused(t *testing.T) {
 	if _, isKnown := r.Fleet.Kind(); isKnown || r.Fleet.BlockTokens != 64 {
 		t.Errorf("a kind of a later version is read as %+v", r.Fleet)
 	}
-	for _, member := range []string{"block_tokens", "pool_tokens", "checkpoint_tokens", "max_checkpoints"} {
+	for members, want := range map[string]string{`"attention":"sparse"`: "--attention", `"mixed_layouts":true`: "different kinds"} {
+		if r, err := open(members); err != nil || !strings.Contains(fmt.Sprint(r.Warnings), want) {
+			t.Errorf("%s: want a warning with %q, got %v", members, want, err)
+		}
+	}
+	if _, err := open(`"block_tokens":512,"pool_tokens":409`); err == nil {
+		t.Error("a pool below one block is accepted")
+	}
+	for _, member := range []string{"block_tokens", "pool_tokens", "checkpoint_tokens", "max_checkpoints", "cpu_tier_size"} {
 		if _, err := open(fmt.Sprintf("%q:-1", member)); err == nil || !strings.Contains(err.Error(), "fleet."+member) {
 			t.Errorf("a negative %s: %v", member, err)
 		}

@@ -91,6 +91,10 @@ type Fleet struct {
 	Slots int `json:"slots,omitempty"`
 	// CPUTier says that engines keep further prompts in host memory.
 	CPUTier bool `json:"cpu_tier,omitempty"`
+	// CPUTierSize is that memory as a multiple of the GPU's cache.
+	CPUTierSize float64 `json:"cpu_tier_size,omitempty"`
+	// MixedLayouts says that some engines have another kind of attention than Layout.
+	MixedLayouts bool `json:"mixed_layouts,omitempty"`
 	// AutoMaxActive says that --max-active was auto. MaxActive is then 0.
 	AutoMaxActive bool `json:"max_active_auto,omitempty"`
 	// AutoSessionWait says that --session-wait was auto. SessionWait is then 0.
@@ -140,8 +144,12 @@ func (l *Line) check() error {
 		within("fleet.engines", float64(f.Engines), 1, sim.MaxBackends)
 		within("fleet.slots", float64(f.Slots), 0, sim.MaxSlots)
 		within("fleet.gpu_tokens", float64(f.GPUTokens), 0, maxSize)
+		within("fleet.cpu_tier_size", f.CPUTierSize, 0, sim.MaxCPUTier)
 		within("fleet.block_tokens", float64(f.BlockTokens), 0, maxTokens)
 		within("fleet.pool_tokens", float64(f.PoolTokens), 0, maxSize)
+		if f.PoolTokens > 0 && f.PoolTokens < f.BlockTokens {
+			faults = append(faults, fmt.Errorf("fleet.pool_tokens is %d: want at least the %d of fleet.block_tokens", f.PoolTokens, f.BlockTokens))
+		}
 		within("fleet.checkpoint_tokens", float64(f.CheckpointTokens), 0, maxSize)
 		within("fleet.max_checkpoints", float64(f.MaxCheckpoints), 0, maxSize)
 		within("fleet.max_active", float64(f.MaxActive), 0, 1<<30)

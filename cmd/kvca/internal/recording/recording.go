@@ -337,11 +337,14 @@ func (f *recorded) parse(line []byte, e *entry) (bool, error) {
 
 func (f *recorded) finish(entries []*entry, r *Recording) error {
 	if r.Fleet.Engines == 0 {
-		return fmt.Errorf(`line %d: the first line of the model %.80q lacks "fleet": keep that line when you shorten a file`, entries[0].number, r.Model)
+		return fmt.Errorf(`line %d: the first line of the model %.80q lacks "fleet": keep that line when you shorten a file, and repair it if it is damaged`, entries[0].number, r.Model)
 	}
 	r.Format = "recording of kvca record"
 	r.HasCachedTokens = true
 	r.warn(!r.Fleet.WithUnanswered, "this recording is from a version that left out refused requests: if there were any, the real load was higher")
+	r.warn(r.Fleet.MixedLayouts, "the recorded engines have different kinds of attention, and all are simulated like the first: record each kind under a model name of its own")
+	_, isKnown := r.Fleet.Kind()
+	r.warn(r.Fleet.Attention != "" && !isKnown, "this version does not know the recorded kind of attention, %.40q: set --attention to the closest", r.Fleet.Attention)
 	return nil
 }
 
