@@ -301,6 +301,11 @@ func (f *Fit) replay(s *simulator, e Engines) {
 	if f.Sources.Decode != assumed && !e.KeepGrowth {
 		f.fitGrowth(s)
 	}
+	// The cache was sized at the first guess of the speeds. Slower engines run more requests at once, which leaves less of it for hits.
+	if f.Sources.Cache == fitted && f.simulated.figures().HitRate < f.recorded.figures().HitRate-hitTolerance {
+		f.fitGPUCache(s)
+		f.simulate(s)
+	}
 	f.goal = e.Goal
 	f.judgeMatch()
 	f.markUnknownSpeeds()

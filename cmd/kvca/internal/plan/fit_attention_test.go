@@ -211,3 +211,15 @@ func TestRecordedSizeOfATierIsUsedUnlessOneIsGiven(t *testing.T) {
 		}
 	}
 }
+
+// The file has the requests of a client's log, from two engines of kvca simulate-engine --attention linear. It names no size, layout or router.
+func TestCacheIsSizedAgainAtTheFittedSpeeds(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r, err := recording.Open("testdata/linear-chats.jsonl.gz", recording.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if f := mustFit(t, r, Engines{}); f.attention() != engine.LinearAttention || f.Match != "good" {
+		t.Errorf("the match of %v is %s", f, f.Match)
+	}
+}

@@ -29,8 +29,7 @@ func (f *Fit) choosePolicy(s *simulator, e Engines) {
 	if e.CacheTokens > 0 || e.CPUTier > 0 && e.Profile != "" {
 		tokens = max(cmp.Or(e.CacheTokens, f.start.KVTokens), f.longest)
 	}
-	// The other half of the tolerance is for the rest of the fit, whose smaller cache and other speeds cost some hits.
-	if f.hitRateWith(s, tokens) < f.recorded.figures().HitRate-hitTolerance/2 {
+	if f.hitRateWith(s, tokens) < f.recorded.figures().HitRate-hitTolerance {
 		f.Config.Policy = "cost"
 	}
 }
@@ -57,8 +56,7 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 		f.Sources.Cache = assumed
 	default:
 		f.Sources.Cache = fitted
-		least := float64(f.leastCache(s))
-		f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { cfg.Profile.KVTokens = int(size * least) })
+		f.fitGPUCache(s)
 		f.note(true, "the cache size is fitted to the recorded hit rate and batches, and the real one may be larger: set --cache-tokens")
 		return
 	}
@@ -67,6 +65,15 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	if fleet.CPUTier && cfg.CPUTier == 0 && f.recorded != nil {
 		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
 		f.note(true, "the CPU tier's size is fitted to the recorded hit rate, and the real one may be larger: set --cpu-tier")
+	}
+}
+
+// fitGPUCache sets the smallest GPU cache that explains the recorded hits and batches at the engines' present speeds.
+func (f *Fit) fitGPUCache(s *simulator) {
+	least := float64(f.leastCache(s))
+	f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { f.Config.Profile.KVTokens = int(size * least) })
+	for i := range f.alternatives {
+		f.alternatives[i].KVTokens = f.Config.Profile.KVTokens
 	}
 }
 
