@@ -83,7 +83,8 @@ func (p *Prices) hasLostCache() bool {
 
 // priceWorkingCache charges an agent that has lost its cache for the hits that it takes from others. Where agents outgrow all caches,
 // spreading such turns evenly makes every engine miss. So they gather on an engine that misses already, as far as its queue allows.
-// Where the agents fit, a miss is chance, and gathering would make an engine miss for good.
+// Where the agents fit, a miss is chance, and gathering would make an engine miss for good. Turns do not replace this rule: agents that
+// --session-wait auto can't hold take 15 to 27 % longer without it, by the study's section working-cache.
 func priceWorkingCache(p *Prices, costs []float64) {
 	if !p.Session.Agent || !p.fleet.hasPressure || !p.hasLostCache() {
 		return
