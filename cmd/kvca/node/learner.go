@@ -272,6 +272,9 @@ func firstLine(err error) string {
 // peersTimeout bounds how long a starting node holds its clients until it has heard its peers.
 const peersTimeout = 2 * time.Second
 
+// decidingTime is left after peersTimeout, so that the node has chosen its settings before its first client is served.
+const decidingTime = 100 * time.Millisecond
+
 // awaitPeers waits until the node has its peers' backends, drains, settings and tenants, and has asked the learned backends for their
 // models. It returns at once for a node without --join, which can't know whether it has peers.
 func (n *Node) awaitPeers(ctx context.Context) {
@@ -279,7 +282,7 @@ func (n *Node) awaitPeers(ctx context.Context) {
 		n.learner.sync.StartDeciding()
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, peersTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peersTimeout+decidingTime)
 	defer cancel()
 	pollUntil(ctx, peersTimeout, func() bool {
 		_, hasRosters := n.peers.PeerFleets()
