@@ -108,6 +108,11 @@ ROWS = {
         LONG, title=f"{LONG.title}, which vLLM computes in chunks", chunks=True
     ),
 }
+LEADS_IN_OVERLOAD = (
+    "nginx-hash",
+    "vllm-router-programs-deepseek",
+    "llm-d-thunder-3s-100",
+)
 # README's rows have KVCA, nginx, vllm-router, and the best other router of that row in ROWS. README.md beside this file has their tuning.
 LEADS = {
     "unnamed": replace(
@@ -119,14 +124,11 @@ LEADS = {
         ("kvca", "nginx", "smg", "vllm-router"),
         is_hybrid=True,
     ),
-    "overload": replace(
+    "overload": replace(ROWS["overload"], routers=("kvca", *LEADS_IN_OVERLOAD)),
+    "overload-flags": replace(
         ROWS["overload"],
-        routers=(
-            "kvca",
-            "nginx-hash",
-            "vllm-router-programs-deepseek",
-            "llm-d-thunder-3s-100",
-        ),
+        title="the same, where KVCA is tuned too",
+        routers=(KVCA_AGENTS, *LEADS_IN_OVERLOAD),
     ),
     "long": replace(
         LONG,
