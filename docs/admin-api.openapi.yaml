@@ -784,6 +784,7 @@ components:
         kv_usage: { type: number }
         cache_tokens: { type: integer }
         block_tokens: { type: integer }
+        cpu_tier_size: { type: number, description: "As a multiple of the GPU's cache, if the engine reports it." }
         lora_adapters: { type: array, items: { type: string } }
         stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         last_error: { type: string }

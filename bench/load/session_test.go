@@ -8,8 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 func TestStreamIsReadToItsEnd(t *testing.T) {
@@ -112,7 +113,7 @@ func (s *lateServer) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestClientLeavesAtItsTimeoutAndAsksAgain(t *testing.T) {
 	for unanswered, wantErr := range []error{nil, nil, nil, errNoFirstToken} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			server := &lateServer{unanswered: unanswered}
 			c := SessionClient{HTTP: &http.Client{Transport: server}, URLs: []string{"http://gateway"}, Timeout: time.Minute}
 			o := c.Ask(t.Context(), Turn{User: []Piece{{Bytes: 10}}})
