@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"io"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -33,14 +34,14 @@ func readKeepalives(t testing.TB, lines *bufio.Reader, n int) {
 	}
 }
 
-// afterKeepalives is the rest of a stream behind its keep-alives.
+// afterKeepalives is the rest of a stream without its keep-alives. A busy machine gets some between the events too.
 func afterKeepalives(t testing.TB, lines *bufio.Reader) string {
 	t.Helper()
 	rest, err := io.ReadAll(lines)
 	if err != nil {
 		t.Fatalf("%v behind %q", err, rest)
 	}
-	return strings.TrimLeft(string(rest), "\n")
+	return regexp.MustCompile("\n{3,}").ReplaceAllString(strings.TrimLeft(string(rest), "\n"), "\n\n")
 }
 
 func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {

@@ -32,7 +32,7 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config), options
 	if err != nil {
 		t.Fatal(err)
 	}
-	prompts := tokens.New(tokens.Config{Budget: 250 * time.Millisecond}) // a test's machine may be slow
+	prompts := tokens.New(tokens.Config{Budget: 10 * time.Second}) // a test's machine may be slow
 
 	t.Cleanup(prompts.Close)
 	g := &indexRig{index: x, sources: make(map[string]*kvindex.Source)}

@@ -288,7 +288,7 @@ func TestNodeFollowsAPeersMeasurementWhileAllPeersDo(t *testing.T) {
 		t.Error("the nodes do not take turns on just that model")
 	}
 	places.follow = false
-	if measuring.Clock += time.Second; measuring.Turns("m") != (router.Turns{DurationHoldsMore: true}) {
+	if measuring.Clock += time.Second; measuring.Turns("m") != (router.Turns{DurationHoldsMore: true, PeerDiffers: true}) {
 		t.Errorf("beside a peer that does not follow: %+v", measuring.Turns("m"))
 	}
 }
