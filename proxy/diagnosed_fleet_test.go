@@ -11,6 +11,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"kvca/bench/engine"
+	"kvca/proxy/backend"
 )
 
 // diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
@@ -79,4 +82,18 @@ func (d *diagnosed) wantNone(watch time.Duration) {
 			d.Fatalf("want an empty list, got %+v", s.Findings)
 		}
 	}
+}
+
+// addSimulated adds a simulated engine. wrap may be nil.
+func (d *diagnosed) addSimulated(c backend.Config, s engine.ServerConfig, wrap func(http.Handler) http.HandlerFunc) {
+	s.Model = "m"
+	e := engine.NewServer(s)
+	e.Start(d.Context())
+	d.Cleanup(e.Close)
+	var handler http.Handler = e
+	if wrap != nil {
+		handler = wrap(e)
+	}
+	d.serve(d.listen(c.ID), &http.Server{Handler: handler})
+	d.register(c)
 }

@@ -25,20 +25,6 @@ import (
 
 var roundRobin rigOption = func(_ *rigConfig, c *router.Config, _ *poolConfig) { c.Policy = "round-robin" }
 
-// addSimulated adds a simulated engine. wrap may be nil.
-func (d *diagnosed) addSimulated(c backend.Config, s engine.ServerConfig, wrap func(http.Handler) http.HandlerFunc) {
-	s.Model = "m"
-	e := engine.NewServer(s)
-	e.Start(d.Context())
-	d.Cleanup(e.Close)
-	var handler http.Handler = e
-	if wrap != nil {
-		handler = wrap(e)
-	}
-	d.serve(d.listen(c.ID), &http.Server{Handler: handler})
-	d.register(c)
-}
-
 func (d *diagnosed) addHealthy(ids ...string) {
 	for _, id := range ids {
 		d.addSimulated(backend.Config{ID: id}, engine.ServerConfig{}, nil)
