@@ -29,6 +29,7 @@ const (
 	actionDrain   action = "drain"
 	actionUndrain action = "undrain"
 	actionRemove  action = "remove"
+	actionForget  action = "forget" // a backend that was learned from a peer
 )
 
 // step is one change to the pool.
@@ -159,15 +160,21 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 	var steps []step
 	for _, id := range slices.Sorted(maps.Keys(wanted)) {
 		status, present := pool[id]
+		replaces := present && replacesLearned(wanted[id].config, &status)
 		if o := b.managed[id]; present && (o == nil || o.removed || status.Learned) {
 			delete(b.managed, id)
-			conflicts = append(conflicts, conflict{id, wanted[id].source, -1})
-			continue
+			if !replaces {
+				conflicts = append(conflicts, conflict{id, wanted[id].source, -1})
+				continue
+			}
 		}
 		if now.Before(b.retry[id]) {
 			continue
 		}
 		delete(b.retry, id)
+		if replaces {
+			steps = append(steps, step{actionForget, wanted[id].config, wanted[id].source})
+		}
 		steps = append(steps, b.planUpdate(wanted[id], status, present)...)
 	}
 	for _, id := range slices.Sorted(maps.Keys(b.managed)) {
@@ -182,6 +189,12 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 		}
 	}
 	return drainsLast(steps), conflicts
+}
+
+// replacesLearned reports whether a listed backend takes the place of the same server as it was learned from a peer, which has found it
+// sooner. That copy lacks the source's key and certificates. A healthy one stays, since replacing it would interrupt its service.
+func replacesLearned(listed backend.Config, running *backend.Status) bool {
+	return running.Learned && running.Health == "unhealthy" && !listed.Draining && listed.Address() == backend.Config{URL: running.URL}.Address()
 }
 
 // drainsLast orders steps so that a model's next backend is there before its last one is drained.
@@ -285,7 +298,7 @@ func (b *planner) planRemoval(id string, status backend.Status, present bool, no
 func (b *planner) recordResult(s step, err error, now time.Time) {
 	id := s.config.ID
 	switch {
-	case s.action == actionRemove: // an error means that it was gone already
+	case s.action == actionRemove, s.action == actionForget: // an error means that it was gone already
 		delete(b.managed, id)
 	case err != nil && (s.action == actionAdd || s.action == actionChange):
 		b.retry[id] = now.Add(retryAfter)

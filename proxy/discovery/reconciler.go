@@ -39,7 +39,15 @@ type Pool interface {
 	Status() []backend.Status
 }
 
-var _ Pool = (*backend.Pool)(nil)
+// forgetter is a Pool that can remove a backend which was learned from a peer.
+type forgetter interface {
+	Forget(id string) error
+}
+
+var (
+	_ Pool      = (*backend.Pool)(nil)
+	_ forgetter = (*backend.Pool)(nil)
+)
 
 const (
 	// readyAfter is how long readiness waits for sources that do not answer.
@@ -204,6 +212,11 @@ func (r *Reconciler) applyStep(s step) error {
 		return r.pool.Add(s.config)
 	case actionChange:
 		return r.pool.Change(s.config)
+	case actionForget:
+		if pool, ok := r.pool.(forgetter); ok {
+			return pool.Forget(s.config.ID)
+		}
+		return nil // adding it then fails, and says why
 	case actionDrain:
 		return r.pool.Drain(s.config.ID)
 	case actionUndrain:

@@ -463,3 +463,27 @@ func TestEmptySourceDropsUnhealthyBackendsWithoutGrace(t *testing.T) {
 		k.want(t, "add a, fail a, drain a, remove a")
 	})
 }
+
+func TestListedBackendReplacesOnlyAnUnhealthyLearnedCopyOfItsServer(t *testing.T) {
+	listed := backend.Config{ID: "a", URL: "http://a:8000", APIKeyFile: "engine.key"}
+	for name, c := range map[string]struct {
+		running backend.Status
+		want    []action
+	}{
+		"shut out":       {backend.Status{URL: listed.URL, Learned: true, Health: "unhealthy"}, []action{actionForget, actionAdd}},
+		"healthy":        {backend.Status{URL: listed.URL, Learned: true, Health: "healthy"}, nil},
+		"another server": {backend.Status{URL: "http://b:8000", Learned: true, Health: "unhealthy"}, nil},
+		"configured":     {backend.Status{URL: listed.URL, Health: "unhealthy"}, nil},
+	} {
+		p := newPlanner(1, time.Minute)
+		p.setAnswer(0, []backend.Config{listed}, time.Now())
+		steps, conflicts := p.plan(time.Now(), map[string]backend.Status{"a": c.running})
+		var got []action
+		for _, s := range steps {
+			got = append(got, s.action)
+		}
+		if !slices.Equal(got, c.want) || (len(conflicts) == 0) != (c.want != nil) {
+			t.Errorf("%s: got %v and the conflicts %v, want %v", name, got, conflicts, c.want)
+		}
+	}
+}
