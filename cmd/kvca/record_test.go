@@ -77,6 +77,9 @@ func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
 			t.Errorf("the trace has %q:\n%s", secret, &trace)
 		}
 	}
+	if numbered := strings.Count(trace.String(), `"engine_number":`); numbered != turns {
+		t.Errorf("%d of %d lines say which engine answered:\n%s", numbered, turns, &trace)
+	}
 	must(os.WriteFile(path, trace.Bytes()[:trace.Len()-9], 0o600))
 	for command, want := range map[string][]string{
 		"simulate --trace FILE":   {"cut off in line 6", "5 requests", "8 backends", "a cache of 400000 tokens"},

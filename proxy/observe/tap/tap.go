@@ -36,6 +36,7 @@ type Request struct {
 	observe.Prompt
 	Unanswered    string // Refused, Abandoned or Failed; "" after a whole answer
 	Model, Policy string
+	Backend       string        // of the last attempt; "" without one, and from earlier nodes
 	KVEvents      bool          // the KV index has answered
 	Began         time.Duration // on the clock of Batch.Now
 	TTFT          time.Duration // 0 unless it was streamed
@@ -50,7 +51,7 @@ type Request struct {
 }
 
 // Size is an upper bound of the request's bytes, as JSON and in memory.
-func (r *Request) Size() int { return 1024 + 21*len(r.Chain) + 6*len(r.Model) }
+func (r *Request) Size() int { return 1024 + 21*len(r.Chain) + 6*(len(r.Model)+len(r.Backend)) }
 
 // Cursor is how far a reader has come at one node. Boot is a random id of the node's process, which shows a restart. Next is the number of
 // the first request that the reader lacks. With the zero value, a reader begins at the present.
@@ -132,6 +133,7 @@ func (t *Tap) describe(r *observe.Record) *Request {
 	}
 	if d := r.Decision; d != nil {
 		q.Policy = d.Policy
+		q.Backend = d.Backend
 		q.KVEvents = d.BlockUnit == "tokens"
 		q.MatchedShare = float64(d.MatchedBlocks) / float64(max(d.ChainBlocks, 1))
 	}

@@ -118,6 +118,10 @@ func readAccessTokens(line object, e *entry) error {
 
 func (f *accessLog) finish(entries []*entry, r *Recording) error {
 	r.warn(assumeOutputs(entries) == len(entries), "the log lacks output_tokens, so each answer is assumed to have %d tokens", assumedOutput)
+	var engines engineNumbers
+	for _, e := range entries {
+		e.Engine = engines.of(e.group)
+	}
 	guessPrefixes(entries)
 	r.Format = "access log of kvca serve"
 	r.HasCachedTokens = true

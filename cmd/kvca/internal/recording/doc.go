@@ -16,6 +16,7 @@
 //	request, model               the line's id; the model's real name
 //	units                        ids for each 128 tokens of prompt and answer, rounded, as runs of [first, count]
 //	ttft_ms, duration_ms         times to the first token, if it was streamed, and to the end
+//	engine_number                which engine got the request, counted from 1; it tells no address
 //	follow_up, after             the prompt contains an answer; the request that it continues
 //	session, parent_session      its session, and that of its parent
 //	agent                        the session is an agent's

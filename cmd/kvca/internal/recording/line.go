@@ -28,6 +28,8 @@ type Line struct {
 	Cached   int     `json:"cached_length"`
 	TTFT     float64 `json:"ttft_ms,omitempty"` // 0 unless it was streamed
 	Duration float64 `json:"duration_ms"`
+	// Engine is the number of the engine that got the request, counted from 1. It is 0 if none did, or if the file does not say.
+	Engine int `json:"engine_number,omitempty"`
 	// Estimated says that the engine did not report all token counts.
 	Estimated bool `json:"estimated,omitempty"`
 	FollowUp  bool `json:"follow_up,omitempty"`

@@ -73,6 +73,9 @@ func TestTheGatewaysAccessLogIsRead(t *testing.T) {
 		if first.TTFT != 250 || first.Duration != 1000 || refused.Unanswered != tap.Refused || refused.Input != 1000 || refused.Output != 256 {
 			t.Errorf("%s: answered %+v, refused %+v", format, first, refused)
 		}
+		if first.Engine != 1 || other.Engine != 1 || refused.Engine != 0 {
+			t.Errorf("%s: one backend has the numbers %d and %d, and none has %d", format, first.Engine, other.Engine, refused.Engine)
+		}
 		wantWarnings(t, r, "1 line (1) is skipped: no line of the access log", "2 lines (2, 6) are skipped: no request for a completion", "1 line (7) is skipped: refused",
 			"each node logs only its own requests")
 	}

@@ -44,6 +44,36 @@ func TestRequestsAreOrderedAndRenumbered(t *testing.T) {
 	}
 }
 
+func TestBackendsAreRecordedAsNumbers(t *testing.T) {
+	batch := &tap.Batch{Cursor: tap.Cursor{Boot: "a"}}
+	for i, backend := range []string{"gpu-b:8000", "gpu-a:8000", "gpu-b:8000", ""} {
+		batch.Requests = append(batch.Requests, &tap.Request{Model: "m", Backend: backend, Began: time.Duration(i) * time.Second, Duration: time.Second})
+	}
+	var out bytes.Buffer
+	w := NewWriter(&out, func(string) Fleet { return Fleet{Engines: 2} })
+	w.Add(map[string]*tap.Batch{"a": batch}, 0)
+	if err := w.Flush(); err != nil || strings.Contains(out.String(), "gpu-") {
+		t.Fatalf("error %v, and the trace:\n%s", err, &out)
+	}
+	var numbers []int
+	for _, l := range mustRead(t, out.String(), Options{}).Lines {
+		numbers = append(numbers, l.Engine)
+	}
+	if want := []int{1, 2, 1, 0}; !slices.Equal(numbers, want) {
+		t.Errorf("the engines are %v, want %v", numbers, want)
+	}
+}
+
+func TestEngineNumbersAreBounded(t *testing.T) {
+	var numbers engineNumbers
+	for i := range maxEngineNumbers {
+		numbers.of(fmt.Sprint(i))
+	}
+	if further, first := numbers.of("further"), numbers.of("0"); further != 0 || first != 1 || len(numbers) != maxEngineNumbers {
+		t.Errorf("a further backend has the number %d and the first %d, of %d", further, first, len(numbers))
+	}
+}
+
 // The file is from kvca record of release 0.3.0, commit 19cec25, in front of its demo.
 func TestATraceOfRelease030OpensWhole(t *testing.T) {
 	const path = "testdata/release-0.3.0.jsonl"

@@ -17,6 +17,7 @@ type renumberer struct {
 	lastRequest, lastUnit, lastSession uint64
 	byBlock, byEnd                     recent[*earlier] // the latest request with that block or mark; with that last mark
 	sessions                           recent[uint64]
+	engines                            engineNumbers
 }
 
 // generationKeys is half of what a recent holds. Of blocks, that is 1 GB of distinct prompts.
@@ -42,6 +43,23 @@ func (m *recent[V]) set(key uint64, v V) {
 	m.young[key] = v
 }
 
+// maxEngineNumbers bounds the backends that one file tells apart.
+const maxEngineNumbers = 1 << 16
+
+// engineNumbers stands in for the backends' addresses. The zero value has numbered none.
+type engineNumbers map[string]int
+
+// of returns a backend's number, counted from 1. It is 0 for "", and for a new backend once maxEngineNumbers are taken.
+func (n *engineNumbers) of(backend string) int {
+	if *n == nil {
+		*n = make(engineNumbers)
+	}
+	if backend != "" && (*n)[backend] == 0 && len(*n) < maxEngineNumbers {
+		(*n)[backend] = len(*n) + 1
+	}
+	return (*n)[backend]
+}
+
 // earlier is what later requests need to know of one that was written.
 type earlier struct {
 	id, session   uint64
@@ -60,7 +78,7 @@ func (n *renumberer) line(r *tap.Request) *Line {
 		Version: Version, ID: n.lastRequest, Model: r.Model, Timestamp: r.Began.Milliseconds(),
 		TTFT: float64(r.TTFT.Microseconds()) / 1000, Duration: float64(r.Duration.Microseconds()) / 1000,
 		Session: n.session(uint64(r.Session.Key)), Parent: n.session(uint64(r.Session.Parent)), Agent: r.Session.Agent,
-		FollowUp: r.FollowUp, KVEvents: r.KVEvents, Unanswered: r.Unanswered,
+		FollowUp: r.FollowUp, KVEvents: r.KVEvents, Unanswered: r.Unanswered, Engine: n.engines.of(r.Backend),
 	}
 	count := func(reported, estimate int64, least, most int) int {
 		if reported < 0 {
