@@ -43,13 +43,14 @@ func afterWarmUp(all []sim.Answer) answers {
 
 func recorded(lines []*recording.Line) answers { return afterWarmUp(answersOf(lines)) }
 
-// answersOf returns the answers of all lines. The first one arrives at time 0.
+// answersOf returns the answers of all lines. The first one arrives at time 0. Backend is the line's Engine.
 func answersOf(lines []*recording.Line) []sim.Answer {
 	all := make([]sim.Answer, len(lines))
 	for i, l := range lines {
 		all[i] = sim.Answer{
 			Arrived: recording.Millis(float64(l.Timestamp - lines[0].Timestamp)), TTFT: recording.Millis(l.TTFT), Duration: recording.Millis(l.Duration),
 			PromptTokens: l.Input, CachedTokens: l.Cached, OutputTokens: l.Output, Waited: l.After != 0 && l.Unanswered == "",
+			Backend: l.Engine,
 		}
 	}
 	return all

@@ -132,10 +132,11 @@ type Fit struct {
 	routerIsGuessed bool
 
 	// kinds has the usual growth of each kind that the engines may be of: dense, with experts, or both.
-	kinds         []growth
-	batchSpeeds   BatchSpeeds
-	recordedTimes tokenTimes
-	wholeRun      answers // simulated, with its warm-up
+	kinds            []growth
+	batchSpeeds      BatchSpeeds
+	recordedTimes    tokenTimes
+	hasEngineNumbers bool    // the file says which engine wrote each answer
+	wholeRun         answers // simulated, with its warm-up
 	// alternatives are engines that explain the recording, the fitted one first. It is empty if no growth was fitted.
 	alternatives []engine.Profile
 }
@@ -168,7 +169,8 @@ func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention 
 		f.least = leastSpeeds(lines, fleet.Engines)
 		f.batch = batchOf(answersOf(lines), fleet.Engines)
 		f.recorded = recorded(lines)
-		f.recordedTimes = tokenTimesOf(answersOf(lines), 1) // a file shows no engine's own load
+		f.recordedTimes = tokenTimesOf(answersOf(lines), 1)
+		f.hasEngineNumbers = hasEngineNumbers(lines, fleet.Engines)
 	}
 	if e.Unfitted {
 		fleet = recording.Fleet{Engines: fleet.Engines}
@@ -353,6 +355,16 @@ func (f *Fit) misses() (misses []string) {
 // missesTPOT is misses for the figure that only some answers depend on.
 func (f *Fit) missesTPOT() []string {
 	return missesTime("the TPOT p90", f.Simulated.TPOTP90, f.Recorded.TPOTP90, p90Tolerance*f.Recorded.TPOTP90)
+}
+
+// tpotShortfall returns the share by which the recorded TPOT p90 is above the simulated one, from 0 to p90Tolerance. The fit gives the
+// engines the mean time per token. Unequal engines and speculative decoding spread the times further, on a fleet of any size.
+// An overloaded fleet has its slowest tokens from preemptions, which more engines would end, so it has no shortfall.
+func (f *Fit) tpotShortfall() float64 {
+	if f.overloaded || f.Simulated.TPOTP90 == 0 {
+		return 0
+	}
+	return min(max(f.Recorded.TPOTP90/f.Simulated.TPOTP90-1, 0), p90Tolerance)
 }
 
 // missesTime is nil for a time that is within the tolerance. All are in seconds.

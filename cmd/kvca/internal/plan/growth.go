@@ -158,6 +158,8 @@ type comparison struct {
 	// simulated has each time divided by its growth's stepAt.
 	simulated tokenTimes
 	scratch   tokenTimes
+	// byLoad is nil unless the file shows each engine's own load.
+	byLoad *timesByLoad
 }
 
 // compareTokenTimes returns nil if too few answers show a time per token.
@@ -184,6 +186,9 @@ func (f *Fit) compareTokenTimes() *comparison {
 			share = unknownRouterError
 		}
 		c.errors[i] = math.Hypot(c.errors[i], leastError+share*math.Abs(c.want[i]))
+	}
+	if showsGrowth && f.hasEngineNumbers {
+		c.byLoad = newTimesByLoad(recorded, &c.profile, c.stepsPerPrompt)
 	}
 	busier, g := loadFactor(recorded.mean(), simulated.mean()), growthOf(&c.profile)
 	for i := range simulated {
@@ -216,6 +221,9 @@ func (c *comparison) penaltyOf(g growth) (sum float64) {
 	}
 	for i := level + 1; c.showsGrowth && i < patternFigures; i++ {
 		sum += penalty((got[i] - c.want[i]) / c.errors[i])
+	}
+	if c.byLoad != nil {
+		sum += c.byLoad.penaltyOf(g)
 	}
 	return sum
 }

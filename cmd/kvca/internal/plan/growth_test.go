@@ -46,7 +46,8 @@ func TestQuietFleetShowsHowItsStepsGrow(t *testing.T) {
 func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 	longtest.SkipIfShort(t)
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
-	p := d.plan(t, d.record(t, 3, ""), Engines{})
+	file := withoutEngineNumbers(d.record(t, 3, ""))
+	p := d.plan(t, file, Engines{})
 	if r := p.Range; r == nil || r.Least > d.needed || p.Setups[0].Needed < max(r.Most, d.needed) || p.Match != "unknown" {
 		t.Fatalf("the plan names %d of %+v, and is %s", p.Setups[0].Needed, r, p.Match)
 	}
@@ -60,7 +61,7 @@ func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 			t.Errorf("want %q in %s", want, text)
 		}
 	}
-	if p := d.plan(t, d.record(t, 3, ""), d.measuredSpeeds()); p.Match != "good" || p.Range != nil || !slices.Contains([]int{6, 7}, p.Setups[0].Needed) {
+	if p := d.plan(t, file, d.measuredSpeeds()); p.Match != "good" || p.Range != nil || !slices.Contains([]int{6, 7}, p.Setups[0].Needed) {
 		t.Errorf("with given speeds, the plan names %d of %+v, and is %s", p.Setups[0].Needed, p.Range, p.Match)
 	}
 }

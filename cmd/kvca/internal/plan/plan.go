@@ -11,10 +11,10 @@
 // engines have filled up, or has prompts that repeat ever more toward its end.
 //
 // A fleet of another size runs at another load, so a plan depends on how a step grows with the load. One request of DeepSeek V3 takes
-// 8 ms a token and 16 requests take 17, where a dense model takes 8 and 10. A file does not say which engine served a request, but
-// it shows how times per token spread, and how they follow the whole fleet's load (token_times.go). The fit searches dense models
-// and mixtures of experts for the growths that give the same pattern (growth.go). The plan sizes KVCA's fleet for the best of
-// those, the fastest and the slowest, and goes on with the one that needs most engines.
+// 8 ms a token and 16 requests take 17, where a dense model takes 8 and 10. A file shows how times per token spread, and how they follow
+// the whole fleet's load (token_times.go). If it says which engine answered, it also shows how they follow that engine's load
+// (engine_loads.go). The fit searches dense models and mixtures of experts for the growths that give the same times (growth.go). The
+// plan sizes KVCA's fleet for the best of those, the fastest and the slowest, and goes on with the one that needs most engines.
 //
 // Long prompts and a CPU tier have costs of their own, which fit_costs.go fits.
 //
@@ -53,6 +53,8 @@ const (
 	workShare = 0.95
 	// overloadShare is the part of the requests that an overloaded fleet refuses at least.
 	overloadShare = 0.01
+	// notedShortfall is the share added to the TPOT from which a note tells of it.
+	notedShortfall = 0.03
 )
 
 // A Fit is the simulated engine that matches the recording; its alternatives explain the file too, but with another growth of the step. A
@@ -139,6 +141,8 @@ type sizing struct {
 	reachable *Targets
 	want      timing  // how long a fleet may take to finish all work, and to answer a later turn
 	rate      float64 // recorded requests a second
+	// tpotShortfall is the share to add to each simulated TPOT p90.
+	tpotShortfall float64
 	// least and most bound the engines that are tried.
 	least, most int
 }
@@ -146,6 +150,7 @@ type sizing struct {
 // judge sums up a run that should have taken want.
 func (w *sizing) judge(engines int, run answers, want timing) Point {
 	p := Point{Engines: engines, Figures: run.figures(), Throughput: throughput(w.clients, want, run.timing(), w.settle)}
+	p.TPOTP90 *= 1 + w.tpotShortfall
 	p.Rate = p.Throughput * w.rate
 	p.Misses = w.targets.misses(p)
 	return p
@@ -207,6 +212,7 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 	}
 	if f.timed() {
 		w.want = f.onSimulatedEngines(w.want)
+		w.tpotShortfall = f.tpotShortfall()
 	}
 	w.played = w.inRounds(w.once)
 	w.clients = clientsOf(w.once.Trace)
@@ -320,6 +326,8 @@ func (p *Plan) note(applies bool, format string, args ...any) {
 func (p *Plan) noteLimits(w *sizing) {
 	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, by the work for the engines: --from and --to choose another time", p.FileRequests)
 	p.note(w.rounds > 1, "the file is short for answers that take so long, so it was played %d times in a row, as if its traffic went on", w.rounds)
+	p.note(w.tpotShortfall >= notedShortfall, "the slower recorded answers took longer for a token than the simulated ones, as when the engines "+
+		"differ in speed, so each set-up's TPOT p90 includes a further %.0f %%", 100*w.tpotShortfall)
 	p.note(p.TooShort != "", "the file is too short to tell: %s", p.TooShort)
 	p.caveat(p.TooShort != "", caveatShortFile)
 	kvca := &p.Setups[0]

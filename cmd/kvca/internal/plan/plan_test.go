@@ -282,6 +282,37 @@ func TestTPOTIsMatchedWhereItIsATarget(t *testing.T) {
 	}
 }
 
+func TestFleetThatMissedItsTPOTIsNotToldThatItIsEnough(t *testing.T) {
+	longtest.SkipIfShort(t)
+	d := questionsOn(t, engine.Profile70B)
+	d.slower = 1.2
+	r := d.record(t, 4, "")
+	target := 0.97 * recorded(r.Lines).figures().TPOTP90
+	p, text := mustPlan(t, r, Options{TPOT: recording.Millis(1000 * target)})
+	if kvca := p.Setups[0]; kvca.Needed <= 4 || kvca.Today.TPOTP90 < target || !strings.Contains(text, "TPOT p90 includes a further") {
+		t.Errorf("want over 4 engines, and a note:\n%s", text)
+	}
+}
+
+func TestTPOTShortfallOnlySlowsAPlan(t *testing.T) {
+	for name, c := range map[string]struct {
+		recorded, simulated float64
+		overloaded          bool
+		want                float64
+	}{
+		"a quicker simulation": {recorded: 9, simulated: 8, want: 0.125},
+		"a slower one":         {recorded: 8, simulated: 9},
+		"a poor match":         {recorded: 16, simulated: 8, want: p90Tolerance},
+		"an overload":          {recorded: 9, simulated: 8, overloaded: true},
+		"answers of one token": {},
+	} {
+		f := Fit{Recorded: Figures{TPOTP90: c.recorded}, Simulated: Figures{TPOTP90: c.simulated}, overloaded: c.overloaded}
+		if got := f.tpotShortfall(); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
 func TestFileWithoutAFitIsComparedByTheRequestsThatRanAtOnce(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for outputToken, unlike := range map[float64]bool{13: false, 100: true} {

@@ -27,6 +27,7 @@ func (d dice) between(low, high float64) float64 { return low * math.Pow(high/lo
 type draw struct {
 	truth       engine.Profile
 	attention   engine.Attention
+	slower      float64 // how many times as long every second engine takes; 0 for equal ones
 	application trace.Application
 	traffic     *trace.Trace
 	// A file has the requests that arrived from from to to. In half of the draws, traffic runs before and after that.
@@ -38,7 +39,7 @@ type draw struct {
 // newDraw has experts for odd seeds. It draws the traffic again until it needs at least four engines, so that half is still a fleet.
 func newDraw(t *testing.T, seed uint64, attention engine.Attention) *draw {
 	chance := dice{rand.New(rand.NewPCG(seed, 103))}
-	d := &draw{truth: drawDense(chance), attention: attention}
+	d := &draw{truth: drawDense(chance), attention: attention, slower: *slowerEngines}
 	if seed%2 == 1 {
 		d.truth = d.truth.WithRandomExperts(chance.Rand)
 	}
@@ -114,7 +115,7 @@ func (d *draw) drawTargets(t *testing.T, chance dice, engines int) {
 
 // config describes so many of the true engines. Its seed is not that of a plan.
 func (d *draw) config(engines int, policy string) sim.Config {
-	return sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Layout: sim.Layout(d.attention), Seed: 7}
+	return sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Layout: sim.Layout(d.attention), Slower: d.slower, Unweighted: true, Seed: 7}
 }
 
 // layout returns what the true engines report.
@@ -145,7 +146,7 @@ func (d *draw) play(t *testing.T, engines int, policy string) (all answers) {
 	return all
 }
 
-// record returns what kvca record would write on so many engines. With another policy, it is a log that does not name that.
+// record returns what kvca record would write on so many engines. With another policy, it is a log that names neither that nor the engines.
 func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.Recording {
 	earlier := make(map[*trace.Request]*trace.Request)
 	for _, s := range d.traffic.Sessions {
@@ -166,6 +167,9 @@ func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.
 			ID: ids[a.Request], After: ids[earlier[a.Request]], FollowUp: a.Waited, Timestamp: a.Arrived.Milliseconds(),
 			Input: a.PromptTokens, Cached: a.CachedTokens, Output: a.OutputTokens, TTFT: 1000 * ttft(a), Duration: 1000 * duration(a),
 		}
+		if otherPolicy == "" {
+			l.Engine = a.Backend + 1
+		}
 		names := slices.Concat(a.Request.Names, a.Request.Answer)
 		for unit := range recording.Units(l.Input + l.Output) {
 			name := l.ID<<20 + uint64(unit)
@@ -175,6 +179,14 @@ func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.
 			l.Units = append(l.Units, recording.Run{name, 1})
 		}
 		r.Lines = append(r.Lines, l)
+	}
+	return r
+}
+
+// withoutEngineNumbers makes a recording one of release 0.11.0, which does not say which engine answered.
+func withoutEngineNumbers(r *recording.Recording) *recording.Recording {
+	for _, l := range r.Lines {
+		l.Engine = 0
 	}
 	return r
 }

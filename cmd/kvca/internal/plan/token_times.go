@@ -29,8 +29,10 @@ type tokenTime struct {
 	from, to float64
 	// fleetRequests is how many answers the whole fleet wrote meanwhile.
 	fleetRequests float64
-	// load is that of its own engine. Only a simulation knows it.
-	load load
+	// load and prefills are those of its own engine. They mean nothing for a file that does not say which engine answered.
+	engine   int
+	load     load
+	prefills prefills
 }
 
 // tokenTimes are in the order of their requests' arrivals.
@@ -38,15 +40,17 @@ type tokenTimes []tokenTime
 
 // tokenTimesOf leaves out short answers, whose times depend on luck more than on the load. A prompt takes so many steps.
 func tokenTimesOf(all answers, stepsPerPrompt float64) (times tokenTimes) {
-	decoded := all.decoded().where(func(a sim.Answer) bool { return end(a) > firstToken(a) })
+	// An answer that was not streamed shows no time per token, but is load from its arrival on.
+	running := all.where(func(a sim.Answer) bool { return a.OutputTokens > 1 && end(a) > firstToken(a) })
 	meanOutput := all.mean(func(a sim.Answer) float64 { return float64(a.OutputTokens) })
-	ofFleet := meanLoads(decoded, func(sim.Answer) int { return 0 })
-	ofEngine := meanLoads(decoded, func(a sim.Answer) int { return a.Backend })
-	for i, a := range decoded {
-		if float64(a.OutputTokens) >= meanOutput/3 {
+	ofFleet := meanLoads(running, func(sim.Answer) int { return 0 })
+	ofEngine := meanLoads(running, func(a sim.Answer) int { return a.Backend })
+	prefills := prefillLogOf(all)
+	for i, a := range running {
+		if a.TTFT > 0 && float64(a.OutputTokens) >= meanOutput/3 {
 			own := ofEngine[i]
 			own.promptSteps = 1 - math.Exp(-stepsPerPrompt*(own.requests-1)/meanOutput)
-			times = append(times, tokenTime{tpot(a), firstToken(a), end(a), ofFleet[i].requests, own})
+			times = append(times, tokenTime{tpot(a), firstToken(a), end(a), ofFleet[i].requests, a.Backend, own, prefills.beside(a)})
 		}
 	}
 	return times

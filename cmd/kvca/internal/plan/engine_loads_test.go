@@ -1,0 +1,78 @@
+package plan
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/internal/recording"
+)
+
+func TestEngineNumbersNarrowThePlanOfABusyFleet(t *testing.T) {
+	longtest.SkipIfShort(t)
+	d := questionsOn(t, engine.ProfileDeepSeekV3)
+	without := d.plan(t, withoutEngineNumbers(d.record(t, 3, "")), Engines{}).Setups[0].Needed
+	with := d.plan(t, d.record(t, 3, ""), Engines{}).Setups[0].Needed
+	if with < d.needed || with >= without {
+		t.Errorf("the plan names %d engines with the numbers, and %d without them; %d are needed", with, without, d.needed)
+	}
+}
+
+func TestOwnLoadsRuleOutADenseModelAlsoAmongUnequalEngines(t *testing.T) {
+	d := questionsOn(t, engine.ProfileDeepSeekV3)
+	for _, d.slower = range []float64{1, 1.2} {
+		byLoad := newTimesByLoad(tokenTimesOf(d.play(t, 3, "cost"), 1).middle(), &d.truth, 1)
+		truth, dense := byLoad.penaltyOf(growthOf(&d.truth)), byLoad.penaltyOf(growthOf(&engine.Profile8B))
+		if dense < truth+plausiblePenalty {
+			t.Errorf("with an engine that takes %v times as long, the true growth has a penalty of %.1f, and a dense one of %.1f", d.slower, truth, dense)
+		}
+	}
+}
+
+func TestAnswerCountsOnlyWhatItsOwnEngineDidMeanwhile(t *testing.T) {
+	answer := func(engine int, arrived, ttft, duration time.Duration, promptTokens int) sim.Answer {
+		return sim.Answer{
+			Backend: engine, Arrived: arrived * time.Second, TTFT: ttft * time.Second, Duration: duration * time.Second,
+			PromptTokens: promptTokens, CachedTokens: 100, OutputTokens: 101,
+		}
+	}
+	times := tokenTimesOf(answers{
+		answer(1, 0, 1, 11, 900),  // writes from second 1 to 11
+		answer(2, 1, 1, 20, 7000), // on another engine
+		answer(1, 2, 1, 4, 300),   // beside it for 3 s
+		answer(1, 9, 0, 10, 500),  // not streamed, and beside it for 2 s
+		answer(1, 10, 2, 5, 7000), // its first token comes later
+	}, 1)
+	if len(times) != 4 {
+		t.Fatalf("%d times per token, want those of the 4 streamed answers", len(times))
+	}
+	if got, want := times[0].prefills, (prefills{2 / 100.0, (200 + 400) / 100.0, (200*200 + 400*300) / 100.0}); got != want {
+		t.Errorf("the prefills for each token are %+v, want %+v", got, want)
+	}
+	if got := times[0].load.requests; math.Abs(got-1.5) > 1e-9 {
+		t.Errorf("its engine ran %v requests on average, want 1.5", got)
+	}
+}
+
+func TestEngineNumbersCountOnlyIfTheyAreComplete(t *testing.T) {
+	for name, c := range map[string]struct {
+		numbers []int
+		want    bool
+	}{
+		"both engines":            {[]int{1, 2, 1}, true},
+		"an engine was replaced":  {[]int{1, 2, 3}, true},
+		"a load balancer":         {[]int{1, 1, 1}, false},
+		"a line of an older node": {[]int{1, 2, 0}, false},
+	} {
+		var lines []*recording.Line
+		for _, number := range c.numbers {
+			lines = append(lines, &recording.Line{Engine: number})
+		}
+		if got := hasEngineNumbers(lines, 2); got != c.want {
+			t.Errorf("%s: got %v", name, got)
+		}
+	}
+}
