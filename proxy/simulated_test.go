@@ -181,6 +181,16 @@ func TestAPrefixInTheCPUTierIsPredicted(t *testing.T) {
 	g.wantHit("/v1/chat/completions", chat(long(0, 2000)))
 }
 
+func TestBackendStatusHasTheSizeOfTheCPUTier(t *testing.T) {
+	small := engine.Profile8B
+	small.KVTokens = 100 * small.BlockTokens
+	g := newSimulated(t, engine.ServerConfig{Profile: small, CPUTier: 3})
+	g.await("the tier's size", func() bool { return g.pool.Get("sim").Status().CPUTierSize > 0 })
+	if got := g.pool.Get("sim").Status().CPUTierSize; got < 2.9 || got > 3.1 {
+		t.Errorf("the tier has %v GPU caches, want 3", got)
+	}
+}
+
 func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
 	g := newIndexRig(t, 1, func(c *kvlookup.Config) {
 		c.Sources = func() []kvlookup.Source { return []kvlookup.Source{{Backend: "e0", State: "connecting", Batches: 1}} }
