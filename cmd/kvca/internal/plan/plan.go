@@ -223,7 +223,8 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 }
 
 // runAmple plays the workload on the largest fleet that is tried. No smaller fleet can be asked to be faster, so its timing is the least
-// that is wanted. A target that it misses for another reason than its size is out of reach.
+// that is wanted. A target that it misses for another reason than its size is out of reach, unless a smaller fleet meets it. That
+// happens if each further engine has to compute the shared prompts again.
 func (p *Plan) runAmple(s *simulator, w *sizing) {
 	kvca := &p.Setups[0]
 	cfg := kvca.config
@@ -235,8 +236,10 @@ func (p *Plan) runAmple(s *simulator, w *sizing) {
 	w.rate = float64(p.Requests) / p.Seconds
 	if ample := w.judge(w.most, run, w.want); len(ample.Misses) > 0 {
 		kvca.Curve = []Point{ample}
-		w.reachable = kvca.reachable(s, w)
-		p.Reachable = w.reachable
+		if kvca.fewest(cmp.Or(p.Engines, minEngines), w.targets, s, w) == 0 {
+			w.reachable = kvca.reachable(s, w)
+			p.Reachable = w.reachable
+		}
 	}
 }
 
@@ -513,9 +516,10 @@ func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 		p.Match = "poor"
 		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not size a fleet by it: %s", misses[0])
 	}
-	// A lone request's speed matters for engines that are less busy than the recorded ones. A known growth stands in for it.
+	// A lone request's speed matters for engines that are less busy than the recorded ones. A known growth stands in for it, but not as far as
+	// the nearly idle engines by which a plan finds that no fleet is enough.
 	needed := p.Setups[0].Needed
-	if p.Match == "good" && !isKnown(p.Sources.Decode) && !isKnown(p.Sources.Growth) && (needed == 0 || needed > f.Config.Backends) {
+	if p.Match == "good" && !isKnown(p.Sources.Decode) && (needed == 0 || needed > f.Config.Backends && !isKnown(p.Sources.Growth)) {
 		p.Match = "unknown"
 		p.note(true, "the plan is for engines that are less busy than the recorded ones, so it depends on a speed that the file does not show")
 	}

@@ -271,6 +271,16 @@ func TestMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
 	}
 }
 
+func TestPlanThatNamesNoFleetNeedsAKnownLoneSpeed(t *testing.T) {
+	for source, want := range map[string]string{fitted: "good", unknown: "unknown"} {
+		p := &Plan{Match: "good", Sources: Sources{Decode: source, Growth: fitted}, Setups: make([]Setup, 1)}
+		p.judgeAnswer(new(recording.Recording), new(Fit), new(sizing))
+		if p.Match != want {
+			t.Errorf("with a lone speed that is %s, a plan that names no fleet is %s", source, p.Match)
+		}
+	}
+}
+
 func TestTPOTIsMatchedWhereItIsATarget(t *testing.T) {
 	f := &Fit{Recorded: Figures{TPOTP90: 0.013}, Simulated: Figures{TPOTP90: 0.02}}
 	for target, want := range map[float64]string{0: "good", 0.03: "poor"} {

@@ -156,13 +156,28 @@ func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
 	}
 	var text strings.Builder
 	p.WriteText(&text)
-	kvca := p.Setups[0]
-	if runs != 2 || kvca.Needed != 0 || kvca.Useful < 3 || kvca.Useful > 8 || strings.Contains(text.String(), "over ") {
+	kvca := p.Setups[0] // its first runs are on 32, 4, 8 and 16 engines
+	if runs != 4 || kvca.Needed != 0 || kvca.Useful < 3 || kvca.Useful > 8 || strings.Contains(text.String(), "over ") {
 		t.Fatalf("said after %d runs:\n%s", runs, &text)
 	}
 	best, useful, fewer := kvca.find(32).TTFTP90, kvca.find(kvca.Useful).TTFTP90, kvca.find(kvca.Useful-1).TTFTP90
 	if useful > 1.25*best || fewer < 1.2*best {
 		t.Errorf("the TTFT p90 is %.1f s at best, %.1f s on the named fleet, and %.1f s on a smaller one", best, useful, fewer)
+	}
+}
+
+// Each engine computes the shared prompt once, so on a large fleet more than a tenth of the first tokens are late.
+func TestTargetThatOnlyALargeFleetMissesIsNotCalledUnreachable(t *testing.T) {
+	longtest.SkipIfShort(t)
+	r := &recording.Recording{Fleet: recording.Fleet{Engines: 8, Policy: "cost"}}
+	for i := range uint64(300) {
+		r.Lines = append(r.Lines, &recording.Line{
+			ID: i + 1, Timestamp: int64(100 * i), Input: 33 * 128, Output: 512, Units: []recording.Run{{1, 32}, {100 + 5*i, 5}},
+		})
+	}
+	p, text := mustPlan(t, r, Options{Engines: Engines{Profile: "70b"}, TTFT: 300 * time.Millisecond})
+	if kvca := p.Setups[0]; kvca.find(64).TTFTP90 < p.Target || kvca.Needed == 0 || p.Reachable != nil {
+		t.Errorf("64 engines have a TTFT p90 of %.2f s; want a smaller fleet that meets the target:\n%s", kvca.find(64).TTFTP90, text)
 	}
 }
 
