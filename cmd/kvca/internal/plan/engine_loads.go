@@ -15,14 +15,26 @@ import (
 // file shows what ran beside each answer. Say that tokens took 20 ms beside 10 other answers, and 26 ms beside 20, after the stalls for
 // prompts are taken off. That rules out a growth whose step gets only 10 % longer there.
 
-// hasEngineNumbers reports whether each line says which engine answered. With fewer numbers than the fleet has engines, a number may
-// stand for several, as that of a load balancer does.
-func hasEngineNumbers(lines []*recording.Line, engines int) bool {
+// countEngines returns how many engines the answered lines name, and how many of those lines name none.
+func countEngines(lines []*recording.Line) (engines, unnumbered int) {
 	numbers := make(map[int]bool)
 	for _, l := range lines {
-		numbers[l.Engine] = true
+		switch {
+		case l.Unanswered != "":
+		case l.Engine == 0:
+			unnumbered++
+		default:
+			numbers[l.Engine] = true
+		}
 	}
-	return !numbers[0] && len(numbers) >= engines
+	return len(numbers), unnumbered
+}
+
+// hasEngineNumbers reports whether each line says which engine answered. With fewer numbers than the fleet has engines, a number may
+// stand for several, as that of a load balancer does.
+func hasEngineNumbers(lines []*recording.Line, fleetEngines int) bool {
+	engines, unnumbered := countEngines(lines)
+	return unnumbered == 0 && engines >= fleetEngines
 }
 
 // prefills is the work on some prompts: their number, their computed tokens, and the pairs of tokens that attention compares.
@@ -130,7 +142,7 @@ func (b *timesByLoad) addBands(percentiles [][2]int, usual float64, figure func(
 
 // penaltyOf returns what the bands say against a growth.
 func (b *timesByLoad) penaltyOf(g growth) (sum float64) {
-	misses := b.missesOf(g)
+	misses, _ := b.missesOf(g)
 	for _, band := range b.bands {
 		var mean, meanSquare float64
 		count := float64(len(band.answers))
@@ -144,11 +156,11 @@ func (b *timesByLoad) penaltyOf(g growth) (sum float64) {
 	return sum
 }
 
-// missesOf returns the share of each answer's time that a growth leaves unexplained, beyond the mean of its engine. A slower engine
-// holds more requests, and would else make the load seem to be the cause.
-func (b *timesByLoad) missesOf(g growth) []float64 {
+// missesOf returns the share of each answer's time that a growth leaves unexplained, beyond the mean of its engine, and those means.
+// A slower engine holds more requests, and would else make the load seem to be the cause.
+func (b *timesByLoad) missesOf(g growth) (misses, engineMeans []float64) {
 	stepScale, stallScale := b.scalesOf(g)
-	misses, engineMeans := make([]float64, len(b.answers)), make([]float64, len(b.answersOfEngine))
+	misses, engineMeans = make([]float64, len(b.answers)), make([]float64, len(b.answersOfEngine))
 	for i, a := range b.answers {
 		misses[i] = 1 - (stepScale*g.stepAt(a.load)+stallScale*a.stall)/a.seconds
 		engineMeans[a.engine] += misses[i] / b.answersOfEngine[a.engine]
@@ -156,7 +168,25 @@ func (b *timesByLoad) missesOf(g growth) []float64 {
 	for i, a := range b.answers {
 		misses[i] -= engineMeans[a.engine]
 	}
-	return misses
+	return misses, engineMeans
+}
+
+// speedGap returns the share by which the slowest engine takes longer for a token than the fastest at the same load, beyond what
+// chance explains. It is 0 or more.
+func (b *timesByLoad) speedGap(g growth) float64 {
+	const deviations = 3 // that chance gives among some hundred engines
+	misses, engineMeans := b.missesOf(g)
+	var variance float64
+	for _, miss := range misses {
+		variance += miss * miss / float64(len(misses))
+	}
+	fastest, slowest := math.Inf(1), math.Inf(-1)
+	for i, mean := range engineMeans {
+		chance := deviations * math.Sqrt(variance/b.answersOfEngine[i])
+		fastest = min(fastest, mean+chance)
+		slowest = max(slowest, mean-chance)
+	}
+	return max((slowest-fastest)/(1-slowest), 0)
 }
 
 // scalesOf returns the factors with which a growth's steps and the stalls come closest to the answers' times, by least squares of

@@ -2,6 +2,8 @@ package plan
 
 import (
 	"math"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/observe/tap"
 )
 
 func TestEngineNumbersNarrowThePlanOfABusyFleet(t *testing.T) {
@@ -30,6 +33,48 @@ func TestOwnLoadsRuleOutADenseModelAlsoAmongUnequalEngines(t *testing.T) {
 			t.Errorf("with an engine that takes %v times as long, the true growth has a penalty of %.1f, and a dense one of %.1f", d.slower, truth, dense)
 		}
 	}
+}
+
+func TestPlanForATPOTIsNotGoodForUnequalEngines(t *testing.T) {
+	longtest.SkipIfShort(t)
+	d := questionsOn(t, engine.Profile70B)
+	for slower, want := range map[float64]string{1: "good", 1.05: "good", 1.2: "unknown"} {
+		d.slower = slower
+		p := d.plan(t, d.record(t, 6, ""), Engines{})
+		if p.Match != want || slices.Contains(p.Caveats, caveatUnequal) != (want == "unknown") {
+			t.Errorf("with engines that take %v times as long, the match is %s, with the notes %q", slower, p.Match, p.Notes)
+		}
+	}
+}
+
+func TestPlanTellsOfEngineNumbersThatDoNotFit(t *testing.T) {
+	for name, c := range map[string]struct {
+		numbers            []int
+		recorded, backends int
+		want               string
+	}{
+		"a recording":                 {[]int{1, 2, 3}, 2, 2, ""},
+		"a recording of older nodes":  {[]int{0, 0, 0}, 2, 2, ""},
+		"one older node":              {[]int{1, 2, 0}, 2, 2, "1 of 4 requests do not say"},
+		"a log":                       {[]int{1, 2, 1}, 0, 2, ""},
+		"a log without --backends":    {[]int{1, 2, 1}, 0, 0, "the log names 2 engines"},
+		"a log with wrong --backends": {[]int{1, 2, 1}, 0, 6, "the log names 2 engines"},
+	} {
+		p := &Plan{Engines: c.backends}
+		p.checkEngineNumbers(&recording.Recording{Fleet: recording.Fleet{Engines: c.recorded}, Lines: linesOfEngines(c.numbers)})
+		if notes := strings.Join(p.Notes, "\n"); !strings.Contains(notes, c.want) || c.want == "" && notes != "" {
+			t.Errorf("%s: the notes are %q, want %q", name, notes, c.want)
+		}
+	}
+}
+
+// linesOfEngines has one answer for each number, and a refused request.
+func linesOfEngines(numbers []int) []*recording.Line {
+	lines := []*recording.Line{{Unanswered: tap.Refused}}
+	for _, number := range numbers {
+		lines = append(lines, &recording.Line{Engine: number})
+	}
+	return lines
 }
 
 func TestAnswerCountsOnlyWhatItsOwnEngineDidMeanwhile(t *testing.T) {
@@ -67,11 +112,7 @@ func TestEngineNumbersCountOnlyIfTheyAreComplete(t *testing.T) {
 		"a load balancer":         {[]int{1, 1, 1}, false},
 		"a line of an older node": {[]int{1, 2, 0}, false},
 	} {
-		var lines []*recording.Line
-		for _, number := range c.numbers {
-			lines = append(lines, &recording.Line{Engine: number})
-		}
-		if got := hasEngineNumbers(lines, 2); got != c.want {
+		if got := hasEngineNumbers(linesOfEngines(c.numbers), 2); got != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}

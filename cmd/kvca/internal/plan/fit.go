@@ -137,6 +137,8 @@ type Fit struct {
 	recordedTimes    tokenTimes
 	hasEngineNumbers bool    // the file says which engine wrote each answer
 	wholeRun         answers // simulated, with its warm-up
+	// speedGap is the share by which the slowest recorded engine took longer for a token than the fastest. It is 0 if that is unknown.
+	speedGap float64
 	// alternatives are engines that explain the recording, the fitted one first. It is empty if no growth was fitted.
 	alternatives []engine.Profile
 }

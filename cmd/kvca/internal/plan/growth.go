@@ -296,6 +296,9 @@ func (f *Fit) fitGrowth(s *simulator) {
 		found, present := f.searchGrowths(c)
 		present += penalty(math.Log(c.speedFactor(growthOf(&c.profile))) / max(c.errors[level], leastError))
 		f.keepAlternatives(c, found)
+		if c.byLoad != nil && !f.overloaded { // preemptions would pass for a slow engine
+			f.speedGap = c.byLoad.speedGap(found[0].growth)
+		}
 		f.judgeMatch()
 		// The speeds of an overloaded fleet rest on its queues, so a growth must explain those too.
 		spoilsMatch := f.needsCosts && f.Match == "poor" && best.Match != "poor"

@@ -329,8 +329,8 @@ func (p *Plan) note(applies bool, format string, args ...any) {
 func (p *Plan) noteLimits(w *sizing) {
 	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, by the work for the engines: --from and --to choose another time", p.FileRequests)
 	p.note(w.rounds > 1, "the file is short for answers that take so long, so it was played %d times in a row, as if its traffic went on", w.rounds)
-	p.note(w.tpotShortfall >= notedShortfall, "the slower recorded answers took longer for a token than the simulated ones, as when the engines "+
-		"differ in speed, so each set-up's TPOT p90 includes a further %.0f %%", 100*w.tpotShortfall)
+	p.note(w.tpotShortfall >= notedShortfall, "the slower recorded answers took longer for a token than the simulated ones, "+
+		"so each set-up's TPOT p90 includes a further %.0f %%", 100*w.tpotShortfall)
 	p.note(p.TooShort != "", "the file is too short to tell: %s", p.TooShort)
 	p.caveat(p.TooShort != "", caveatShortFile)
 	kvca := &p.Setups[0]
@@ -492,10 +492,14 @@ const (
 	caveatPoorMatch = "poor match"
 	caveatUntested  = "untested speeds"
 	caveatRange     = "wide range"
+	caveatUnequal   = "unequal engines"
 	caveatUnlike    = "unlike the file"
 	caveatShortFile = "short file"
 	caveatNoWaiting = "clients don't wait"
 )
+
+// maxSpeedGap is the share by which recorded engines may differ in their time per token, and count as equal.
+const maxSpeedGap = 0.1
 
 // maxBusyFactor is by how much the requests that run at once may differ between a file and its simulation.
 const maxBusyFactor = 2
@@ -526,6 +530,8 @@ func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	p.caveat(p.Match == "poor", caveatPoorMatch)
 	p.caveat(p.Match == "unknown" && f.timed(), caveatUntested)
 	p.judgeRange()
+	p.judgeSpeedGap(f.speedGap)
+	p.checkEngineNumbers(r)
 	if !f.timed() {
 		p.compareBusy(w)
 	}
@@ -547,6 +553,29 @@ func (p *Plan) judgeRange() {
 	}
 	p.note(true, "the file does not show how fast the engines are at the planned load, so the fleet has a wide range: %s", advice)
 	p.caveat(true, caveatRange)
+}
+
+// judgeSpeedGap keeps a plan for a TPOT from being good if the recorded engines differed in speed. More engines don't make the slow
+// ones any faster, and the simulated ones are all alike.
+func (p *Plan) judgeSpeedGap(gap float64) {
+	if gap <= maxSpeedGap {
+		return
+	}
+	if p.Match == "good" && p.TargetTPOT > 0 {
+		p.Match = "unknown"
+	}
+	p.note(true, "at the same load, one recorded engine took at least %.0f %% longer for a token than another, and the plan is for equal ones: "+
+		"repair the slow engine, or record each kind under a model name of its own", 100*gap)
+	p.caveat(true, caveatUnequal)
+}
+
+// checkEngineNumbers warns if the engines that a file names are incomplete, or contradict --backends.
+func (p *Plan) checkEngineNumbers(r *recording.Recording) {
+	named, unnumbered := countEngines(r.Lines)
+	p.note(named > 0 && unnumbered > 0, "%d of %d requests do not say which engine answered, which may widen the plan's range: "+
+		"upgrade all nodes, and record again", unnumbered, len(r.Lines))
+	p.note(named > 0 && r.Fleet.Engines == 0 && named != p.Engines, "the log names %s: set --backends to that number, "+
+		"unless engines came and went", engines(named))
 }
 
 // checkTurnsWait warns if many requests are later turns that can't be played behind the answer before them. Slow answers then

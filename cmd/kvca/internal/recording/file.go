@@ -234,7 +234,8 @@ func (f *file) describeFleet(r *Recording, first *entry) {
 	}
 	r.Fleet = *t.fleetAt(math.Inf(1))
 	first.Fleet = cmp.Or(first.Fleet, t.fleetAt(first.millis))
-	r.warn(t.fewest < t.most, "the fleet had between %d and %d engines during the recording, and %d at its end", t.fewest, t.most, r.Fleet.Engines)
+	r.warn(t.fewest < t.most, "the fleet had between %d and %d engines during the recording, and %d at its end; "+
+		"the match compares only the longest time without a change", t.fewest, t.most, r.Fleet.Engines)
 	r.warn(f.survey.lost > 0, "the recording lost %d requests, so the real load was higher", f.survey.lost)
 }
 
