@@ -128,8 +128,9 @@ func searchGrowth(start growth, steps int, penaltyOf func(growth) float64) []can
 const (
 	// growthRounds bounds the simulations that a fit of the growth makes.
 	growthRounds = 4
-	// fileSearchSteps is the length of a search against a file.
-	fileSearchSteps = 200
+	// fileSearchSteps is the length of a search against a file. A shorter one misses some of the growths that explain the file, and
+	// so gives too narrow a range.
+	fileSearchSteps = 600
 	// givenSearchSteps is the length of a search against given speeds alone, whose steps cost far less.
 	givenSearchSteps = 10_000
 	// settledPenalty is the least gain for which the fit changes its growth.

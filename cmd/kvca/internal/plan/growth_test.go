@@ -66,6 +66,15 @@ func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 	}
 }
 
+// Few experts that are soon all read look like many that are read late, until the load is higher than the recorded one.
+func TestSearchFindsTheSteepGrowthsThatExplainAQuietFleet(t *testing.T) {
+	longtest.SkipIfShort(t)
+	d := newDraw(t, 123, engine.SlidingWindow)
+	if p := d.plan(t, d.record(t, 2*d.needed, ""), Engines{}); p.Setups[0].Needed < d.needed-1 {
+		t.Errorf("the plan names %d of %+v for a true %d, and is %s", p.Setups[0].Needed, p.Range, d.needed, p.Match)
+	}
+}
+
 func TestGrowthIsKeptForAFleetThatDidNotServeTheFile(t *testing.T) {
 	r, _ := recordOn(t, engine.ProfileDeepSeekV3)
 	f := mustFit(t, r, Engines{Count: 8, PrefillSpeed: 40_000, DecodeSpeed: 154, KeepGrowth: true})
