@@ -107,6 +107,7 @@ type band struct {
 
 // newTimesByLoad takes at least minTokenTimes of a file. A prompt takes so many steps on engines of that profile.
 func newTimesByLoad(times tokenTimes, p *engine.Profile, stepsPerPrompt float64) *timesByLoad {
+	times = times.withoutBuffered()
 	b, indexes := new(timesByLoad), make(map[int]int)
 	for _, t := range times {
 		if _, known := indexes[t.engine]; !known {
@@ -121,6 +122,20 @@ func newTimesByLoad(times tokenTimes, p *engine.Profile, stepsPerPrompt float64)
 	b.addBands(requestBands, usual, func(l load) float64 { return l.requests })
 	b.addBands(contextBands, usual, func(l load) float64 { return l.contextTokens / l.requests })
 	return b
+}
+
+// withoutBuffered leaves out the answers that seem over twice as fast as the median of those with the nearest loads. Their first
+// output came late, as that of a buffered tool call or after hidden reasoning does.
+func (times tokenTimes) withoutBuffered() (kept tokenTimes) {
+	const neighbours = 10 // on each side
+	byLoad := slices.SortedFunc(slices.Values(times), func(a, b tokenTime) int { return cmp.Compare(a.load.requests, b.load.requests) })
+	for i, t := range byLoad {
+		near := tokenTimes(byLoad[max(i-neighbours, 0):min(i+neighbours+1, len(byLoad))]).sortedSeconds()
+		if t.seconds >= near[len(near)/2]/2 {
+			kept = append(kept, t)
+		}
+	}
+	return kept
 }
 
 // addBands parts the answers by a figure of their loads. usual is the mean seconds per token.

@@ -35,6 +35,22 @@ func TestOwnLoadsRuleOutADenseModelAlsoAmongUnequalEngines(t *testing.T) {
 	}
 }
 
+func TestAnswersThatCameAtOnceDoNotHideTheGrowth(t *testing.T) {
+	d := questionsOn(t, engine.ProfileDeepSeekV3)
+	all := d.play(t, 4, "cost")
+	for i := 0; i < len(all); i += 50 {
+		all[i].TTFT = all[i].Duration - 2*time.Millisecond
+	}
+	byLoad := newTimesByLoad(tokenTimesOf(all, 1).middle(), &d.truth, 1)
+	truth := growthOf(&d.truth)
+	if own, dense := byLoad.penaltyOf(truth), byLoad.penaltyOf(growthOf(&engine.Profile8B)); dense < own+plausiblePenalty {
+		t.Errorf("the true growth has a penalty of %.1f, and a dense one of %.1f", own, dense)
+	}
+	if gap := byLoad.speedGap(truth); gap > maxSpeedGap {
+		t.Errorf("equal engines have a gap of %.2f", gap)
+	}
+}
+
 func TestPlanForATPOTIsNotGoodForUnequalEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
 	d := questionsOn(t, engine.Profile70B)
