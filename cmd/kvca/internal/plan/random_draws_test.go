@@ -39,7 +39,7 @@ type draw struct {
 // newDraw has experts for odd seeds. It draws the traffic again until it needs at least four engines, so that half is still a fleet.
 func newDraw(t *testing.T, seed uint64, attention engine.Attention) *draw {
 	chance := dice{rand.New(rand.NewPCG(seed, 103))}
-	d := &draw{truth: drawDense(chance), attention: attention, slower: *slowerEngines}
+	d := &draw{truth: drawDense(chance), attention: attention}
 	if seed%2 == 1 {
 		d.truth = d.truth.WithRandomExperts(chance.Rand)
 	}

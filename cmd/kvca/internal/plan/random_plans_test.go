@@ -16,12 +16,11 @@ import (
 
 // Rules and constants are tuned on seeds below 1,000 only.
 var (
-	firstDraw     = flag.Uint64("first-draw", 1001, "the first seed of TestStudyPlansOfRandomDraws")
-	drawCount     = flag.Uint64("draws", 2, "how many draws it plans; what it promises of half of the plans needs 40")
-	loggedBy      = flag.String("logged-by", "", "record behind this policy, and leave its name out of the file")
-	givenSpeeds   = flag.Bool("given-speeds", false, "give its plans the decode speeds that kvca bench would measure")
-	unnumbered    = flag.Bool("without-engine-numbers", false, "leave out of its recordings which engine answered")
-	slowerEngines = flag.Float64("slower-engines", 0, "let every second engine take so many times as long")
+	firstDraw   = flag.Uint64("first-draw", 1001, "the first seed of TestStudyPlansOfRandomDraws")
+	drawCount   = flag.Uint64("draws", 2, "how many draws it plans; what it promises of half of the plans needs 40")
+	loggedBy    = flag.String("logged-by", "", "record behind this policy, and leave its name out of the file")
+	givenSpeeds = flag.Bool("given-speeds", false, "give its plans the decode speeds that kvca bench would measure")
+	unnumbered  = flag.Bool("without-engine-numbers", false, "leave out of its recordings which engine answered")
 )
 
 // plan sizes KVCA's fleet by a recording. It is New without the other set-ups.
