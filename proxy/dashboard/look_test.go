@@ -438,17 +438,19 @@ func (b *tab) now() (now time.Time) {
 	return now
 }
 
-// memory is the heap in bytes and the nodes of the document, what is garbage apart. The page goes on drawing, so a
-// reading may include new garbage, and the least of several is the true one.
+// memory is the heap in bytes and the nodes of the document, what is garbage apart. The node answers nothing meanwhile, since
+// each answer would add some 400 kB of garbage. The page may still draw the last one, so the least of several readings is the true one.
 func (b *tab) memory() (heap float64, nodes int64) {
 	b.Helper()
 	heap, nodes = math.Inf(1), math.MaxInt64
-	for range 5 {
-		call(b, heapprofiler.CollectGarbage, cdp.Empty{})
-		nodes = min(nodes, call(b, memory.GetDOMCounters, cdp.Empty{}).Nodes)
-		heap = min(heap, call(b, runtime.GetHeapUsage, cdp.Empty{}).UsedSize)
-		b.js(`new Promise((done) => setTimeout(done, 50))`, nil) // finalizers
-	}
+	b.node.set(func() {
+		for range 5 {
+			call(b, heapprofiler.CollectGarbage, cdp.Empty{})
+			nodes = min(nodes, call(b, memory.GetDOMCounters, cdp.Empty{}).Nodes)
+			heap = min(heap, call(b, runtime.GetHeapUsage, cdp.Empty{}).UsedSize)
+			b.js(`new Promise((done) => setTimeout(done, 50))`, nil) // finalizers
+		}
+	})
 	return heap, nodes
 }
 
