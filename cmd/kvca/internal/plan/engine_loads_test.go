@@ -63,6 +63,22 @@ func TestPlanForATPOTIsNotGoodForUnequalEngines(t *testing.T) {
 	}
 }
 
+func TestOverloadedFleetShowsNoSpeedGap(t *testing.T) {
+	longtest.SkipIfShort(t)
+	d := questionsOn(t, engine.Profile70B)
+	d.slower = 1.2
+	f := mustFit(t, d.record(t, 6, ""), Engines{})
+	if f.speedGap <= maxSpeedGap {
+		t.Fatalf("a quiet fleet shows a gap of only %.2f", f.speedGap)
+	}
+	f.speedGap = 0
+	f.overloaded = true
+	f.fitGrowth(&simulator{ctx: t.Context(), progress: new(Progress)})
+	if f.speedGap != 0 {
+		t.Errorf("an overloaded one shows a gap of %.2f", f.speedGap)
+	}
+}
+
 func TestPlanTellsOfEngineNumbersThatDoNotFit(t *testing.T) {
 	for name, c := range map[string]struct {
 		numbers            []int
