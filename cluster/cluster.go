@@ -208,6 +208,19 @@ func (c *Cluster) Ready() bool { return c.readiness.ready.Load() }
 // JoinFailure says why this node has never had a peer, although it has join addresses. Otherwise it returns the zero value.
 func (c *Cluster) JoinFailure() state.JoinFailure { return c.members.JoinFailure() }
 
+// UnreachedJoin returns a join address at which no node has accepted this one yet, or "".
+func (c *Cluster) UnreachedJoin() string { return c.members.UnreachedJoin() }
+
+// JoinRefusal returns a node that this one wants to join, and that refuses it at present.
+func (c *Cluster) JoinRefusal() (by state.RefusedNode, isRefused bool) {
+	for _, node := range c.members.Refusals() {
+		if node.Relation == state.RelationWanted {
+			return node, true
+		}
+	}
+	return by, false
+}
+
 // Status describes the cluster as this node sees it now.
 func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
 
@@ -390,6 +403,7 @@ func (c *Cluster) flush() {
 type membership interface {
 	Refusals() []state.RefusedNode
 	JoinFailure() state.JoinFailure
+	UnreachedJoin() string
 	SetKeyPolicy(p member.KeyPolicy)
 	Run(ctx context.Context)
 	Leave(timeout time.Duration) error

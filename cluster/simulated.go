@@ -230,6 +230,7 @@ func (m simMembership) Members() []member.Member    { return m.s.live }
 func (simMembership) Refusals() []state.RefusedNode { return nil }
 
 func (simMembership) JoinFailure() state.JoinFailure { return state.JoinFailure{} }
+func (simMembership) UnreachedJoin() string          { return "" }
 func (simMembership) SetKeyPolicy(member.KeyPolicy)  {}
 
 func (m simMembership) Joined() <-chan struct{} { return m.s.joined }

@@ -110,7 +110,7 @@ func (j *joiner) round(ctx context.Context) {
 // missingAddresses returns the addresses that should be members and are not, in random order. Any node may answer at a join
 // address. Any other is a lost member's, and has that member's name.
 func (j *joiner) missingAddresses(ctx context.Context) (wanted []memberlist.Address) {
-	joins, complete := j.resolve(ctx)
+	joins, unresolved := j.resolve(ctx)
 	slices.Sort(joins)
 	joins = slices.Compact(joins)
 	for _, address := range joins {
@@ -124,7 +124,8 @@ func (j *joiner) missingAddresses(ctx context.Context) (wanted []memberlist.Addr
 	live := j.m.liveAddresses()
 	wanted = slices.DeleteFunc(wanted, func(a memberlist.Address) bool { return slices.Contains(live, a.Addr) })
 	j.m.forgetJoins(wanted)
-	j.missing = len(wanted) > 0 || !complete
+	j.m.setUnreached(append(slices.DeleteFunc(joins, func(a string) bool { return slices.Contains(live, a) }), unresolved...))
+	j.missing = len(wanted) > 0 || len(unresolved) > 0
 	if !j.missing {
 		j.m.forgetJoinFailure()
 	}
@@ -157,11 +158,11 @@ func (j *joiner) syncTargets() []memberlist.Address {
 	return others[:min(len(others), n)]
 }
 
-// resolve returns the current join addresses, and whether every name resolved.
-func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
+// resolve returns the current join addresses, and the names that did not resolve.
+func (j *joiner) resolve(ctx context.Context) (all, unresolved []string) {
 	ctx, cancel := context.WithTimeout(ctx, resolveWait)
 	defer cancel()
-	joins, complete := j.expandSRV(ctx)
+	joins, unresolved := j.expandSRV(ctx)
 	for _, t := range joins {
 		if t.ip.IsValid() {
 			all = append(all, t.String())
@@ -169,7 +170,7 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 		}
 		ips, err := j.m.config.Resolver.LookupNetIP(ctx, "ip", t.host)
 		if err != nil {
-			complete = false
+			unresolved = append(unresolved, t.String())
 			j.logUnresolved(ctx, t, err)
 			continue
 		}
@@ -179,7 +180,7 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 			all = append(all, t.at(ip))
 		}
 	}
-	return all, complete
+	return all, unresolved
 }
 
 // logUnresolved logs a name that did not resolve, unless this node is shutting down.
@@ -189,10 +190,8 @@ func (j *joiner) logUnresolved(ctx context.Context, t target, err error) {
 	}
 }
 
-// expandSRV puts the targets of SRV records in the place of their names; complete is
-// whether every name has some.
-func (j *joiner) expandSRV(ctx context.Context) (joins []target, complete bool) {
-	complete = true
+// expandSRV puts the targets of SRV records in the place of their names. unresolved are the names without any.
+func (j *joiner) expandSRV(ctx context.Context) (joins []target, unresolved []string) {
 	for _, t := range j.joins {
 		if !t.srv {
 			joins = append(joins, t)
@@ -200,14 +199,14 @@ func (j *joiner) expandSRV(ctx context.Context) (joins []target, complete bool) 
 		}
 		records, err := j.lookupSRV(ctx, t.host)
 		if err != nil {
-			complete = false
+			unresolved = append(unresolved, t.String())
 			j.logUnresolved(ctx, t, err)
 			continue
 		}
 		j.m.logLimit.Forget(t.String())
 		joins = append(joins, records...)
 	}
-	return joins, complete
+	return joins, unresolved
 }
 
 // lookupSRV returns the targets of a name's SRV records, ignoring priorities.
@@ -268,6 +267,7 @@ func (j *joiner) recordJoin(ctx context.Context, a memberlist.Address, err error
 	refused := joinRefusal(err)
 	j.m.noteJoin(a, refused)
 	if err == nil {
+		j.m.noteReached(addr)
 		j.m.metrics.joins.WithLabelValues("ok").Inc()
 		j.m.logLimit.Forget(addr)
 		return

@@ -92,6 +92,9 @@ func New(c Config) (*Members, error) {
 	}
 	joins, _ := c.joins()
 	m.joiner = &joiner{m: m, joins: joins}
+	for _, t := range joins {
+		m.unjoined.unreached = append(m.unjoined.unreached, t.String())
+	}
 	m.metrics = newMetrics(c.Registerer, m)
 	if err := m.open(at); err != nil {
 		return nil, err

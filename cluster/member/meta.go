@@ -40,14 +40,14 @@ type Meta struct {
 type KeyPolicy uint8
 
 const (
-	// KeysUntold is the policy of releases up to 0.10.0, which say nothing.
-	KeysUntold KeyPolicy = iota
+	// KeysUnknown means that the node goes by its cluster, and serves no client because it has yet to reach a join address.
+	KeysUnknown KeyPolicy = iota
 	// KeysRequired means that the node checks keys, or serves no client until it can.
 	KeysRequired
-	// KeysMissing means that the node serves every client, whatever its peers require.
-	KeysMissing
-	// KeysOptional means that the node serves every client on purpose, or only until a peer requires keys.
-	KeysOptional
+	// KeysNotNeeded means that the node serves every client, because neither its files nor its cluster have keys.
+	KeysNotNeeded
+	// KeysUndeclared says nothing about the cluster. The node is starting, or serves every client on purpose.
+	KeysUndeclared
 )
 
 // keyPolicyShift is where the two bits of a KeyPolicy stand in the flags.

@@ -2,16 +2,19 @@ package member
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 
 	"kvca/state"
 )
 
-// unjoined is what a node knows of its failures to join, until it has met its first peer.
+// unjoined is what a starting node knows of its failures to join.
 type unjoined struct {
 	hasHadPeer bool
 	last       state.JoinFailure
+	// unreached has the join addresses that have not answered yet, and the names that do not resolve. Once it is empty, it stays so.
+	unreached []string
 }
 
 // maxJoinErrorBytes bounds the text of an error in status.
@@ -41,4 +44,30 @@ func (m *Members) JoinFailure() state.JoinFailure {
 		return state.JoinFailure{}
 	}
 	return m.unjoined.last
+}
+
+// setUnreached takes the join addresses that a round finds missing.
+func (m *Members) setUnreached(addresses []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.unjoined.unreached) > 0 {
+		m.unjoined.unreached = addresses
+	}
+}
+
+// noteReached takes an address at which a node has accepted this one.
+func (m *Members) noteReached(address string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.unjoined.unreached = slices.DeleteFunc(m.unjoined.unreached, func(a string) bool { return a == address })
+}
+
+// UnreachedJoin returns a join address at which no node has accepted this one yet. It returns "" from the moment when none is left.
+func (m *Members) UnreachedJoin() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.unjoined.unreached) == 0 {
+		return ""
+	}
+	return m.unjoined.unreached[0]
 }

@@ -100,12 +100,11 @@ var alertStates = []alertState{
 		}
 		watch(nodes...)
 	}},
-	{name: "only one of two nodes has a keys file", fires: []string{"KVCANodesDiffer", "KVCAOpenNode"}, enter: func(t *testing.T, watch func(...*running)) {
+	{name: "only one of two nodes has a keys file", fires: []string{"KVCANodesDiffer"}, enter: func(t *testing.T, watch func(...*running)) {
 		anyPort := []string{"127.0.0.1:0"}
 		a := run(t, flagValues{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort, "keys-file": {simtest.WriteFile(t, "keys.yaml", "anonymous: {}")}})
-		b := run(t, flagValues{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {a.GossipAddress()}, "simulate": {"1"}})
+		b := run(t, flagValues{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {a.GossipAddress()}, "simulate": {"1"}, "learn-settings": {"false"}})
 		watch(a, b)
-		a.repeatUntil(t, `kvca_findings{kind="open_node"}`, func() {})
 		a.repeatUntil(t, `kvca_findings{kind="nodes_differ"}`, func() {})
 	}},
 	{name: "a request waits behind a long one", fires: []string{"KVCALongWaits"}, enter: func(t *testing.T, watch func(...*running)) {

@@ -219,7 +219,7 @@ groups:
     rules:
       - alert: KVCAFinding
         # The listed kinds have alerts of their own, except better_group, which is good news.
-        expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"open_node|expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m])) > 0.5
+        expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m])) > 0.5
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -351,15 +351,6 @@ groups:
           meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
           action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file"
-      - alert: KVCAOpenNode
-        expr: max by (job) (kvca_findings{kind="open_node"}) > 0
-        for: 5m
-        labels: { severity: critical }
-        annotations:
-          summary: "a node serves every client without an API key, while other nodes require keys"
-          meaning: "Anyone who reaches that node gets past the keys, limits and salts of all tenants."
-          action: "`kvca status` names the node. Give it keys_file, or restart it with --learn-settings. If it is open on purpose, restart it with --learn-settings=false."
-          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#open_node"
       - alert: KVCANodesDiffer
         # Kubernetes takes up to two minutes to bring a changed file to all pods.
         expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0

@@ -145,18 +145,6 @@ tests:
         exp_samples: [{ labels: '{alertname="KVCAReloadFailed"}', value: 1 }, { labels: '{alertname="KVCANodesDiffer"}', value: 1 }]
       - { expr: 'ALERTS', eval_time: 130m, exp_samples: [] }
 
-  - name: an open node is one alert, however many nodes see it
-    interval: 1m
-    input_series:
-      - { series: 'kvca_findings{job="kvca",instance="a",kind="open_node"}', values: '0x5 1x20 0x10' }
-      - { series: 'kvca_findings{job="kvca",instance="b",kind="open_node"}', values: '0x5 1x20 0x10' }
-    promql_expr_test:
-      - { expr: 'ALERTS', eval_time: 5m, exp_samples: [] }
-      - expr: 'count by (alertname, severity) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples: [{ labels: '{alertname="KVCAOpenNode",severity="critical"}', value: 1 }]
-      - { expr: 'ALERTS', eval_time: 30m, exp_samples: [] }
-
   - name: one team keeps waiting, and another waits once
     interval: 1m
     input_series:

@@ -62,7 +62,7 @@ func (s *Settings) LearnsSettings() bool {
 	return s.HasNoBackends()
 }
 
-// MeansToDiffer reports whether --learn-settings=false is given. Such a node is no fault if it is open beside nodes with API keys.
+// MeansToDiffer reports whether --learn-settings=false is given. Only such a node stays open beside nodes with API keys.
 func (s *Settings) MeansToDiffer() bool {
 	return !s.LearnsSettings() && cmp.Or(s.origins["learn_settings"], byDefault) != byDefault
 }

@@ -55,7 +55,7 @@ func (s *Settings) listenerTLSOptions() []*Option {
 func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
-			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants under --learn-settings, else no API key is needed").reloadable(),
+			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
 		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").

@@ -72,7 +72,7 @@ func (s *Settings) clusterOptions() []*Option {
 				s.Cluster.learn = &on
 				return err
 			}).defaultNote("true without --backend, --discover and --simulate"),
-		newOption("learn-settings", "take the peers' tenants and reloadable settings, where this node has none of its own; false also says that a node without API keys is meant").
+		newOption("learn-settings", "take the peers' reloadable settings, where this node has none of its own; a node without --keys-file takes their tenants unless false is given").
 			value("", func(v string) error {
 				on, err := document.Bool(v)
 				s.Cluster.learnSettings = &on

@@ -18,7 +18,8 @@ import (
 )
 
 // This file makes a node a full member of its cluster. Each node offers its own settings and tenants to its peers. One under
-// --learn-settings puts theirs in force, and serves no client before it has done so. Package settingsync chooses and fetches them.
+// --learn-settings puts theirs in force, and serves no client before it has done so. A node without a keys file takes their tenants
+// by default. Package settingsync chooses and fetches them.
 
 // learner is a node's side of package settingsync. Only a node with peers has one.
 type learner struct {
@@ -26,6 +27,8 @@ type learner struct {
 	sync *settingsync.Service
 	// isOn is --learn-settings, as the node started with it.
 	isOn bool
+	// learnsTenants is also true for a node that starts with backends and without a keys file, unless it is open on purpose.
+	learnsTenants bool
 	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
 	awaitsSettings atomic.Bool
 	// hasOfferedSettings belongs to offerSettings.
@@ -35,12 +38,13 @@ type learner struct {
 }
 
 func newLearner(n *Node) *learner {
-	l := &learner{node: n, isOn: n.settings.LearnsSettings() && !n.settings.Cluster.AgentsOnly}
+	s := n.settings
+	l := &learner{node: n, isOn: s.LearnsSettings() && !s.Cluster.AgentsOnly}
+	l.learnsTenants = l.isOn || s.Access.KeysFile == "" && !s.MeansToDiffer()
 	l.awaitsSettings.Store(l.isOn)
-	cfg := settingsync.Config{Node: n.settings.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret()}
-	if l.isOn {
-		cfg.Apply = l.apply
-	}
+	cfg := settingsync.Config{Node: s.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret(), Apply: l.apply}
+	cfg.Learns[settingsync.Settings] = l.isOn
+	cfg.Learns[settingsync.Tenants] = l.learnsTenants
 	l.sync = settingsync.New(cfg)
 	return l
 }
@@ -130,12 +134,16 @@ func (l *learner) keysRequired() bool {
 // keyPolicy returns what the node gossips about its clients' keys.
 func (l *learner) keyPolicy() member.KeyPolicy {
 	switch {
-	case l.node.tenants.Load() != nil, l.isOn && l.keysRequired():
+	case l.node.tenants.Load() != nil, l.lacksKeys():
 		return member.KeysRequired
-	case l.isOn, l.node.settings.MeansToDiffer():
-		return member.KeysOptional
+	case l.node.settings.MeansToDiffer():
+		return member.KeysUndeclared
+	case !l.awaitsSettings.Load():
+		return member.KeysNotNeeded
+	case l.unaskedAddress() != "":
+		return member.KeysUnknown
 	}
-	return member.KeysMissing
+	return member.KeysUndeclared
 }
 
 // tellKeys tells the peers whether clients need keys. A node that may hand on backends also hands on that they need keys.
@@ -206,7 +214,7 @@ func (l *learner) applyTenants(source string, text []byte) error {
 
 // lacksKeys reports whether the node knows that its cluster requires keys, and has none to check.
 func (l *learner) lacksKeys() bool {
-	return l.isOn && l.node.tenants.Load() == nil && l.keysRequired()
+	return l.learnsTenants && l.node.tenants.Load() == nil && l.keysRequired()
 }
 
 // isFetching is what lacksRules says while a peer's offer is on its way.
@@ -221,26 +229,72 @@ func (l *learner) lacksRules() string {
 		return ""
 	}
 	// A peer's backends come after its link, so the pool is read first.
-	hasBackends := len(l.node.pool.All()) > 0 || !l.node.settings.HasNoBackends()
+	if len(l.node.pool.All()) == 0 && l.node.settings.HasNoBackends() {
+		return ""
+	}
+	doubt := l.doubtsKeyPolicy()
 	isCurrent := l.sync.IsCurrent()
 	learned := l.sync.State(settingsync.Settings)
 	switch {
-	case !hasBackends:
 	case !isCurrent:
 		return isFetching
 	case learned.Err != nil:
 		return fmt.Sprintf("it refuses the settings of %s: %s", learned.Source, firstLine(learned.Err))
 	case l.lacksKeys(): // an offer has just told of them
 		return l.whyNoKeys()
-	default:
-		l.awaitsSettings.Store(false)
+	case doubt != "":
+		return doubt
+	}
+	l.awaitsSettings.Store(false)
+	return ""
+}
+
+// doubtsKeyPolicy says why a starting node without tenants can't tell that its clients need no keys, or returns "". It can tell once a
+// peer says so, or once it and its peers have reached all their join addresses.
+//
+// Say gw-1 has the keys file, gw-2 has an engine and --learn-settings, and gw-3 has only --join. All stop, and gw-1 returns last. Until
+// then gw-2 lacks an answer from gw-1, and says so. gw-3 has learned gw-2's engine, and waits with gw-2.
+func (l *learner) doubtsKeyPolicy() string {
+	if l.node.tenants.Load() != nil {
+		return ""
+	}
+	const problem = "it does not know whether its cluster requires API keys"
+	peers := l.node.peers
+	address := l.unaskedAddress() // first, since a node that has answered is a member by then
+	switch {
+	case peers.PeerWithKeyPolicy(member.KeysRequired) != "":
+		return isFetching
+	case peers.PeerWithKeyPolicy(member.KeysNotNeeded) != "":
+		return ""
+	}
+	if why := l.node.whyRefused(); why != "" && address != "" {
+		return fmt.Sprintf("%s: %s, %s", problem, why, otherwise)
+	}
+	if address != "" {
+		return fmt.Sprintf("%s: no node answers at %s: start that node, correct --join, %s", problem, address, otherwise)
+	}
+	if peer := peers.PeerWithKeyPolicy(member.KeysUnknown); peer != "" {
+		return fmt.Sprintf("%s: %s has not reached all of its --join: see that node's status, %s", problem, peer, otherwise)
 	}
 	return ""
 }
 
+// unaskedAddress returns a join address at which a node may have the keys for this node's own backends, or "".
+func (l *learner) unaskedAddress() string {
+	switch s := l.node.settings; {
+	case s.HasNoBackends(), len(s.Cluster.Join) == 0:
+		return ""
+	case l.node.peers == nil: // the node is being assembled
+		return s.Cluster.Join[0]
+	}
+	return l.node.peers.UnreachedJoin()
+}
+
+// otherwise ends the advice for a node that serves no client for want of keys.
+const otherwise = "or give this node --keys-file; --learn-settings=false serves every client"
+
 func (l *learner) whyNoKeys() string {
 	const problem = "its cluster requires API keys, and it has none"
-	const otherwise = "or give this node --keys-file; --learn-settings=false serves every client"
 	cluster := &l.node.settings.Cluster
 	switch learned := l.sync.State(settingsync.Tenants); {
 	case learned.Err != nil:
@@ -254,7 +308,8 @@ func (l *learner) whyNoKeys() string {
 // refusal is proxy.Services.Refusal.
 func (l *learner) refusal(needsBackend bool) (code, message string) {
 	if l.lacksRules() != "" {
-		return "starting", "This gateway does not have its cluster's settings and API keys yet. Try again shortly."
+		return "starting", "This gateway does not have its cluster's settings and API keys yet. Try again shortly. " +
+			"Operators can see why with `kvca status`, and --learn-settings=false makes a node serve without them."
 	}
 	// The first backend may come while the request's body does, and with it rules that the request has passed.
 	if needsBackend && l.awaitsSettings.Load() && l.node.tenants.Load() == nil {

@@ -21,10 +21,8 @@ func (n *Node) membership() (m proxy.Membership) {
 	if n.peers == nil {
 		return m
 	}
-	m.OpenNodes = n.peers.OpenNodes()
 	if failure := n.peers.JoinFailure(); hasLasted(failure.Since, unjoinedGrace) {
 		m.JoinFailure = failure
-		m.AwaitsKeys = n.learner.isOn && n.tenants.Load() == nil && len(n.pool.All()) > 0
 	}
 	for _, unlisted := range n.peers.Unlisted() {
 		if hasLasted(unlisted.Since, sourceGrace) {

@@ -24,7 +24,22 @@ func (n *Node) whyNotReady() string {
 	if why := n.learner.lacksRules(); why != "" {
 		return why
 	}
-	return n.lacksBackends()
+	if why := n.lacksBackends(); why != "" {
+		return why
+	}
+	if why := n.whyRefused(); why != "" && n.settings.LearnsBackends() && len(n.pool.All()) == 0 && !n.provedAble.Load() {
+		return "it has no backend: " + why
+	}
+	return ""
+}
+
+// whyRefused names a node of --join that refuses this one, and the remedy, or returns "".
+func (n *Node) whyRefused() string {
+	by, isRefused := n.peers.JoinRefusal()
+	if !isRefused {
+		return ""
+	}
+	return fmt.Sprintf("the node at %s refuses it (%s): %s", by.Address, by.Reason, by.Remedy)
 }
 
 // lacksBackends says why this node can't serve what its peers serve, or returns "". Once the node

@@ -306,7 +306,7 @@ spec:
           for each kind.
         runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#findings
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"open_node|expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
         > 0.5
       for: 2m
       labels:
@@ -483,19 +483,6 @@ spec:
       for: 1m
       labels:
         severity: warning
-    - alert: KVCAOpenNode
-      annotations:
-        action: '`kvca status` names the node. Give it keys_file, or restart it with
-          --learn-settings. If it is open on purpose, restart it with --learn-settings=false.'
-        meaning: Anyone who reaches that node gets past the keys, limits and salts
-          of all tenants.
-        runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#open_node
-        summary: a node serves every client without an API key, while other nodes
-          require keys
-      expr: max by (job) (kvca_findings{kind="open_node"}) > 0
-      for: 5m
-      labels:
-        severity: critical
     - alert: KVCANodesDiffer
       annotations:
         action: '`kvca status` names the node and the part. `kvca config running`

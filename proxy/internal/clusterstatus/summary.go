@@ -126,7 +126,7 @@ func refusalProblems(s *Status) []Problem {
 
 // membershipLevels has the findings that the summary quotes.
 var membershipLevels = map[string]string{
-	finding.OpenNode: Fault, finding.KeysNotInForce: Fault, finding.MissingEngineKey: Fault, finding.NotJoined: Warning,
+	finding.KeysNotInForce: Fault, finding.MissingEngineKey: Fault, finding.NotJoined: Warning,
 }
 
 func memberProblems(s *Status) []Problem {

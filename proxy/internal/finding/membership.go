@@ -14,14 +14,10 @@ import (
 
 // Membership is what a node tells the findings about its place in the cluster. The zero value is a full member's.
 type Membership struct {
-	// OpenNodes serve every client, although another node requires API keys.
-	OpenNodes []string
 	// KeysConflict is set if a source's keys file has not been in force for a while.
 	KeysConflict KeysConflict
 	// JoinFailure is set if the node has long failed to reach --join, and has never had a peer.
 	JoinFailure state.JoinFailure
-	// AwaitsKeys says that the node serves backends of its own to every client, and would take its keys from a peer.
-	AwaitsKeys bool
 	// Orphans are what the node has learned from nodes that are gone.
 	Orphans []Orphan
 	// Refused are the cluster's settings and tenants that are not in force here.
@@ -63,24 +59,8 @@ type RefusedRules struct{ What, Source, Error string }
 
 func membershipFaults(f *Fleet) []Finding {
 	m := &f.Settings.Membership
-	return slices.Concat(openNodes(m), revokedKeys(&m.KeysConflict), differingKeys(&m.KeysConflict),
+	return slices.Concat(revokedKeys(&m.KeysConflict), differingKeys(&m.KeysConflict),
 		unjoinedNode(f.Node, m), refusedRules(f.Node, m), missingEngineKey(f.Node, m), orphans(f.Node, m))
-}
-
-func openNodes(m *Membership) []Finding {
-	if len(m.OpenNodes) == 0 {
-		return nil
-	}
-	verb := "serves"
-	if len(m.OpenNodes) > 1 {
-		verb = "serve"
-	}
-	return []Finding{{
-		Kind:    OpenNode,
-		Problem: fmt.Sprintf("%s %s every client without an API key, while other nodes require keys.", listSome(m.OpenNodes), verb),
-		Cost:    "Anyone who reaches such a node gets past the keys, limits and salts of all tenants.",
-		Advice:  "Give each such node keys_file, or restart it with learn_settings: true. If it is open on purpose, restart it with learn_settings: false.",
-	}}
 }
 
 // differingKeys has one finding for all sources with other tenants than the cluster's.
@@ -126,14 +106,10 @@ func unjoinedNode(node string, m *Membership) []Finding {
 	if m.JoinFailure.Address == "" {
 		return nil
 	}
-	open := ""
-	if m.AwaitsKeys {
-		open = ", and serves every client without an API key"
-	}
 	return []Finding{{
 		Kind:    NotJoined,
-		Problem: fmt.Sprintf("%s has never reached a node of its --join%s. The last error, at %s: %s.", node, open, m.JoinFailure.Address, m.JoinFailure.Error),
-		Cost:    "It serves alone, with its own limits, queue and block map, and knows nothing of its cluster's drains and keys.",
+		Problem: fmt.Sprintf("%s has never reached a node of its --join. The last error, at %s: %s.", node, m.JoinFailure.Address, m.JoinFailure.Error),
+		Cost:    "It is alone, with its own limits, queue and block map, and knows nothing of its cluster's drains and keys.",
 		Advice:  "Start the other nodes, check that the address has their gossip port, and let TCP and UDP through to it. The node keeps trying.",
 	}}
 }

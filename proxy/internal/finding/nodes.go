@@ -150,7 +150,7 @@ func describeRefusal(flag string, r backendstats.FileRefusal) Finding {
 	switch {
 	case r.DropsKeys:
 		f.Problem = fmt.Sprintf("refused the latest changes from %s, which remove keys_file.", flag)
-		f.Cost = "Keys are still checked, but after a restart every client would be served without one."
+		f.Cost = "Keys are still checked, but after a restart every client would be served without one, unless a peer has keys."
 		f.Advice = "Restore keys_file. Restart only if you mean to switch API keys off."
 	case len(r.NeedRestart) > 0:
 		f.Problem = fmt.Sprintf("valid changes from %s, which need a restart: %s.", flag, listSome(r.NeedRestart))

@@ -42,7 +42,6 @@ const (
 	NodesDiffer         = "nodes_differ"
 	SlowNode            = "slow_node"
 	UnknownModel        = "unknown_model"
-	OpenNode            = "open_node"
 	KeysNotInForce      = "keys_not_in_force"
 	NotJoined           = "not_joined"
 	RefusedSettings     = "refused_settings"
@@ -78,7 +77,6 @@ const (
 // rules is in the order in which status lists the findings.
 var rules = []rule{
 	{membershipFaults, []kind{
-		{OpenNode, "KVCAOpenNode"},
 		{KeysNotInForce, commonAlert},
 		{NotJoined, commonAlert},
 		{RefusedSettings, commonAlert},

@@ -262,11 +262,6 @@ func TestStatusNamesANodeThatHasNeverReachedItsJoin(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		w.wantIn("the summary", b.status().Summary.Text, "Warning: b has never reached", w.network.Host("a").IP().String()+":7946", "refused")
 		alone.wantWell()
-		w.seeds = []string{"nowhere"}
-		learner := w.startReady("c", settings{"backend": file["backend"], "learn_settings": true})
-		time.Sleep(30 * time.Second)
-		w.wantIn("the summary of a node that would learn keys", learner.status().Summary.Text, "serves every client without an API key")
-		w.seeds = []string{"a", "b"}
 
 		w.startReady("a", file).leave()
 		time.Sleep(time.Minute)

@@ -167,7 +167,7 @@ func TestGossipTellsOfKeysWhileTheLinkIsBlocked(t *testing.T) {
 		file := settings{"backend": w.engines("e1")}
 		w.startReady("a", file)
 		began := time.Now()
-		b := w.startOn("b", settings{"backend": file["backend"], "learn_settings": true},
+		b := w.startOn("b", settings{"backend": file["backend"]},
 			func(network node.Network, s *config.Settings, log *slog.Logger) (*node.Node, error) {
 				return node.NewOn(withoutLinks{network.(simtest.NodeNetwork)}, s, log)
 			})
@@ -202,41 +202,6 @@ func TestSlowUploadDoesNotOutwaitTheKeys(t *testing.T) {
 		}
 		body.Close()
 		b.wantChat("acme", "m", 200)
-	})
-}
-
-func TestOpenNodeBesideKeysIsAFaultEverywhereUnlessItIsMeant(t *testing.T) {
-	inWorld(t, 6, func(w *world) {
-		backends := w.engines("e1")
-		a := w.startReady("a", settings{"backend": backends, "keys_file": w.keys("acme")})
-		b := w.startReady("b", settings{"backend": backends})
-		c := w.startReady("c", nil)
-		time.Sleep(10 * time.Second)
-		b.wantChat("", "m", 200)
-		c.wantChat("", "m", 401)
-		for _, g := range []*gateway{a, b, c} {
-			w.wantIn("the summary of "+g.name, g.status().Summary.Text, "Fault: b serves every client without an API key")
-		}
-		w.wantIn("the open node's log", b.log.String(), "kind=open_node")
-
-		for _, restart := range []struct {
-			own     settings
-			keyless int
-		}{
-			{settings{"backend": backends, "learn_settings": false}, 200},
-			{settings{"learn_settings": false}, 200},
-			{settings{"backend": backends, "learn_settings": true}, 401},
-		} {
-			b.leave()
-			b = w.start("b", restart.own)
-			b.wantChat("", "m", restart.keyless)
-			time.Sleep(10 * time.Second)
-			for _, g := range []*gateway{a, b, c} {
-				if problem := g.finding("open_node"); problem != "" {
-					t.Errorf("with %v, %s says: %s", restart.own, g.name, problem)
-				}
-			}
-		}
 	})
 }
 

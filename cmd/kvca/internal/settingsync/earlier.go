@@ -60,10 +60,10 @@ func (v *version) asCandidate(doc *document, before *candidate) *candidate {
 // versionOf returns what nodes of 0.11.0 are offered, or nil: this node's own document, or else the one that it has learned. s.mu is held.
 func (s *Service) versionOf(kind Kind) *version {
 	k := &s.kinds[kind]
-	if own := k.own; own != nil && (s.cfg.Apply == nil || k.inForce != nil && k.inForce.Digest == own.Digest) {
+	if own := k.own; own != nil && (!s.cfg.Learns[kind] || k.inForce != nil && k.inForce.Digest == own.Digest) {
 		return &version{blob: own.blob, Source: own.node, Boot: own.boot, Rank: earlierRankOf(own.rank), Stamp: own.stamp, IsOriginal: true}
 	}
-	if d := k.inForce; d != nil && s.cfg.Apply != nil {
+	if d := k.inForce; d != nil && s.cfg.Learns[kind] {
 		return &version{blob: d.blob, Source: d.Source, Rank: earlierRankOf(d.Rank), Stamp: d.Stamp}
 	}
 	return nil

@@ -28,8 +28,10 @@ type Config struct {
 	Boot uint64
 	// Secret encrypts the tenants and the histories. It must be the same on all nodes, and unknown to event agents.
 	Secret []byte
-	// Apply puts a document in force. It is nil for a node that learns nothing. It is called on Run's goroutine, whenever the document or
-	// its source changes. Tenants come without the revoked keys. An error shows in State, and the document is handed on all the same.
+	// Learns says which kinds of document the node takes from its cluster.
+	Learns [kinds]bool
+	// Apply puts such a document in force. It is called on Run's goroutine, whenever the document or its source changes. Tenants come
+	// without the revoked keys. An error shows in State, and the document is handed on all the same.
 	Apply func(kind Kind, source string, text []byte) error
 }
 
@@ -312,7 +314,7 @@ func (s *Service) decide(kind Kind) (isDone bool) {
 	s.passOverOthers(kind)
 	switch {
 	case k.inForce.Source == s.cfg.Node:
-	case s.cfg.Apply != nil:
+	case s.cfg.Learns[kind]:
 		k.inForce.Support = byLearner
 	default:
 		k.inForce.Support = max(k.inForce.Support, byPeer)
@@ -397,7 +399,7 @@ func (s *Service) applyInForce(kind Kind) {
 	}
 	next.revokedLabels = s.labelKeys(k.document, next.revoked)
 	k.applied = next
-	if s.cfg.Apply == nil {
+	if !s.cfg.Learns[kind] {
 		return
 	}
 	text := k.document.text
@@ -484,7 +486,7 @@ func (s *Service) ownReport(kind Kind) report {
 	k := &s.kinds[kind]
 	r := report{
 		InForce: k.inForce, History: k.sealedHistory.blob, IsUndecided: k.own != nil && !k.hasDecided,
-		SeesSource: s.seesSource(kind), Learns: s.cfg.Apply != nil && k.own == nil,
+		SeesSource: s.seesSource(kind), Learns: s.cfg.Learns[kind] && k.own == nil,
 	}
 	if own, isSource := s.ownSource(kind); isSource {
 		r.Own = own.digest

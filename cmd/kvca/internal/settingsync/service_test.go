@@ -31,6 +31,7 @@ type testNode struct {
 func (n *testNode) NewServices() []cluster.Service {
 	cfg := Config{Node: n.Name, Boot: uint64(time.Now().UnixNano())}
 	if n.Name != "n0" {
+		cfg.Learns = [kinds]bool{true, true}
 		cfg.Apply = func(kind Kind, _ string, text []byte) error {
 			n.mu.Lock()
 			defer n.mu.Unlock()
@@ -168,7 +169,7 @@ func TestTenantsAreOfNoUseWithoutTheSecret(t *testing.T) {
 	if _, err := agent.open(sealed); err == nil {
 		t.Error("another secret opens them")
 	}
-	learner := New(Config{Secret: []byte("hash key"), Apply: func(Kind, string, []byte) error { return nil }})
+	learner := New(Config{Secret: []byte("hash key"), Learns: [kinds]bool{true, true}, Apply: func(Kind, string, []byte) error { return nil }})
 	for _, forged := range [][]byte{agent.seal(text), text, nil} {
 		if learner.apply(Tenants, appliedDocument{}, forged) == nil {
 			t.Errorf("%q is put in force", forged)

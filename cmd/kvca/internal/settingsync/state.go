@@ -22,7 +22,7 @@ func (s *Service) State(kind Kind) State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := &s.kinds[kind]
-	if s.cfg.Apply == nil || k.inForce == nil || k.applied.source == s.cfg.Node && k.orphaned.IsZero() {
+	if !s.cfg.Learns[kind] || k.inForce == nil || k.applied.source == s.cfg.Node && k.orphaned.IsZero() {
 		return State{}
 	}
 	return State{Source: k.applied.source, Err: k.err, Orphaned: k.orphaned}
@@ -64,7 +64,7 @@ func (s *Service) IsCurrent() bool {
 	defer s.mu.Unlock()
 	for peer := range s.offeringPeers() {
 		for kind := range Kind(kinds) {
-			if d := s.kinds[kind].inForce; s.cfg.Apply != nil && peer.report(kind).IsUndecided && (d == nil || d.Yields) {
+			if d := s.kinds[kind].inForce; s.cfg.Learns[kind] && peer.report(kind).IsUndecided && (d == nil || d.Yields) {
 				return false
 			}
 		}
@@ -152,7 +152,7 @@ func (s *Service) TenantsConflict() (c Conflict) {
 	}
 	c.Differing = slices.DeleteFunc(s.liveSources(Tenants), func(live Source) bool { return live.digest == k.inForce.Digest })
 	holder, isLive := s.liveHolder(Tenants)
-	isLearned := s.cfg.Apply != nil && k.own == nil
+	isLearned := s.cfg.Learns[Tenants] && k.own == nil
 	for peer := range s.offeringPeers() {
 		isLearned = isLearned || peer.report(Tenants).Learns
 	}
