@@ -348,7 +348,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has refused a changed file"
-          meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A revoked key may still work, and a restart may fail."
+          meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A restart may fail."
           action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file"
       - alert: KVCANodesDiffer

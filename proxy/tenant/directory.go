@@ -96,7 +96,7 @@ func (d *Directory) Run(ctx context.Context) {
 			return
 		}
 		if err := d.reloadVersion(files, whole); err != nil {
-			d.log.Error("changed keys file is invalid; the previous version stays in force", slog.String("error", err.Error()))
+			d.log.Error("changed keys file is invalid; the previous version stays in force, without the keys that have left the file", slog.String("error", err.Error()))
 		}
 	})
 }
@@ -119,7 +119,7 @@ func (d *Directory) reloadVersion(files []string, v filewatch.Version) error {
 }
 
 // Reload reads the file now, and logs what changed and which entries it refused. An error means
-// that the whole file was refused and nothing changed; the caller logs it.
+// that the whole file was refused, and has granted nothing; the caller logs it.
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -136,6 +136,7 @@ func (d *Directory) reload(v filewatch.Version) error {
 	d.metrics.reloaded(err)
 	d.faulty.Store(err != nil)
 	if s == nil {
+		d.revokeByRefused(before, v)
 		return err
 	}
 	d.snapshot.Store(s)
@@ -143,6 +144,21 @@ func (d *Directory) reload(v filewatch.Version) error {
 	d.logFaults(err)
 	d.warn(before, s)
 	return nil
+}
+
+// revokeByRefused ends the access that a refused version of the file no longer has. d.mu is held.
+func (d *Directory) revokeByRefused(before *snapshot, v filewatch.Version) {
+	var text []byte
+	if v.Contents != nil {
+		text = v.Contents[0]
+	}
+	if text == nil {
+		text, _ = filewatch.Read(d.path, maxRefusedBytes) // a missing file changes nothing
+	}
+	if s := before.afterRefused(text); s != nil {
+		d.snapshot.Store(s)
+		d.logDifference(before, s)
+	}
 }
 
 // SwitchTo puts the tenants of another directory in force, and follows that one's file from here on. other must come
@@ -200,7 +216,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		what             string
 		before, now, max int
 	}{
-		{"bytes", before.bytes, s.bytes, maxFileBytes},
+		{"bytes", len(before.text), len(s.text), maxFileBytes},
 		{"tenants", len(before.tenants), len(s.tenants), maxTenants},
 		{"keys", len(before.keys), len(s.keys), maxKeys},
 	} {

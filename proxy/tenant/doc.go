@@ -10,8 +10,8 @@
 // its Tenant without a lock or an allocation.
 //
 // A file that is not a mapping of tenants is refused as a whole, and the previous snapshot stays.
-// Otherwise only the faulty entries are refused (see merger) and the rest takes effect. In
-// particular, removing a key's line revokes it even in a faulty entry. A request with keys of two tenants, a key of another
+// Otherwise only the faulty entries are refused (see merger) and the rest takes effect. Removing
+// a key's line revokes it in both cases (see snapshot.afterRefused). A request with keys of two tenants, a key of another
 // scheme or a key in its URL is refused, and never counts as anonymous. Likely oversights, such as a tenant without
 // a valid key, are warnings.
 //
@@ -35,7 +35,7 @@
 // # Bounds
 //
 //   - The keys file: 1 MiB, 5,000 tenants, 10,000 keys, 1,024 models a tenant, nesting of 32. A
-//     longer file is refused; surplus tenants and keys are skipped. The first 50 faults are
+//     longer file is refused, and revokes keys up to 16 MiB; surplus tenants and keys are skipped. The first 50 faults are
 //     reported.
 //   - A key: 256 bytes.
 package tenant

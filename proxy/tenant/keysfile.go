@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -28,7 +29,7 @@ type parsedFile struct {
 	anonymous  *tenantEntry   // nil for none
 	files      []string       // the keys file and the salts' files
 	salted     bool           // a salt stands in the keys file itself
-	bytes      int
+	text       []byte
 	nameLines  map[string]int // the line of each tenant's name
 	digestLine map[digest]int // the line of each key
 }
@@ -44,15 +45,16 @@ type tenantEntry struct {
 
 // listedKey is a key listed under a tenant. Duplicates are listed once.
 type listedKey struct {
-	digest digest
-	line   int
-	key    *key // nil if something else about it is faulty, such as its expiry
+	digest  digest
+	line    int
+	key     *key      // nil if something else about it is faulty, such as its expiry
+	expires time.Time // also of a faulty one; zero for none
 }
 
 // readText reads the text of the keys file at path, and the salts' files that it names.
 func readText(path string, text []byte) *parsedFile {
 	r := &parsedFile{
-		decoder: decoder{path: path}, files: []string{path}, bytes: len(text),
+		decoder: decoder{path: path}, files: []string{path}, text: text,
 		nameLines: make(map[string]int), digestLine: make(map[digest]int),
 	}
 	top, faults := document.Read(text)

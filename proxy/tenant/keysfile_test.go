@@ -53,6 +53,7 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 		{"a misspelt models widens nothing", before, "tenants:\n- {name: acme, model: [a], keys: [$k1, $k2]}\n" + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", "model: no such key"},
 		{"a faulty line of a key leaves the others", before, "tenants:\n- {name: acme, models: [a, c], keys: [$k1, sha256:12]}\n" + beta, "k1=acme[a c] k3=beta[b]", "has 2 characters"},
 		{"a key whose expiry is faulty keeps what it had", before, "tenants:\n- {name: acme, models: [a], keys: [{hash: $k1, expires: soon}, {hash: $k4, expires: soon}]}\n" + beta, "k1=acme[a] k3=beta[b]", "expires"},
+		{"a faulty key still ends sooner", before, "tenants:\n- {name: acme, models: [a], keys: [$k1, {hash: $k2, expires: 2001-01-31, nite: x}]}\n" + beta, "k1=acme[a] k3=beta[b]", "no such key"},
 		{"a note names no key", before, "tenants:\n- {name: acme, models: [a], keys: [{hash: $k1, note: $k2, expires: soon}]}\n" + beta, "k1=acme[a] k3=beta[b]", "expires"},
 		{"a mapping in place of a list", before, "tenants:\n- name: acme\n  models: [a]\n  keys: {hash: $k1}\n" + beta, "k1=acme[a] k3=beta[b]", "want a list of hashes"},
 		{"a key is moved to a faulty tenant", before, "tenants:\n- {name: acme, models: [a], keys: [$k1]}\n- {name: beta, class: 99, keys: [$k2, $k3]}\n", "k1=acme[a] k2=beta[b] k3=beta[b]", "class"},
@@ -76,14 +77,14 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 		{"a tenant takes the name of anonymous", "anonymous: {name: guests, models: [s]}\n" + before, "anonymous: {name: guests, models: [s]}\n" + before + "- {name: guests, keys: [$k4]}\n", "k1=acme[a] k2=acme[a] k3=beta[b] =guests[s]", `"guests" is already the tenant`},
 
 		{"no tenant at all, on purpose", before, "tenants: []", "", ""},
-		{"no tenant at all, by a misspelt list", before, "anonymous: {models: [s]}\ntenant:\n" + acme, "k1=acme[a] k2=acme[a] k3=beta[b]", "tenant: no such key"},
+		{"no tenant at all, by a misspelt list", before, "anonymous: {models: [s]}\ntenant:\n" + acme + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", "tenant: no such key"},
 		{"nothing but faults", before, "tenants: [acme, beta]", "k1=acme[a] k2=acme[a] k3=beta[b]", "want a mapping"},
 		{"an empty file", before, "", "k1=acme[a] k2=acme[a] k3=beta[b]", "there is no tenant"},
 		{"a file of comments", before, "# tenants:\n", "k1=acme[a] k2=acme[a] k3=beta[b]", "there is no tenant"},
 		{"a bare list of tenants", before, "tenants:\n", "k1=acme[a] k2=acme[a] k3=beta[b]", "there is no tenant"},
 		{"null", before, "null", "k1=acme[a] k2=acme[a] k3=beta[b]", "there is no tenant"},
 		{"a list", before, "- acme\n", "k1=acme[a] k2=acme[a] k3=beta[b]", "is a list: want a mapping"},
-		{"a mapping of tenants", before, "tenants: {acme: {keys: [$k1]}}", "k1=acme[a] k2=acme[a] k3=beta[b]", "want a list of tenants"},
+		{"a mapping of tenants", before, "tenants: {acme: {keys: [$k1, $k3, $k4]}}\n", "k1=acme[a] k3=beta[b]", "want a list of tenants"},
 		{"half a file", before, before[:len(before)-6], "k1=acme[a] k2=acme[a] k3=beta[b]", "invalid YAML"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -12,8 +12,8 @@ type snapshot struct {
 	anonymous *Tenant   // nil for none
 	keys      map[digest]*key
 	roster    *Roster
-	salted    bool // a salt stands in the keys file itself
-	bytes     int  // length of the keys file
+	salted    bool   // a salt stands in the keys file itself
+	text      []byte // of the keys file; nil for tenants from a peer
 }
 
 // merger builds a snapshot from a file that may have faulty entries. A faulty entry neither grants
@@ -44,7 +44,7 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 	}
 	m := &merger{
 		parsedFile: r, before: before, former: make(map[string]*Tenant), groups: make(map[string][]*tenantEntry), shared: make(map[digest]bool),
-		after: &snapshot{keys: make(map[digest]*key), salted: r.salted, bytes: r.bytes},
+		after: &snapshot{keys: make(map[digest]*key), salted: r.salted, text: r.text},
 	}
 	for _, t := range before.tenants {
 		if t != before.anonymous {
@@ -197,7 +197,7 @@ func (m *merger) addTenant(name string, group []*tenantEntry) {
 
 // chooseKey returns the definition to use for a key listed under a tenant, or nil. A key that is new to the tenant is accepted only if
 // fresh is set. That is false for a tenant that stands in the file twice. l.key is nil if the key's own entry is faulty, and its previous
-// definition then stays.
+// definition then stays, unless the entry ends it sooner.
 func (m *merger) chooseKey(name string, l listedKey, fresh bool) *key {
 	had := m.before.keys[l.digest]
 	if had != nil && had.tenant.Name != name {
@@ -206,8 +206,8 @@ func (m *merger) chooseKey(name string, l listedKey, fresh bool) *key {
 	switch {
 	case had == nil && (m.shared[l.digest] || !fresh):
 		return nil
-	case l.key == nil:
-		return had
+	case l.key == nil && had != nil:
+		return had.endingBy(l.expires)
 	}
 	return l.key
 }

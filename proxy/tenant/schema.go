@@ -170,10 +170,12 @@ func (t *Tenant) setPriority(text string) error {
 // keys reads the list of a tenant's keys. A hash in a faulty line is listed too: its
 // tenant keeps the key where it had it before.
 func (r *parsedFile) keys(e *tenantEntry, n document.Value, p position) {
-	sound := make(map[digest]*key)
+	sound, expires := make(map[digest]*key), make(map[digest]time.Time)
 	r.list(n, p, "hashes", func(n document.Value, p position) {
 		before := r.faultCount()
-		if k := r.key(n, p); r.faultCount() == before {
+		k := r.key(n, p)
+		expires[k.digest] = k.expires
+		if r.faultCount() == before {
 			sound[k.digest] = k
 		}
 	})
@@ -181,7 +183,7 @@ func (r *parsedFile) keys(e *tenantEntry, n document.Value, p position) {
 	eachHash(n, "", func(d digest, line int) {
 		if !listed[d] {
 			listed[d] = true
-			e.keys = append(e.keys, listedKey{digest: d, line: line, key: sound[d]})
+			e.keys = append(e.keys, listedKey{digest: d, line: line, key: sound[d], expires: expires[d]})
 		}
 	})
 }

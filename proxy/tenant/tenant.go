@@ -162,6 +162,16 @@ func (k *key) matches(d *digest) bool { return subtle.ConstantTimeCompare(k.dige
 // expired reports whether the key has expired.
 func (k *key) expired(now time.Time) bool { return !k.expires.IsZero() && !now.Before(k.expires) }
 
+// endingBy returns the key if it expires by then, or if that time is zero. Otherwise it returns a copy that does.
+func (k *key) endingBy(expires time.Time) *key {
+	if expires.IsZero() || k.expired(expires) {
+		return k
+	}
+	sooner := *k
+	sooner.expires = expires
+	return &sooner
+}
+
 // level is lower for a more important tenant: one of a lower class, or one with a reserve in the same class.
 // A nil tenant has the default class.
 func (t *Tenant) level() int {

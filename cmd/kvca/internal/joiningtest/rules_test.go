@@ -313,3 +313,29 @@ func TestFilesThatAJobRewritesOftenAreStillRead(t *testing.T) {
 		a.wantBackends("beside the job", "e1 e2")
 	})
 }
+
+func TestRefusedKeysFileRevokesOnAllNodes(t *testing.T) {
+	inWorld(t, 16, func(w *world) {
+		file := func(models string, tenants ...string) string {
+			text := "tenants:\n"
+			for _, name := range tenants {
+				text += fmt.Sprintf("- name: %s\n  models: %s\n  keys: [%s]\n", name, models, nodetest.KeyHash(name))
+			}
+			return w.write("keys.yaml", text)
+		}
+		a := w.startReady("a", settings{"backend": w.engines("e1"), "keys_file": file("[m]", "acme", "leaked")})
+		b := w.startReady("b", nil)
+		file("[m", "acme", "new")
+		time.Sleep(editTime)
+		for _, g := range []*gateway{a, b} {
+			g.wantChat("acme", "m", 200)
+			g.wantChat("leaked", "m", 401)
+			g.wantChat("new", "m", 401)
+		}
+		w.wantIn("the finding", a.finding("refused_file"), "--keys-file")
+		file("[m]", "acme", "leaked", "new")
+		time.Sleep(editTime)
+		b.wantChat("leaked", "m", 200)
+		b.wantChat("new", "m", 200)
+	})
+}

@@ -464,8 +464,7 @@ groups:
       action: '`kvca status` names the file, and the log each error with its line.
         `kvca config check FILE` finds the same errors before you install a file.'
       meaning: The file is invalid or needs a restart, so the node keeps its previous
-        settings, keys or certificate. A revoked key may still work, and a restart
-        may fail.
+        settings, keys or certificate. A restart may fail.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file
       summary: '{{ $labels.instance }} has refused a changed file'
     expr: kvca_findings{kind="refused_file"} > 0
