@@ -89,6 +89,12 @@ func (p *Proxy) apply(cfg Config) {
 // run or wait are still served.
 func (p *Proxy) RequireKeys(t Tenants) { p.env.SetTenants(t) }
 
+// RecheckKeys ends the requests that wait for a backend with a key which is no longer valid. Call it after a key may have ended.
+func (p *Proxy) RecheckKeys() {
+	p.env.KeyChanges.Add(1)
+	p.env.Waiting.Wake()
+}
+
 // InFlight is the number of requests that are being served.
 func (p *Proxy) InFlight() int64 { return p.intake.InFlight() }
 

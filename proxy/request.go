@@ -175,7 +175,7 @@ func (r *request) giveUp(d door, noGrant error) error {
 	switch {
 	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
 		return relay.ClientError(&r.model.prompt, noGrant)
-	case r.past.IsEmpty(), noGrant == intake.ErrClientGone:
+	case r.past.IsEmpty(), noGrant == intake.ErrClientGone, noGrant == intake.ErrRevoked:
 		return noGrant
 	}
 	r.try.ChooseFailure(noGrant)

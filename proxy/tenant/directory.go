@@ -28,7 +28,8 @@ type Directory struct {
 	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
-	faulty   atomic.Bool // the last read refused the file or an entry
+	faulty   atomic.Bool   // the last read refused the file or an entry
+	changed  chan struct{} // wakes WatchKeys
 
 	mu         sync.Mutex      // guards reloading, not requests
 	path       string          // "" for tenants from Import
@@ -43,7 +44,7 @@ type Directory struct {
 // that is wrong with the file, one error for each fault, with the line where it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics()}
+	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics(), changed: make(chan struct{}, 1)}
 	s, err := d.read(nil, filewatch.Version{})
 	if s == nil {
 		return nil, err
@@ -139,8 +140,7 @@ func (d *Directory) reload(v filewatch.Version) error {
 		d.revokeByRefused(before, v)
 		return err
 	}
-	d.snapshot.Store(s)
-	d.logDifference(before, s)
+	d.putInForce(s)
 	d.logFaults(err)
 	d.warn(before, s)
 	return nil
@@ -156,8 +156,7 @@ func (d *Directory) revokeByRefused(before *snapshot, v filewatch.Version) {
 		text, _ = filewatch.Read(d.path, maxRefusedBytes) // a missing file changes nothing
 	}
 	if s := before.afterRefused(text); s != nil {
-		d.snapshot.Store(s)
-		d.logDifference(before, s)
+		d.putInForce(s)
 	}
 }
 
@@ -172,8 +171,41 @@ func (d *Directory) SwitchTo(other *Directory) {
 	d.used = other.used
 	d.faulty.Store(other.HasFaults())
 	d.faultLines = other.faultLines
-	next := other.snapshot.Load()
-	d.logDifference(d.snapshot.Swap(next), next)
+	d.putInForce(other.snapshot.Load())
+}
+
+// putInForce replaces the snapshot. d.mu is held.
+func (d *Directory) putInForce(s *snapshot) {
+	d.logDifference(d.snapshot.Swap(s), s)
+	state.Wake(d.changed)
+}
+
+// WatchKeys calls mayHaveEnded after each change of the tenants, and whenever a key expires, until ctx ends. A directory has one watcher.
+func (d *Directory) WatchKeys(ctx context.Context, mayHaveEnded func()) {
+	for since := d.now(); ; {
+		var expiry <-chan time.Time
+		if next := d.snapshot.Load().nextExpiry(since); !next.IsZero() {
+			expiry = time.After(next.Sub(d.now()))
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.changed:
+		case <-expiry:
+		}
+		since = d.now()
+		mayHaveEnded()
+	}
+}
+
+// nextExpiry returns when the first key expires that was valid at a time, or the zero time.
+func (s *snapshot) nextExpiry(since time.Time) (next time.Time) {
+	for _, k := range s.keys {
+		if k.expires.After(since) && (next.IsZero() || k.expires.Before(next)) {
+			next = k.expires
+		}
+	}
+	return next
 }
 
 // logFaults logs what was refused of a file that is in force.

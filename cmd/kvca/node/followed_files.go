@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"kvca/cmd/kvca/config"
@@ -94,10 +95,13 @@ func (k *keysFile) reload() error {
 	return nil
 }
 
-// follow follows the keys file from when there is one, until ctx ends.
-func (k *keysFile) follow(ctx context.Context) {
+// follow follows the keys file from when there is one, until ctx ends. It calls recheck whenever a key may have ended.
+func (k *keysFile) follow(ctx context.Context, recheck func()) {
 	select {
 	case <-k.isSet:
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		watching.Go(func() { k.Load().WatchKeys(ctx, recheck) })
 		k.Load().Run(ctx)
 	case <-ctx.Done():
 	}

@@ -50,7 +50,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}
-	work.Go(func() { n.tenants.follow(background) })
+	work.Go(func() { n.tenants.follow(background, n.proxy.RecheckKeys) })
 	work.Go(func() { n.warnQueueProblem(background) })
 	for _, follow := range n.files.watchers {
 		work.Go(func() { follow(background) })

@@ -92,8 +92,10 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	t, err := b.call.Env.Waiting.Take(ctx, queueEntry{b}, needs, &w.current)
 	b.call.Record.Queued += w.current.Waited() - before
 	b.call.Record.Held = w.current.Held()
-	if err == waiting.ErrLeave && !b.prompt.IsAborted() {
-		return nil, err // the wait goes on at the next model
+	if err == waiting.ErrLeave {
+		if err = b.whyEnded(); err == nil {
+			return nil, waiting.ErrLeave // the wait goes on at the next model
+		}
 	}
 	b.call.Account.EndWait()
 	if err != nil {
@@ -103,6 +105,17 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	t.Charge(b.reservation.Ticket.Units()) // in place of the estimate with which the request has waited
 	b.reservation.use = t
 	return &b.reservation, nil
+}
+
+// whyEnded returns the error of a request that no backend may get any more, or nil.
+func (b *Booker) whyEnded() error {
+	switch {
+	case b.prompt.IsAborted():
+		return prompt.ErrAborted
+	case b.call.IsRevoked():
+		return intake.ErrRevoked
+	}
+	return nil
 }
 
 func (b *Booker) needsRoom() bool {
@@ -273,7 +286,7 @@ func (e queueEntry) Candidates() (*router.Request, []*router.Backend) {
 }
 
 func (e queueEntry) MustLeave() bool {
-	return e.booker.prompt.IsAborted() || e.booker.candidates.PrefersOtherModel()
+	return e.booker.whyEnded() != nil || e.booker.candidates.PrefersOtherModel()
 }
 
 // Waiter puts a retry first, since the request has had its turn already.
@@ -306,6 +319,9 @@ func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 		b.owesRetryCount = false
 		node.Metrics.Retries.Inc()
 	}
+	if b.call.IsRevoked() { // the lookup may send the prompt to an engine's tokenizer
+		return intake.ErrRevoked
+	}
 	b.lookupKVIndex()
 	q.Detail = q.Detail || node.Logger.Enabled(ctx, slog.LevelDebug) || node.WantsDetail != nil && node.WantsDetail()
 	q.NeedsSlot = terms.NeedsSlot
@@ -314,6 +330,9 @@ func (e queueEntry) Book(ctx context.Context, terms waiting.Terms) error {
 	q.Waited = time.Since(b.prompt.ParsedAt)
 	defer func() { q.Grant = nil }()
 	node.Pool.AwaitReplacement(ctx, q.Model)
+	if err := b.whyEnded(); err != nil { // both steps may have waited
+		return err
+	}
 	b.candidates.ReadPreferred()
 	return b.reserve(ctx)
 }
@@ -323,8 +342,6 @@ func (b *Booker) queueError(ctx context.Context, err error) error {
 	q := &b.prompt.Request
 	isFull, isLate := errors.Is(err, queue.ErrFull), errors.Is(err, queue.ErrWaited)
 	switch {
-	case err == waiting.ErrLeave: // and not for another model
-		return prompt.ErrAborted
 	case errors.Is(err, ctx.Err()):
 		return intake.ErrClientGone
 	case (isFull || isLate) && q.Pin == nil && b.call.Env.Waiting.AwaitsEngine(q.Model):

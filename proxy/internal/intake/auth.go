@@ -41,9 +41,11 @@ type Caller struct {
 	// Permit is the request's part in the tenant's limits, over all of its models.
 	Permit tenant.Permit
 
-	// Of a WebSocket:
-	Keys         http.Header // the key headers, to check them again while it is open
-	Subprotocols []string    // the subprotocols, keys included
+	// Subprotocols are those of a WebSocket, keys included.
+	Subprotocols []string
+
+	// sentKeys has the values of KeyHeaders, to check them again.
+	sentKeys [len(tenant.KeyHeaders)][]string
 }
 
 // Name is the tenant's name, "" without one.
@@ -77,14 +79,9 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
 		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
 	cl.Tenant, cl.Trusted = t, t.Trusted
-	for _, name := range KeyHeaders {
-		values := c.Request.Header[name]
-		if cl.HasKey = cl.HasKey || values != nil; c.Endpoint.Socket && values != nil {
-			if cl.Keys == nil {
-				cl.Keys = make(http.Header, 1)
-			}
-			cl.Keys[name] = values
-		}
+	for i, name := range KeyHeaders {
+		cl.sentKeys[i] = c.Request.Header[name]
+		cl.HasKey = cl.HasKey || cl.sentKeys[i] != nil
 		delete(c.Request.Header, name)
 	}
 	return nil

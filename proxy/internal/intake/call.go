@@ -88,6 +88,7 @@ type Call struct {
 
 	Service *Service
 
+	keyChanges      uint64 // Env.KeyChanges when the key was last found valid
 	heldID          string // see ClaimBodyID
 	hasSocketPermit bool   // the call counts toward Config.MaxSockets
 }
@@ -110,6 +111,7 @@ func (call *Call) Open(s *Service, cfg *setup.ActiveConfig, a Arrival) {
 	call.Client.open(cfg)
 	call.Body.budget = &s.budget
 	call.Aborts.Seen = s.env.Aborts.Last()
+	call.keyChanges = s.env.KeyChanges.Load()
 	call.Record.Record = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
 	if call.DryRun {
 		return

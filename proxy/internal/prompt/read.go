@@ -488,7 +488,7 @@ func (r *reader) identifySocket() error {
 
 // KeyStillValid reports whether the key of an open WebSocket is still valid for its model.
 func (p *Prompt) KeyStillValid() bool {
-	t, err := p.Call.Env.CurrentTenants().FindAgain(p.Call.Caller.Keys)
+	t, err := p.Call.FindTenantAgain()
 	return err == nil && t.Name == p.Call.Caller.Name() && p.Call.Env.Allows(t, p.Parsed.Model)
 }
 

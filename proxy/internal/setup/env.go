@@ -39,6 +39,8 @@ type Env struct {
 	// Aborts lists the recent abort commands, and Enforcer ends the aborted requests that engines leave running.
 	Aborts   *control.AbortLog
 	Enforcer control.Enforcer
+	// KeyChanges counts the moments at which an API key may have ended. A request checks its key again only after one.
+	KeyChanges atomic.Uint64
 
 	laterTenants atomic.Pointer[Tenants] // nil until SetTenants
 }

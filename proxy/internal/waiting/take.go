@@ -29,7 +29,7 @@ import (
 type Request interface {
 	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
 	Candidates() (*router.Request, []*router.Backend)
-	// MustLeave reports whether the request waits in vain, because it is aborted or another model should serve it.
+	// MustLeave reports whether the request waits in vain, because it has ended or another model should serve it.
 	MustLeave() bool
 	// CrowdsBodyBudget reports whether keeping the request's body for long may leave others no room.
 	CrowdsBodyBudget() bool

@@ -96,6 +96,12 @@ func (w *world) keysOf(node string, tenants ...string) string {
 	return w.write(node+"keys.yaml", settings{"tenants": list})
 }
 
+// With these words in a chat, an engine takes slowTime, or answers 503.
+const (
+	slowly, inVain = "slowly", "in vain"
+	slowTime       = 15 * time.Second
+)
+
 // engine starts a fake engine, and returns its entry in a list of backends. It refuses requests without its key, if it has one.
 func (w *world) engine(id, model, key string) settings {
 	server := &http.Server{Handler: http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
@@ -110,6 +116,13 @@ func (w *world) engine(id, model, key string) settings {
 			w.mu.Lock()
 			w.visits = append(w.visits, visit{id, string(body)})
 			w.mu.Unlock()
+			if strings.Contains(string(body), slowly) {
+				time.Sleep(slowTime)
+			}
+			if strings.Contains(string(body), inVain) {
+				http.Error(out, "overloaded", http.StatusServiceUnavailable)
+				return
+			}
 			out.Header().Set("Content-Type", "application/json")
 			io.WriteString(out, `{"choices":[{"message":{"content":"ok"},"finish_reason":"stop"}],"usage":{"prompt_tokens":5,"completion_tokens":1}}`)
 		default:
