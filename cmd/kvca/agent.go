@@ -143,7 +143,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 	watch := func(context.Context) {}
 	switch {
 	case s.SecretFile != "":
-		source, err := secret.Open(filewatch.New(secret.MaxFileBytes, s.SecretFile), log)
+		source, err := secret.Open(config.NewClusterSecretFile(s.SecretFile), log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
 		}

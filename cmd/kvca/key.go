@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/proxy/document"
 	"kvca/proxy/tenant"
 )
 
@@ -92,6 +93,9 @@ func hashKey(c *cli.Context) (string, error) {
 		return "", fmt.Errorf("read the key from standard input: %w", err)
 	}
 	plain := strings.TrimRight(line, "\r\n")
+	if err := document.CheckSecret(plain); err != nil {
+		return "", fmt.Errorf("standard input %w", err)
+	}
 	if err := tenant.ValidateKeyFormat(plain); err != nil {
 		return "", fmt.Errorf("standard input: %w", err)
 	}

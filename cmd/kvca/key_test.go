@@ -58,7 +58,7 @@ func TestGivenKeyIsHashedAndNotShown(t *testing.T) {
 
 func TestKeyRefusals(t *testing.T) {
 	long := strings.Repeat("k", tenant.MaxKeyBytes+1)
-	for in, want := range map[string]string{"": "0 bytes", "\n": "0 bytes", "two words of a key here": "space", "kléé": "ASCII", long: "want 1 to 256"} {
+	for in, want := range map[string]string{"": "0 bytes", "\n": "0 bytes", "two words of a key here": "space", "kléé": "ASCII", "${ACME_KEY}": "name of a variable", long: "want 1 to 256"} {
 		out, errs, code := kvca(t, in, "key", "--hash")
 		if code != 1 || out != "" || !strings.Contains(errs, want) || in != "" && in != "\n" && strings.Contains(errs, in) {
 			t.Errorf("%.20q: code %d, output %q, errors %q", in, code, out, errs)

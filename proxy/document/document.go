@@ -290,13 +290,6 @@ func withPlainSpaces(text []byte) []byte {
 	return text
 }
 
-// Secret returns the secret in a file's content, without a byte order mark or surrounding white
-// space.
-func Secret(text []byte) (string, error) {
-	text, err := Plain(text)
-	return string(bytes.TrimSpace(text)), err
-}
-
 // Faults flattens an error made by errors.Join.
 func Faults(err error) []error {
 	if err == nil {

@@ -6,8 +6,7 @@ import (
 	"slices"
 )
 
-// This file finds ${NAME} in values. Other gateways replace that by an environment variable, and KVCA does not, so a salt that is
-// written ${ACME_SALT} would be this guessable text.
+// This file finds ${NAME} in values. Other gateways replace that by an environment variable, and KVCA does not.
 
 // reference matches the beginning of ${NAME}, and of forms such as ${NAME:-default} and ${env:NAME}.
 var reference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)[}:?.-]`)
@@ -57,7 +56,7 @@ func (w *variableSearch) visit(v Value, key string) {
 // check reports whether a text refers to a variable.
 func (w *variableSearch) check(text, key string, line int) bool {
 	match := reference.FindStringSubmatch(text)
-	if match == nil {
+	if match == nil || key == "cache_salt" { // CheckSecret judges a salt
 		return false
 	}
 	at := w.position
@@ -67,7 +66,7 @@ func (w *variableSearch) check(text, key string, line int) bool {
 	if key != "" {
 		at += fmt.Sprintf(": %.64s", key)
 	}
-	warning := fmt.Sprintf("%s: ${%.64s} is taken as written, since KVCA does not expand variables: %s", at, match[1], variableAdvice(key, line > 0))
+	warning := fmt.Sprintf("%s: ${%.64s} is taken as written, since KVCA does not expand variables: %s", at, match[1], variableAdvice(line > 0))
 	if len(w.warnings) < maxVariableWarnings && !slices.Contains(w.warnings, warning) {
 		w.warnings = append(w.warnings, warning)
 	}
@@ -75,11 +74,8 @@ func (w *variableSearch) check(text, key string, line int) bool {
 }
 
 // variableAdvice says how to pass a value from outside.
-func variableAdvice(key string, isInFile bool) string {
-	switch {
-	case key == "cache_salt":
-		return "put the salt into a file, and name that in cache_salt_file"
-	case isInFile:
+func variableAdvice(isInFile bool) string {
+	if isInFile {
 		return "write the value itself, or generate the file with envsubst"
 	}
 	return `let the shell expand it, in "double quotes", or write $(NAME) in Kubernetes`

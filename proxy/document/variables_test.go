@@ -7,12 +7,12 @@ import (
 
 func TestVariablesAreWarnedOfWhereverTheyStand(t *testing.T) {
 	for text, want := range map[string]string{
-		"tenants:\n- cache_salt: secret${SALT}\n":    "f:2: cache_salt: ${SALT} is taken as written, since KVCA does not expand variables: put the salt into a file",
+		"tenants:\n- cache_salt: secret${SALT}\n":    "",
 		"models: [a, \"${MODEL:-secret}\"]\n":        "f:1: models: ${MODEL} is taken as written, since KVCA does not expand variables: write the value itself",
 		"alias:\n  ${NAME}: m\n":                     "f:2: alias: ${NAME}",
 		"- url: http://gpu-1\n  zone: ${env:ZONE}\n": "f:2: zone: ${env}",
 		"zone: a # or ${ZONE}\n":                     "",
-		"cache_salt: a$b{c}${\n":                     "",
+		"zone: a$b{c}${\n":                           "",
 	} {
 		got := strings.Join(FileVariableWarnings("f", []byte(text)), "\n")
 		if !strings.HasPrefix(got, want) || (got == "") != (want == "") || strings.Contains(got, "secret") {

@@ -221,8 +221,8 @@ func TestOpenFileIsWarnedOf(t *testing.T) {
 }
 
 func TestVariableInTheKeysFileIsLogged(t *testing.T) {
-	_, log := openLogged(t, "anonymous:\n  cache_salt: ${SALT}\n")
-	if got := log.take(); !strings.Contains(got, "cache_salt: ${SALT} is taken as written") {
+	_, log := openLogged(t, "anonymous:\n  models: [\"${MODEL}\"]\n")
+	if got := log.take(); !strings.Contains(got, "models: ${MODEL} is taken as written") {
 		t.Errorf("logged %q", got)
 	}
 }

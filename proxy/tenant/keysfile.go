@@ -161,7 +161,7 @@ func checkSalt(salt string) error {
 	if !utf8.ValidString(salt) || strings.IndexFunc(salt, unicode.IsControl) >= 0 {
 		return fmt.Errorf("holds a salt with non-text bytes: want one line of it, such as `openssl rand -hex 32` prints")
 	}
-	return nil
+	return document.CheckSecret(salt)
 }
 
 // permissionProblem describes unsafe permissions of the file, or returns "".

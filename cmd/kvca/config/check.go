@@ -388,6 +388,9 @@ func (s *Settings) setHashKey(name string) error {
 		return fmt.Errorf("%q %w", name, err)
 	}
 	digits, err := document.Secret(text)
+	if err := document.CheckSecret(digits); err != nil { // ${KVCA_HASH_KEY} has 16 bytes
+		return fmt.Errorf("%q %w", name, err)
+	}
 	key, broken := chain.ParseKey(digits)
 	if err = cmp.Or(err, broken); err != nil && len(text) == 16 {
 		key, err = chain.ParseKey(hex.EncodeToString(text))

@@ -55,7 +55,7 @@ func (s *Settings) clusterOptions() []*Option {
 				if err := CheckSecretFile(v); err != nil {
 					return err
 				}
-				_, err := secret.Open(filewatch.New(secret.MaxFileBytes, v), slog.New(slog.DiscardHandler))
+				_, err := secret.Open(NewClusterSecretFile(v), slog.New(slog.DiscardHandler))
 				return err
 			}).defaultNote("none"),
 		newOption("cluster-cert", "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca").
@@ -108,7 +108,14 @@ func ParseAgents(content []byte) (agent.Credentials, error) {
 	if err != nil {
 		return agent.Credentials{}, err
 	}
-	return agent.ReadCredentials(bytes.NewReader(text))
+	agents, err := agent.ReadCredentials(bytes.NewReader(text))
+	for _, name := range agents.Names() {
+		token, _ := agents.Token(name)
+		if err := document.CheckSecret(string(token)); err != nil {
+			return agent.Credentials{}, fmt.Errorf("the token of %s %w", name, err)
+		}
+	}
+	return agents, err
 }
 
 // Cluster holds the settings for gossip, links and agents.

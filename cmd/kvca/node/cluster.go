@@ -157,7 +157,7 @@ func (p *peers) askRequests(ctx context.Context, query []byte) map[string][]byte
 func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 	c := &n.settings.Cluster
 	if c.SecretFile != "" {
-		file := filewatch.New(secret.MaxFileBytes, c.SecretFile)
+		file := config.NewClusterSecretFile(c.SecretFile)
 		n.files.secrets = append(n.files.secrets, secretFile{"cluster-secret-file", file.Refused})
 		source, err := secret.Open(file, n.log)
 		if err != nil {

@@ -47,6 +47,9 @@ func parseKeys(paths []string, contents [][]byte) (*Keys, error) {
 		if !httpguts.ValidHeaderFieldValue(key) {
 			return nil, fmt.Errorf("%q holds a control character: want a key that fits into a header", paths[0])
 		}
+		if err := document.CheckSecret(key); err != nil {
+			return nil, fmt.Errorf("%q %w", paths[0], err)
+		}
 		if key != "" {
 			keys = append(keys, key)
 		}

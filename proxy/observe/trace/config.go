@@ -14,6 +14,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/net/http/httpguts"
+
+	"kvca/proxy/document"
 )
 
 // Config says where spans go.
@@ -63,6 +65,9 @@ func parseHeaders(text []byte) (map[string]string, error) {
 		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 		if !ok || !validHeader(name, value) {
 			return nil, fmt.Errorf("headers file, line %d: expected NAME: VALUE", i+1)
+		}
+		if err := document.CheckSecret(value); err != nil {
+			return nil, fmt.Errorf("headers file, line %d %w", i+1, err)
 		}
 		headers[name] = value
 	}
@@ -182,6 +187,10 @@ func (e *environment) readHeaders() {
 		value, err := url.PathUnescape(strings.TrimSpace(value))
 		if name = strings.TrimSpace(name); !ok || err != nil || !validHeader(name, value) {
 			e.fault("%s: expected NAME=VALUE pairs separated by commas", from)
+			return
+		}
+		if err := document.CheckSecret(value); err != nil {
+			e.fault("%s: %s %v", from, name, err)
 			return
 		}
 		headers.Set(name, value)
