@@ -154,7 +154,7 @@ func (n *Node) args() []string {
 		args = append(args, "--backend", BackendID(i)+"="+b)
 	}
 	if n.inNamespace() {
-		args = append(args, "--admin-token-file", n.tokenFile())
+		args = append(args, "--admin-token-file", n.tokenFile(), "--insecure-cluster") // only the namespaces reach these ports
 	}
 	return append(append(args, c.Flags...), n.Flags...)
 }

@@ -306,25 +306,19 @@ func (c *Cluster) closePorts() {
 	}
 }
 
-// warnOpenClusterPorts warns about cluster ports without a secret. On loopback it warns only if they
-// bypass an admin token or API keys.
+// warnOpenClusterPorts warns if programs of this host can get past an admin token or API keys through the cluster's ports.
 func (s *Settings) warnOpenClusterPorts() {
-	c, guards := &s.Cluster, s.credentialNames()
-	if c.Gossip == "" || c.AgentsOnly || c.SecretFile != "" || !c.onNetwork() && guards == "" {
-		return
+	var addresses []string
+	for _, port := range s.Cluster.portsWithoutSecret() {
+		if !IsLoopback(port.address) {
+			return // a fault already
+		}
+		addresses = append(addresses, port.address)
 	}
-	what, ports := "the cluster's ports are", c.Gossip+" and "+c.Link
-	if c.CertFile != "" {
-		what, ports = "gossip is", c.Gossip
+	if guards := s.credentialNames(); guards != "" && len(addresses) > 0 {
+		s.warn("the cluster has no secret: any program of this host that connects to %s can pose as a node, change backends and read prompts without %s; set --cluster-secret-file",
+			strings.Join(addresses, " and "), guards)
 	}
-	who, harm := "whoever reaches "+ports, "can pose as a node"
-	if !c.onNetwork() {
-		who = "any program of this host that connects to " + ports
-	}
-	if guards != "" {
-		harm += ", change backends and read prompts without " + guards
-	}
-	s.warn("%s neither encrypted nor authenticated: %s %s; set --cluster-secret-file", what, who, harm)
 }
 
 // credentialNames names the configured credentials, or returns "".

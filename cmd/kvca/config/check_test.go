@@ -77,7 +77,7 @@ func TestClusterPortsThatLeadPastOtherGuardsAreWarnedOf(t *testing.T) {
 		want  string
 	}{
 		{map[string][]string{"admin-token-file": {token}, "join": {"127.0.0.1:7956"}}, "any program of this host that connects to 127.0.0.1:7946 and 127.0.0.1:7947 can pose as a node, change backends and read prompts without the admin API's token; set --cluster-secret-file"},
-		{map[string][]string{"keys-file": {keys}, "gossip": {"10.0.0.5:7946"}}, "whoever reaches 10.0.0.5:7946 and 127.0.0.1:7947 can pose as a node, change backends and read prompts without an API key; set --cluster-secret-file"},
+		{map[string][]string{"keys-file": {keys}, "gossip": {"10.0.0.5:7946"}, "insecure-cluster": {"true"}}, ""},
 		{map[string][]string{"admin-token-file": {token}, "keys-file": {keys}, "join": {"127.0.0.1:7956"}, "cluster-secret-file": {secret}}, ""},
 		{map[string][]string{"admin-token-file": {token}, "keys-file": {keys}}, ""},
 		{map[string][]string{"join": {"127.0.0.1:7956"}}, ""},

@@ -19,7 +19,7 @@ var (
 	// compared.
 	hostOptions = []string{
 		"listen", "admin", "admin-", "trusted-listen", "picker", "picker-tls-", "tls-", "node-name", "zone",
-		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "hash-key-file",
+		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file",
 		"body-budget", "max-client-connections", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
 		"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",
 	}

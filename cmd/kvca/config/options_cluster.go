@@ -57,7 +57,9 @@ func (s *Settings) clusterOptions() []*Option {
 				}
 				_, err := secret.Open(NewClusterSecretFile(v), slog.New(slog.DiscardHandler))
 				return err
-			}).defaultNote("none"),
+			}).defaultNote("none, which only loopback ports may have"),
+		newOption("insecure-cluster", "open the cluster's ports without a secret; whatever reaches them can join, change backends and read prompts").
+			toggle(&s.Cluster.insecure),
 		newOption("cluster-cert", "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca").
 			text("FILE", &s.Cluster.CertFile, checkFile).defaultNote("derived from the secret"),
 		newOption("cluster-key", "private key of --cluster-cert").
@@ -131,6 +133,7 @@ type Cluster struct {
 	SecretFile                string
 	AgentsFile                string
 	CertFile, KeyFile, CAFile string
+	insecure                  bool // the operator wants ports without a secret
 
 	learn           *bool // nil if not given
 	learnSettings   *bool // nil until it is given, or kept from the start
@@ -168,7 +171,26 @@ func (c *Cluster) finish() (faults state.Faults) {
 			faults.Add("cluster_cert: %w", err)
 		}
 	}
+	for _, port := range c.portsWithoutSecret() {
+		if !IsLoopback(port.address) {
+			faults.Add("%s: other hosts reach %q, and could join the cluster and read prompts: want --cluster-secret-file with the same file on all nodes "+
+				"(head -c 32 /dev/urandom | base64 > cluster.secret), or --insecure-cluster", port.key, port.address)
+			break
+		}
+	}
 	return append(faults, c.checkReachable()...)
+}
+
+// portsWithoutSecret returns the ports at which any program can pose as a node, unless the operator has asked for that. Certificates protect
+// only the link.
+func (c *Cluster) portsWithoutSecret() []boundAddress {
+	switch {
+	case c.Gossip == "" || c.AgentsOnly || c.SecretFile != "" || c.insecure:
+		return nil
+	case c.CertFile != "":
+		return []boundAddress{{"gossip", c.Gossip}}
+	}
+	return []boundAddress{{"gossip", c.Gossip}, {"link", c.Link}}
 }
 
 // checkReachable refuses addresses that peers could not reach this node by.
@@ -182,11 +204,6 @@ func (c *Cluster) checkReachable() (faults state.Faults) {
 		}
 	}
 	return faults
-}
-
-// onNetwork reports whether other hosts can reach the cluster's ports.
-func (c *Cluster) onNetwork() bool {
-	return c.Gossip != "" && !(IsLoopback(c.Gossip) && IsLoopback(c.Link))
 }
 
 // firstRemote returns the first address with a non-loopback IP, or "".

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -42,8 +43,8 @@ func TestClusterSettingsThatWork(t *testing.T) {
 		"any ports":                   {"gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}},
 		"this host joins itself":      {"join": {"127.0.0.1:7956", "localhost:7966"}},
 		"a name that may be anywhere": {"join": {"gw.example:7946"}},
-		"containers":                  {"gossip": {":7946"}, "link": {":7947"}, "advertise": {"10.0.0.5"}, "join": {"10.0.0.6:7946"}},
-		"by name":                     {"gossip": {"[::]:7946"}, "link": {"[::]:7947"}, "advertise": {"gw-1.example"}},
+		"containers":                  {"gossip": {":7946"}, "link": {":7947"}, "advertise": {"10.0.0.5"}, "join": {"10.0.0.6:7946"}, "insecure-cluster": {"true"}},
+		"by name":                     {"gossip": {"[::]:7946"}, "link": {"[::]:7947"}, "advertise": {"gw-1.example"}, "insecure-cluster": {"true"}},
 	} {
 		if _, err := Load(Sources{Flags: flags}); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -73,23 +74,29 @@ func TestPeersBackendsAreLearnedByNodesThatHaveNone(t *testing.T) {
 	}
 }
 
-func TestPortsThatAreOpenToTheNetworkAreWarnedOf(t *testing.T) {
+func TestClusterPortsBeyondLoopbackNeedASecret(t *testing.T) {
 	secret := simtest.WriteFile(t, "secret", strings.Repeat("x", 32)+"\n")
-	for _, c := range []struct {
-		flags map[string][]string
-		want  string
-	}{
-		{map[string][]string{"gossip": {"10.0.0.5:7946"}}, "whoever reaches 10.0.0.5:7946 and 127.0.0.1:7947 can pose as a node"},
-		{map[string][]string{"gossip": {"10.0.0.5:7946"}, "cluster-secret-file": {secret}}, ""},
-		{nil, ""},
-		{map[string][]string{"gossip": {"off"}, "link": {"10.0.0.5:7947"}}, ""},
+	agents := simtest.WriteFile(t, "agents", "gpu-host "+strings.Repeat("x", 32)+" gpu-1\n")
+	// These files hold no certificate, which is a fault of its own.
+	certificates := fmt.Sprintf("cluster_cert: %s\ncluster_key: %[1]s\ncluster_ca: %[1]s\n", secret)
+	for file, refused := range map[string]string{
+		"gossip: 10.0.0.5:7946":                                 "gossip",
+		"link: 10.0.0.5:7947":                                   "link",
+		"gossip: ':7946'\nlink: ':7947'":                        "gossip",
+		"gossip: '[::]:7946'\njoin: gw-2:7946":                  "gossip",
+		"link: gw-1:7947\nagents_file: " + agents:               "link",
+		certificates + "gossip: 10.0.0.5:7946":                  "gossip",
+		certificates + "link: 10.0.0.5:7947":                    "",
+		"gossip: 10.0.0.5:7946\ncluster_secret_file: " + secret: "",
+		"gossip: 10.0.0.5:7946\ninsecure_cluster: true":         "",
+		"gossip: off\nlink: 10.0.0.5:7947":                      "",
+		"gossip: localhost:7946\nlink: '[::1]:7947'":            "",
+		"agents_file: " + agents:                                "",
 	} {
-		s, err := Load(Sources{Flags: c.flags})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := strings.Join(s.Warnings, "\n"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
-			t.Errorf("%v: warnings %q, want %q", c.flags, got, c.want)
+		_, err := Load(Sources{File: simtest.WriteFile(t, "kvca.yaml", file)})
+		got := fmt.Sprint(err)
+		if strings.Contains(got, "base64 > cluster.secret), or --insecure-cluster") != (refused != "") || refused != "" && !strings.Contains(got, refused+": other hosts reach") {
+			t.Errorf("%q: got %v, want a refusal of %q", file, err, refused)
 		}
 	}
 }

@@ -98,7 +98,7 @@ func TestNodeFindsItsOwnAddressOrListsTheCandidates(t *testing.T) {
 }
 
 func TestRouteToLoopbackIsFoundOnThisHost(t *testing.T) {
-	s, err := Check(Sources{Flags: map[string][]string{"gossip": {":0"}, "link": {":0"}, "join": {"127.0.0.1:7946"}}})
+	s, err := Check(Sources{Flags: map[string][]string{"gossip": {":0"}, "link": {":0"}, "insecure-cluster": {"true"}, "join": {"127.0.0.1:7946"}}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,6 +60,7 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 			peers = append(peers, address(nodeName(i))+nodetest.GossipPort)
 		}
 		settings["gossip"], settings["link"], settings["join"] = host+nodetest.GossipPort, host+nodetest.LinkPort, peers
+		settings["insecure-cluster"] = s.settings["cluster-secret-file"] == nil
 	}
 	if s.has("picker") {
 		settings["picker"] = host + pickerPort

@@ -47,6 +47,7 @@ func NewConfig(host *simtest.Host, join ...*simtest.Host) Config {
 	c["gossip"] = ip + GossipPort
 	c["link"] = ip + LinkPort
 	c["join"] = peers
+	c["insecure_cluster"] = true // without effect where a test adds a secret
 	return c
 }
 
