@@ -24,7 +24,7 @@ func explainCommand() *cli.Command {
 		ArgsUsage: "[FILE]",
 		Description: examples(
 			"kvca explain request.json",
-			"kvca explain --admin gw-1:8081 --endpoint /v1/messages request.json",
+			"kvca explain --admin gw-1:8081 --token-file admin.token --endpoint /v1/messages request.json",
 		) + "\n\n" +
 			"Reads the request's body from FILE, or from standard input. Nothing is sent to a backend,\n" +
 			"and no load is reserved.",

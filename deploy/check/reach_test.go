@@ -226,6 +226,9 @@ func (p place) admin(t *testing.T, s *setUp, at string) string {
 	case [2]int{http.StatusOK, http.StatusNotFound}:
 		return "reads and changes"
 	case [2]int{http.StatusOK, http.StatusForbidden}:
+		if p.ask(t, http.MethodGet, url+"/requests", "") == http.StatusForbidden {
+			return "status and metrics"
+		}
 		return "reads"
 	case [2]int{http.StatusUnauthorized, http.StatusUnauthorized}:
 		return "asks for the token"

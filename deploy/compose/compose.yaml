@@ -30,13 +30,14 @@ services:
       - --simulate=4
       - --listen=:8080
       - --admin=:8081
+      - --admin-open
       - --gossip=127.0.0.1:7946
       - --link=127.0.0.1:7947
       - --join=127.0.0.1:7956
       - --join=127.0.0.1:7966
     # Of all three nodes: what clients use, and for this host only the admin APIs. Those
-    # have no token, so they can only be read from outside the containers: to drain or
-    # add backends, give the nodes --admin-token-file.
+    # have no token, so they can only be read from outside the containers, and --admin-open
+    # adds the recent requests to that. To drain or add backends, give the nodes --admin-token-file.
     ports:
       - "8080:8080"
       - "8082:8082"
@@ -58,6 +59,7 @@ services:
       - --node-name=kvca-2
       - --listen=:8082
       - --admin=:8083
+      - --admin-open
       - --gossip=127.0.0.1:7956
       - --link=127.0.0.1:7957
       - --join=127.0.0.1:7946
@@ -75,6 +77,7 @@ services:
       - --node-name=kvca-3
       - --listen=:8084
       - --admin=:8085
+      - --admin-open
       - --gossip=127.0.0.1:7966
       - --link=127.0.0.1:7967
       - --join=127.0.0.1:7946

@@ -30,6 +30,8 @@ type fakeNode struct {
 
 	mu           sync.Mutex
 	down         bool
+	statusOnly   bool   // it shows this browser no requests or decisions
+	refused      int    // for that reason
 	readOnly     bool   // it takes no changes from this browser
 	missing      string // a file of the page that does not load
 	ill          bool   // some backends and a node are
@@ -188,6 +190,9 @@ func (f *fakeNode) answer(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.URL.Path == "/live":
 		f.live.ServeLive(w, r)
+	case f.statusOnly && (r.URL.Path == "/requests" || r.URL.Path == "/explain"):
+		f.refused++
+		fakeError(w, http.StatusForbidden, "admin_status_only", "Other hosts get only status: set --admin-open.")
 	case r.URL.Path == "/requests":
 		f.live.ServeRequests(w, r)
 	case r.URL.Path == "/cache":

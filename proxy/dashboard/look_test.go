@@ -470,3 +470,17 @@ func (b *tab) checkSentences() {
 		}
 	}
 }
+
+func TestPageShowsStatusToAHostThatGetsNoRequests(t *testing.T) {
+	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.statusOnly = true }), desk)
+	b.awaitLive()
+	b.await(`document.getElementById('request-list').textContent.includes('--admin-open')`)
+	b.await(`performance.getEntriesByType('resource').filter((r) => r.name.includes('/cache')).length > 1`)
+	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
+	b.await(`document.querySelector('#explanation .fault')?.textContent.includes('--admin-open')`)
+	b.node.set(func() {
+		if b.node.refused != 2 {
+			t.Errorf("the page was refused %d times, want once for the requests and once for the decision", b.node.refused)
+		}
+	})
+}

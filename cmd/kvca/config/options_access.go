@@ -22,6 +22,7 @@ type Access struct {
 	ListenTLS, AdminTLS   TLSFiles
 	AdminTokenFile        string
 	AdminReadTokenFile    string
+	AdminOpen             bool     // without a token, other hosts may read more than status
 	AdminNames            []string // extra Host names of the admin API
 	KeysFile              string
 	TrustedListen         string // address of the listener for trusted clients
@@ -165,23 +166,21 @@ func (f *Access) steeringRules() proxy.Steering {
 // adminOptions control access to the admin API.
 func (s *Settings) adminOptions() []*Option {
 	return []*Option{
-		newOption("admin-token-file", "file with the bearer token that the admin API requires, except for /healthz and /readyz; without it other hosts may only read; reloaded on change").
+		newOption("admin-token-file", "file with the bearer token that the admin API requires, except for /healthz and /readyz; without it other hosts get only metrics and status; reloaded on change").
 			text("FILE", &s.Access.AdminTokenFile, CheckSecretFile).defaultNote("none"),
 		newOption("admin-read-token-file", "file with a second, read-only token for Prometheus and dashboards; reloaded on change").
 			text("FILE", &s.Access.AdminReadTokenFile, CheckSecretFile).defaultNote("none"),
+		newOption("admin-open", "without a token, also let other hosts list requests, read the KV index, and test with /explain whether a prompt was sent").
+			toggle(&s.Access.AdminOpen),
 		newOption("admin-name", "extra host name that an admin API without a token answers to, besides addresses, localhost, the host name, --node-name and --advertise").
 			list("NAME", appendTo(&s.Access.AdminNames, checked(checkHost))),
 	}
 }
 
-// warnOpenListeners warns if the admin API or the trusted listener is unprotected on the network.
+// warnOpenListeners warns if the admin API's token or the trusted listener is unprotected on the network.
 func (s *Settings) warnOpenListeners() {
 	f := &s.Access
-	switch {
-	case s.Admin == "" || IsLoopback(s.Admin) || f.AdminTLS.ClientCA != "":
-	case f.AdminTokenFile == "":
-		s.warn("the admin API has no token: anyone who reaches %s can read the addresses of all backends and the traffic of all tenants; set --admin-token-file, or --admin 127.0.0.1:PORT", s.Admin)
-	case f.AdminTLS.Cert == "":
+	if s.Admin != "" && !IsLoopback(s.Admin) && f.AdminTokenFile != "" && f.AdminTLS.Cert == "" {
 		s.warn("the admin API's token crosses the network unencrypted: anyone who sees the traffic to %s can use it to change backends; set --admin-tls-cert and --admin-tls-key", s.Admin)
 	}
 	if f.TrustedListen != "" && !IsLoopback(f.TrustedListen) && f.ListenTLS.ClientCA == "" {

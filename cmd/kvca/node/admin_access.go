@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 
 	"kvca/cmd/kvca/config"
@@ -33,8 +34,8 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 	})
 }
 
-// guardByAddress protects an admin API without a token, served at the address at. Only local
-// clients may make changes, and the Host header is checked against DNS rebinding.
+// guardByAddress protects an admin API without a token, served at the address at. Other hosts get
+// only status, or under --admin-open all that is read-only. The Host header is checked against DNS rebinding.
 func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler {
 	names := allowedHosts{local: config.IsLoopback(at), known: make(map[string]bool)}
 	host, _ := os.Hostname() //nolint:errcheck // a host without a name has none to permit
@@ -48,7 +49,9 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		case config.IsLoopback(r.RemoteAddr):
 			h.ServeHTTP(w, r)
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so from other hosts it may only be read: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles or /config: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
+		case !s.Access.AdminOpen && !isStatus(r):
+			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost.")
 		default:
 			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}
@@ -83,6 +86,15 @@ func isReadOnly(r *http.Request) bool {
 	}
 	return false
 }
+
+// statusPaths tell of no single request or prompt, and of no setting of an engine. A route that is not listed is closed to other hosts.
+var statusPaths = []string{
+	"/metrics", "/cluster/status", "/backends", "/cache", "/live",
+	"/health", "/health_generate", "/liveness", "/readiness", "/workers", "/list_workers", "/get_loads", // as other routers name them
+}
+
+// isStatus reports whether a read-only request is for a probe, for metrics or status, or for the page that shows them.
+func isStatus(r *http.Request) bool { return isPage(r) || slices.Contains(statusPaths, r.URL.Path) }
 
 // isPage reports whether a request is for the dashboard's static files, which hold no data and need
 // no token.

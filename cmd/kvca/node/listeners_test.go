@@ -396,14 +396,13 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 		want                int
 		names               string // what a refusal names
 	}{
-		// Another host may read, and change nothing.
+		// Another host may read status, and change nothing.
 		{network, "POST /backends", "10.0.0.9", "10.0.0.1:8081", 403, "--admin-token-file"},
 		{network, "DELETE /backends/a", "10.0.0.9", "10.0.0.1:8081", 403, "--admin-token-file"},
 		{network, "POST /backends/a/drain", "172.17.0.1", "localhost:8081", 403, "--admin-token-file"},
 		{network, "GET /debug/pprof/profile", "10.0.0.9", "10.0.0.1:8081", 403, "--admin-token-file"},
 		{network, "GET /cluster/status", "10.0.0.9", "10.0.0.1:8081", 200, ""},
 		{network, "GET /cluster/status", "172.17.0.1", "localhost:8081", 200, ""},
-		{network, "POST /explain", "10.0.0.9", "10.0.0.1:8081", 200, ""},
 		{network, "POST /backends", "127.0.0.1", "localhost:8081", 200, ""},
 		{network, "GET /debug/pprof/profile", "127.0.0.1", "127.0.0.1:8081", 200, ""},
 		// A page that gives its own name this node's address is refused, also here.
@@ -426,6 +425,29 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 		status, text := serveAdminRequest(c.at, c.request, c.from, c.host, "")
 		if status != c.want || !strings.Contains(text, c.names) {
 			t.Errorf("%s from %s as %q: %d %s, want %d that names %q", c.request, c.from, c.host, status, text, c.want, c.names)
+		}
+	}
+}
+
+func TestAdminAPIWithoutATokenGivesOtherHostsOnlyStatus(t *testing.T) {
+	closed := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")
+	open := guardByAddress(letsIn, standaloneSettings(t, map[string][]string{"admin-open": {"true"}}), "0.0.0.0:8081")
+	const served, withOptOut, never = "", "--admin-token-file or --admin-open", "admin_read_only"
+	for request, want := range map[string]string{
+		"GET /metrics": served, "HEAD /cluster/status": served, "GET /backends": served, "GET /cache": served, "GET /live?scope=cluster": served,
+		"GET /readiness": served, "GET /workers": served, "GET /": served, "GET /page/app.js": served,
+		"POST /explain?tenant=legal": withOptOut, "GET /requests": withOptOut, "HEAD /requests": withOptOut, "GET /decisions": withOptOut,
+		"GET /internal/kv-index": withOptOut, "GET /get_server_info": withOptOut, "GET /a-new-route": withOptOut, "GET /metrics/../requests": withOptOut,
+		"GET /config": never, "POST /record": never, "GET /debug/pprof/heap": never, "POST /workers": never,
+	} {
+		if status, text := serveAdminRequest(closed, request, "10.0.0.9", "10.0.0.1:8081", ""); (status == 200) != (want == served) || !strings.Contains(text, want) {
+			t.Errorf("%s: %d %s, want %q", request, status, text, want)
+		}
+		if status, text := serveAdminRequest(open, request, "10.0.0.9", "10.0.0.1:8081", ""); (status == 200) == (want == never) {
+			t.Errorf("%s under --admin-open: %d %s", request, status, text)
+		}
+		if status, text := serveAdminRequest(closed, request, "127.0.0.1", "localhost:8081", ""); status != 200 {
+			t.Errorf("%s from the node's host: %d %s", request, status, text)
 		}
 	}
 }
@@ -481,7 +503,7 @@ func TestAddressesThatAreOpenToTheNetworkAreWarnedOf(t *testing.T) {
 		flags map[string][]string
 		want  string
 	}{
-		{map[string][]string{"admin": {":8081"}}, "the admin API has no token"},
+		{map[string][]string{"admin": {":8081"}}, ""},
 		{map[string][]string{"admin": {"10.0.0.1:8081"}, "admin-token-file": {s.token}}, "set --admin-tls-cert and --admin-tls-key"},
 		{map[string][]string{"trusted-listen": {"10.0.0.1:8082"}}, "without a key"},
 		{map[string][]string{"admin": {"10.0.0.1:8081"}, "admin-token-file": {s.token}, "admin-tls-cert": {s.cert}, "admin-tls-key": {s.key}}, ""},

@@ -36,6 +36,7 @@ var leftOut = map[string]string{
 	"advertise":             "each host of the network has one address",
 	"log-format":            "the command makes the logger, not the node",
 	"admin-read-token-file": "it only guards the admin API; cmd/kvca/node tests it",
+	"admin-open":            "it applies only to an admin API without a token",
 	"admin-name":            "it applies only to an admin API without a token",
 }
 

@@ -37,6 +37,7 @@ type Config map[string]any
 func NewConfig(host *simtest.Host, join ...*simtest.Host) Config {
 	ip := host.IP().String()
 	c := Config{"node_name": host.Name(), "listen": ip + ClientPort, "admin": ip + AdminPort, "gossip": config.Off}
+	c["admin_open"] = true // tests ask from hosts of their own
 	if len(join) == 0 {
 		return c
 	}
