@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
@@ -36,6 +37,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 	for _, c := range []struct {
 		name, address, path, host, origin string
 		site                              string // what the browser says of the page, where it does
+		forwarded, agent                  string // X-Forwarded-Host, and a User-Agent other than a browser's
 		allowed                           []string
 		key                               string // with a keys file that knows "ada" and anonymous clients
 		refused, shared                   bool
@@ -50,6 +52,13 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "a page that is not listed", address: here, path: posts, origin: elsewhere, allowed: listed, refused: true},
 		{name: "anonymous clients are without a key", address: here, path: posts, origin: elsewhere, key: "none", refused: true},
 		{name: "a socket of a page that is not listed", address: network, path: socket, origin: elsewhere, allowed: listed, refused: true},
+		{name: "a page of elsewhere on the network", address: network, path: posts, origin: elsewhere, refused: true},
+		{name: "its socket", address: network, path: socket, origin: elsewhere, refused: true},
+		{name: "its socket with a key", address: network, path: socket, origin: elsewhere, key: "ada", refused: true},
+		{name: "a sandboxed page on the network", address: network, path: posts, origin: "null", refused: true},
+		{name: "a page of another address", address: network, path: posts, host: "10.0.0.1:8080", origin: "http://203.0.113.9", refused: true},
+		{name: "a page whose name leads to the network", address: network, path: posts, host: "elsewhere.example", origin: "http://elsewhere.example", agent: "curl", refused: true},
+		{name: "the socket of that page", address: network, path: socket, host: "elsewhere.example", origin: "http://elsewhere.example", refused: true},
 
 		{name: "no browser", address: here, path: posts},
 		{name: "a proxy of this host", address: here, path: posts, host: "chat.example"},
@@ -62,8 +71,15 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "a listed extension", address: here, path: posts, origin: "chrome-extension://abc", allowed: []string{"chrome-extension://abc"}, shared: true},
 		{name: "any page", address: here, path: posts, origin: "null", allowed: []string{"*"}, shared: true},
 		{name: "a page that has a key", address: here, path: posts, origin: elsewhere, key: "ada"},
-		{name: "a gateway on the network", address: network, path: posts, origin: elsewhere},
-		{name: "a socket there, where no page is listed", address: network, path: socket, origin: elsewhere},
+		{name: "a page with a key on the network", address: network, path: posts, origin: elsewhere, key: "ada"},
+		{name: "any page on the network", address: network, path: socket, origin: elsewhere, allowed: []string{"*"}, shared: true},
+		{name: "a page behind a proxy, by its address", address: network, path: posts, host: "10.0.0.7:3000", origin: "http://10.0.0.7:3000"},
+		{name: "the same by a private name", address: network, path: posts, host: "chat.internal", origin: "http://chat.internal"},
+		{name: "the same where the proxy changes Host", address: network, path: posts, host: "kvca:8080", forwarded: "chat", origin: "http://chat"},
+		{name: "a socket behind a proxy with TLS", address: network, path: socket, host: "chat.example", origin: "https://chat.example"},
+		{name: "a library that names the server as its origin", address: network, path: socket, host: "gw.example", origin: "http://gw.example", agent: "Python/3.12"},
+		{name: "an application on another host", address: network, path: posts, origin: "tauri://localhost"},
+		{name: "an extension on another host", address: network, path: posts, origin: "moz-extension://abc"},
 		{name: "a socket of the gateway's own name", address: network, path: socket, host: "gateway:8080", origin: "http://gateway:8080", allowed: listed},
 		{name: "a socket of a listed page", address: network, path: socket, origin: listed[0], allowed: listed, shared: true},
 	} {
@@ -75,7 +91,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 				}
 			}))
 			h := http.Header{}
-			for name, value := range map[string]string{"Origin": c.origin, "Sec-Fetch-Site": c.site} {
+			for name, value := range map[string]string{"Origin": c.origin, "Sec-Fetch-Site": c.site, "X-Forwarded-Host": c.forwarded, "User-Agent": cmp.Or(c.agent, "Mozilla/5.0")} {
 				if value != "" {
 					h.Set(name, value)
 				}

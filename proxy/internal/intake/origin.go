@@ -72,14 +72,8 @@ func (c *Client) StripBackendCORS(from http.Header) {
 	}
 }
 
-// checkOrigin refuses requests of web pages that are not permitted. A gateway on loopback
-// without keys trusts every program of its host, and a browser there sends what any page
-// tells it to. The browser adds the page's origin, except to simple reads. A page whose
-// own name leads to loopback is refused too, since its origin has that name. Other
-// programs send no Origin, and pass under any Host.
-//
-// Browsers let any page open a WebSocket and read it. So a page needs permission for one
-// wherever it needs permission to read other answers.
+// checkOrigin refuses requests of web pages that are not permitted. A browser sends what any page tells it to, also to loopback and to its
+// private network. It adds the page's origin, except to simple reads. Other programs send no Origin, and pass under any Host.
 //
 // Engines don't see the origin of a request that is permitted: one with a list of its own,
 // such as Ollama, would refuse it.
@@ -88,18 +82,45 @@ func (c *Client) checkOrigin(hasKey bool) error {
 	if origin == "" {
 		return nil
 	}
-	local := onLoopback(c.Request)
-	switch {
-	case c.allowsOrigin(origin), isSameOrigin(c.Request.Header):
-	case local && !hasKey,
-		c.Endpoint.Socket && (local || len(c.Config.AllowedOrigins) > 0) && !isOriginOf(c.Request.Host, origin):
+	if !c.maySend(origin, hasKey) {
 		return apierror.Forbidden("foreign_origin",
 			"Pages of the origin "+apierror.Quote(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
-	case !hasKey:
-		return nil
 	}
 	delete(c.Request.Header, "Origin")
 	return nil
+}
+
+// maySend reports whether a request with an origin is served. Its page may still be unable to read the answer.
+func (c *Client) maySend(origin string, hasKey bool) bool {
+	r := c.Request
+	isOfHost := isOriginOf(r.Host, origin) || isOriginOf(headers.First(r.Header, "X-Forwarded-Host"), origin)
+	switch {
+	case c.allowsOrigin(origin), isSameOrigin(r.Header), isOfHost && (hasKey || !canRebind(origin)):
+		return true
+	case hasKey && !c.Endpoint.Socket: // CORS guards the answer, but a page can read any WebSocket that it opens
+		return true
+	case onLoopback(r):
+		return false
+	case c.Endpoint.Socket && isOfHost: // libraries of WebSockets name the server as their origin, and no page can change this header
+		return !strings.HasPrefix(r.UserAgent(), "Mozilla/")
+	}
+	// What is installed on another host is a client like any other program there.
+	return isLocalOrigin(origin) || strings.Contains(origin, "-extension://")
+}
+
+// privateDomains are not in the public DNS.
+var privateDomains = []string{".internal", ".local", ".lan", ".home.arpa"}
+
+// canRebind reports whether an origin may be a stranger's, whose name now leads to this gateway. That takes a public name, and plain HTTP:
+// the gateway has no certificate for the stranger's name.
+func canRebind(origin string) bool {
+	u, err := url.Parse(origin)
+	if err != nil {
+		return true
+	}
+	name := strings.ToLower(u.Hostname())
+	isPrivate := !strings.Contains(name, ".") || slices.ContainsFunc(privateDomains, func(domain string) bool { return strings.HasSuffix(name, domain) })
+	return u.Scheme != "https" && net.ParseIP(name) == nil && !isPrivate
 }
 
 // isSameOrigin reports whether the browser says that the page comes from where it sends the
@@ -139,8 +160,8 @@ func isLocalOrigin(origin string) bool {
 
 // isOriginOf reports whether an origin is the one of a Host header.
 func isOriginOf(host, origin string) bool {
-	_, name, _ := strings.Cut(origin, "://")
-	return strings.EqualFold(name, host)
+	_, name, found := strings.Cut(origin, "://")
+	return found && strings.EqualFold(name, host)
 }
 
 // onLoopback reports whether the request came to a loopback address of this host.
