@@ -72,12 +72,23 @@ func (d *pickerDoor) reply(own *intake.Reply) error {
 func (d *pickerDoor) prepare(p *prompt.Prompt) error {
 	p.Call.OutOfReach = func(facts *router.Backend) bool {
 		b := p.Call.Env.Pool.Of(facts)
-		return b == nil || b.PlainAddress() == "" || !d.plane.Allows(b.PlainAddress())
+		return b == nil || b.PlainAddress() == "" || !d.plane.Allows(b.PlainAddress()) || d.wouldLeakKey(b)
 	}
 	if len(p.Backends) == 0 || slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return !p.Call.OutOfReach(b) }) {
 		return nil
 	}
+	if slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return d.wouldLeakKey(p.Call.Env.Pool.Of(b)) }) {
+		return errPickerExposed
+	}
 	return apierror.Unavailable("no_endpoint", "No backend of this model can be picked: each is outside the data plane's subset, has an https URL, or has not been reached yet.")
+}
+
+var errPickerExposed = apierror.Unavailable("no_endpoint",
+	"The endpoint picker does not hand this model's API key to callers that it can't verify. Its operator can set --picker-tls-client-ca, or --picker-open.")
+
+// wouldLeakKey reports whether naming a backend, which may be nil, would hand its API key to an unknown caller.
+func (d *pickerDoor) wouldLeakKey(b *backend.Backend) bool {
+	return d.request.call.Config.PickerExposed && b != nil && b.HasKey()
 }
 
 // send names the backend to the data plane, and waits for the response's headers.
@@ -93,6 +104,9 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	offered := d.request.model.booker.WithFallbacks(b)
 	to := dataplane.Destination{Body: out.Body}
 	to.Target, to.Header = b.Outgoing(t.Prompt.Target(), out.Header)
+	if d.wouldLeakKey(b) { // a reload has brought the key since the decision
+		return errPickerExposed
+	}
 	if d.routePath != "" { // Envoy up to 1.38 cuts the prefix's length off any path, and may abort
 		to.Target = ""
 	}

@@ -206,3 +206,15 @@ func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
 		}
 	}
 }
+
+func TestExposedPickerNamesNoBackendWithAKey(t *testing.T) {
+	behindDataPlane(t, "a key that comes later", func(f *virtualFleet, _ *dataPlane) {
+		f.start("keyed", status(418))
+		f.register(backend.Config{ID: "keyed", APIKey: "secret"})
+		f.want(f.ask(chatPath, chat("hi")), 503, "--picker-open")
+		f.add("a", chatAnswer)
+		for i := range 8 {
+			f.want(f.ask(chatPath, chat(long(i, 4000))), 200, "")
+		}
+	}, with(func(c *rigConfig) { c.PickerExposed = true }))
+}

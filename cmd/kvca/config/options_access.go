@@ -6,10 +6,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"kvca/proxy"
+	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
@@ -27,6 +29,7 @@ type Access struct {
 	KeysFile              string
 	TrustedListen         string // address of the listener for trusted clients
 	Picker                string // address of the endpoint picker
+	pickerOpen            bool   // the operator lets only the data plane reach the picker
 	PickerTLS             TLSFiles
 	ProxyProtocol         []netip.Prefix
 	ProxyProtocolRequired bool
@@ -147,8 +150,7 @@ func (f *Access) finish(s *Settings) (faults []error) {
 		faults = append(faults, errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both"))
 	}
 	s.warnOpenListeners()
-	s.warnOpenPicker()
-	return faults
+	return append(faults, s.finishPicker()...)
 }
 
 func (f *Access) steeringRules() proxy.Steering {
@@ -236,6 +238,8 @@ func (s *Settings) pickerOptions() []*Option {
 	return append([]*Option{
 		newOption("picker", "address of the endpoint picker for Envoy, Istio and GKE's gateway; without HOST, loopback").
 			value("HOST:PORT", s.setPicker).defaultNote("none"),
+		newOption("picker-open", "hand the backends' API keys to whatever reaches --picker from another host, without a client certificate; for a port that only the data plane reaches").
+			toggle(&s.Access.pickerOpen),
 		newOption("picker-fallbacks", "number of fallback addresses that the picker returns for the data plane's retries; Envoy's ORIGINAL_DST cluster takes none").
 			count(&s.Proxy.PickerFallbacks, 0, 8).withDefault("0").reloadable(),
 	}, secure...)
@@ -248,11 +252,21 @@ func (s *Settings) setPicker(address string) error {
 	return store(&s.Access.Picker, checked(checkAddress))(address)
 }
 
-// warnOpenPicker warns if the picker is unprotected on the network.
-func (s *Settings) warnOpenPicker() {
-	if f := &s.Access; f.Picker != "" && !IsLoopback(f.Picker) && f.PickerTLS.ClientCA == "" {
-		s.warn("anyone who reaches %s, the address of --picker, can learn the addresses and API keys of backends, and report false answers; let only the data plane reach it, or set --picker-tls-client-ca", f.Picker)
+// finishPicker refuses a picker that would hand the configured API keys to any host. The picker itself holds back those that come later,
+// such as from a discovery file.
+func (s *Settings) finishPicker() []error {
+	f := &s.Access
+	s.Proxy.PickerExposed = f.Picker != "" && !IsLoopback(f.Picker) && f.PickerTLS.ClientCA == "" && !f.pickerOpen
+	if !s.Proxy.PickerExposed {
+		return nil
 	}
+	const remedy = "--picker-tls-client-ca, or --picker-open if only the data plane reaches that address"
+	if slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.APIKey != "" }) ||
+		slices.ContainsFunc(s.Discover, func(spec string) bool { return parametersOf(spec).Has("api_key_file") }) {
+		return []error{fmt.Errorf("picker: other hosts reach %q, and would get the API keys of backends: want %s", f.Picker, remedy)}
+	}
+	s.warn("anyone who reaches %s, the address of --picker, can learn the addresses of backends and report false answers; set %s", f.Picker, remedy)
+	return nil
 }
 
 // autoConnections derives the connection limit from the limit on open files.

@@ -58,3 +58,21 @@ func mustLoad(t *testing.T, flags map[string][]string) *Settings {
 	}
 	return s
 }
+
+func TestPickerOnTheNetworkNeedsProtectionForEnginesKeys(t *testing.T) {
+	key := simtest.WriteFile(t, "engine.key", "the engines' key\n")
+	keyed := "backend: [{url: 'http://gpu-1', api_key_file: " + key + "}]\n"
+	for file, want := range map[string]struct{ refused, exposed bool }{
+		keyed + "picker: 0.0.0.0:9002": {true, true},
+		"discover: ['dns://vllm:8000?api_key_file=" + key + "']\npicker: 10.0.0.1:9002":                {true, true},
+		"backend: http://gpu-1\npicker: 0.0.0.0:9002":                                                  {false, true},
+		keyed + "picker: ':9002'":                                                                      {},
+		keyed + "picker: 0.0.0.0:9002\npicker_open: true":                                              {},
+		keyed + "picker: 0.0.0.0:9002\npicker_tls_cert: a\npicker_tls_key: b\npicker_tls_client_ca: c": {},
+	} {
+		s, err := Load(Sources{File: simtest.WriteFile(t, "kvca.yaml", file)})
+		if (err != nil) != want.refused || err != nil && !strings.Contains(err.Error(), "--picker-open") || s.Proxy.PickerExposed != want.exposed {
+			t.Errorf("%q: got %v and exposed %t, want %+v", file, err, s.Proxy.PickerExposed, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"maps"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -87,6 +88,13 @@ func (s *Settings) warnGroupsWithoutShare(backends []backend.Config) {
 			s.warn("the group %s has no share, so its backends get ordinary traffic: set --group-share %[1]s=PERCENT, or remove their key group", b.Group)
 		}
 	}
+}
+
+// parametersOf returns what follows the ? in a value of --discover. That option reports its faults.
+func parametersOf(spec string) url.Values {
+	_, query, _ := strings.Cut(spec, "?")
+	values, _ := url.ParseQuery(query)
+	return values
 }
 
 func (s *Settings) backendOptions() []*Option {

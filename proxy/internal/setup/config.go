@@ -31,6 +31,9 @@ type Fixed struct {
 	// BodyBudget bounds the bytes of all bodies in flight and of their copies. A body is held until its
 	// answer has begun or failed for good. Beyond it requests get 503. Default 1 GiB.
 	BodyBudget int64
+	// PickerExposed says that any host may call the endpoint picker. The picker then names no backend with an API key, since its answer
+	// would hold that key.
+	PickerExposed bool
 }
 
 // Config holds a Proxy's settings, which Reconfigure replaces. Start from DefaultConfig.

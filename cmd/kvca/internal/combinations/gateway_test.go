@@ -63,7 +63,7 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 		settings["insecure-cluster"] = s.settings["cluster-secret-file"] == nil
 	}
 	if s.has("picker") {
-		settings["picker"] = host + pickerPort
+		settings["picker"], settings["picker-open"] = host+pickerPort, s.has("engine-key")
 	}
 	if len(s.tenants) > 0 && !s.has("late-keys") {
 		settings["keys-file"] = folder + keysFile

@@ -126,6 +126,11 @@ spec:
             {{- if (.Values.picker).enabled }}
             - name: KVCA_PICKER
               value: "[::]:9002"
+            {{- if .Values.networkPolicy.enabled }}
+            # The network policy lets only picker.from reach that port.
+            - name: KVCA_PICKER_OPEN
+              value: "true"
+            {{- end }}
             {{- end }}
             {{- with .Values.goMemLimit }}
             - name: GOMEMLIMIT
