@@ -20,7 +20,7 @@ var (
 	hostOptions = []string{
 		"listen", "admin", "admin-", "trusted-listen", "picker", "picker-open", "picker-tls-", "tls-", "node-name", "zone",
 		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file",
-		"body-budget", "max-client-connections", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
+		"body-budget", "max-client-connections", "client-idle", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
 		"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",
 	}
 	// learnedOptions are taken from the cluster, and compared too. Each must be reloadable, and none may name a file.
@@ -37,7 +37,7 @@ var (
 	comparedOptions = []string{
 		"backend", "discover", "keys-file",
 		"block-size", "ttl", "max-index-bytes", "max-kv-index-bytes", "health-interval", "lost-after", "connect-timeout", "header-timeout",
-		"max-connections", "client-idle", "owner-budget", "cross-zone-cost", "weights", "min-blocks", "guard",
+		"max-connections", "owner-budget", "cross-zone-cost", "weights", "min-blocks", "guard",
 		"tokens", "token-budget", "index-fallback", "tier-weights", "split", "transfer-rate", "transfer-token-bytes", "transfer-overhead",
 	}
 )

@@ -33,7 +33,8 @@ type Access struct {
 	PickerTLS             TLSFiles
 	ProxyProtocol         []netip.Prefix
 	ProxyProtocolRequired bool
-	// ClientIdle is how long a client's connection stays open without a request.
+	// ClientIdle is how long a client's connection stays open without a request. A balancer that keeps it longer may send on it as it closes,
+	// and then answers 502. Envoy keeps one for an hour, Cloudflare for 15 minutes, and Google Cloud for 10.
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
 	steering       string
@@ -89,8 +90,8 @@ func (s *Settings) connectionOptions() []*Option {
 			toggle(&s.Access.ProxyProtocolRequired),
 		newOption("max-client-connections", "limit on client connections; at the limit a new one replaces the longest idle one, or waits; auto: derived from the limit on open files; 0: no limit").
 			anyCase().value("N", store(&s.Access.maxConnections, between(readConnections, autoConnections, 1<<24))).withDefault("auto"),
-		newOption("client-idle", "how long a client's connection stays open without a request; set it above the idle timeout of a load balancer in front").
-			duration(&s.Access.ClientIdle, time.Second, day).withDefault("2m"),
+		newOption("client-idle", "how long a client's connection stays open without a request; the default outlasts the idle timeouts of the usual load balancers").
+			duration(&s.Access.ClientIdle, time.Second, day).withDefault("65m"),
 	}
 }
 

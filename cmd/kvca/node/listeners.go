@@ -92,11 +92,12 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 	}
 	l.port = raw
 	openFiles, _ := descriptors()
-	cfg := listen.Config{Name: flag, IdleTimeout: s.Access.ClientIdle, OutOfDescriptors: f.closeIdle, Logger: n.log}
+	cfg := listen.Config{Name: flag, OutOfDescriptors: f.closeIdle, Logger: n.log}
 	if l.tls != nil {
 		cfg.TLS = l.tls.Config()
 	}
 	if flag != "admin" {
+		cfg.IdleTimeout = s.Access.ClientIdle // the admin API has no limit on connections, so it keeps them briefly
 		cfg.Metrics, cfg.MaxConnections = f.metrics, s.Access.ClientConnections(openFiles)
 		if s.Access.ProxyProtocolRequired {
 			raw = listen.RequireProxyProtocol(raw, s.Access.ProxyProtocol, n.log)
