@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest"
 )
 
 func TestClientConnectionsFollowFromTheLimitOnOpenFiles(t *testing.T) {

@@ -79,6 +79,31 @@ func (s *Settings) warnGroupsWithoutBackend(backends []backend.Config) {
 	}
 }
 
+// checkGroupNames refuses a trial whose share and backends spell its group differently, since those backends would get ordinary traffic.
+// Either half alone is a usual step of a trial. So is a group without a share that stands for the old side, beside no ungrouped backends.
+func (s *Settings) checkGroupNames() []error {
+	groups := make(map[string]bool)
+	for _, b := range s.Backends {
+		groups[b.Group] = true
+	}
+	for _, spec := range s.Discover {
+		if strings.HasPrefix(spec, "file:") || strings.HasPrefix(spec, "pool:") {
+			return nil // its entries may name any group
+		}
+		groups[parametersOf(spec).Get("group")] = true
+	}
+	empty := slices.DeleteFunc(slices.Sorted(maps.Keys(s.Proxy.GroupShares)), func(group string) bool { return groups[group] })
+	unshared := slices.DeleteFunc(slices.Sorted(maps.Keys(groups)), func(group string) bool {
+		_, hasShare := s.Proxy.GroupShares[group]
+		return hasShare || group == ""
+	})
+	if !groups[""] || len(empty) == 0 || len(unshared) == 0 {
+		return nil
+	}
+	return []error{fmt.Errorf("group_share: no backend is in the group %s, and the group %s has no share, so it would get ordinary traffic: want the same name in both places, or a share for %[2]s",
+		empty[0], unshared[0])}
+}
+
 // warnGroupsWithoutShare warns once about each group of listed backends that no share limits.
 func (s *Settings) warnGroupsWithoutShare(backends []backend.Config) {
 	warned := make(map[string]bool)

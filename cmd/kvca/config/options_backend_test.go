@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest"
 )
 
 func TestGroupSharesAreChecked(t *testing.T) {
@@ -30,6 +32,24 @@ func TestGroupSharesAreChecked(t *testing.T) {
 		}
 		if !strings.Contains(got, want) || (err == nil) != (shares == "next=12.5%" || shares == "nxet=10" || shares == "") {
 			t.Errorf("%s: %s, want %q", shares, got, want)
+		}
+	}
+}
+
+func TestMistypedGroupIsRefused(t *testing.T) {
+	const share, old = "group_share: [next=0]\n", "backend:\n- http://gpu-1\n"
+	for file, refused := range map[string]bool{
+		share + old + "- {url: 'http://gpu-2', group: nxet}":                    true,
+		share + "discover: ['dns://vllm:8000', 'dns://canary:8000?group=Next']": true,
+		share + old + "- {url: 'http://gpu-2', group: next}":                    false,
+		share + old: false,
+		old + "- {url: 'http://gpu-2', group: next}":                              false,
+		share + "backend: [{url: 'http://gpu-1', group: stable}]":                 false,
+		share + old + "- {url: 'http://gpu-2', group: a}\ndiscover: ['pool://p']": false,
+	} {
+		_, err := Load(Sources{File: simtest.WriteFile(t, "kvca.yaml", file)})
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "no backend is in the group next") {
+			t.Errorf("%q: got %v", file, err)
 		}
 	}
 }

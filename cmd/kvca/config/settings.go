@@ -103,6 +103,7 @@ func (s *Settings) finish() []error {
 		faults = append(faults, fmt.Errorf("simulate_prefill: %d leaves no simulated backend to decode: want --simulate above it", s.SimulatePrefill))
 	}
 	faults = append(faults, s.checkAddresses()...)
+	faults = append(faults, s.checkGroupNames()...)
 	for i := range s.Simulate {
 		if slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.ID == SimulatedID(i) }) {
 			faults = append(faults, fmt.Errorf("backend: %s is also the id of a simulated backend: want another one", SimulatedID(i)))
