@@ -242,7 +242,7 @@ func TestAgentsVariablesAreKnown(t *testing.T) {
 			}
 		}
 	}
-	if s.WarnUnknownVariables(environ); len(environ) == 0 || len(s.Warnings) > 0 {
+	if err := s.CheckUnknownVariables(environ); err != nil || len(environ) == 0 || len(s.Warnings) > 0 {
 		t.Errorf("of %q these are unknown: %q", environ, s.Warnings)
 	}
 }

@@ -62,7 +62,7 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 	}
 	s, err := config.Check(src)
 	if c.Bool("env") {
-		s.WarnUnknownVariables(os.Environ())
+		err = cmp.Or(err, s.CheckUnknownVariables(os.Environ()))
 	}
 	for _, w := range s.Warnings {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
@@ -107,7 +107,9 @@ func showCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			s.WarnUnknownVariables(os.Environ())
+			if err := s.CheckUnknownVariables(os.Environ()); err != nil {
+				return err
+			}
 			for _, w := range s.Warnings {
 				fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 			}

@@ -51,7 +51,9 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	if err != nil {
 		return err
 	}
-	s.WarnUnknownVariables(os.Environ())
+	if err := s.CheckUnknownVariables(os.Environ()); err != nil {
+		return err
+	}
 	level := new(slog.LevelVar)
 	level.Set(s.LogLevel)
 	output := logbuffer.New(logs, logBufferBytes)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -349,22 +350,38 @@ var otherVariables = []string{
 // KVCA_PORT.
 var kubernetesSuffix = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$`)
 
-// WarnUnknownVariables adds a warning for each KVCA_* variable that has no effect. It never shows
-// values.
-func (s *Settings) WarnUnknownVariables(environ []string) {
+// protectingOptions are those whose absence leaves a door open, and shows in no failed request.
+var protectingOptions = []string{
+	"keys-file", "hash-key-file", "admin-token-file", "cluster-secret-file", "tls-client-ca", "admin-tls-client-ca", "picker-tls-client-ca",
+}
+
+// CheckUnknownVariables adds a warning for each KVCA_* variable that has no effect. It returns an error for one that was meant to protect the
+// node, such as KVCA_KEY_FILE or KVCA_ADMIN_TOKEN, unless that protection is set in another way. It never shows values.
+func (s *Settings) CheckUnknownVariables(environ []string) error {
 	known := slices.Clone(otherVariables)
+	isMissing := make(map[string]bool)
 	for _, o := range Options() {
 		known = append(known, o.variable())
+		isMissing[o.variable()] = slices.Contains(protectingOptions, o.Name) && !s.hasOwnValue(o)
 	}
+	var faults []error
 	for _, v := range environ {
 		name, _, _ := strings.Cut(v, "=")
 		if !strings.HasPrefix(name, "KVCA_") || slices.Contains(known, name) || kubernetesSuffix.MatchString(name) {
 			continue
 		}
-		if near := suggest(name, known); near != "" {
-			s.warn("the variable %s is not a setting and has no effect: want %s?", name, near)
-			continue
+		near := suggest(name, known)
+		if slices.Contains(known, name+"_FILE") {
+			near = name + "_FILE"
 		}
-		s.warn("the variable %s is not a setting and has no effect: kvca serve --help lists them", name)
+		switch {
+		case isMissing[near]:
+			faults = append(faults, fmt.Errorf("the variable %s is not a setting, so the node would lack that protection: want %s with a file's name, or unset it", name, near))
+		case near != "":
+			s.warn("the variable %s is not a setting and has no effect: want %s?", name, near)
+		default:
+			s.warn("the variable %s is not a setting and has no effect: kvca serve --help lists them", name)
+		}
 	}
+	return errors.Join(faults...)
 }

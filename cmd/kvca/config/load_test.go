@@ -264,12 +264,29 @@ func TestVideoJobsAndTheirPatternAreWarnedOf(t *testing.T) {
 
 func TestMisspeltVariablesAreWarnedOf(t *testing.T) {
 	s := newSettings()
-	s.WarnUnknownVariables([]string{
+	err := s.CheckUnknownVariables([]string{
 		"KVCA_BACKENDS=http://me:geheim@a:1", "KVCA_BACKEND=http://a:1", "KVCA_ANYTHING=x", "KVCA_CONFIG=x", "PATH=x",
 		"KVCA_SERVICE_HOST=10.0.0.1", "KVCA_PORT=tcp://10.0.0.1:8080", "KVCA_ADMIN_PORT_8081_TCP_ADDR=10.0.0.1", "KVCA_SERVICE_PORT_HTTP=80",
 	})
-	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "KVCA_BACKENDS is not a setting and has no effect: want KVCA_BACKEND?") ||
+	if err != nil || len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "KVCA_BACKENDS is not a setting and has no effect: want KVCA_BACKEND?") ||
 		!strings.Contains(s.Warnings[1], "KVCA_ANYTHING") || strings.Contains(s.Warnings[0], "geheim") {
 		t.Errorf("warnings %q", s.Warnings)
+	}
+}
+
+func TestMisspeltVariableOfAProtectionIsRefused(t *testing.T) {
+	s, err := Load(Sources{Flags: map[string][]string{"hash-key-file": {simtest.WriteFile(t, "hash.key", strings.Repeat("ab", 16))}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{
+		"KVCA_KEY_FILE": "KVCA_KEYS_FILE", "KVCA_ADMIN_TOKEN": "KVCA_ADMIN_TOKEN_FILE", "KVCA_TLS_CLIENTCA": "KVCA_TLS_CLIENT_CA",
+		"KVCA_HASH_KEY": "", // its file is set, and a template may have read it
+		"KVCA_API_KEY":  "", // a client's
+	} {
+		err := s.CheckUnknownVariables([]string{name + "=geheim"})
+		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), "want "+want) || strings.Contains(err.Error(), "geheim")) {
+			t.Errorf("%s: got %v, want %q", name, err, want)
+		}
 	}
 }
