@@ -1,6 +1,8 @@
 # Settings of a gateway node; keys are the flags' names with _ for -. Check them
 # with: kvca config check FILE
-listen: 0.0.0.0:8080
+
+# Only this host reaches the gateway. For others, set keys_file below, and then 0.0.0.0:8080.
+listen: 127.0.0.1:8080
 admin: 127.0.0.1:8081
 
 # Your engines, each with its own address: no load balancer in front of several.
