@@ -54,7 +54,7 @@ func TestClusterPortsAreOpenOnlyWherePeersAreAskedFor(t *testing.T) {
 		{"--cluster-secret-file", Sources{Flags: map[string][]string{"cluster-secret-file": {secret}}}, true},
 		{"file", Sources{File: simtest.WriteFile(t, "kvca.yaml", "join: [\"localhost:7946\"]\n")}, true},
 		{"variables", Sources{Env: func(name string) (string, bool) {
-			v, ok := map[string]string{"KVCA_GOSSIP": "127.0.0.1:7946", "KVCA_LINK": ":7947", "KVCA_ADVERTISE": "10.0.0.5"}[name]
+			v, ok := map[string]string{"KVCA_GOSSIP": ":7946", "KVCA_LINK": ":7947", "KVCA_INSECURE_CLUSTER": "true", "KVCA_ADVERTISE": "10.0.0.5"}[name]
 			return v, ok
 		}}, true},
 	} {

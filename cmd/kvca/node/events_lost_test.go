@@ -11,7 +11,7 @@ import (
 )
 
 func TestBlocksGoWhenTheEventSocketStaysClosed(t *testing.T) {
-	inVirtualTime(t, map[string][]string{"events": {"e=auto"}}, func(t *testing.T, r *virtualNode) {
+	inVirtualTime(t, map[string][]string{"events": {"e=auto"}, "admin-open": {"true"}}, func(t *testing.T, r *virtualNode) {
 		awaitIndex := func(status string, hasBlocks bool) {
 			t.Helper()
 			var page struct {

@@ -75,7 +75,7 @@ func TestReloadSwitchesKeysOnButNeverOff(t *testing.T) {
 		f.start(oneEngine + withAuto)
 		f.keepSending(fewChats)
 		f.edit(oneEngine + withAuto + withKeys) // that file is still empty
-		f.expectWords(f.finding("refused_file"), "line 9 (keys_file)")
+		f.expectWords(f.finding("refused_file"), "line 11 (keys_file)")
 		f.expectStatus("stranger", http.StatusOK)
 
 		f.writeKeys("chat", "old")
@@ -151,7 +151,7 @@ func TestPeersTellAPendingRestartFromABrokenFile(t *testing.T) {
 		f.edit("ttl: 1m\npolicy: p2c", a)
 		f.expectWords(f.finding("refused_file"), "a has valid changes", "need a restart: ttl", "wait too: policy", "!Correct the file")
 		f.edit("policy: s3cret\ns3cret: 1", a)
-		f.expectWords(f.finding("refused_file"), "line 7 (policy), line 8.", "Correct the file", "!s3cret")
+		f.expectWords(f.finding("refused_file"), "line 9 (policy), line 10.", "Correct the file", "!s3cret")
 	})
 }
 
