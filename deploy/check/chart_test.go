@@ -448,3 +448,13 @@ func TestManualsPickerValuesCloseTheClientPort(t *testing.T) {
 		}
 	}
 }
+
+func TestChartOpensThePickerOnlyBehindItsPolicy(t *testing.T) {
+	for _, hasPolicy := range []bool{true, false} {
+		s := charted(t, values(t, fmt.Sprintf("{picker: {enabled: true, from: [{podSelector: {}}]}, networkPolicy: {enabled: %t}}", hasPolicy)))
+		env := All[*apps.StatefulSet](s)[0].Spec.Template.Spec.Containers[0].Env
+		if isOpen := slices.Contains(env, core.EnvVar{Name: "KVCA_PICKER_OPEN", Value: "true"}); isOpen != hasPolicy {
+			t.Errorf("network policy %t: the picker is open: %t", hasPolicy, isOpen)
+		}
+	}
+}

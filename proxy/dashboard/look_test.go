@@ -479,8 +479,8 @@ func TestPageShowsStatusToAHostThatGetsNoRequests(t *testing.T) {
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
 	b.await(`document.querySelector('#explanation .fault')?.textContent.includes('--admin-open')`)
 	b.node.set(func() {
-		if b.node.refused != 2 {
-			t.Errorf("the page was refused %d times, want once for the requests and once for the decision", b.node.refused)
+		if b.node.refused > 3 {
+			t.Errorf("the page was refused %d times, want only the first round's two lists and the decision", b.node.refused)
 		}
 	})
 }

@@ -57,3 +57,20 @@ export async function askIfThere(path, options) {
     throw fault;
   }
 }
+
+let refusalOfRequests = '';
+
+// whyNoRequests is the node's reason for showing this host no requests, or ''.
+export const whyNoRequests = () => refusalOfRequests;
+
+// askForRequests is askIfThere for /requests. It is also null once the node has said that this host gets only status, and then asks no more.
+export async function askForRequests(path, options) {
+  if (refusalOfRequests) return null;
+  try {
+    return await askIfThere(path, options);
+  } catch (fault) {
+    if (!(fault instanceof Refused && fault.code === 'admin_status_only')) throw fault;
+    refusalOfRequests = fault.message;
+    return null;
+  }
+}

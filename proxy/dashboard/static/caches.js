@@ -1,6 +1,6 @@
 // For each model: what the caches save, where the other prompt tokens go, and where the requests' time goes.
 
-import { askIfThere } from './api.js';
+import { askForRequests, askIfThere } from './api.js';
 import { $, h, keyed, setAttr, setHidden, setProse, setText } from './dom.js';
 import { millis, names, none, plural, share, short, timeOf } from './format.js';
 import { ShareHistory } from './history.js';
@@ -190,7 +190,7 @@ export class Caches {
 
   /** @param {AbortSignal} signal */
   async refresh(signal) {
-    const [cache, list] = await Promise.all([askIfThere('/cache', { signal }), askIfThere('/requests?limit=1', { signal })]);
+    const [cache, list] = await Promise.all([askIfThere('/cache', { signal }), askForRequests('/requests?limit=1', { signal })]);
     this.cache = cache;
     this.delays = list?.delays ?? [];
     this.render();

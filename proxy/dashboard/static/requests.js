@@ -1,6 +1,6 @@
 // The recent requests of all nodes, with a search. The nodes do the searching.
 
-import { askIfThere, Refused } from './api.js';
+import { askForRequests, whyNoRequests } from './api.js';
 import { $, classOf, h, keyed, setAttr, setHidden, setText, table } from './dom.js';
 import { count, millis, names, none, plural, share, short, timeOf } from './format.js';
 import { setStack, stack, swatch } from './parts.js';
@@ -70,7 +70,6 @@ export class Requests {
   constructor() {
     this.length = 0; // an index of lengths
     this.held = false;
-    this.closed = false; // the node shows this host no requests, until it restarts with other flags
     this.asked = 0; // counts the searches, so that a late answer replaces no newer one
     this.shown = null; // the address of the list that is shown
     this.typing = 0;
@@ -130,7 +129,6 @@ export class Requests {
    * @param {AbortSignal} signal
    */
   async refresh(signal) {
-    if (this.closed) return;
     if (this.shown === this.path() && this.isHeld()) setText($('requests-note'), 'Held while you read.');
     else await this.load(signal);
   }
@@ -138,22 +136,18 @@ export class Requests {
   /** @param {AbortSignal} [signal] */
   async load(signal) {
     const [asked, path] = [++this.asked, this.path()];
-    const list = await askIfThere(path, { signal }).catch((fault) => this.showRefusal(fault));
+    const list = await askForRequests(path, { signal });
+    if (whyNoRequests()) this.showRefusal();
     if (!list || asked !== this.asked || (path === this.shown && this.isHeld())) return;
-    this.closed = false;
     this.shown = path;
     this.render(list);
   }
 
-  /** Says why this host gets no requests, so that the rest of the page goes on. Throws any other fault. */
-  showRefusal(fault) {
-    if (!(fault instanceof Refused && fault.code === 'admin_status_only')) throw fault;
-    this.closed = true;
+  showRefusal() {
     setHidden(this.table.element, true);
     setHidden($('more-requests'), true);
     setHidden(this.empty, false);
-    setText(this.empty, fault.message);
-    return null;
+    setText(this.empty, whyNoRequests());
   }
 
   /** @param {RequestList} list */
