@@ -148,6 +148,7 @@ export class Requests {
     setHidden($('more-requests'), true);
     setHidden(this.empty, false);
     setText(this.empty, whyNoRequests());
+    setText($('requests-note'), 'Not shown to this host.');
   }
 
   /** @param {RequestList} list */
