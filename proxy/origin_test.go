@@ -38,6 +38,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		name, address, path, host, origin string
 		site                              string // what the browser says of the page, where it does
 		forwarded, agent                  string // X-Forwarded-Host, and a User-Agent other than a browser's
+		protocol                          string // of a socket
 		allowed                           []string
 		key                               string // with a keys file that knows "ada" and anonymous clients
 		refused, shared                   bool
@@ -54,7 +55,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "a socket of a page that is not listed", address: network, path: socket, origin: elsewhere, allowed: listed, refused: true},
 		{name: "a page of elsewhere on the network", address: network, path: posts, origin: elsewhere, refused: true},
 		{name: "its socket", address: network, path: socket, origin: elsewhere, refused: true},
-		{name: "its socket with a key", address: network, path: socket, origin: elsewhere, key: "ada", refused: true},
+		{name: "its socket with a key that a proxy has added", address: network, path: socket, origin: elsewhere, key: "ada", refused: true},
 		{name: "a sandboxed page on the network", address: network, path: posts, origin: "null", refused: true},
 		{name: "a page of another address", address: network, path: posts, host: "10.0.0.1:8080", origin: "http://203.0.113.9", refused: true},
 		{name: "a page whose name leads to the network", address: network, path: posts, host: "elsewhere.example", origin: "http://elsewhere.example", agent: "curl", refused: true},
@@ -72,6 +73,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "any page", address: here, path: posts, origin: "null", allowed: []string{"*"}, shared: true},
 		{name: "a page that has a key", address: here, path: posts, origin: elsewhere, key: "ada"},
 		{name: "a page with a key on the network", address: network, path: posts, origin: elsewhere, key: "ada"},
+		{name: "its socket", address: network, path: socket, origin: elsewhere, key: "ada", protocol: "openai-insecure-api-key.ada"},
 		{name: "any page on the network", address: network, path: socket, origin: elsewhere, allowed: []string{"*"}, shared: true},
 		{name: "a page behind a proxy, by its address", address: network, path: posts, host: "10.0.0.7:3000", origin: "http://10.0.0.7:3000"},
 		{name: "the same by a private name", address: network, path: posts, host: "chat.internal", origin: "http://chat.internal"},
@@ -95,6 +97,9 @@ func TestWebPagesNeedPermission(t *testing.T) {
 				if value != "" {
 					h.Set(name, value)
 				}
+			}
+			if c.protocol != "" {
+				h.Set("Sec-WebSocket-Protocol", c.protocol)
 			}
 			if c.key == "ada" {
 				h.Set("Authorization", "Bearer ada")

@@ -30,7 +30,7 @@ secrets:
   # Has keys.yaml: who may use the gateway. Empty: whoever reaches it.
   keys: kvca-keys
   # Has admin.token, which the admin API then asks for. Empty: whom the network policy
-  # lets through may read, and only the pods themselves may change backends.
+  # lets through gets metrics and status, and only the pods themselves get more.
   adminToken: ""
   # That secret also has read.token, which may only read: Prometheus gets that one.
   readToken: false

@@ -139,7 +139,7 @@ func (call *Call) CheckAccess() error {
 	if err := call.Caller.authenticate(c, call.Env.CurrentTenants()); err != nil {
 		return err
 	}
-	return c.checkOrigin(call.Caller.HasKey)
+	return c.checkOrigin(&call.Caller)
 }
 
 // ReadFilteredBody reads the body, and makes it what backends are to get. The errors are an *apierror.Error and ErrClientGone.

@@ -10,6 +10,7 @@ import (
 
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/headers"
+	"kvca/proxy/internal/websocket"
 )
 
 // This file decides which web pages may use the API from a browser. It checks a request's Origin, and sets the CORS headers.
@@ -77,12 +78,12 @@ func (c *Client) StripBackendCORS(from http.Header) {
 //
 // Engines don't see the origin of a request that is permitted: one with a list of its own,
 // such as Ollama, would refuse it.
-func (c *Client) checkOrigin(hasKey bool) error {
+func (c *Client) checkOrigin(caller *Caller) error {
 	origin := headers.First(c.Request.Header, "Origin")
 	if origin == "" {
 		return nil
 	}
-	if !c.maySend(origin, hasKey) {
+	if !c.maySend(origin, caller) {
 		return apierror.Forbidden("foreign_origin",
 			"Pages of the origin "+apierror.Quote(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
 	}
@@ -91,8 +92,8 @@ func (c *Client) checkOrigin(hasKey bool) error {
 }
 
 // maySend reports whether a request with an origin is served. Its page may still be unable to read the answer.
-func (c *Client) maySend(origin string, hasKey bool) bool {
-	r := c.Request
+func (c *Client) maySend(origin string, caller *Caller) bool {
+	r, hasKey := c.Request, caller.HasKey
 	isOfHost := isOriginOf(r.Host, origin) || isOriginOf(headers.First(r.Header, "X-Forwarded-Host"), origin)
 	switch {
 	case c.allowsOrigin(origin), isSameOrigin(r.Header), isOfHost && (hasKey || !canRebind(origin)):
@@ -101,6 +102,8 @@ func (c *Client) maySend(origin string, hasKey bool) bool {
 		return true
 	case onLoopback(r):
 		return false
+	case hasKey && len(c.Config.AllowedOrigins) == 0 && strings.Contains(strings.Join(caller.Subprotocols, ","), websocket.KeyProtocol):
+		return true // the page itself has the key; one in a header is from a proxy, which may go by the user's cookie
 	case c.Endpoint.Socket && isOfHost: // libraries of WebSockets name the server as their origin, and no page can change this header
 		return !strings.HasPrefix(r.UserAgent(), "Mozilla/")
 	}
