@@ -283,6 +283,7 @@ paths:
   /begin_weight_update: { $ref: "#/components/pathItems/Control" }
   /start_weight_update: { $ref: "#/components/pathItems/Control" }
   /update_weight_version: { $ref: "#/components/pathItems/Control" }
+  /forget_weight_update: { $ref: "#/components/pathItems/Control" }
   /load_lora_adapter: { $ref: "#/components/pathItems/Control" }
   /load_lora_adapter_from_tensors: { $ref: "#/components/pathItems/Control" }
   /unload_lora_adapter: { $ref: "#/components/pathItems/Control" }

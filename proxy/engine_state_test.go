@@ -90,6 +90,8 @@ func (e *statefulEngine) handle(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(map[string]any{"data": e.cards()})
 	case path == "/metrics":
 		fmt.Fprintf(w, "%s:prompt_tokens_total %d\nprocess_start_time_seconds %d\n", e.owner, p.tokens, max(p.start.Unix(), 0))
+	case path == "/chat/completions":
+		answersJSON(fmt.Sprintf(`{"choices":[{"message":{"content":"weights %s"},"finish_reason":"stop"}]}`, p.version))(w, r)
 	case path == "/model_info":
 		fmt.Fprintf(w, `{"model_path":%q,"weight_version":%q}`, p.files, p.version)
 	case path == "/weight_info":
@@ -113,12 +115,16 @@ func (e *statefulEngine) handle(w http.ResponseWriter, r *http.Request) {
 
 func (d *diagnosed) addStateful(id, owner string, p engineProcess) *statefulEngine {
 	e := &statefulEngine{virtualEngine: d.start(id, nil), owner: owner, process: p}
-	e.answer(e.handle)
-	for _, path := range []string{"/health", "/ready", "/v1/models", "/metrics", "/model_info"} {
-		e.route(path, e.handle)
-	}
+	e.serve()
 	d.register(backend.Config{ID: id})
 	return e
+}
+
+func (e *statefulEngine) serve() {
+	e.answer(e.handle)
+	for _, path := range []string{"/health", "/ready", "/v1/models", "/metrics", "/model_info", "/weight_info"} {
+		e.route(path, e.handle)
+	}
 }
 
 // inStatefulFleet runs a test with the engines a and b.

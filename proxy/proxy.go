@@ -246,20 +246,27 @@ const firstStateCheck = 250 * time.Millisecond
 func (p *Proxy) WatchEngineState(ctx context.Context, askPeers func(ctx context.Context, digest []byte) map[string][]byte) {
 	for pause := firstStateCheck; timing.Sleep(ctx, pause); pause = min(2*pause, diagnoseEvery) {
 		if askPeers != nil {
-			for _, report := range askPeers(ctx, p.local.EngineState.Digest()) {
-				p.local.EngineState.Import(report)
-			}
+			p.FetchEngineState(ctx, askPeers)
 		}
-		p.local.EngineState.Check(ctx, p.env.Pool)
+		p.env.EngineState.Check(p.env.Pool)
 	}
+}
+
+// FetchEngineState learns from the peers which adapters and weights commands have set, and takes the engines out of service that lack
+// those weights. askPeers is as for WatchEngineState.
+func (p *Proxy) FetchEngineState(ctx context.Context, askPeers func(ctx context.Context, digest []byte) map[string][]byte) {
+	for _, report := range askPeers(ctx, p.env.EngineState.Digest()) {
+		p.env.EngineState.Import(report)
+	}
+	control.JudgeAll(p.env.Pool)
 }
 
 // EngineStateReport encodes the adapters and weights that commands have set, in less than 1 MiB, for a peer's
 // WatchEngineState. It returns nil if the digest shows that the peer knows the same.
-func (p *Proxy) EngineStateReport(digest []byte) []byte { return p.local.EngineState.Export(digest) }
+func (p *Proxy) EngineStateReport(digest []byte) []byte { return p.env.EngineState.Export(digest) }
 
 func (p *Proxy) engineStateCollector() prometheus.Collector {
-	table := collect.Rows(p.local.EngineState.Losses, func(l control.Loss) []string { return []string{l.Backend} }, "backend")
+	table := collect.Rows(p.env.EngineState.Losses, func(l control.Loss) []string { return []string{l.Backend} }, "backend")
 	table.GaugeVec("kvca_backend_lost_state", "Adapters (their number) and weights (1) that control requests have loaded and the engine lacks. Engines that lack nothing are left out.", "kind",
 		func(l control.Loss, emit collect.Emit) {
 			emit("adapters", float64(len(l.Adapters)))

@@ -62,7 +62,7 @@ func (p *Proxy) statusSources() *clusterstatus.Sources {
 }
 
 func (p *Proxy) statusNotes() clusterstatus.Notes {
-	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.local.EngineState.Losses(), PrefixChanges: p.prompts.PrefixChanges.List(), Suspects: p.retries.Crashes.Confirmed()}
+	notes := clusterstatus.Notes{Node: p.config().Node, Losses: p.env.EngineState.Losses(), PrefixChanges: p.prompts.PrefixChanges.List(), Suspects: p.retries.Crashes.Confirmed()}
 	notes.Lag = p.lag()
 	if p.env.SettingsReport != nil {
 		notes.Settings = p.env.SettingsReport()

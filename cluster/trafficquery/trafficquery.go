@@ -16,6 +16,7 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 const (
@@ -39,6 +40,7 @@ type Service struct {
 	report                func(query []byte) []byte
 	host                  *cluster.Host
 	mailbox               func(*cluster.Peer) *cluster.Mailbox
+	linked                chan struct{}
 
 	mu     sync.Mutex
 	lastID uint64
@@ -54,6 +56,7 @@ type answer struct {
 func New(report func(seconds uint16) []byte) *Service {
 	return &Service{
 		queryKind: wire.TrafficQuery, reportKind: wire.TrafficReport, feature: link.TrafficReports, open: make(map[uint64]chan answer),
+		linked: make(chan struct{}, 1),
 		report: func(query []byte) []byte { return report(binary.LittleEndian.Uint16(query)) },
 	}
 }
@@ -77,8 +80,11 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 			p.Send(link.Bulk, s.reportKind, query[:idBytes], s.report(query[idBytes:]))
 		})
 	})
-	return cluster.Hooks{Kinds: []byte{s.queryKind, s.reportKind}, Handle: s.handleFrame}
+	return cluster.Hooks{Kinds: []byte{s.queryKind, s.reportKind}, Handle: s.handleFrame, LinkUp: func(*cluster.Peer) { state.Wake(s.linked) }}
 }
+
+// Linked has a value once a further peer can be asked. It is for one receiver, and only for a Service from New.
+func (s *Service) Linked() <-chan struct{} { return s.linked }
 
 func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 	switch {

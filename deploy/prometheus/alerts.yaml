@@ -100,7 +100,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through the gateway"
-          meaning: "An engine that restarts or joins has only what its start line loads. It answers from its old weights, and an adapter's clients get 404 once no engine has it."
+          meaning: "An engine that restarts or joins has only what its start line loads. With old weights it gets no requests, and an adapter's clients get 404 once no engine has it."
           action: "`kvca status` names the model and the adapters. Send the load or the update again; see docs/troubleshoot.md."
           runbook_url: "file:///usr/share/doc/kvca/docs/control-requests.md#after-an-engine-restarts"
       - alert: KVCARetriesDenied

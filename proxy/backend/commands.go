@@ -116,6 +116,12 @@ func (b *Backend) SuspectPause() {
 // IsPaused reports whether the engine has said that it is paused, or has been told to by any node.
 func (b *Backend) IsPaused() bool { return b.pauseState().Paused }
 
+// IsOccupied reports whether a command of any node runs at the engine, such as an update of its weights.
+func (b *Backend) IsOccupied() bool {
+	p := b.pauseState()
+	return p.IsOccupied()
+}
+
 func (b *Backend) pauseState() health.PauseState {
 	b.mu.Lock()
 	defer b.mu.Unlock()

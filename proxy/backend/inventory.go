@@ -3,7 +3,6 @@ package backend
 import (
 	"context"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -11,7 +10,7 @@ import (
 	"kvca/proxy/internal/dialect"
 )
 
-// This file tells which adapters and weights an engine holds, so that package control can find an engine that has lost some. A command is
+// This file tells which adapters an engine holds, and since when it runs, so that package control can find an engine that has lost some. A command is
 // a control request, such as one that loads a LoRA adapter.
 
 // Inventory is what an engine holds that commands can change, as this node has last seen it.
@@ -27,12 +26,6 @@ type Inventory struct {
 	// StartedAt is when its process began, or the earliest time at which it may have. It is zero if the engine
 	// does not say, and this node has seen no restart.
 	StartedAt time.Time
-}
-
-// Weights says which weights an engine has. Either member may be "" for unknown.
-type Weights struct {
-	Files   string `json:"model_path,omitempty"`
-	Version string `json:"weight_version,omitempty"`
 }
 
 // processHistory is what is known of the engine's current process.
@@ -68,23 +61,6 @@ func (b *Backend) FetchAdapters(ctx context.Context) (map[string]string, error) 
 	var list struct{ Data []ModelCard }
 	_, err := b.GetJSON(ctx, dialect.ModelsPath, &list)
 	return adaptersOf(list.Data), err
-}
-
-// FetchWeights asks the engine which weights it has. Without a path for that, the model list names their files.
-// It fails if the engine gives no answer before ctx ends, or a server's error.
-func (b *Backend) FetchWeights(ctx context.Context) (w Weights, err error) {
-	if cards := b.cards(); len(cards) > 0 {
-		w.Files = cards[0].Root
-	}
-	path := b.Dialect().WeightsPath
-	if path == "" {
-		return w, nil
-	}
-	status, err := b.GetJSON(ctx, path, &w)
-	if status >= http.StatusBadRequest && status < http.StatusInternalServerError {
-		return w, nil
-	}
-	return w, err
 }
 
 func isAdapter(c ModelCard) bool { return c.Parent != "" && c.Parent != c.ID }

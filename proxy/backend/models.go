@@ -323,7 +323,7 @@ func (p *Pool) RefreshModels() {
 func requestModels(backends []*Backend) (done chan struct{}, asked int) {
 	done = make(chan struct{}, len(backends))
 	for _, b := range backends {
-		if s := b.facts.Standing(); s == router.Unhealthy || s == router.Starting {
+		if s := b.facts.Standing(); s == router.Starting || s == router.Unhealthy && !b.HasLostWeights() {
 			continue
 		}
 		select {

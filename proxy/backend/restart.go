@@ -78,6 +78,7 @@ func (w *watcher) markNewProcess(sign string) {
 	}
 	w.engine.history = processHistory{startedAt: w.estimateStart(now), listedAt: w.engine.history.listedAt}
 	w.mu.Unlock()
+	w.JudgeWeights()
 	w.markRestarted(sign)
 }
 

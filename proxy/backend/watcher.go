@@ -192,6 +192,7 @@ func (w *watcher) probe(ctx context.Context) {
 	}
 	if v == health.ProbeOK {
 		w.checkPause(ctx)
+		w.verifyWeights(ctx)
 	}
 	w.recordProbe(ctx, v, err)
 	w.pool.entering.end(w.Backend, w.probedAt)
@@ -332,6 +333,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.nextScrape = time.Now() // the scrape before this list did not try NIM's path
 	}
 	if bases {
+		w.JudgeWeights() // before it gets requests for a new name
 		w.pool.updateModels(w.Backend)
 	}
 	if names {

@@ -61,7 +61,9 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { n.learner.sync.Run(background) })
 		work.Go(func() { n.reportReadiness(background) })
 		work.Go(func() { n.reporter.compareWithPeers(background) })
+		work.Go(func() { n.fetchStateOfNewPeers(background) })
 		n.awaitPeers(ctx)
+		n.proxy.FetchEngineState(ctx, n.peers.traffic.AskEngineState)
 		n.reporter.publish(false) // only now does the node know whether its --max-active is the cluster's
 		work.Go(func() { n.followMaxActive(background) })
 	}
@@ -100,6 +102,23 @@ func (n *Node) watchEngineState(ctx context.Context) {
 		return
 	}
 	n.proxy.WatchEngineState(ctx, n.peers.traffic.AskEngineState)
+}
+
+// fetchStateGap is the least time between two questions that new links cause, since many come up together.
+const fetchStateGap = 250 * time.Millisecond
+
+// fetchStateOfNewPeers asks for the updates of weights when a link comes up, until ctx ends. This node may have been cut off, or have
+// started before it was found.
+func (n *Node) fetchStateOfNewPeers(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-n.peers.traffic.Linked():
+			n.proxy.FetchEngineState(ctx, n.peers.traffic.AskEngineState)
+			timing.Sleep(ctx, fetchStateGap)
+		}
+	}
 }
 
 // addBackends makes the backends known before the first client is served.

@@ -35,8 +35,13 @@ type Request struct {
 	Body           []byte
 	// AsAdmin sends it with each backend's admin key.
 	AsAdmin bool
-	// State records the adapters and weights that it sets. It must not be nil.
+	// State records the adapters and weights that it sets. It must not be nil, and neither must Pool.
 	State *StateTracker
+	Pool  *backend.Pool
+	// Model is the one that it names, "" for none.
+	Model string
+	// IsLocal says that the caller sends it to the other nodes' engines separately.
+	IsLocal bool
 }
 
 // Result is what one engine made of a command.
@@ -55,22 +60,23 @@ type Result struct {
 	OfNode bool `json:"-"`
 
 	flushed bool // the engine has cleared its own cache
+	ran     bool // the command itself has succeeded, whatever became of the caches
+	endedAt time.Time
 }
 
 // Broadcast sends the request to all backends and returns their results in that order. They get it at
-// the same time, since engines may wait for each other in a weight update.
-func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []Result {
+// the same time, since engines may wait for each other in a weight update. news is for the other nodes.
+func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (results []Result, news News) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	arguments, cache := r.arguments(), KeepsCache
 	if r.ReadCacheEffect != nil {
 		cache = r.ReadCacheEffect(arguments)
 	}
-	results := make([]Result, len(backends))
-	targets := make([]target, len(backends))
+	results = make([]Result, len(backends))
+	targets := targetsOf(backends)
 	var sending panics.Group
 	for i, b := range backends {
-		targets[i] = target{b, b.BaseNames()}
 		sending.Go(func() { results[i] = r.sendTo(ctx, b, cache) })
 	}
 	sending.Wait()
@@ -80,12 +86,24 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 	case r.Adapter == UnloadsAdapter:
 		r.State.finishUnload(targets, readAdapter(arguments), results)
 	case r.ReadWeights != nil:
-		r.State.noteWeights(succeeded(targets, results), r.ReadWeights(arguments), time.Now())
+		if u := r.ReadWeights(arguments); u != nil {
+			news = r.State.noteWeights(r, u, targets, results)
+			JudgeAll(r.Pool)
+		}
 	}
 	if r.ChangesModels {
 		backend.ReadModels(backends)
 	}
-	return results
+	return results, news
+}
+
+func targetsOf(backends []*backend.Backend) []target {
+	targets := make([]target, len(backends))
+	for i, b := range backends {
+		inventory := b.Inventory()
+		targets[i] = target{b, inventory.Bases, inventory.StartedAt}
+	}
+	return targets
 }
 
 // succeeded returns the targets whose results are successes.
@@ -120,6 +138,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 		resp.Body.Close()
 		resp, err = send(ctx, http.MethodPost, r.Otherwise, r.Header, nil)
 	}
+	result.endedAt = time.Now()
 	if backend.Classify(err, 0) == backend.ConnectFailure {
 		result.Error = "the engine could not be reached"
 		return result
@@ -130,6 +149,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 	if err != nil {
 		result.Error = "the engine's answer was incomplete, and may have run the command"
 	}
+	result.ran = result.Success
 	result.flushed = result.Success && (cache == ClearsCache || cache == SparesConnector)
 	if cache.voids(b) && (result.Success || err != nil) {
 		b.ReportFlush()

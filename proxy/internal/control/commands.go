@@ -6,12 +6,11 @@
 // a request by its rid, request_id or X-Request-Id. A command that the operator opens to clients with --path also takes GET, and
 // its results leave out the engines' names.
 //
-// A StateTracker remembers which adapters and weights commands have set, and finds the engines that lack them. It
-// repeats no command.
+// A StateTracker remembers which adapters and weights commands have set, and finds the engines that lack them. One that lacks the weights
+// gets no requests. The tracker repeats no command.
 package control
 
 import (
-	"cmp"
 	"encoding/json"
 	"net/url"
 	"slices"
@@ -34,6 +33,8 @@ type Command struct {
 	NeedsModel bool
 	// ReadWeights returns the weights that it sets. It is nil if it never sets any.
 	ReadWeights func(Arguments) *WeightsUpdate
+	// ForgetsWeights marks the gateway's own command, which no engine gets: see StateTracker.Forget.
+	ForgetsWeights bool
 	// Adapter is what it does with the adapter that its body names.
 	Adapter AdapterAction
 	// UnderBase says that the engine serves that adapter as BASE:NAME, as SGLang does.
@@ -62,7 +63,7 @@ var Commands = map[string]Command{
 	"/reset_encoder_cache":           {},
 	"/hicache/storage-backend/clear": {},
 
-	"/update_weights_from_disk":        sglangWeights,
+	"/update_weights_from_disk":        {ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, ChangesModels: true, NeedsModel: true, Effect: backend.Occupies},
 	"/update_weights_from_tensor":      sglangWeights,
 	"/update_weights_from_distributed": sglangWeights,
 	"/update_weights_from_ipc":         sglangWeights,
@@ -74,7 +75,8 @@ var Commands = map[string]Command{
 	"/update_weights":                  {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/finish_weight_update":            {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/collective_rpc":                  {ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
-	"/update_weight_version":           {ReadWeights: finishedWeights, NeedsModel: true},
+	"/update_weight_version":           {ReadWeights: namedWeights, NeedsModel: true},
+	"/forget_weight_update":            {ForgetsWeights: true, NeedsModel: true},
 	"/destroy_weights_update_group":    {NeedsModel: true},
 	"/shutdown_weight_transfer_engine": {NeedsModel: true},
 
@@ -223,9 +225,21 @@ func sglangReleaseCacheEffect(a Arguments) CacheEffect {
 // WeightsUpdate is what a command says of the weights that it gives to engines.
 type WeightsUpdate struct {
 	backend.Weights
-	// Amends says that it completes or labels the last update, so what it leaves empty stays.
-	Amends bool
+	Step UpdateStep
 }
+
+// UpdateStep is the part that a command has in an update of the weights.
+type UpdateStep uint8
+
+// The steps.
+const (
+	// LoadsWeights gives the engine all weights, or some of them.
+	LoadsWeights UpdateStep = iota
+	// FinishesUpdate follows the last of those.
+	FinishesUpdate
+	// NamesVersion labels the weights that the engine has, and so confirms them.
+	NamesVersion
+)
 
 // Each of these reads a command as its engine does, and returns nil if it sets no weights.
 
@@ -234,7 +248,11 @@ func newWeights(a Arguments) *WeightsUpdate {
 }
 
 func finishedWeights(a Arguments) *WeightsUpdate {
-	return &WeightsUpdate{Weights: backend.Weights{Version: cmp.Or(a.text("new_version"), a.text("weight_version"))}, Amends: true}
+	return &WeightsUpdate{Weights: backend.Weights{Version: a.text("weight_version")}, Step: FinishesUpdate}
+}
+
+func namedWeights(a Arguments) *WeightsUpdate {
+	return &WeightsUpdate{Weights: backend.Weights{Version: a.text("new_version")}, Step: NamesVersion}
 }
 
 // rpcWeights knows vLLM's reload_weights, and the usual names of trainers' worker extensions. A reload without a path

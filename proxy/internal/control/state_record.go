@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"hash/fnv"
-	"maps"
-	"path"
 	"slices"
 	"time"
 
@@ -20,6 +18,7 @@ const (
 	maxAdapters      = 1024 // beyond, unloaded ones go first, and then the oldest
 	maxUpdatedModels = 64   // beyond, the oldest go
 	maxUpdatedIDs    = 8192 // beyond, the oldest go
+	maxFailedIDs     = 1024 // beyond, the oldest go
 	maxNameBytes     = 200  // as JSON; what has a longer name is not recorded
 	maxFilesBytes    = 512  // as JSON; a longer path counts as unknown
 )
@@ -37,6 +36,8 @@ type stateRecord struct {
 	Weights  []weightsEntry `json:"weights,omitempty"`
 	// Updated says when each engine last took weights, by the hash of its ID.
 	Updated map[uint64]stamp `json:"updated,omitempty"`
+	// Failed has the engines that have failed an update since they last took weights, by the same hash.
+	Failed map[uint64]failedUpdate `json:"failed,omitempty"`
 }
 
 // adapterEntry is the last load or unload of an adapter.
@@ -47,16 +48,6 @@ type adapterEntry struct {
 	At       stamp  `json:"at"`
 
 	listedAt stamp // when this node last saw an engine list it
-}
-
-// weightsEntry is the last update of a model's weights.
-type weightsEntry struct {
-	// Model is its name before any update. ListedAs is the last path that an update named, since SGLang lists the model
-	// under that from then on.
-	Model    string `json:"model"`
-	ListedAs string `json:"listed_as,omitempty"`
-	backend.Weights
-	At stamp `json:"at"`
 }
 
 func hashOf(data []byte) uint64 {
@@ -93,46 +84,11 @@ func (r *stateRecord) adapter(model, name string) adapterEntry {
 	return adapterEntry{Model: model, Name: name}
 }
 
-// weights returns the entry of a model, which has At 0 if there is none.
-func (r *stateRecord) weights(model string) weightsEntry {
-	if i := slices.IndexFunc(r.Weights, func(e weightsEntry) bool { return e.Model == model }); i >= 0 {
-		return r.Weights[i]
-	}
-	return weightsEntry{Model: model}
-}
-
 func (r *stateRecord) setAdapter(model, name string, unloaded bool, now stamp) {
 	e := r.adapter(model, name)
 	e.Unloaded = unloaded
 	e.At = max(now, e.At+1)
 	r.merge(&stateRecord{Adapters: []adapterEntry{e}})
-}
-
-func (r *stateRecord) setWeights(model string, u *WeightsUpdate, now stamp) {
-	e, given := r.weights(model), u.Weights
-	if !fits(given.Files, maxFilesBytes) {
-		given.Files = ""
-	}
-	if !fits(given.Version, maxNameBytes) {
-		given.Version = ""
-	}
-	if !u.Amends {
-		e.Weights = backend.Weights{}
-	}
-	e.Files = cmp.Or(given.Files, e.Files)
-	e.Version = cmp.Or(given.Version, e.Version)
-	e.ListedAs = cmp.Or(given.Files, e.ListedAs)
-	e.At = max(now, e.At+1)
-	r.merge(&stateRecord{Weights: []weightsEntry{e}})
-}
-
-// setUpdated records that the engines with these IDs have the weights of their model.
-func (r *stateRecord) setUpdated(ids []string, now stamp) {
-	updated := make(map[uint64]stamp, len(ids))
-	for _, id := range ids {
-		updated[engineKey(id)] = now
-	}
-	r.mergeUpdated(updated)
 }
 
 // merge takes the later of each entry, and keeps the bounds. Equal contents end in the same order.
@@ -142,6 +98,7 @@ func (r *stateRecord) merge(other *stateRecord) {
 	}
 	r.Weights = mergeWeights(r.Weights, other.Weights)
 	r.mergeUpdated(other.Updated)
+	r.mergeFailed(other.Failed)
 }
 
 func mergeAdapters(own, other []adapterEntry) []adapterEntry {
@@ -157,47 +114,16 @@ func mergeAdapters(own, other []adapterEntry) []adapterEntry {
 	return all[:min(len(all), maxAdapters)]
 }
 
-func loadedFirst(a, b adapterEntry) int {
+func loadedFirst(a, b adapterEntry) int { return trueFirst(!a.Unloaded, !b.Unloaded) }
+
+func trueFirst(a, b bool) int {
 	switch {
-	case a.Unloaded == b.Unloaded:
+	case a == b:
 		return 0
-	case b.Unloaded:
+	case a:
 		return -1
 	}
 	return 1
-}
-
-func mergeWeights(own, other []weightsEntry) []weightsEntry {
-	other = slices.DeleteFunc(slices.Clone(other), func(e weightsEntry) bool {
-		return e.Model == "" || !fits(e.Model, maxNameBytes) || !fits(e.Version, maxNameBytes) ||
-			!fits(e.Files, maxFilesBytes) || !fits(e.ListedAs, maxFilesBytes)
-	})
-	all := slices.Concat(own, other)
-	slices.SortFunc(all, func(a, b weightsEntry) int {
-		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(b.At, a.At),
-			cmp.Compare(a.Version, b.Version), cmp.Compare(a.Files, b.Files), cmp.Compare(a.ListedAs, b.ListedAs))
-	})
-	all = slices.CompactFunc(all, func(a, b weightsEntry) bool { return a.Model == b.Model })
-	slices.SortStableFunc(all, func(a, b weightsEntry) int { return cmp.Compare(b.At, a.At) })
-	return all[:min(len(all), maxUpdatedModels)]
-}
-
-func (r *stateRecord) mergeUpdated(other map[uint64]stamp) {
-	if r.Updated == nil {
-		r.Updated = make(map[uint64]stamp)
-	}
-	for key, at := range other {
-		r.Updated[key] = max(r.Updated[key], at)
-	}
-	if len(r.Updated) <= maxUpdatedIDs {
-		return
-	}
-	latestFirst := slices.SortedFunc(maps.Keys(r.Updated), func(a, b uint64) int {
-		return cmp.Or(cmp.Compare(r.Updated[b], r.Updated[a]), cmp.Compare(a, b))
-	})
-	for _, key := range latestFirst[maxUpdatedIDs:] {
-		delete(r.Updated, key)
-	}
 }
 
 // unloadSettles is how long an adapter must have been unloaded at the engines directly before the record follows. A
@@ -209,7 +135,7 @@ type Loss struct {
 	Backend, Model string
 	// Adapters are the names of those that it lacks, sorted.
 	Adapters []string
-	// Weights says that it has not taken an update since its start.
+	// Weights says that it lacks those of the last update, and so gets no requests.
 	Weights bool
 }
 
@@ -217,7 +143,7 @@ type Loss struct {
 type engineView struct {
 	backend.Inventory
 	id    string
-	model string // see stateRecord.modelOf
+	model string // see stateRecord.modelOfEngine
 }
 
 func (v *engineView) serves(model string) bool {
@@ -274,18 +200,4 @@ func (r *stateRecord) followUnloads(views []engineView, now stamp) {
 		}
 	}
 	r.merge(&gone)
-}
-
-// missedWeights reports whether the engine's model has had an update, and the engine has taken none since its start.
-func (r *stateRecord) missedWeights(v *engineView) bool {
-	if r.weights(v.model).At == 0 {
-		return false
-	}
-	updated, ever := r.Updated[engineKey(v.id)]
-	return !ever || stampOf(v.StartedAt) > updated
-}
-
-// sameWeights reports whether both have the same version or the same files.
-func sameWeights(a, b backend.Weights) bool {
-	return a.Version != "" && a.Version == b.Version || a.Files != "" && path.Clean(a.Files) == path.Clean(b.Files)
 }

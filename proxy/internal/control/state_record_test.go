@@ -19,8 +19,15 @@ func TestNodesAgreeAfterOneExchange(t *testing.T) {
 			r := &rapid.SampledFrom([]*StateTracker{&a, &b}).Draw(t, "node").record
 			now := stamp(rapid.IntRange(1, 3).Draw(t, "time"))
 			r.setAdapter(name.Draw(t, "model"), name.Draw(t, "adapter"), rapid.Bool().Draw(t, "unloaded"), now)
-			r.setWeights(name.Draw(t, "model"), &WeightsUpdate{Weights: backend.Weights{Version: name.Draw(t, "version")}}, now)
-			r.setUpdated([]string{name.Draw(t, "engine")}, now)
+			update := &WeightsUpdate{Weights: backend.Weights{Version: name.Draw(t, "version")}, Step: UpdateStep(rapid.IntRange(0, 2).Draw(t, "step"))}
+			e := r.weights(name.Draw(t, "model")).after(update, now)
+			e.Since = stamp(rapid.IntRange(0, 1).Draw(t, "since"))
+			e.Forgotten = rapid.Bool().Draw(t, "forgotten")
+			r.merge(&stateRecord{
+				Weights: []weightsEntry{e},
+				Updated: map[uint64]stamp{engineKey(name.Draw(t, "engine")): now},
+				Failed:  map[uint64]failedUpdate{engineKey(name.Draw(t, "failed engine")): {At: now, Model: engineKey(e.Model)}},
+			})
 		}
 		ofA, ofB := a.Export(b.Digest()), b.Export(a.Digest())
 		a.Import(ofB)
@@ -56,16 +63,17 @@ func TestImportIgnoresOtherReports(t *testing.T) {
 func TestFullRecordFitsAFrameAndKeepsLoadedAdapters(t *testing.T) {
 	const now = stamp(1) << 42
 	longest := func(i, size int) string { return fmt.Sprintf("%0*d", size-len(`""`), i) }
-	given := stateRecord{Updated: make(map[uint64]stamp)}
+	given := stateRecord{Updated: make(map[uint64]stamp), Failed: make(map[uint64]failedUpdate)}
 	for i := range 2 * maxAdapters {
 		given.Adapters = append(given.Adapters, adapterEntry{Model: longest(i, maxNameBytes), Name: longest(i, maxNameBytes), Unloaded: true, At: now})
 	}
 	for i := range 2 * maxUpdatedModels {
 		weights := backend.Weights{Files: longest(i, maxFilesBytes), Version: longest(i, maxNameBytes)}
-		given.Weights = append(given.Weights, weightsEntry{longest(i, maxNameBytes), weights.Files, weights, now})
+		given.Weights = append(given.Weights, weightsEntry{longest(i, maxNameBytes), weights.Files, weights, now, now, true, true})
 	}
 	for i := range 2 * maxUpdatedIDs {
 		given.Updated[^uint64(i)] = now
+		given.Failed[^uint64(i)] = failedUpdate{At: now + 1, Model: ^uint64(0)}
 	}
 	var tracker StateTracker
 	tracker.record.setAdapter("m", "old", false, 1)
@@ -73,6 +81,11 @@ func TestFullRecordFitsAFrameAndKeepsLoadedAdapters(t *testing.T) {
 	tracker.record.setAdapter("m", strings.Repeat("<", 1<<18), false, now)
 	if size := len(tracker.Export(nil)); size > 1<<20-1<<10 {
 		t.Errorf("the record takes %d bytes", size)
+	}
+	for _, part := range (&News{tracker.record}).Parts() {
+		if len(part) > 32<<10-100 {
+			t.Fatalf("a part of the news takes %d bytes", len(part))
+		}
 	}
 	if tracker.record.adapter("m", "old").At == 0 {
 		t.Error("unloaded adapters have displaced a loaded one")

@@ -2,21 +2,15 @@ package control
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"encoding/json"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/panics"
 )
-
-// A command is an operator's request that the gateway passes on to engines, such as to load a LoRA adapter or to update the weights. The
-// stateRecord has the last such change of each adapter and of each model's weights, with its time At, which is 0 for none. An engine has
-// missed an update if its model has had one, and it has taken none since its start. A Loss names what one engine lacks. An engine's bases
-// are the names of its base model.
 
 // StateTracker remembers the adapters and weights that commands have set, and finds the engines that lack them, as after
 // a restart. It goes by models, so it also finds an engine that has replaced another. Nodes merge what they
@@ -26,27 +20,22 @@ type StateTracker struct {
 	record stateRecord
 	losses []Loss // replaced, never changed
 
-	// firstSeen has the weights that engines showed when they were first found to have missed an update, by ID. It belongs
-	// to Check, and has only engines of the pool.
+	// firstSeen has the weights that engines showed when they were first found to lack an update, by ID. Check removes the engines
+	// that have left the pool.
 	firstSeen map[string]seenWeights
-}
-
-// seenWeights are those of the process that began at startedAt.
-type seenWeights struct {
-	backend.Weights
-	startedAt time.Time
 }
 
 // target is an engine that gets a command. bases are its names before that, since an update may change them.
 type target struct {
 	*backend.Backend
-	bases []string
+	bases     []string
+	startedAt time.Time
 }
 
 // models returns the distinct models of the targets. t.mu is held.
 func (t *StateTracker) models(targets []target) (models []string) {
 	for _, b := range targets {
-		if model := t.record.modelOf(b.bases); !slices.Contains(models, model) {
+		if model := t.record.modelOfEngine(b.ID(), b.startedAt, b.bases); !slices.Contains(models, model) {
 			models = append(models, model)
 		}
 	}
@@ -72,23 +61,6 @@ func (t *StateTracker) noteAdapter(targets []target, name string, action Adapter
 	}
 }
 
-// noteWeights records an update that has succeeded at the targets. u is nil if the command was no update.
-func (t *StateTracker) noteWeights(targets []target, u *WeightsUpdate, now time.Time) {
-	if u == nil {
-		return
-	}
-	ids := make([]string, len(targets))
-	for i, b := range targets {
-		ids[i] = b.ID()
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, model := range t.models(targets) {
-		t.record.setWeights(model, u, stampOf(now))
-	}
-	t.record.setUpdated(ids, stampOf(now))
-}
-
 // Losses returns what the last Check has found, in the order of the engines' IDs. The slice must not be changed.
 func (t *StateTracker) Losses() []Loss {
 	t.mu.Lock()
@@ -96,99 +68,42 @@ func (t *StateTracker) Losses() []Loss {
 	return t.losses
 }
 
-// Check compares the engines with the record. Those that seem to have missed an update are asked for their weights, which
-// takes askTimeout at most. One goroutine may call it at a time.
-func (t *StateTracker) Check(ctx context.Context, pool *backend.Pool) {
-	views := t.view(pool)
-	updated := t.findUpdated(ctx, pool, views)
-	now := stampOf(time.Now())
+// Check compares the engines with the record, for Losses.
+func (t *StateTracker) Check(pool *backend.Pool) {
+	views := t.view(pool.Backends()...)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.record.setUpdated(updated, now)
-	t.record.followUnloads(views, now)
+	maps.DeleteFunc(t.firstSeen, func(id string, _ seenWeights) bool {
+		return !slices.ContainsFunc(views, func(v engineView) bool { return v.id == id })
+	})
+	t.record.followUnloads(views, stampOf(time.Now()))
 	t.losses = nil
 	for i := range views {
 		v := &views[i]
-		loss := Loss{Backend: v.id, Model: v.model, Adapters: t.record.lostAdapters(v), Weights: t.record.missedWeights(v)}
+		loss := Loss{Backend: v.id, Model: v.model, Adapters: t.record.lostAdapters(v), Weights: t.record.judgeWeights(v) == backend.WeightsLost}
 		if loss.Weights || len(loss.Adapters) > 0 {
 			t.losses = append(t.losses, loss)
 		}
 	}
 }
 
-// view returns the engines of the pool, or none while nothing is recorded.
-func (t *StateTracker) view(pool *backend.Pool) (views []engineView) {
+// view describes the engines, and none while nothing is recorded.
+func (t *StateTracker) view(backends ...*backend.Backend) (views []engineView) {
 	t.mu.Lock()
-	record := stateRecord{Weights: slices.Clone(t.record.Weights)}
 	empty := len(t.record.Adapters)+len(t.record.Weights) == 0
 	t.mu.Unlock()
 	if empty {
 		return nil
 	}
-	for _, b := range pool.Backends() {
-		inventory := b.Inventory()
-		views = append(views, engineView{Inventory: inventory, id: b.ID(), model: record.modelOf(inventory.Bases)})
+	for _, b := range backends {
+		views = append(views, engineView{Inventory: b.Inventory(), id: b.ID()})
 	}
-	return views
-}
-
-// findUpdated returns the IDs of the engines that have missed an update, and have got their weights in another way: they
-// show those of the update, or other ones than at first.
-func (t *StateTracker) findUpdated(ctx context.Context, pool *backend.Pool, views []engineView) (ids []string) {
-	suspects, wanted := t.suspects(views)
-	shown := fetchWeights(ctx, pool, suspects)
-	firstSeen := make(map[string]seenWeights)
-	for i, v := range suspects {
-		first, seen := t.firstSeen[v.id]
-		seen = seen && first.startedAt.Equal(v.StartedAt)
-		switch w := shown[i]; {
-		case w != nil && (sameWeights(*w, wanted[i]) || seen && *w != first.Weights):
-			ids = append(ids, v.id)
-		case seen:
-			firstSeen[v.id] = first
-		case w != nil:
-			firstSeen[v.id] = seenWeights{*w, v.StartedAt}
-		}
-	}
-	t.firstSeen = firstSeen
-	return ids
-}
-
-// suspects returns the engines that have missed an update, and the weights of each one's model.
-func (t *StateTracker) suspects(views []engineView) (suspects []engineView, wanted []backend.Weights) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, v := range views {
-		if t.record.missedWeights(&v) {
-			suspects = append(suspects, v)
-			wanted = append(wanted, t.record.weights(v.model).Weights)
-		}
+	for i := range views {
+		views[i].model = t.record.modelOfEngine(views[i].id, views[i].StartedAt, views[i].Bases)
 	}
-	return suspects, wanted
-}
-
-// fetchWeights asks the engines at the same time, and returns nil for each that is down or does not answer.
-func fetchWeights(ctx context.Context, pool *backend.Pool, views []engineView) []*backend.Weights {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	shown := make([]*backend.Weights, len(views))
-	var asking panics.Group
-	for i, v := range views {
-		b := pool.Get(v.id)
-		if b == nil {
-			continue
-		}
-		if _, down := b.Liveness(); down {
-			continue
-		}
-		asking.Go(func() {
-			if w, err := b.FetchWeights(ctx); err == nil {
-				shown[i] = &w
-			}
-		})
-	}
-	asking.Wait()
-	return shown
+	return views
 }
 
 // stateMessage is a node's record on its way to a peer. A node of an earlier version sends something without that member.
@@ -208,7 +123,7 @@ func (t *StateTracker) Export(peerDigest []byte) []byte {
 	return message
 }
 
-// Import merges a peer's Export. It ignores anything else.
+// Import merges a peer's Export, or a part of its news. It ignores anything else. Call JudgeAll afterwards.
 func (t *StateTracker) Import(export []byte) {
 	var message stateMessage
 	if json.Unmarshal(export, &message) != nil || message.Record == nil {

@@ -32,9 +32,9 @@ func lostWeights(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: LostWeights, Backend: loss.Backend,
-			Problem: fmt.Sprintf("%s lacks the weights that a control request has loaded for %s: it has taken no update since its start.", loss.Backend, loss.Model),
-			Cost:    "It answers from the weights that it started with, and clients get no error.",
-			Advice:  "Send the update again, or drain the backend. If it has the right weights, send POST /update_weight_version through the gateway.",
+			Problem: fmt.Sprintf("%s lacks the weights that a control request has loaded for %s: it is new, has restarted, or has missed an update.", loss.Backend, loss.Model),
+			Cost:    "It gets no requests, since it would answer from other weights.",
+			Advice:  "Send the update again. If the engine has the right weights, send POST /update_weight_version through the gateway, or POST /forget_weight_update if all engines now start with them.",
 		})
 	}
 	return found

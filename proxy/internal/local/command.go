@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
 	"kvca/proxy/backend"
@@ -26,8 +27,43 @@ func (h *handler) serveCommand() (*intake.Reply, error) {
 	if err := h.prompt.ReadCommand(h.call); err != nil {
 		return nil, err
 	}
+	if h.call.Client.Endpoint.Command.ForgetsWeights {
+		return h.forgetWeights(), nil
+	}
 	return h.broadcast(*h.call.Client.Endpoint.Command, h.prompt.Backends, h.missedEngines()...)
 }
+
+// forgetWeights lets the model's engines serve with whatever weights they have, until the next update.
+func (h *handler) forgetWeights() *intake.Reply {
+	news := h.call.Env.EngineState.Forget(h.inPool(h.prompt.Backends))
+	control.JudgeAll(h.call.Env.Pool)
+	h.tellNews(&news)
+	status, report := control.Report([]control.Result{})
+	report["message"] = "No update of the weights was known."
+	if models := news.Models(); len(models) > 0 {
+		report["message"] = "The engines of " + strings.Join(models, ", ") + " now serve with the weights that they have."
+	}
+	return h.replyReport(status, report)
+}
+
+// tellNews has the other nodes judge the engines' weights before the command is answered. One that misses it asks within seconds.
+func (h *handler) tellNews(news *control.News) {
+	for _, part := range news.Parts() {
+		h.service.tellPeers(context.WithoutCancel(h.call.Client.Request.Context()), commandMessage{State: part})
+	}
+}
+
+func (h *handler) inPool(targets []*router.Backend) (backends []*backend.Backend) {
+	for _, facts := range targets {
+		if b := h.call.Env.Pool.Of(facts); b != nil {
+			backends = append(backends, b)
+		}
+	}
+	return backends
+}
+
+// isLocal reports whether the caller leaves out the other nodes and their engines.
+func (h *handler) isLocal() bool { return h.call.Client.Request.URL.Query().Get("local") == "true" }
 
 // missedEngines returns a failure for each engine that a command may be meant for and does not reach.
 func (h *handler) missedEngines() (missed []control.Result) {
@@ -35,7 +71,7 @@ func (h *handler) missedEngines() (missed []control.Result) {
 	if model != "" {
 		missed = control.Unlisted(pool)
 	}
-	if h.call.Env.PeerBackends == nil || h.call.Client.Request.URL.Query().Get("local") == "true" {
+	if h.call.Env.PeerBackends == nil || h.isLocal() {
 		return missed
 	}
 	if bases := pool.BaseModels(); model == "" && h.call.Client.Endpoint.Command.NeedsModel && len(bases) == 1 {
@@ -49,20 +85,17 @@ func (h *handler) missedEngines() (missed []control.Result) {
 // operators learn which engine is which.
 func (h *handler) broadcast(command control.Command, targets []*router.Backend, missed ...control.Result) (*intake.Reply, error) {
 	c := &h.call.Client
-	var backends []*backend.Backend
-	for _, facts := range targets {
-		if b := h.call.Env.Pool.Of(facts); b != nil {
-			backends = append(backends, b)
-		}
-	}
+	backends := h.inPool(targets)
 	h.call.Caller.PrepareHeader(c)
 	delete(c.Request.Header, "Accept-Encoding")
 	results := h.sendAbort(h.readAbort(&command), func() []control.Result {
-		return control.Broadcast(c.Request.Context(), backends, &control.Request{
+		results, news := control.Broadcast(c.Request.Context(), backends, &control.Request{
 			Command: command, Method: c.Request.Method, Target: h.prompt.Target(), Header: c.Request.Header, Body: h.call.Body.Data,
 			AsAdmin: c.Endpoint.Command != nil, // not for what every client may ask, such as `ollama stop`
-			State:   &h.service.EngineState,
+			State:   &h.call.Env.EngineState, Pool: h.call.Env.Pool, Model: h.prompt.Parsed.Model, IsLocal: h.isLocal(),
 		})
+		h.tellNews(&news)
+		return results
 	})
 	if command.Effect == backend.Resumes {
 		h.awaitResumed(results)
@@ -75,9 +108,12 @@ func (h *handler) broadcast(command control.Command, targets []*router.Backend, 
 	if !intake.IsTrusted(c.Request) {
 		control.Anonymize(results)
 	}
-	status, report := control.Report(results)
+	return h.replyReport(control.Report(results)), nil
+}
+
+func (h *handler) replyReport(status int, report map[string]any) *intake.Reply {
 	line, _ := json.Marshal(report) // one line, for Ollama's clients; the engines' parts are valid JSON
-	return c.Reply(status, "application/json", append(line, '\n')), nil
+	return h.call.Client.Reply(status, "application/json", append(line, '\n'))
 }
 
 const (
@@ -110,7 +146,7 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 	if slices.ContainsFunc(results, func(r control.Result) bool { return r.Success }) {
 		results = append(results, h.endRunning(silent)...)
 	}
-	if h.call.Client.Request.URL.Query().Get("local") == "true" || !h.mayHaveWaiters() {
+	if h.isLocal() || !h.mayHaveWaiters() {
 		return results
 	}
 	for _, node := range silent {
@@ -186,6 +222,8 @@ type commandMessage struct {
 	Poll bool `json:"poll,omitempty"`
 	// Resumed asks whether the backends with these IDs are in service again.
 	Resumed []string `json:"resumed,omitempty"`
+	// State is a part of control.News.
+	State json.RawMessage `json:"state,omitempty"`
 }
 
 // tellPeers returns the nodes whose HandleAbort has not confirmed the message.
@@ -207,6 +245,10 @@ func (s *Service) HandleAbort(message []byte) bool {
 		return s.env.Enforcer.Poll(s.env.Pool, s.env.HasAborted)
 	case len(m.Resumed) > 0:
 		return s.checkResumed(m.Resumed)
+	case len(m.State) > 0:
+		s.env.EngineState.Import(m.State)
+		control.JudgeAll(s.env.Pool)
+		return true
 	}
 	s.addAbort(m.Abort)
 	return true
@@ -236,7 +278,7 @@ func (h *handler) awaitResumed(results []control.Result) {
 func (s *Service) checkResumed(ids []string) (resumed bool) {
 	resumed = true
 	for _, id := range ids {
-		if b := s.env.Pool.Get(id); b != nil && b.Facts().Standing() == router.Unhealthy {
+		if b := s.env.Pool.Get(id); b != nil && b.Facts().Standing() == router.Unhealthy && !b.HasLostWeights() {
 			b.SuspectPause()
 			resumed = false
 		}

@@ -25,9 +25,6 @@ import (
 
 // Service answers the requests that are not routed to one backend. It is safe for concurrent use.
 type Service struct {
-	// EngineState has the adapters and weights that commands have set.
-	EngineState control.StateTracker
-
 	env               *setup.Env
 	admin             atomic.Pointer[http.Handler] // nil until SetAdmin
 	installed, loaded ollama.List

@@ -25,6 +25,8 @@ func NoBackend(list []*router.Backend) *apierror.Error {
 		message = fmt.Sprintf("No backend is up yet: 0 of %d. Try again shortly.", len(list))
 	case count[router.Draining] == len(list):
 		message = fmt.Sprintf("All backends are being drained (%d): they are stopping, or an operator has taken them out of service.", len(list))
+	case slices.ContainsFunc(list, (*router.Backend).IsBarred):
+		message = fmt.Sprintf("No backend is up with the model's current weights: 0 of %d. Operators can see why with `kvca status`.", len(list))
 	default:
 		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Operators can see why with `kvca status`.", len(list))
 	}

@@ -503,7 +503,7 @@ func (r *reader) identifyCommand() error {
 	if inBody, _ := bodyfilter.Find(r.body.Data, "model"); len(inBody) > 0 { // engines judge a malformed body
 		_ = json.Unmarshal(inBody[len(inBody)-1], &name)
 	}
-	if name == "" && !m.caller.HasModelList() && (!e.Command.NeedsModel || len(m.pool.BaseModels()) <= 1) {
+	if name == "" && !m.caller.HasModelList() && (!e.Command.NeedsModel || len(m.pool.BaseModels()) <= 1 || r.Call.Env.EngineState.IsOneModel(m.pool)) {
 		r.Backends = m.pool.All()
 		return nil
 	}

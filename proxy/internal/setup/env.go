@@ -41,6 +41,8 @@ type Env struct {
 	Enforcer control.Enforcer
 	// KeyChanges counts the moments at which an API key may have ended. A request checks its key again only after one.
 	KeyChanges atomic.Uint64
+	// EngineState has the adapters and weights that commands have set.
+	EngineState control.StateTracker
 
 	laterTenants atomic.Pointer[Tenants] // nil until SetTenants
 }
@@ -49,6 +51,7 @@ type Env struct {
 func NewEnv(s Services) *Env {
 	s.Logger = cmp.Or(s.Logger, slog.Default())
 	e := &Env{Services: s, Metrics: newMetrics(s.Registerer), Accounts: accounting.NewBook(), Aborts: control.NewAbortLog()}
+	s.Pool.SetWeightsJudge(&e.EngineState)
 	e.Responses = stored.NewLocator(s.Pool, e.Metrics.searches)
 	e.Waiting = waiting.New(waiting.Config{
 		Router: s.Router, Fleet: s.Pool, Queue: s.Queue, SessionQueue: s.SessionQueue, Registerer: s.Registerer,

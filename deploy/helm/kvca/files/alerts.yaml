@@ -125,8 +125,8 @@ groups:
       action: '`kvca status` names the model and the adapters. Send the load or the
         update again; see docs/troubleshoot.md.'
       meaning: An engine that restarts or joins has only what its start line loads.
-        It answers from its old weights, and an adapter's clients get 404 once no
-        engine has it.
+        With old weights it gets no requests, and an adapter's clients get 404 once
+        no engine has it.
       runbook_url: file:///usr/share/doc/kvca/docs/control-requests.md#after-an-engine-restarts
       summary: '{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through
         the gateway'

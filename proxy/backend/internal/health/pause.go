@@ -34,6 +34,9 @@ func (p *PauseState) ExplainsStall() bool {
 	return p.Paused || p.Commands > 0 || p.atPeers != NoEffect
 }
 
+// IsOccupied reports whether a command has no answer yet.
+func (p *PauseState) IsOccupied() bool { return p.Commands > 0 || p.atPeers == Occupies }
+
 // Begin records that a command is being sent. canAsk says that the engine tells when a pause has ended.
 // Other engines fail their health checks during one.
 func (p *PauseState) Begin(e Effect, canAsk bool) {

@@ -1,0 +1,91 @@
+package backend
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"kvca/proxy/backend/internal/health"
+)
+
+// Weights says which weights an engine has. Either member may be "" for unknown.
+type Weights struct {
+	Files   string `json:"model_path,omitempty"`
+	Version string `json:"weight_version,omitempty"`
+}
+
+// WeightsState says whether an engine has the weights that commands have set for its model.
+type WeightsState = health.WeightsState
+
+// The states of an engine's weights.
+const (
+	WeightsNotSet  = health.WeightsNotSet
+	WeightsCurrent = health.WeightsCurrent
+	WeightsLost    = health.WeightsLost
+)
+
+// WeightsJudge knows which weights commands have set. The pool calls it without a lock that Backend's methods take.
+type WeightsJudge interface {
+	// Judge compares the engine with what is known. It does not wait.
+	Judge(b *Backend) WeightsState
+	// Verify asks an engine with WeightsLost whether it has got them in another way.
+	Verify(ctx context.Context, b *Backend)
+}
+
+// SetWeightsJudge has the pool keep the engines out of service that lack their model's weights.
+func (p *Pool) SetWeightsJudge(j WeightsJudge) { p.weightsJudge.Store(&j) }
+
+func (b *Backend) weightsState() WeightsState {
+	if j := b.pool.weightsJudge.Load(); j != nil {
+		return (*j).Judge(b)
+	}
+	return WeightsNotSet
+}
+
+// JudgeWeights takes the backend out of service or back in. Call it when what the WeightsJudge knows has changed.
+func (b *Backend) JudgeWeights() {
+	b.judging.Lock()
+	defer b.judging.Unlock()
+	if state := b.weightsState(); state != b.judgedWeights() {
+		b.updateCondition(func(c *health.Condition, _ time.Time) { c.Weights = state })
+		b.probeNow()
+	}
+}
+
+func (b *Backend) judgedWeights() WeightsState {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.cond.Weights
+}
+
+// HasLostWeights reports whether the engine passes its health checks, and gets no requests because of its weights.
+func (b *Backend) HasLostWeights() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.cond.Reason() == health.ReasonLostWeights
+}
+
+// verifyWeights is part of each good health check, so an engine that starts or returns is judged before its first request.
+func (w *watcher) verifyWeights(ctx context.Context) {
+	if w.weightsState() == WeightsLost {
+		(*w.pool.weightsJudge.Load()).Verify(ctx, w.Backend)
+	}
+	w.JudgeWeights()
+}
+
+// FetchWeights asks the engine which weights it has. Without a path for that, the model list names their files.
+// It fails if the engine gives no answer before ctx ends, or a server's error.
+func (b *Backend) FetchWeights(ctx context.Context) (w Weights, err error) {
+	if cards := b.cards(); len(cards) > 0 {
+		w.Files = cards[0].Root
+	}
+	path := b.Dialect().WeightsPath
+	if path == "" {
+		return w, nil
+	}
+	status, err := b.GetJSON(ctx, path, &w)
+	if status >= http.StatusBadRequest && status < http.StatusInternalServerError {
+		return w, nil
+	}
+	return w, err
+}
