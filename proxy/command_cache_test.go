@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"kvca/proxy/backend"
 )
@@ -18,14 +20,14 @@ func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
 		tiered.route("/is_paused", http.NotFound)
 		f.register(backend.Config{ID: "tiered"})
 		for _, c := range []struct{ target, body, voided string }{
-			{"/flush_cache", "", "plain"},
-			{"/reset_prefix_cache", "", "plain"},
-			{"/reset_prefix_cache?reset_external=true", "", "plain tiered"},
+			{"/flush_cache", "", "plain tiered"},
+			{"/reset_prefix_cache", "", "plain tiered"},
+			{"/reset_prefix_cache?reset_external=false", "", "plain"},
 			{"/pause?mode=keep", "", "plain tiered"},
 			{"/pause?mode=keep&clear_cache=false", "", ""},
 			{"/pause?clear_cache=1&clear_cache=False", "", ""},
 			{"/start_draft_weight_update", "", ""},
-			{"/collective_rpc", `{"method":"reload_weights"}`, ""},
+			{"/collective_rpc", `{"method":"synchronize_device"}`, ""},
 			{"/sleep", "", "plain tiered"},
 			{"/sleep?level=0", "", ""},
 			{"/sleep?level=2&reset_connector=0", "", "plain"},
@@ -87,4 +89,112 @@ func TestCommandFailsIfOneEngineReportsAFailureUnder200(t *testing.T) {
 			f.want(f.command("/finish_weight_update"), 502, "1 of 2", "reported a failure")
 		})
 	}
+}
+
+// commandLog has the commands that an engine has got, in order.
+type commandLog struct {
+	mu      sync.Mutex
+	targets []string
+}
+
+func (l *commandLog) take() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	targets := strings.Join(l.targets, " ")
+	l.targets = nil
+	return targets
+}
+
+// addCommanded adds an engine that has only its own kind's flush.
+func (f *virtualFleet) addCommanded(id, owner, serverInfo string, log *commandLog) *virtualEngine {
+	e := f.start(id, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == map[string]string{"vllm": "/flush_cache", "sglang": "/reset_prefix_cache"}[owner] {
+			answers(404, "application/json", `{"detail":"Not Found"}`)(w, r)
+			return
+		}
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		if r.Method == http.MethodPost {
+			log.targets = append(log.targets, r.URL.RequestURI())
+		}
+		answersJSON("{}")(w, r)
+	})
+	e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"`+owner+`"}]}`))
+	e.route("/server_info", answersJSON(serverInfo))
+	e.route("/is_paused", answersJSON(`{"is_paused":false}`))
+	f.register(backend.Config{ID: id})
+	return e
+}
+
+func TestFlushesAndUpdatesClearTheTiers(t *testing.T) {
+	const (
+		storage = "/hicache/storage-backend/clear"
+		resets  = " /reset_encoder_cache /reset_prefix_cache?reset_external=true&reset_running_requests=true"
+		tiered  = `{"enable_hierarchical_cache":true}`
+	)
+	for _, c := range []struct{ owner, info, target, body, want string }{
+		{"vllm", "", "/flush_cache", "", "/reset_prefix_cache?reset_external=true"},
+		{"vllm", "", "/flush_cache?reset_external=0", "", "/reset_prefix_cache?reset_external=false"},
+		{"vllm", "", "/reset_prefix_cache?reset_running_requests=1", "", "/reset_prefix_cache?reset_running_requests=1&reset_external=true"},
+		{"vllm", "", "/reset_prefix_cache?reset_external=0", "", "/reset_prefix_cache?reset_external=0"},
+		{"vllm", "", "/finish_weight_update", "{}", "/finish_weight_update" + resets},
+		{"vllm", "", "/finish_weight_update?clear_cache=false", "{}", "/finish_weight_update?clear_cache=false"},
+		{"vllm", "", "/collective_rpc", `{"method":"reload_weights"}`, "/collective_rpc" + resets},
+		{"vllm", "", "/collective_rpc", `{"method":"synchronize_device"}`, "/collective_rpc"},
+		{"sglang", tiered, "/flush_cache", "", "/flush_cache " + storage},
+		{"sglang", tiered, "/reset_prefix_cache", "", "/flush_cache " + storage},
+		{"sglang", tiered, "/flush_cache?reset_external=false", "", "/flush_cache?reset_external=false"},
+		{"sglang", tiered, "/update_weights_from_disk", "{}", storage + " /update_weights_from_disk " + storage},
+		{"sglang", tiered, "/update_weights_from_tensor", `{"flush_cache":false}`, "/update_weights_from_tensor"},
+		{"sglang", tiered, "/release_memory_occupation", "{}", "/release_memory_occupation"},
+		{"sglang", "{}", "/update_weights_from_disk", "{}", "/update_weights_from_disk"},
+	} {
+		inVirtualFleet(t, c.owner+c.target, func(f *virtualFleet) {
+			f.openOperatorPorts()
+			var log commandLog
+			f.addCommanded("a", c.owner, c.info, &log)
+			f.want(f.request("POST", "http://admin"+c.target, c.body), 200)
+			if got := log.take(); got != c.want {
+				f.Errorf("the engine got %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+func TestUpdateKeepsTheCacheOfAnEngineThatWasPausedDirectly(t *testing.T) {
+	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
+		f.openOperatorPorts()
+		var log commandLog
+		f.addCommanded("a", "vllm", "", &log).route("/is_paused", answersJSON(`{"is_paused":true}`))
+		f.want(f.command("/finish_weight_update"), 200)
+		if got := log.take(); got != "/finish_weight_update" {
+			f.Errorf("the engine got %q", got)
+		}
+	})
+}
+
+func TestSharedStoreIsClearedWhenTheLastEngineHasItsWeights(t *testing.T) {
+	inVirtualFleet(t, "one slow engine", func(f *virtualFleet) {
+		f.openOperatorPorts()
+		var log commandLog
+		f.addCommanded("quick", "vllm", "", &log)
+		f.addCommanded("slow", "vllm", "", new(commandLog)).route("/finish_weight_update", func(http.ResponseWriter, *http.Request) {
+			time.Sleep(time.Second)
+			if got := log.take(); got != "/finish_weight_update" {
+				f.Errorf("the quick engine got %q while the slow one had its old weights", got)
+			}
+		})
+		f.want(f.command("/finish_weight_update"), 200)
+	})
+}
+
+func TestEngineThatKeepsItsOldCacheLeavesService(t *testing.T) {
+	inVirtualFleet(t, "the reset fails", func(f *virtualFleet) {
+		f.openOperatorPorts()
+		f.addCommanded("a", "vllm", "", new(commandLog)).route("/reset_prefix_cache", answersJSON(`{"success":false}`))
+		f.want(f.command("/update_weights"), 502, "has not cleared all its caches")
+		if s := f.pool.Get("a").Status(); s.Reason != "lost_weights" {
+			f.Errorf("the engine is %s, with the reason %q", s.Health, s.Reason)
+		}
+	})
 }

@@ -137,6 +137,7 @@ func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
 				if r.has(c.status, "host-") == (target[0] == 'g') || r.has(c.status, "Bearer") == (target[0] == 'a') {
 					f.Errorf("want addresses for operators only, and no admin token at engines: %v", r)
 				}
+				f.want(f.command("/forget_weight_update"), 200) // or an engine that has failed an update gets no requests
 				f.must(f.pool.Undrain("host-b"))
 				explained := f.request("POST", "http://admin/explain", chat(long(1, 3000), "a", "b"))
 				if explained.has(200, `"reason": "hit"`) != c.kept {

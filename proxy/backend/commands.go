@@ -48,6 +48,13 @@ func (b *Backend) Offloads() bool {
 	return b.engine.cache.offloads
 }
 
+// HasStorage reports whether the engine may keep prompts in a storage backend, which its flush leaves alone.
+func (b *Backend) HasStorage() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.hasStorage
+}
+
 // AwaitFirstCheck waits until the backend has been checked once, which PoolConfig.DiscoveryTimeout
 // bounds, or until it is removed or ctx ends.
 func (b *Backend) AwaitFirstCheck(ctx context.Context) {
@@ -115,6 +122,14 @@ func (b *Backend) SuspectPause() {
 
 // IsPaused reports whether the engine has said that it is paused, or has been told to by any node.
 func (b *Backend) IsPaused() bool { return b.pauseState().Paused }
+
+// AskPaused is IsPaused, and also finds a pause that was sent to the engine directly. It waits up to PoolConfig.HealthTimeout.
+func (b *Backend) AskPaused(ctx context.Context) bool {
+	if !b.IsPaused() {
+		b.askPaused(ctx, b.pool.config.HealthTimeout)
+	}
+	return b.IsPaused()
+}
 
 // IsOccupied reports whether a command of any node runs at the engine, such as an update of its weights.
 func (b *Backend) IsOccupied() bool {

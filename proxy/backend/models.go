@@ -371,6 +371,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	w.mu.Lock()
 	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks
 	w.engine.properties = c
+	w.engine.hasStorage = properties.HasStorage
 	w.engine.toldRanks = properties.Ranks
 	w.engine.bootstrapPort = properties.BootstrapPort
 	w.mu.Unlock()

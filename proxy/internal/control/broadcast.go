@@ -23,6 +23,8 @@ import (
 const (
 	// timeout bounds a command. Loading the weights of a large model takes minutes.
 	timeout = 30 * time.Minute
+	// clearTimeout bounds the clearing of caches that follows a command, also if its caller has left.
+	clearTimeout = 5 * time.Minute
 	// maxAnswerBytes is how much of each engine's answer is kept.
 	maxAnswerBytes = 16 << 10
 )
@@ -75,11 +77,14 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (re
 	}
 	results = make([]Result, len(backends))
 	targets := targetsOf(backends)
-	var sending panics.Group
-	for i, b := range backends {
-		sending.Go(func() { results[i] = r.sendTo(ctx, b, cache) })
+	if cache == ClearsTiers && r.ReadWeights != nil {
+		// The requests that wait for the update would read the store at once, before it can be cleared afterwards.
+		atEach(backends, func(_ int, b *backend.Backend) { r.clearStorage(ctx, b) })
 	}
-	sending.Wait()
+	atEach(backends, func(i int, b *backend.Backend) { results[i] = r.sendTo(ctx, b, cache) })
+	clearing, stopClearing := context.WithTimeout(context.WithoutCancel(ctx), clearTimeout)
+	defer stopClearing()
+	atEach(backends, func(i int, b *backend.Backend) { r.finishClearing(clearing, b, cache, &results[i]) })
 	switch {
 	case r.Adapter == LoadsAdapter:
 		r.State.finishLoad(context.WithoutCancel(ctx), targets, readAdapter(arguments), results)
@@ -95,6 +100,15 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (re
 		backend.ReadModels(backends)
 	}
 	return results, news
+}
+
+// atEach calls f for all backends at the same time, and waits for that.
+func atEach(backends []*backend.Backend, f func(i int, b *backend.Backend)) {
+	var calls panics.Group
+	for i, b := range backends {
+		calls.Go(func() { f(i, b) })
+	}
+	calls.Wait()
 }
 
 func targetsOf(backends []*backend.Backend) []target {
@@ -122,21 +136,25 @@ func (r *Request) arguments() Arguments {
 	return Arguments{Query: query, Body: r.Body}
 }
 
-// sendTo sends the command to one engine. cache is what the command does to cached prompts; SparesConnector clears the engine's own cache,
-// and leaves what a KV connector has offloaded. If the engine has lost its prompts (voids), or may have because its answer is incomplete,
-// all nodes forget what it held.
+// sender returns the function that sends to the engine with the right key.
+func (r *Request) sender(b *backend.Backend) func(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
+	if r.AsAdmin {
+		return b.DoAsAdmin
+	}
+	return b.DoCommand
+}
+
+// sendTo sends the command to one engine. If the engine has lost its prompts, or may have because its answer is incomplete, all nodes
+// forget what it held.
 func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEffect) Result {
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
 	end := b.BeginCommand(r.Effect)
 	defer func() { end(result.Success) }()
-	send := b.DoCommand
-	if r.AsAdmin {
-		send = b.DoAsAdmin
-	}
-	resp, err := send(ctx, r.Method, r.Target, r.Header, r.Body)
+	send, arguments := r.sender(b), r.arguments()
+	resp, err := send(ctx, r.Method, arguments.withTiers(r.Target), r.Header, r.Body)
 	if err == nil && r.Otherwise != "" && backend.LacksPath(resp) { // Otherwise is another path of the same command
 		resp.Body.Close()
-		resp, err = send(ctx, http.MethodPost, r.Otherwise, r.Header, nil)
+		resp, err = send(ctx, http.MethodPost, arguments.withTiers(r.Otherwise), r.Header, nil)
 	}
 	result.endedAt = time.Now()
 	if backend.Classify(err, 0) == backend.ConnectFailure {
@@ -150,7 +168,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 		result.Error = "the engine's answer was incomplete, and may have run the command"
 	}
 	result.ran = result.Success
-	result.flushed = result.Success && (cache == ClearsCache || cache == SparesConnector)
+	result.flushed = result.Success && cache.isFlush()
 	if cache.voids(b) && (result.Success || err != nil) {
 		b.ReportFlush()
 	}

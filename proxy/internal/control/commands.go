@@ -13,7 +13,6 @@ package control
 import (
 	"encoding/json"
 	"net/url"
-	"slices"
 	"strings"
 
 	"kvca/proxy/backend"
@@ -57,11 +56,11 @@ var (
 // Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine are left out, such as
 // the ones that set up a transfer group. So are questions, such as for the weights' checksums.
 var Commands = map[string]Command{
-	"/flush_cache":                   {ReadCacheEffect: flushCacheEffect, Otherwise: "/reset_prefix_cache"},
-	"/reset_prefix_cache":            {ReadCacheEffect: resetCacheEffect, Otherwise: "/flush_cache"},
-	"/reset_mm_cache":                {},
-	"/reset_encoder_cache":           {},
-	"/hicache/storage-backend/clear": {},
+	"/flush_cache":         {ReadCacheEffect: flushCacheEffect, Otherwise: resetPath},
+	resetPath:              {ReadCacheEffect: flushCacheEffect, Otherwise: "/flush_cache"},
+	"/reset_mm_cache":      {},
+	"/reset_encoder_cache": {},
+	storagePath:            {},
 
 	"/update_weights_from_disk":        {ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, ChangesModels: true, NeedsModel: true, Effect: backend.Occupies},
 	"/update_weights_from_tensor":      sglangWeights,
@@ -74,7 +73,7 @@ var Commands = map[string]Command{
 	"/start_draft_weight_update":       updateStep,
 	"/update_weights":                  {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/finish_weight_update":            {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
-	"/collective_rpc":                  {ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/collective_rpc":                  {ReadCacheEffect: rpcCacheEffect, ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
 	"/update_weight_version":           {ReadWeights: namedWeights, NeedsModel: true},
 	"/forget_weight_update":            {ForgetsWeights: true, NeedsModel: true},
 	"/destroy_weights_update_group":    {NeedsModel: true},
@@ -148,80 +147,6 @@ func parseFlag(text string, otherwise bool) bool {
 	return otherwise
 }
 
-// CacheEffect is what a command does to an engine's cached prompts.
-type CacheEffect uint8
-
-// The effects.
-const (
-	KeepsCache CacheEffect = iota
-	// SparesConnector clears the engine's own cache, and leaves what a KV connector has offloaded.
-	SparesConnector
-	// ClearsCache clears both.
-	ClearsCache
-	// FollowsPause is that of new weights without an argument for the cache. During a pause, the pause's argument has decided.
-	// Otherwise what was computed with the old weights counts as gone.
-	FollowsPause
-)
-
-// voids reports whether the engine has lost its prompts.
-func (e CacheEffect) voids(b *backend.Backend) bool {
-	return e == ClearsCache || e == SparesConnector && !b.Offloads() || e == FollowsPause && !b.IsPaused()
-}
-
-// Each of these reads a command as its engine does.
-
-func resetCacheEffect(a Arguments) CacheEffect {
-	if parseFlag(a.parameter("reset_external"), false) {
-		return ClearsCache
-	}
-	return SparesConnector
-}
-
-// flushCacheEffect holds for vLLM too, which gets a reset without arguments.
-func flushCacheEffect(Arguments) CacheEffect { return SparesConnector }
-
-func vllmUpdateCacheEffect(Arguments) CacheEffect { return FollowsPause }
-
-func vllmPauseCacheEffect(a Arguments) CacheEffect {
-	if parseFlag(a.parameter("clear_cache"), true) {
-		return ClearsCache
-	}
-	return KeepsCache
-}
-
-// vllmSleepCacheEffect knows that level 0 only pauses the scheduler.
-func vllmSleepCacheEffect(a Arguments) CacheEffect {
-	if a.parameter("level") == "0" {
-		return KeepsCache
-	}
-	return vllmReleaseCacheEffect(a)
-}
-
-func vllmReleaseCacheEffect(a Arguments) CacheEffect {
-	if parseFlag(a.parameter("reset_connector"), true) {
-		return ClearsCache
-	}
-	return SparesConnector
-}
-
-func sglangUpdateCacheEffect(a Arguments) CacheEffect {
-	var flush json.RawMessage
-	a.member("flush_cache", &flush)
-	if parseFlag(strings.Trim(string(flush), `"`), true) {
-		return ClearsCache
-	}
-	return KeepsCache
-}
-
-func sglangReleaseCacheEffect(a Arguments) CacheEffect {
-	var tags []string
-	a.member("tags", &tags)
-	if len(tags) == 0 || slices.Contains(tags, "kv_cache") {
-		return ClearsCache
-	}
-	return KeepsCache
-}
-
 // WeightsUpdate is what a command says of the weights that it gives to engines.
 type WeightsUpdate struct {
 	backend.Weights
@@ -255,18 +180,22 @@ func namedWeights(a Arguments) *WeightsUpdate {
 	return &WeightsUpdate{Weights: backend.Weights{Version: a.text("new_version")}, Step: NamesVersion}
 }
 
-// rpcWeights knows vLLM's reload_weights, and the usual names of trainers' worker extensions. A reload without a path
-// reads the files that the engine has read before.
+const reloadMethod = "reload_weights"
+
+// isUpdateMethod knows the usual names of trainers' worker extensions.
+func isUpdateMethod(method string) bool { return strings.HasPrefix(method, "update_weight") }
+
+// rpcWeights also knows vLLM's own method. A reload without a path reads the files that the engine has read before.
 func rpcWeights(a Arguments) *WeightsUpdate {
 	method := a.text("method")
-	if strings.HasPrefix(method, "update_weight") {
+	if isUpdateMethod(method) {
 		return new(WeightsUpdate)
 	}
 	var named struct {
 		Files string `json:"weights_path"`
 	}
 	a.member("kwargs", &named)
-	if method != "reload_weights" || named.Files == "" {
+	if method != reloadMethod || named.Files == "" {
 		return nil
 	}
 	return &WeightsUpdate{Weights: backend.Weights{Files: named.Files}}

@@ -74,6 +74,8 @@ type Dialect struct {
 	IsPaused   func(body []byte) bool
 	// WeightsPath is where it names its weights, in the JSON members model_path or weight_version.
 	WeightsPath string
+	// KeepsCacheAtUpdate says that an update of its weights clears no cache.
+	KeepsCacheAtUpdate bool
 
 	// metricsPath is where it has Prometheus metrics, if not at /metrics.
 	metricsPath string
@@ -164,6 +166,8 @@ type Properties struct {
 	MaySleep bool
 	// BootstrapPort is where it meets decode engines if it is a prefill engine; 0 if it does not say.
 	BootstrapPort int
+	// HasStorage says that it may keep prompts in a storage backend, which its flush leaves alone.
+	HasStorage bool
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
 	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.

@@ -110,6 +110,8 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Groups        uint16 `json:"attn_dp_size"`
 		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
 		CutsPrompts   bool   `json:"allow_auto_truncate"`
+		HasTiers      bool   `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
+		HasLMCache    bool   `json:"enable_lmcache"`
 		Schedulers    []struct {
 			Slots uint32 `json:"effective_max_running_requests_per_dp"`
 		} `json:"internal_states"`
@@ -124,6 +126,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Ranks:         ranks,
 		BootstrapPort: int(info.BootstrapPort),
 		CutsPrompts:   info.CutsPrompts,
+		HasStorage:    info.HasTiers || info.HasLMCache,
 		Fixed:         info.Replicas > 0 || info.BootstrapPort > 0,
 	}, err
 }

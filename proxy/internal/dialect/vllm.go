@@ -27,7 +27,8 @@ var vllm = &Dialect{
 	PausedPath:  "/is_paused",
 	IsPaused:    vllmIsPaused,
 
-	WeightsPath: "/weight_info",
+	WeightsPath:        "/weight_info",
+	KeepsCacheAtUpdate: true,
 
 	MayBeNIM:       true,
 	metricPrefixes: []string{"vllm:", "lmcache:"},
