@@ -161,16 +161,18 @@ func TestFlushesAndUpdatesClearTheTiers(t *testing.T) {
 	}
 }
 
-func TestUpdateKeepsTheCacheOfAnEngineThatWasPausedDirectly(t *testing.T) {
-	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
-		f.openOperatorPorts()
-		var log commandLog
-		f.addCommanded("a", "vllm", "", &log).route("/is_paused", answersJSON(`{"is_paused":true}`))
-		f.want(f.command("/finish_weight_update"), 200)
-		if got := log.take(); got != "/finish_weight_update" {
-			f.Errorf("the engine got %q", got)
-		}
-	})
+func TestUpdateKeepsTheCacheOfAnEngineThatMayBePausedDirectly(t *testing.T) {
+	for name, isPaused := range map[string]http.HandlerFunc{"it says so": answersJSON(`{"is_paused":true}`), "it can't say": http.NotFound} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			f.openOperatorPorts()
+			var log commandLog
+			f.addCommanded("a", "vllm", "", &log).route("/is_paused", isPaused)
+			f.want(f.command("/finish_weight_update"), 200)
+			if got := log.take(); got != "/finish_weight_update" {
+				f.Errorf("the engine got %q", got)
+			}
+		})
+	}
 }
 
 func TestSharedStoreIsClearedWhenTheLastEngineHasItsWeights(t *testing.T) {

@@ -123,12 +123,15 @@ func (b *Backend) SuspectPause() {
 // IsPaused reports whether the engine has said that it is paused, or has been told to by any node.
 func (b *Backend) IsPaused() bool { return b.pauseState().Paused }
 
-// AskPaused is IsPaused, and also finds a pause that was sent to the engine directly. It waits up to PoolConfig.HealthTimeout.
-func (b *Backend) AskPaused(ctx context.Context) bool {
-	if !b.IsPaused() {
-		b.askPaused(ctx, b.pool.config.HealthTimeout)
+// MayBePaused is IsPaused, and also asks the engine, which may have been paused directly. One that lacks the path for that may be paused
+// too: some trainers' servers have a pause of their own. ctx bounds the wait.
+func (b *Backend) MayBePaused(ctx context.Context) bool {
+	d := b.Dialect()
+	if b.IsPaused() || d.PausedPath == "" {
+		return true
 	}
-	return b.IsPaused()
+	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil) // silence shows no pause
+	return isMissingPath(status) || status == http.StatusOK && d.IsPaused(body)
 }
 
 // IsOccupied reports whether a command of any node runs at the engine, such as an update of its weights.

@@ -134,7 +134,7 @@ func (r *Request) clearStorage(ctx context.Context, b *backend.Backend) bool {
 // clearOutdated clears what vLLM has computed with its old weights, and reports whether that has succeeded. Running requests hold their
 // blocks, so the engine computes those again.
 func (r *Request) clearOutdated(ctx context.Context, b *backend.Backend) bool {
-	if !b.Dialect().KeepsCacheAtUpdate || b.AskPaused(ctx) {
+	if !b.Dialect().KeepsCacheAtUpdate || b.MayBePaused(ctx) {
 		return true
 	}
 	return r.sendOwn(ctx, b, "/reset_encoder_cache") && r.sendOwn(ctx, b, r.arguments().withTiers(resetPath)+"&reset_running_requests=true")
