@@ -207,7 +207,7 @@ func TestNodeForAgentsTakesNoPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	guarded := startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
-	stranger := runMember(t, "stranger", nil, map[string][]string{"join": {guarded.GossipAddress()}, "simulate": nil})
+	stranger := runMember(t, "stranger", nil, map[string][]string{"join": {guarded.GossipAddress()}, "simulate": {"1"}})
 	stranger.eventually(t, "kept out", func() bool {
 		text, err := adminClient{base: stranger.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
 		if err != nil {
