@@ -20,6 +20,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.engine.restartCount++
 	w.engine.rankLimit = rankLimit{}
 	w.mu.Unlock()
+	w.returnsExperts.Store(false)
 	w.propertiesFixed = false
 	w.shared.modelsDigest = 0
 	w.pool.registry.Void(w.facts)

@@ -176,6 +176,11 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Lock()
 	metrics := load.RoomSince(&w.engine.load)
+	before := &w.engine.load
+	hasMoved := before.CountsSteps && (load.Work != before.Work || load.KVUsage != before.KVUsage)
+	if load.CountsSteps && (hasMoved || w.engine.steppedAt.IsZero()) {
+		w.engine.steppedAt = time.Now()
+	}
 	w.engine.load = load
 	w.engine.kvUsage.add(load.KVUsage, time.Now())
 	w.mu.Unlock()

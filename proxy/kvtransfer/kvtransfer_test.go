@@ -217,3 +217,11 @@ func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
 		rooms[leg.Room] = true
 	}
 }
+
+func TestSGLangSplitsNoRequestForRoutedExperts(t *testing.T) {
+	for value, want := range map[string]string{"true": "the member return_routed_experts", "false": "", "null": ""} {
+		if got := SGLangObstacle("/generate", []byte(`{"text":"hi","return_routed_experts":`+value+`}`)); got != want {
+			t.Errorf("with %s the obstacle is %q, want %q", value, got, want)
+		}
+	}
+}

@@ -77,7 +77,10 @@ type Params struct {
 	Host string
 	// Push says that the prefill engine sends the blocks, and the decode engine waits for them.
 	Push bool
-	text string // as the engine wrote them
+	// MayReadLate says that the decode engine fetches the blocks without knowing when their lease ends, as before vLLM 0.35. Later ones
+	// decline a read that may be late, and a push ends with the lease.
+	MayReadLate bool
+	text        string // as the engine wrote them
 }
 
 // ReadParams finds the parameters in the answer to a prefill leg. It fails unless they have all that
@@ -96,6 +99,7 @@ func ReadParams(answer []byte) (Params, error) {
 		Port    uint16            `json:"remote_port"`
 		Blocks  []json.RawMessage `json:"remote_block_ids"`
 		Mode    string            `json:"transfer_mode"`
+		Expiry  *float64          `json:"remote_blocks_expiry_time"`
 	}
 	if err := json.Unmarshal(found[0], &p); err != nil {
 		return Params{}, fmt.Errorf("read kv_transfer_params: %w", err)
@@ -103,7 +107,25 @@ func ReadParams(answer []byte) (Params, error) {
 	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || len(p.Blocks) == 0 && p.Mode != "push" {
 		return Params{}, errors.New("kv_transfer_params are incomplete: want do_remote_prefill, and the remote request, engine, host, port and blocks")
 	}
-	return Params{Host: p.Host, Push: p.Mode == "push", text: string(found[0])}, nil
+	return Params{Host: p.Host, Push: p.Mode == "push", MayReadLate: p.Mode != "push" && p.Expiry == nil, text: string(found[0])}, nil
+}
+
+// HasRoutedExperts reports whether the answer to a prefill leg has the experts of its prompt, as under --enable-return-routed-experts.
+func HasRoutedExperts(answer []byte) (has bool) {
+	choices, _ := bodyfilter.Find(answer, "choices") // ReadParams reports a malformed answer
+	for _, list := range choices {
+		bodyfilter.EachElement(list, func(choice []byte) bool {
+			experts, _ := bodyfilter.Find(choice, "routed_experts")
+			has = has || len(experts) > 0 && string(experts[0]) != "null"
+			return !has
+		})
+	}
+	return has
+}
+
+// ShowsRoutedExperts reports whether vLLM's answer to such a request has the routed experts, if the engine returns any.
+func ShowsRoutedExperts(path string, stream bool) bool {
+	return path == tokensPath || !stream && (path == chatPath || path == completionsPath)
 }
 
 // DecodeBody returns the client's body with the parameters, byte for byte.

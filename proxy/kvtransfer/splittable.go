@@ -135,6 +135,9 @@ func SGLangObstacle(path string, body []byte) string {
 	if !wantsOneChoice(body) {
 		return "the member n"
 	}
+	if !allAre(body, []string{"return_routed_experts"}, "false") { // each engine has only those of its own tokens
+		return "the member return_routed_experts"
+	}
 	return ""
 }
 

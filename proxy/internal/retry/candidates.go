@@ -286,11 +286,15 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 	if !p.Call.Env.Pool.MayHaveRoles() {
 		return false, ""
 	}
-	var vllm, sglang bool
+	var vllm, sglang, returnsExperts bool
 	for _, b := range c.Backends {
 		role, transfer := b.Role()
 		sglang = sglang || transfer.Required
 		vllm = vllm || role == router.RolePrefill && !transfer.Required
+		if role == router.RolePrefill && !returnsExperts {
+			engine := p.Call.Env.Pool.Of(b)
+			returnsExperts = engine != nil && engine.ReturnsExperts()
+		}
 	}
 	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Data, &p.Call.Caller
 	switch {
@@ -302,6 +306,8 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 		return false, "the endpoint picker, whose proxy sends each request to one engine"
 	case vllm && p.Parsed.Media: // each engine fetches them, and may get others
 		return false, "media in the prompt"
+	case returnsExperts && kvtransfer.ShowsRoutedExperts(path, p.Parsed.Stream):
+		return false, "the routed experts that the engines return"
 	case vllm && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
 		return false, "the member request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
 	}

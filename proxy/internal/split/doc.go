@@ -17,6 +17,9 @@
 //     error event.
 //   - With a push, by NIXL or Mooncake, the prefill engine turns unhealthy, restarts or is removed before the first output: the decode leg,
 //     which would wait without end, is cancelled, and the request is sent whole.
+//   - The decode engine stands still while the lease ends, and is of a version that would still read the blocks: the decode leg is
+//     cancelled, and the request is sent whole (watch.go).
+//   - The prefill engine returns routed experts, and the client's answer would show them: sent whole, as such requests are from then on.
 //   - Five transfers of one prefill engine fail in a row, and the whole requests succeed: it gets no legs for 30 s, and
 //     again after the next failure.
 //

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -18,10 +17,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/panics"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
-	"kvca/proxy/timing"
 	"kvca/router"
 	"kvca/state/collect"
 	"kvca/state/ratelog"
@@ -247,34 +244,6 @@ func (s *Splitter) notePrefill(l *leg, r *prefillResult) {
 	}
 }
 
-// pusherInterval is how often a request that waits for a push looks at its prefill engine's health.
-const pusherInterval = 500 * time.Millisecond
-
-// errPusherGone wraps context.Canceled, so that the decode engine is not blamed for it.
-var errPusherGone = fmt.Errorf("the prefill engine is gone, and may not have pushed its blocks: %w", context.Canceled)
-
-// watchPusher returns the decode leg's context. For a push it ends with errPusherGone if the prefill
-// engine fails, loses its cache or is removed: the decode engine does not notice that, and waits without end.
-// Call stop, once or more, when the first output has come.
-func (s *Splitter) watchPusher(parent context.Context, t *transfer) (ctx context.Context, stop func()) {
-	if !t.push {
-		return parent, func() {}
-	}
-	ctx, cancel := context.WithCancelCause(parent)
-	watching, endWatch := context.WithCancel(parent)
-	pool := s.service.pool
-	var watcher panics.Group
-	watcher.Go(func() {
-		for timing.Sleep(watching, pusherInterval) {
-			if _, down := t.prefill.Liveness(); down || t.prefill.Generation() != t.generation || pool.Of(t.prefill.Facts()) != t.prefill {
-				cancel(errPusherGone)
-				return
-			}
-		}
-	})
-	return ctx, func() { endWatch(); watcher.Wait() }
-}
-
 // confirmLoss blames the suspect if the plain request has succeeded. Otherwise the fault may be the
 // request's, and one client could have a prefill engine paused for all.
 func (s *Splitter) confirmLoss() {
@@ -289,7 +258,7 @@ type splitResult string
 
 const (
 	splitOK            splitResult = "ok"             // the decode engine began its answer
-	splitRejected      splitResult = "rejected"       // an engine found fault with the request
+	splitRejected      splitResult = "rejected"       // an engine found fault with the request, or can't split it
 	splitPrefillFailed splitResult = "prefill_failed" // the prefill engine refused or failed
 	splitNoParams      splitResult = "no_params"      // it gave no usable transfer parameters
 	splitLate          splitResult = "late"           // the lease was about to end

@@ -32,6 +32,7 @@ type transfer struct {
 	group           router.Transfer  // of the engines that can fetch it
 	deadline        time.Time        // by which a decode engine must have the leg
 	push            bool             // the prefill engine sends the blocks
+	mayReadLate     bool             // see kvtransfer.Params
 	generation      uint64           // how often the prefill engine had lost its cache when it answered
 	usage           answer.Usage     // as the prefill engine reported it
 }
@@ -43,6 +44,8 @@ func (t *transfer) fits(b *router.Backend) bool {
 }
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
+
+var errRoutedExperts = errors.New("the engines return routed experts, which a split answer would lack")
 
 // vllmPair is the two legs of one attempt, of which the decode leg follows the prefill leg. The caller calls Prefill, Decode,
 // PrepareAnswer, Finish and Close, in this order. The splitter's ticket is the router's reservation of both engines.
@@ -138,6 +141,14 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 		*o = p.result.Outcome
 		return s.recoverPrefill(o), false
 	}
+	if kvtransfer.HasRoutedExperts(p.result.text) {
+		p.prefill.backend.ReportExperts()
+		if kvtransfer.ShowsRoutedExperts(s.request.Path, s.request.Stream) { // the decode engine would lack those of the prompt
+			s.count(splitRejected, nil)
+			o.Err = errRoutedExperts
+			return attempt.SendWhole(), false
+		}
+	}
 	params, err := p.params()
 	if err == nil {
 		t.Body, err = params.DecodeBody(p.out.Body)
@@ -149,6 +160,7 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	t.Header = p.out.Header
 	t.usage = p.result.usage
 	t.push = params.Push
+	t.mayReadLate = params.MayReadLate
 	t.generation = t.prefill.Generation()
 	s.checkSideChannel(params.Host, t.prefill)
 	return attempt.Recovery{}, true
@@ -194,7 +206,7 @@ func (p *vllmPair) Decode(ctx context.Context, o *attempt.Outcome) (failure atte
 	s, t := p.splitter, p.transfer
 	p.out, p.result = attempt.Request{}, prefillResult{} // frees their memory, since the decode leg has a body of its own
 	s.ticket.Decision.Prefill = t.prefill.ID()
-	ctx, p.stopWatch = s.watchPusher(ctx, t)
+	ctx, p.stopWatch = s.watchTransfer(ctx, t)
 	ctx, stopDeadline := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
 	*o = s.postDecode(ctx, s.newRankedLeg(s.ticket, t.Request, t.id))
 	stopDeadline()
@@ -227,6 +239,15 @@ func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		o.Err = errPusherGone
 		s.count(splitPrefillFailed, errPusherGone)
 		return attempt.SendWhole()
+	case context.Cause(p.decoding) == errDecoderStalled:
+		source := o.Source
+		o.Close()
+		o.Err = errDecoderStalled
+		s.count(splitLate, errDecoderStalled)
+		if source != nil && source.IsPaused() { // so are the others, most likely
+			return attempt.SendWhole()
+		}
+		return attempt.SendWhole(s.ticket.Backend)
 	case o.Began():
 		o.Answer.PrefillUsage = t.usage
 		t.prefill.ReportTransfer(true)
