@@ -61,6 +61,7 @@ func (s *cuttingServer) listLoaded(w http.ResponseWriter, r *http.Request) {
 func (s *cuttingServer) chat(w http.ResponseWriter, r *http.Request) {
 	var request struct {
 		Messages []struct{ Content string }
+		Stream   bool
 		Options  struct {
 			NumCtx int `json:"num_ctx"`
 		}
@@ -75,6 +76,11 @@ func (s *cuttingServer) chat(w http.ResponseWriter, r *http.Request) {
 	}
 	tokens, cached := s.compute(texts, request.Options.NumCtx)
 	time.Sleep(100 * time.Millisecond)
+	if r.URL.Path == chatPath && request.Stream {
+		answers(200, "text/event-stream", fmt.Sprintf("data: %s\n\ndata: "+`{"choices":[],"usage":{"prompt_tokens":%d,"completion_tokens":1}}`+"\n\ndata: [DONE]\n\n",
+			`{"choices":[{"delta":{"content":"ok"},"finish_reason":"stop"}]}`, tokens))(w, r)
+		return
+	}
 	if r.URL.Path == chatPath {
 		answersJSON(fmt.Sprintf(`{"choices":[{"message":{"content":"ok"}}],"usage":{"prompt_tokens":%d,"completion_tokens":1}}`, tokens))(w, r)
 		return

@@ -14,6 +14,7 @@ import (
 	"kvca/bench/engine"
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
@@ -290,4 +291,40 @@ func TestAutoHoldsNoTurnOfThePicker(t *testing.T) {
 			f.Errorf("%d waiting turns were seen", waiting.Load())
 		}
 	}, withAuto)
+}
+
+func TestTurnThatFitsNoContextIsNotHeld(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		c.engine.route("/v1/models", answersJSON(`{"data":[{"id":"m","max_model_len":3000}]}`))
+		backend.ReadModels(c.pool.Backends())
+		c.wantServed(c.session("usual", "too long", ""), 0) // the engine judges it
+	})
+}
+
+// revocable is people whose keys can all be revoked.
+type revocable struct {
+	people
+	isRevoked atomic.Bool
+}
+
+func (r *revocable) FindAgain(h http.Header) (*tenant.Tenant, error) {
+	if r.isRevoked.Load() {
+		return nil, tenant.ErrUnknownKey
+	}
+	return r.people.FindAgain(h)
+}
+
+func TestHeldTurnEndsWithItsKey(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		keys := &revocable{people: c.proxy.env.CurrentTenants().(people)}
+		c.proxy.RequireKeys(keys)
+		pending := c.session("usual", "held", "")
+		c.proxy.RecheckKeys()
+		time.Sleep(time.Minute)
+		keys.isRevoked.Store(true)
+		c.proxy.RecheckKeys()
+		if r := <-pending; r.status != 401 || r.took < time.Minute || r.took > time.Minute+2*time.Second {
+			c.Errorf("want 401 after a minute: %v", r)
+		}
+	})
 }

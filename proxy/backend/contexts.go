@@ -22,6 +22,8 @@ type Context struct {
 	Tokens int64
 	// Cuts says that the engine shortens a longer prompt and answers it, where others refuse it.
 	Cuts bool
+	// IsAssumed says that the engine has yet to show Tokens for this request. It may have restarted with another default since it did.
+	IsAssumed bool
 	// Reloads says that the engine would load the model again, if it has it in memory.
 	Reloads bool
 	// UsedAt is when this node has last sent a request for the loaded context, or has found it newly loaded.
@@ -40,6 +42,7 @@ type modelContext struct {
 	isConfirmed bool
 	// longest is the most that the model takes, whatever a request asks for.
 	longest int64
+	isSoft  bool // see dialect.ModelContext
 
 	// sentAt is when this node has sent a request whose effect no reading has shown yet, and answeredAt when its answer began.
 	sentAt, answeredAt time.Time
@@ -58,11 +61,16 @@ func (c *modelContext) reloadsFor(numCtx int64) bool {
 	return numCtx != c.loadedFor && !(isKnown && c.tokensFor(numCtx) == c.loaded)
 }
 
+// isAssumedFor returns Context.IsAssumed.
+func (c *modelContext) isAssumedFor(numCtx int64) bool {
+	return numCtx == 0 && (!c.isConfirmed || c.loaded != c.byDefault || !c.sentAt.IsZero())
+}
+
 // noteRequest takes the request's context for the loaded one at once, so that the requests which follow share its load.
 func (c *modelContext) noteRequest(numCtx int64, now time.Time) {
 	c.usedAt = now
 	isCertain := numCtx == c.loadedFor && (!c.sentAt.IsZero() || c.loaded > 0 && (numCtx > 0 || c.isConfirmed))
-	if isCertain {
+	if isCertain || c.isSoft {
 		return
 	}
 	c.loaded = c.tokensFor(numCtx)
@@ -82,6 +90,7 @@ func (c *modelContext) noteAnswer(numCtx int64, now time.Time) bool {
 
 // applyReading takes what the engine told when it was asked at a time. isAskedFor says that clients set num_ctx to the loaded value.
 func (c *modelContext) applyReading(told dialect.ModelContext, at time.Time, isAskedFor bool) {
+	c.isSoft = told.IsSoft
 	if told.Longest > 0 || told.Loaded > c.longest {
 		c.longest = told.Longest
 	}
@@ -181,10 +190,16 @@ func (b *Backend) ContextFor(model string, numCtx int64) Context {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	c := b.engine.contextOf(model)
-	if c == nil {
+	switch {
+	case c == nil:
 		return Context{Tokens: cmp.Or(numCtx, listed), Cuts: b.engine.cutsPrompts}
+	case c.isSoft:
+		return Context{Tokens: cmp.Or(c.longest, listed)}
 	}
-	return Context{Tokens: cmp.Or(c.tokensFor(numCtx), listed), Cuts: b.engine.cutsPrompts, Reloads: c.reloadsFor(numCtx), UsedAt: c.usedAt}
+	return Context{
+		Tokens: cmp.Or(c.tokensFor(numCtx), listed), Cuts: b.engine.cutsPrompts,
+		IsAssumed: c.isAssumedFor(numCtx), Reloads: c.reloadsFor(numCtx), UsedAt: c.usedAt,
+	}
 }
 
 // ReportContextAsked tells that a request which runs the model is being sent. numCtx is as for ContextFor.
@@ -209,4 +224,10 @@ func (b *Backend) ReportContextLoaded(model string, numCtx int64) {
 		b.relist.Store(true)
 		b.probeNow()
 	}
+}
+
+// ReadLoadedContext is ReportContextLoaded for a request without num_ctx, and waits for the reading for a second at most.
+func (b *Backend) ReadLoadedContext(model string) {
+	b.ReportContextLoaded(model, 0)
+	ReadModels([]*Backend{b})
 }

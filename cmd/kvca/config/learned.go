@@ -30,7 +30,7 @@ var (
 		"policy", "model-policy", "group-share", "alias", "fallback", "same-vocabulary", "picker-fallbacks", "kv-lease",
 		"drop-system-line", "cbr-out", "cbr-in", "cbr-behind", "cbr-order",
 		"max-body-bytes", "upload-idle", "write-idle", "stream-keepalive", "stream-idle", "first-output-timeout",
-		"max-websockets", "websocket-idle", "keep-stream-options",
+		"max-websockets", "websocket-idle", "keep-stream-options", "cut-prompts",
 	}
 	// comparedOptions should be equal on all nodes, and status shows a difference. What the first three have put in force is learned apart
 	// from the settings, as backends and tenants.

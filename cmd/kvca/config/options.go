@@ -198,6 +198,8 @@ func (s *Settings) requestOptions() []*Option {
 			duration(&s.Proxy.SocketIdle, time.Second, day).withDefault("10m").reloadable(),
 		newOption("debug-headers", "add X-KVCA-* headers with the routing decision to answers").
 			toggle(&s.Proxy.DebugHeaders).reloadable(),
+		newOption("cut-prompts", "let a server such as Ollama cut a prompt that fits no context, instead of answering 400; for chat pages that never shorten their history").
+			toggle(&s.Proxy.CutPrompts).reloadable(),
 		newOption("keep-stream-options", "don't add stream_options.include_usage to streamed requests; their tokens are then estimated").
 			toggle(&s.Proxy.KeepStreamOptions).reloadable(),
 	}

@@ -76,6 +76,9 @@ func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
 // intake.ErrClientGone and an *apierror.Error.
 func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.reservation.release()
+	if err := b.checkCuts(); err != nil {
+		return nil, err
+	}
 	if b.reservation.Ticket == nil {
 		b.candidates.CheckSplitting()
 	} else {
@@ -105,6 +108,19 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	t.Charge(b.reservation.Ticket.Units()) // in place of the estimate with which the request has waited
 	b.reservation.use = t
 	return &b.reservation, nil
+}
+
+// checkCuts returns an error if the prompt fits no backend of its model, and one of them would cut it. Where all would refuse it, they
+// judge it themselves, by an exact count.
+func (b *Booker) checkCuts() error {
+	if !b.prompt.WouldBeCut() {
+		return nil
+	}
+	refusal := b.prompt.RefusalForLength()
+	if refusal != nil && !b.call.DryRun && b.prompt.HasBetterModel(b.past.Barred()) {
+		return waiting.ErrLeave
+	}
+	return refusal
 }
 
 // whyEnded returns the error of a request that no backend may get any more, or nil.
@@ -159,8 +175,11 @@ func (b *Booker) lookupKVIndex() {
 }
 
 // Explain returns the decision that the first attempt would get, and books nothing. room is the free slots of the request's
-// pool, nil without a queue. The error is that of router.Router.Explain.
+// pool, nil without a queue. The error is that of router.Router.Explain, or an *apierror.Error.
 func (b *Booker) Explain() (d router.Decision, room *int, err error) {
+	if err := b.checkCuts(); err != nil {
+		return d, nil, err
+	}
 	q, service := &b.candidates.Request, b.call.Env.Waiting
 	b.lookupKVIndex()
 	b.candidates.ReadPreferred()
@@ -288,6 +307,10 @@ func (e queueEntry) Candidates() (*router.Request, []*router.Backend) {
 func (e queueEntry) MustLeave() bool {
 	return e.booker.whyEnded() != nil || e.booker.candidates.PrefersOtherModel()
 }
+
+func (e queueEntry) FillsNoCache() bool { return e.booker.prompt.ExceedsAllContexts() }
+
+func (e queueEntry) RefusalBeforeWait() error { return e.booker.prompt.RefusalForLength() }
 
 // Waiter puts a retry first, since the request has had its turn already.
 func (e queueEntry) Waiter() queue.Waiter {

@@ -180,6 +180,8 @@ type Properties struct {
 type ModelContext struct {
 	// Loaded is that in memory, and Longest the most that the model takes.
 	Loaded, Longest int64
+	// IsSoft says that Loaded is only advice: the engine cuts nothing, and takes any prompt up to Longest.
+	IsSoft bool
 }
 
 // addContext enters what is known of a model's context, and keeps what is known already.
@@ -188,7 +190,7 @@ func (p *Properties) addContext(model string, c ModelContext) {
 		p.Contexts = make(map[string]ModelContext)
 	}
 	if known, ok := p.Contexts[model]; ok || len(p.Contexts) < 2*MaxModels {
-		p.Contexts[model] = ModelContext{Loaded: max(known.Loaded, c.Loaded), Longest: max(known.Longest, c.Longest)}
+		p.Contexts[model] = ModelContext{Loaded: max(known.Loaded, c.Loaded), Longest: max(known.Longest, c.Longest), IsSoft: known.IsSoft || c.IsSoft}
 	}
 }
 

@@ -73,6 +73,7 @@ type ollamaModel struct {
 	Capabilities []string // at /api/tags, in newer versions
 	Details      struct {
 		Family  string
+		Format  string
 		Context int32 `json:"context_length"` // the model's limit, in newer versions
 	}
 }
@@ -83,9 +84,12 @@ var oneSlotFamilies = []string{
 	"bert", "nomic-bert", "nomic-bert-moe", // so do all models that can't generate text
 }
 
+// runsOnMLX reports whether Ollama runs the model with MLX, which has one slot and cuts no prompt (server/routes.go).
+func (m *ollamaModel) runsOnMLX() bool { return m.Details.Format == "safetensors" }
+
 func (m *ollamaModel) hasOneSlot() bool {
 	onlyEmbeds := len(m.Capabilities) > 0 && !slices.Contains(m.Capabilities, "completion")
-	return m.RemoteHost == "" && (onlyEmbeds || slices.Contains(oneSlotFamilies, m.Details.Family))
+	return m.RemoteHost == "" && (onlyEmbeds || m.runsOnMLX() || slices.Contains(oneSlotFamilies, m.Details.Family))
 }
 
 // ollamaModelSlots returns those of the models that have one slot.
@@ -132,7 +136,7 @@ func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 		KeepsSeveralModels: len(names) > 1,
 	}}
 	for _, model := range models {
-		p.addContext(model.Name, ModelContext{Loaded: int64(model.Context), Longest: int64(model.Details.Context)})
+		p.addContext(model.Name, ModelContext{Loaded: int64(model.Context), Longest: int64(model.Details.Context), IsSoft: model.runsOnMLX() || model.RemoteHost != ""})
 	}
 	for _, card := range cards {
 		p.addContext(card.ID, ModelContext{})

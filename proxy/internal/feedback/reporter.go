@@ -458,7 +458,11 @@ func (f *Reporter) recordCut() {
 	if f.contextBackend() == nil || r.PromptTokens <= 0 {
 		return
 	}
-	f.cut = f.Prompt.JudgeCut(f.Prompt.ContextAt(f.Reservation.Ticket.Backend), r.PromptTokens)
+	found := f.Prompt.ContextAt(f.Reservation.Ticket.Backend)
+	f.cut = f.Prompt.JudgeCut(found, r.PromptTokens)
+	if r.End == observe.EndWhole { // Ollama begins a stream of messages with an estimate
+		f.Prompt.LearnCount(found, r.PromptTokens)
+	}
 	r.WasCut = f.cut == prompt.WasCut
 	r.Uncacheable = r.Uncacheable || f.cut != prompt.NotCut
 }

@@ -78,9 +78,16 @@ func (m *ModelResolver) hasContextFor(model string) bool {
 
 // mayFit reports whether a fallback has a backend that is not too short for the prompt, or has none to judge by.
 func (m *ModelResolver) mayFit(model string) bool {
-	members, _ := m.pool.Model(model)
+	members := m.membersOf(model)
 	return len(members) == 0 || slices.ContainsFunc(members, func(b *router.Backend) bool { return !m.isTooShort(b, model) })
 }
+
+func (m *ModelResolver) membersOf(model string) []*router.Backend {
+	members, _ := m.pool.Model(model)
+	return members
+}
+
+const tooLittleContext = "The fallback model has too little context for this request."
 
 // whyNoFallback is a sentence for the client of a model whose fallbacks are up and unfit for its request, and else "".
 func (m *ModelResolver) whyNoFallback(model string) string {
@@ -89,11 +96,13 @@ func (m *ModelResolver) whyNoFallback(model string) string {
 		case m.noFallback || !m.mayUse(other):
 		case slices.Contains(m.barred.Models, other):
 			return "A fallback model has refused the request."
+		case slices.ContainsFunc(m.membersOf(other), func(b *router.Backend) bool { return m.wouldCut(b, other) }) && !m.canServe(other):
+			return tooLittleContext
 		case !m.canServe(other):
 		case !m.mayFallBack(model, other):
 			return "Token ids go to a fallback model only if the operator's --same-vocabulary says that they mean the same there."
 		case !m.hasContextFor(other):
-			return "The fallback model has too little context for this request."
+			return tooLittleContext
 		}
 	}
 	return ""
@@ -131,7 +140,7 @@ func (m *ModelResolver) CanServeWithout(model string, without func(*router.Backe
 	lacking := m.WithoutPath(members)
 	members = m.cfg.Shares().Serving(members)
 	return canAnswer(members, func(b *router.Backend) bool {
-		return IsAvailable(b) && !m.isBarred(b) && !slices.Contains(lacking, b) && !without(b)
+		return IsAvailable(b) && !m.isBarred(b) && !slices.Contains(lacking, b) && !without(b) && !m.wouldCut(b, model)
 	})
 }
 

@@ -24,6 +24,7 @@ const (
 // unknown, and fits everywhere.
 type length struct {
 	bytes int64 // of CBR
+	parts int64 // prompts or inputs
 	// mostTokens is 0 while no engine cuts prompts.
 	mostTokens int64
 	// hasMedia says that bytes has media at a fixed rate, which may be far from the model's.
@@ -33,7 +34,7 @@ type length struct {
 // measure returns the length of a parsed body.
 func (r *reader) measure(parsed *cbr.Request) length {
 	e, parts := r.client.Endpoint, max(parsed.Prompts, parsed.Inputs, 1)
-	l := length{bytes: parsed.Bytes / parts, hasMedia: parsed.Media}
+	l := length{bytes: parsed.Bytes / parts, parts: parts, hasMedia: parsed.Media}
 	switch {
 	case !e.Computes, e.CBR == cbr.Other && !e.PromptOnly:
 		return length{}

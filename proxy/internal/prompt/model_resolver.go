@@ -42,10 +42,12 @@ func NewModelResolver(c *intake.Call) *ModelResolver {
 
 // needs is what a call asks of any model that serves it. It is the zero value until the body has been parsed.
 type needs struct {
-	isRead      bool
-	length      length
-	numCtx      int64 // see Prompt.NumCtx
-	hasTokenIDs bool
+	isRead       bool
+	length       length
+	numCtx       int64 // see Prompt.NumCtx
+	hasTokenIDs  bool
+	narrowsTools bool
+	least        *lowerBound // in the call's first prompt; nil where length is unknown
 }
 
 // resolveModel returns the model for a name, which may be empty, and the rules of its CBR. An

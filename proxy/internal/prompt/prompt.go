@@ -39,6 +39,7 @@ type Prompt struct {
 
 	service         *Service
 	models          ModelResolver
+	least           lowerBound
 	HasPermit       bool // the tenant's limits for this model have admitted the request
 	hasTools        bool
 	fingerprint     uint64 // see hashPrompt

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/form"
@@ -36,11 +38,13 @@ import (
 type Service struct {
 	PrefixChanges *PrefixChanges
 	preambles     preamble.Learner
+	surpluses     *lru.Cache[uint64, int64] // lowerBound.surplus by lowerBound.end
 }
 
 // NewService registers the service's metrics.
 func NewService(e *setup.Env) *Service {
-	return &Service{PrefixChanges: newPrefixChanges(e.Router, e.Registerer)}
+	surpluses, _ := lru.New[uint64, int64](maxSurpluses) // the size is valid
+	return &Service{PrefixChanges: newPrefixChanges(e.Router, e.Registerer), surpluses: surpluses}
 }
 
 // reader fills one prompt. Only the reader has the parser, so a request that waits holds none.
@@ -76,6 +80,7 @@ func (p *Prompt) Read(s *Service, c *intake.Call) error {
 	if err := r.checkLimits(); err != nil {
 		return err
 	}
+	r.recallSurplus()
 	if c.DryRun {
 		p.PrefixChange = s.PrefixChanges.explain(&r)
 	} else {
@@ -294,7 +299,10 @@ func (r *reader) identifyBody() error {
 func (r *reader) readNeeds(parsed *cbr.Request) (choosesAgain bool) {
 	m := &r.models
 	if !m.needs.isRead {
-		m.needs = needs{isRead: true, length: r.measure(parsed), hasTokenIDs: parsed.HasTokenIDs}
+		m.needs = needs{isRead: true, length: r.measure(parsed), hasTokenIDs: parsed.HasTokenIDs, narrowsTools: parsed.NarrowsTools}
+		if m.needs.length.bytes > 0 {
+			m.needs.least = &r.least
+		}
 		if r.client.Endpoint.Style == apierror.Ollama { // its other APIs ignore the option
 			m.needs.numCtx = parsed.NumCtx
 		}

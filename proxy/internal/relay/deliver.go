@@ -308,6 +308,8 @@ func ClientError(p *prompt.Prompt, err error) error {
 	switch {
 	case !errors.Is(err, router.ErrNoBackend):
 		return p.WithFallbackNote(attemptError(err))
+	case p.WouldBeCut():
+		return cmp.Or(p.RefusalForLength(), error(p.WithFallbackNote(prompt.ErrLongerContextAway)))
 	case p.Call.Record.Attempts > 0:
 		return p.WithFallbackNote(&apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it answered. Try again."})
 	}

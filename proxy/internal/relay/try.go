@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net/http"
@@ -233,10 +234,27 @@ func (t *Try) awaitOutput() {
 		o.Took = upstream.TimeAtBackend(o.RawBody)
 	case t.Judge() == attempt.Broken && a.CanMove():
 		o.Failure, o.Err = backend.BrokenConnection, attempt.ErrStopped
+	case t.Call.Env.Pool.MayCutPrompts() && o.Began() && o.Source != nil:
+		t.withholdCutAnswer()
 	}
 	if o.Err != nil { // a failed pair of legs never comes to NoteEnd
 		t.Judge()
 		t.Feedback.NoteFailure(o)
+	}
+}
+
+// withholdCutAnswer makes the outcome a refusal for length if the engine has cut a prompt that it must not cut.
+func (t *Try) withholdCutAnswer() {
+	o := &t.Outcome
+	var counted int64
+	if a := o.Answer; !a.Events && a.Err == io.EOF {
+		a.End()
+		usage, _ := a.Usage()
+		counted = usage.Prompt
+	}
+	if refusal := t.Prompt.RefusalOfAnswer(o.Source, counted); refusal != nil {
+		o.Cause = backend.TooLong
+		o.Err = refusal
 	}
 }
 

@@ -26,6 +26,7 @@ var (
 	excludedLost       = router.Exclusion{Why: "may still work on the request"}
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
 	excludedCutting    = router.Exclusion{Why: "may cut the prompt to fit its context"}
+	excludedWouldCut   = router.Exclusion{Why: "would cut the prompt to fit its context"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
 	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
@@ -64,6 +65,7 @@ func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
 	c.applyHistory()
 	c.excludeOutOfReach()
 	c.excludeWithoutPath()
+	c.excludeCutting()
 	c.prompt.Call.Env.Waiting.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
 }
 
@@ -137,6 +139,17 @@ func (c *Candidates) excludeOutOfReach() {
 func (c *Candidates) excludeWithoutPath() {
 	for _, b := range c.prompt.ResolverWithout(c.past.Barred()).WithoutPath(c.Backends) {
 		c.Request.Exclude(b, c.avoidance(b, backend.Scope{Path: c.prompt.Call.Client.Endpoint.Path}))
+	}
+}
+
+func (c *Candidates) excludeCutting() {
+	if !c.prompt.Call.Env.Pool.MayCutPrompts() {
+		return
+	}
+	for _, b := range c.Backends {
+		if c.prompt.WouldCut(b) {
+			c.Request.Exclude(b, excludedWouldCut)
+		}
 	}
 }
 

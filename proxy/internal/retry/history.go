@@ -178,8 +178,8 @@ func (h *History) LastError() error {
 
 // WithheldRefusal returns the error that the client gets in place of the latest attempt's response, or nil.
 func (h *History) WithheldRefusal() error {
-	if n := len(h.failures); n > 0 && h.failures[n-1].err == errLongerContextAway {
-		return errLongerContextAway
+	if n := len(h.failures); n > 0 && h.failures[n-1].err == prompt.ErrLongerContextAway {
+		return prompt.ErrLongerContextAway
 	}
 	return nil
 }

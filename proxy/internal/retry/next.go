@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
@@ -164,13 +163,9 @@ func (d *decision) decideAfterModel() Step {
 // withholdMisleadingRefusal keeps a refusal for length from the client if another engine of the model may take the prompt later.
 func (d *decision) withholdMisleadingRefusal() {
 	if d.lacksLongerContext() {
-		d.failure.err = errLongerContextAway
+		d.failure.err = prompt.ErrLongerContextAway
 	}
 }
-
-// errLongerContextAway stands in for a refusal for length, which would make the client drop a prompt that the model takes.
-var errLongerContextAway = apierror.Unavailable("no_backend",
-	"The backends with enough context for this request can't take it at the moment. Try again shortly.")
 
 // lacksLongerContext reports whether an engine has refused the prompt for its length, while one that may take it is out of service or
 // has failed the request.
@@ -193,7 +188,7 @@ func (d *decision) lacksLongerContext() bool {
 // costs the engine nothing, and so needs no budget.
 func (d *decision) leavesModel() bool {
 	o := d.Outcome
-	isModelsFault := d.Prompt.FallbackFor() != "" || d.failure.err == errLongerContextAway
+	isModelsFault := d.Prompt.FallbackFor() != "" || d.failure.err == prompt.ErrLongerContextAway
 	if !isModelsFault || o.End() != attempt.Refused || o.Retryable() || o.Spent || d.past.trail.AtLimit() {
 		return false
 	}

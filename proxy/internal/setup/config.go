@@ -136,6 +136,9 @@ type Config struct {
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool
 
+	// CutPrompts lets engines cut long prompts at OpenAI's and Anthropic's APIs too. Without it, a prompt that every backend would cut
+	// gets 400.
+	CutPrompts bool
 	// KeepStreamOptions keeps the gateway from asking engines for the usage of a stream whose client has not. The
 	// tokens of such streams are then estimated.
 	KeepStreamOptions bool

@@ -96,6 +96,10 @@ func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 	h := hold{waiter: w, began: time.Now(), limit: LongestHold(sessionWait), byAuto: byAuto}
 	reason := ""
 	for h.ask() {
+		if w.request.FillsNoCache() {
+			h.giveUpPlace()
+			break
+		}
 		if !needs.MayBeHeld || byAuto && h.place.MaxWait() <= 0 {
 			h.place.Enter(w.Backends(h.pool))
 			break
@@ -142,6 +146,13 @@ func (h *hold) ask() (waits bool) {
 	h.place = q.Place
 	h.moves = false
 	return h.place != nil && h.place.Waits()
+}
+
+// giveUpPlace lets the turn go on without a place.
+func (h *hold) giveUpPlace() {
+	q, _ := h.request.Candidates()
+	q.Place = nil
+	h.place.Close(false)
 }
 
 // wait holds the turn in its pool, and lets it enter unless it moves or leaves. It returns why the wait has ended, or ""

@@ -104,7 +104,9 @@ type benchRequest struct {
 
 func (*benchRequest) MustLeave() bool { return false }
 
-func (*benchRequest) CrowdsBodyBudget() bool { return false }
+func (*benchRequest) CrowdsBodyBudget() bool   { return false }
+func (*benchRequest) FillsNoCache() bool       { return false }
+func (*benchRequest) RefusalBeforeWait() error { return nil }
 
 func (r *benchRequest) Waiter() queue.Waiter { return queue.Waiter{Tenant: r.tenant, Weight: 1} }
 

@@ -33,6 +33,10 @@ type Request interface {
 	MustLeave() bool
 	// CrowdsBodyBudget reports whether keeping the request's body for long may leave others no room.
 	CrowdsBodyBudget() bool
+	// FillsNoCache reports whether engines will probably refuse the request, so that it needs no place.
+	FillsNoCache() bool
+	// RefusalBeforeWait returns an error if no wait can help the request. Only a request that finds no room is asked.
+	RefusalBeforeWait() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() queue.Waiter
 	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
@@ -116,7 +120,7 @@ func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
 func (w *Wait) Held() time.Duration { return w.held }
 
 // Take waits for a place in a cache, then for room, and books the request. The errors are ErrLeave, queue.ErrFull,
-// queue.ErrWaited, the context's and those of Request.Book. Without an error, the room must be released.
+// queue.ErrWaited, the context's and those of the Request. Without an error, the room must be released.
 // The place stays in router.Request.Place for the request's retries, and must be closed in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
 	w := waiter{Service: s, request: r, Wait: wait}
@@ -246,6 +250,9 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	}
 	if booked, err := w.bookAtOnce(ctx, use, pool, described.Tenant); !isFull(err) {
 		return booked, err
+	}
+	if err := w.request.RefusalBeforeWait(); err != nil {
+		return RoomUse{}, err
 	}
 	return w.bookAfterWait(ctx, use, pool, described)
 }

@@ -275,6 +275,7 @@ var reloadable = []struct {
 	{"policy", policies},
 	{"stream-keepalive", []any{"0s", "500ms"}},
 	{"keep-stream-options", []any{true, false}},
+	{"cut-prompts", []any{true, false}},
 	{"engine-priority", []any{true, false}},
 	{"picker-fallbacks", []any{0, 1}},
 	{"time-per-token", []any{"1ms", "80ms", "10s"}},

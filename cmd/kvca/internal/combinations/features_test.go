@@ -153,6 +153,7 @@ var optionFeatures = []feature{
 	}},
 	{"engine-priority", 1, func(s *scenario, _ dice) { s.settings["engine-priority"] = true }},
 	{"keep-stream-options", 1, func(s *scenario, _ dice) { s.settings["keep-stream-options"] = true }},
+	{"cut-prompts", 1, func(s *scenario, _ dice) { s.settings["cut-prompts"] = true }},
 	{"matching", 1, func(s *scenario, d dice) {
 		s.set(d, "block-size", 64, 512, 2048)
 		s.set(d, "ttl", "24h", "5s")

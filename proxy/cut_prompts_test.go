@@ -1,0 +1,181 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+// addConfirmedServer adds a cuttingServer that has answered a request with its default context. Other servers must be drained.
+func (f *virtualFleet) addConfirmedServer(id string, tokens int) *cuttingServer {
+	s := f.addCuttingServer(id, tokens, tokens)
+	f.askOllama(chatPath, 0, "hi")
+	time.Sleep(time.Second)
+	s.with(func() { s.answers = 0 })
+	return s
+}
+
+func (s *cuttingServer) wantAnswers(f *virtualFleet, want int) {
+	f.Helper()
+	if answers, _, _ := s.counts(); answers != want {
+		f.Errorf("%s has got %d requests, want %d", s.id, answers, want)
+	}
+}
+
+const asStream = `"stream":true`
+
+func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
+	atBothDoors(t, "loaded", func(f *virtualFleet) {
+		s := f.addConfirmedServer("a", 4096)
+		text := long(1, 40_000)
+		for path, body := range map[string]string{
+			chatPath:          withMembers(chat(aboutDocument(1, 10_000)...), asStream),
+			"/v1/completions": fmt.Sprintf(`{"model":"m","prompt":%q}`, text),
+			"/v1/embeddings":  fmt.Sprintf(`{"model":"m","input":[%q,%[1]q]}`, text),
+			"/v1/responses":   fmt.Sprintf(`{"model":"m","truncation":"disabled","input":[{"type":"function_call_output","call_id":"1","output":%q}]}`, text),
+			"/v1/messages":    fmt.Sprintf(`{"model":"m","max_tokens":9,"messages":[{"role":"user","content":[{"type":"text","text":%q}]}]}`, text),
+		} {
+			r := f.ask(path, body)
+			for _, words := range []string{"context_length_exceeded", "This model's maximum context length is 4096", "prompt is too long: ", "--cut-prompts"} {
+				f.want(r, 400, words)
+			}
+		}
+		s.wantAnswers(f, 0)
+	})
+}
+
+func TestPromptIsCutWhereThatIsAskedFor(t *testing.T) {
+	document := chat(aboutDocument(1, 10_000)...)
+	inVirtualFleet(t, "by the client", func(f *virtualFleet) {
+		f.addConfirmedServer("a", 4096)
+		f.askOllama(ollamaChatPath, 0, aboutDocument(1, 10_000)...)
+		f.want(f.ask(chatPath, withMembers(document, `"truncate_prompt_tokens":-1`)), 200)
+		f.want(f.ask(chatPath, withMembers(document, `"truncation":"auto"`)), 200)
+	})
+	inVirtualFleet(t, "by the operator", func(f *virtualFleet) {
+		f.addConfirmedServer("a", 4096)
+		f.want(f.ask(chatPath, document), 200)
+	}, with(func(c *rigConfig) { c.CutPrompts = true }))
+}
+
+func TestLongBodyWithAShortPromptIsServed(t *testing.T) {
+	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+		f.addConfirmedServer("a", 4096).answer(answersJSON(`{"choices":[{"message":{"content":"ok"}}],"usage":{"prompt_tokens":3000,"completion_tokens":1}}`))
+		text := long(1, 60_000)
+		for _, message := range []string{
+			fmt.Sprintf(`"content":"ok","reasoning":%q`, text),
+			fmt.Sprintf(`"content":"<think>%s</think>ok"`, text),
+			fmt.Sprintf(`"content":[{"type":"reasoning","text":%q}]`, text),
+			fmt.Sprintf(`"content":%q`, strings.Repeat("x"+strings.Repeat(" ", 40), 1000)),
+			fmt.Sprintf(`"content":%q`, strings.Repeat("привет ", 2500)),
+		} {
+			f.want(f.ask(chatPath, `{"model":"m","messages":[{"role":"assistant",`+message+`},{"role":"user","content":"Go on."}]}`), 200)
+		}
+	})
+}
+
+func TestCuttingServerIsNoLastResort(t *testing.T) {
+	document := chat(aboutDocument(1, 10_000)...)
+	atBothDoors(t, "the longer server is drained", func(f *virtualFleet) {
+		short := f.addConfirmedServer("short", 4096)
+		f.addCuttingServer("long", 32768, 32768)
+		f.must(f.pool.Drain("long"))
+		f.want(f.ask(chatPath, document), 503, "enough context")
+		short.wantAnswers(f, 0)
+	})
+	inVirtualFleet(t, "the longer server fails", func(f *virtualFleet) {
+		short := f.addConfirmedServer("short", 4096)
+		f.addCuttingServer("long", 32768, 32768).answer(status(503))
+		f.want(f.ask(chatPath, document), 503)
+		short.wantAnswers(f, 0)
+	})
+	inVirtualFleet(t, "a fallback has a longer context", func(f *virtualFleet) {
+		short := f.addConfirmedServer("short", 4096)
+		f.want(f.ask(chatPath, document), 400)
+		f.addLimited("spare", "small", 16384)
+		f.want(f.ask(chatPath, document), 200)
+		f.want(f.ask(chatPath, chat(aboutDocument(2, 40_000)...)), 400, "--cut-prompts")
+		f.must(f.pool.Drain("spare"))
+		f.want(f.ask(chatPath, document), 503, "enough context")
+		f.must(f.pool.Undrain("spare"))
+		f.addLimited("refuses", "m:latest", 4096) // the model can answer, and its answer is a refusal
+		f.want(f.ask(chatPath, document), 400)
+		short.wantAnswers(f, 0)
+	}, with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m:latest": {"small"}} }))
+}
+
+func TestContextOfAColdModelIsReadBeforeTheFirstOutput(t *testing.T) {
+	inVirtualFleet(t, "a stream", func(f *virtualFleet) {
+		s := f.addCuttingServer("a", 4096, 0)
+		document := withMembers(chat(aboutDocument(1, 10_000)...), asStream)
+		f.want(f.ask(chatPath, document), 400, "context_length_exceeded")
+		f.want(f.ask(chatPath, document), 400)
+		s.wantAnswers(f, 1)
+
+		s.with(func() { s.byDefault, s.loaded = 32768, 0 }) // a restart, as the refusal advises
+		time.Sleep(10 * time.Second)
+		f.want(f.ask(chatPath, document), 200)
+	})
+}
+
+func TestAnswerWhoseUsageProvesACutIsWithheld(t *testing.T) {
+	document := chat(aboutDocument(1, 4400)...) // too near the context to tell beforehand
+	inVirtualFleet(t, "whole", func(f *virtualFleet) {
+		s := f.addConfirmedServer("a", 4096)
+		f.want(f.ask(chatPath, document), 400, "context_length_exceeded")
+		f.want(f.ask(chatPath, document), 400)
+		s.wantAnswers(f, 1)
+	})
+	inVirtualFleet(t, "a stream tells too late, and teaches", func(f *virtualFleet) {
+		f.addConfirmedServer("a", 4096)
+		f.want(f.ask(chatPath, withMembers(document, asStream)), 200)
+		f.want(f.ask(chatPath, withMembers(chat(append(aboutDocument(1, 4400), "ok", "And then?")...), asStream)), 400)
+	})
+}
+
+func TestGrowingChatIsRefusedAtItsFirstTurnThatDoesNotFit(t *testing.T) {
+	inVirtualFleet(t, "streams", func(f *virtualFleet) {
+		s := f.addConfirmedServer("a", 4096)
+		history := []string{long(0, 2200)}
+		for turn := range 6 { // up to 3,850 tokens
+			history = append(history, "ok", long(1+turn, 2200))
+			f.want(f.ask(chatPath, withMembers(chat(history...), asStream)), 200)
+		}
+		f.want(f.ask(chatPath, withMembers(chat(append(history, "ok", long(9, 2200))...), asStream)), 400)
+		s.wantAnswers(f, 6)
+	})
+}
+
+func TestContextOfAnMLXModelIsOnlyAdvice(t *testing.T) {
+	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+		e := f.start("mac", chatAnswer)
+		e.route("/v1/models", answersJSON(`{"data":[{"id":"m:latest","owned_by":"library"}]}`))
+		e.route("/api/ps", answersJSON(`{"models":[{"name":"m:latest","details":{"format":"safetensors"},"context_length":4096}]}`))
+		f.register(backend.Config{ID: "mac"})
+		for i := range 3 {
+			f.want(f.ask(chatPath, chat(aboutDocument(i, 10_000)...)), 200)
+		}
+	})
+}
+
+func TestPromptThatFitsNowhereDoesNotWaitInTheQueue(t *testing.T) {
+	inVirtualFleet(t, "one slot", func(f *virtualFleet) {
+		f.addLimited("a", "m", 4096).answer(func(w http.ResponseWriter, r *http.Request) {
+			time.Sleep(10 * time.Second)
+			chatAnswer(w, r)
+		})
+		running := f.begin(chatPath, chat("hi"))
+		time.Sleep(time.Second)
+		began := time.Now()
+		f.want(f.ask(chatPath, chat(long(1, 40_000))), 400, "context_length_exceeded")
+		if waited := time.Since(began); waited > time.Second {
+			f.Errorf("it has waited for %v", waited)
+		}
+		f.want(f.ask(chatPath, withMembers(chat(long(1, 40_000)), `"truncate_prompt_tokens":100`)), 200)
+		f.want(<-running, 200)
+	}, withQueue(1))
+}

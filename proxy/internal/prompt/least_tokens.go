@@ -1,0 +1,141 @@
+package prompt
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// textSize is what a body surely has of prompt. The gateway refuses requests by it, so it counts only the texts that every chat template
+// renders. The length of the CBR would not do: it has reasoning that templates drop, and runs of spaces that are one token.
+type textSize struct {
+	// words counts a word as one token, and a long one as one for every 8 letters. English has about 30 % more tokens than that.
+	words int64
+	chars int64
+	// reasoningChars is the length of the model's earlier reasoning, which an engine may count in one turn and drop in the next.
+	reasoningChars int64
+	// asksForCut says that the client wants a long prompt to be shortened.
+	asksForCut bool
+}
+
+const (
+	maxLettersPerToken = 8
+	maxCharsPerToken   = 6
+)
+
+var (
+	// promptMembers are the members of a body that have its prompt.
+	promptMembers = []string{"messages", "input", "prompt", "suffix", "system", "instructions", "tools"}
+	// textMembers are those below them whose strings the model reads.
+	textMembers = []string{"content", "text", "arguments", "output", "description"}
+	// reasoningNames are the members, and the types of items, that have reasoning.
+	reasoningNames = []string{"reasoning", "reasoning_content", "thinking"}
+)
+
+// leastTokens is a count that the prompt has with any usual vocabulary.
+func (s textSize) leastTokens() int64 { return min(s.words, s.chars/maxCharsPerToken) }
+
+// measureText reads a JSON body that the parser has accepted, which also bounds its depth. withTools is false if an engine may leave
+// the tools out.
+func measureText(body []byte, withTools bool) (size textSize) {
+	r := textReader{json.NewDecoder(bytes.NewReader(body))}
+	r.UseNumber()
+	if r.next() != json.Delim('{') {
+		return size
+	}
+	for name, ok := r.next().(string); ok; name, ok = r.next().(string) {
+		first := r.next()
+		value := r.measure(first, true)
+		switch {
+		case name == "truncate_prompt_tokens", name == "truncate", name == "truncation":
+			size.asksForCut = size.asksForCut || first != nil && first != false && first != "disabled"
+		case slices.Contains(promptMembers, name) && (withTools || name != "tools"):
+			size.add(value)
+		}
+	}
+	return size
+}
+
+func (s *textSize) add(other textSize) {
+	s.words += other.words
+	s.chars += other.chars
+	s.reasoningChars += other.reasoningChars
+}
+
+// asReasoning returns the size of the same text as reasoning.
+func (s textSize) asReasoning() textSize {
+	return textSize{reasoningChars: s.reasoningChars + s.chars}
+}
+
+type textReader struct{ *json.Decoder }
+
+// next returns nil for null, and at the end.
+func (r textReader) next() json.Token {
+	token, _ := r.Token()
+	return token
+}
+
+// measure reads the value that begins with a token. isText says whether a string there, or in a list there, is part of the prompt.
+func (r textReader) measure(first json.Token, isText bool) (size textSize) {
+	switch text, isString := first.(string); {
+	case isString && isText:
+		return measureString(text)
+	case first == json.Delim('{'):
+		return r.measureObject()
+	case first == json.Delim('['):
+		for token, err := r.Token(); err == nil && token != json.Delim(']'); token, err = r.Token() {
+			size.add(r.measure(token, isText))
+		}
+	}
+	return size
+}
+
+func (r textReader) measureObject() (size textSize) {
+	isReasoning, isDeferred := false, false
+	for name, ok := r.next().(string); ok; name, ok = r.next().(string) {
+		first := r.next()
+		switch text, _ := first.(string); {
+		case name == "type" && slices.Contains(reasoningNames, text):
+			isReasoning = true
+		case name == "defer_loading" && first == true: // a tool that the model has to search for
+			isDeferred = true
+		case slices.Contains(reasoningNames, name):
+			size.add(r.measure(first, true).asReasoning())
+		default:
+			size.add(r.measure(first, slices.Contains(textMembers, name)))
+		}
+	}
+	switch {
+	case isDeferred:
+		return textSize{}
+	case isReasoning:
+		return size.asReasoning()
+	}
+	return size
+}
+
+func measureString(text string) (size textSize) {
+	if end := strings.LastIndex(text, "</think>"); end >= 0 {
+		size.reasoningChars = int64(end)
+		text = text[end:]
+	}
+	var letters int64
+	endWord := func() {
+		if letters > 0 {
+			size.words += max(letters/maxLettersPerToken, 1)
+		}
+		letters = 0
+	}
+	for _, c := range text {
+		size.chars++
+		if unicode.IsLetter(c) || unicode.IsDigit(c) || unicode.IsMark(c) {
+			letters++
+		} else {
+			endWord()
+		}
+	}
+	endWord()
+	return size
+}
