@@ -29,7 +29,7 @@ type Directory struct {
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
 	faulty   atomic.Bool   // the last read refused the file or an entry
-	changed  chan struct{} // wakes WatchKeys
+	replaced chan struct{} // wakes WatchKeys
 
 	mu         sync.Mutex      // guards reloading, not requests
 	path       string          // "" for tenants from Import
@@ -44,7 +44,7 @@ type Directory struct {
 // that is wrong with the file, one error for each fault, with the line where it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics(), changed: make(chan struct{}, 1)}
+	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
 	s, err := d.read(nil, filewatch.Version{})
 	if s == nil {
 		return nil, err
@@ -177,7 +177,7 @@ func (d *Directory) SwitchTo(other *Directory) {
 // putInForce replaces the snapshot. d.mu is held.
 func (d *Directory) putInForce(s *snapshot) {
 	d.logDifference(d.snapshot.Swap(s), s)
-	state.Wake(d.changed)
+	state.Wake(d.replaced)
 }
 
 // WatchKeys calls mayHaveEnded after each change of the tenants, and whenever a key expires, until ctx ends. A directory has one watcher.
@@ -190,7 +190,7 @@ func (d *Directory) WatchKeys(ctx context.Context, mayHaveEnded func()) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.changed:
+		case <-d.replaced:
 		case <-expiry:
 		}
 		since = d.now()

@@ -109,7 +109,7 @@ func Import(text []byte, source string, log *slog.Logger) (d *Directory, refused
 		r.anonymous = r.importTenant(entry, true)
 	}
 	refused = r.err()
-	d = &Directory{source: source, log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics(), changed: make(chan struct{}, 1)}
+	d = &Directory{source: source, log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
 	d.snapshot.Store(cmp.Or(r.merge(nil), &snapshot{roster: NewRoster(nil)}))
 	return d, refused, nil
 }
