@@ -28,8 +28,9 @@ type Directory struct {
 	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
-	faulty   atomic.Bool   // the last read refused the file or an entry
-	replaced chan struct{} // wakes WatchKeys
+	revoked  atomic.Pointer[revokedKeys] // nil for none
+	faulty   atomic.Bool                 // the last read refused the file or an entry
+	replaced chan struct{}               // wakes WatchKeys
 
 	mu         sync.Mutex      // guards reloading, not requests
 	path       string          // "" for tenants from Import
@@ -177,6 +178,32 @@ func (d *Directory) SwitchTo(other *Directory) {
 // putInForce replaces the snapshot. d.mu is held.
 func (d *Directory) putInForce(s *snapshot) {
 	d.logDifference(d.snapshot.Swap(s), s)
+	state.Wake(d.replaced)
+}
+
+// revokedKeys are refused whatever the snapshot says. The methods take nil for none.
+type revokedKeys struct {
+	keys      map[digest]bool
+	anonymous bool
+}
+
+func (r *revokedKeys) has(k *key) bool { return r != nil && r.keys[k.digest] }
+
+func (r *revokedKeys) hasAnonymous() bool { return r != nil && r.anonymous }
+
+// SetRevoked names the keys that are refused although the file has them, as ExportedKeys does. It replaces those of the call before.
+// Export and Describe still go by the file.
+func (d *Directory) SetRevoked(hashes []string) {
+	var revoked *revokedKeys
+	if len(hashes) > 0 {
+		revoked = &revokedKeys{keys: make(map[digest]bool), anonymous: slices.Contains(hashes, AnonymousKey)}
+	}
+	for _, hash := range hashes {
+		if sum, err := parseHash(hash); err == nil {
+			revoked.keys[sum] = true
+		}
+	}
+	d.revoked.Store(revoked)
 	state.Wake(d.replaced)
 }
 
@@ -359,27 +386,27 @@ func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
 func (d *Directory) find(h http.Header) (*Tenant, authResult, error) {
 	var room [maxSentKeys]string
 	sent, err := appendKeys(room[:0], h)
-	s := d.snapshot.Load()
+	s, revoked := d.snapshot.Load(), d.revoked.Load()
 	switch {
 	case errors.Is(err, ErrTwoKeys):
 		return nil, authAmbiguous, err
 	case err != nil:
 		return nil, authUnknown, err
 	case len(sent) > 0:
-		return s.findByKeys(sent, d.now())
-	case s.anonymous == nil:
+		return s.findByKeys(sent, revoked, d.now())
+	case s.anonymous == nil, revoked.hasAnonymous():
 		return nil, authMissing, ErrNoKey
 	}
 	return s.anonymous, authAnonymous, nil
 }
 
 // findByKeys returns the one tenant that the valid keys among the sent ones belong to.
-func (s *snapshot) findByKeys(sent []string, now time.Time) (*Tenant, authResult, error) {
+func (s *snapshot) findByKeys(sent []string, revoked *revokedKeys, now time.Time) (*Tenant, authResult, error) {
 	var found *Tenant
 	hasExpired := false
 	for _, plain := range sent {
 		switch k := s.key(plain); {
-		case k == nil:
+		case k == nil, revoked.has(k):
 		case k.expired(now):
 			hasExpired = true
 		case found != nil && found != k.tenant:

@@ -42,7 +42,7 @@ func newLearner(n *Node) *learner {
 	l := &learner{node: n, isOn: s.LearnsSettings() && !s.Cluster.AgentsOnly}
 	l.learnsTenants = l.isOn || s.Access.KeysFile == "" && !s.MeansToDiffer()
 	l.awaitsSettings.Store(l.isOn)
-	cfg := settingsync.Config{Node: s.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret(), Apply: l.apply}
+	cfg := settingsync.Config{Node: s.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret(), Apply: l.apply, Revoke: l.revoke}
 	cfg.Learns[settingsync.Settings] = l.isOn
 	cfg.Learns[settingsync.Tenants] = l.learnsTenants
 	l.sync = settingsync.New(cfg)
@@ -210,6 +210,14 @@ func (l *learner) applyTenants(source string, text []byte) error {
 		n.log.Info("the cluster's tenants are in force", "source", source, "tenants", len(tenants.Roster().Names()))
 	}
 	return errors.Join(n.useTenants(tenants), refused)
+}
+
+// revoke is settingsync.Config.Revoke. A node that offers tenants has them in force.
+func (l *learner) revoke(hashes []string) {
+	l.node.tenants.Load().SetRevoked(hashes)
+	if len(hashes) > 0 {
+		l.node.log.Warn("the keys file has keys that the cluster has revoked, and they stay refused: take them out", "keys", len(hashes))
+	}
 }
 
 // lacksKeys reports whether the node knows that its cluster requires keys, and has none to check.

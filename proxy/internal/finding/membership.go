@@ -33,7 +33,7 @@ type KeysConflict struct {
 	IsGone   bool
 	// Differing have other tenants.
 	Differing []KeysFile
-	// RevokedKeys has the beginnings of the hashes in Followed that joined nodes refuse, because an edit has revoked them.
+	// RevokedKeys has the beginnings of the hashes in Followed that nodes refuse, because an edit has revoked them.
 	RevokedKeys []string
 }
 
@@ -96,7 +96,7 @@ func revokedKeys(c *KeysConflict) []Finding {
 	return []Finding{{
 		Kind:    KeysNotInForce,
 		Problem: fmt.Sprintf("An earlier edit has revoked %d of the keys in %s.", len(c.RevokedKeys), c.Followed),
-		Cost:    fmt.Sprintf("%s accepts those keys, and joined nodes refuse them. Access without a key counts as one.", c.Followed.Node),
+		Cost:    "Nodes refuse those keys, but would accept them after all have stopped. Access without a key counts as one.",
 		Advice: fmt.Sprintf("Edit %s, and take out what begins with %s. To allow a key again, put it back afterwards while the node runs.",
 			c.Followed, listSome(c.RevokedKeys)),
 	}}

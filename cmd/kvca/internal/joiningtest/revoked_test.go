@@ -73,3 +73,41 @@ func TestRequestIsNotRetriedAfterItsKeyIsRevoked(t *testing.T) {
 		}
 	})
 }
+
+func TestSourceWithAnOldFileRefusesARevokedKey(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		b := c.startSource("b", "first", "good", "leaked")
+		c.kill("a")
+		c.edit("b", "first", "good")
+		a := c.start("a", c.files("a", "first", "good", "leaked"))
+		a.wantChat("leaked", "m", 401) // its very first request
+		a.wantChat("good", "m", 200)
+		c.edit("b", "first", "good", "leaked")
+		a.wantChat("leaked", "m", 200)
+
+		c.edit("b", "first", "good")
+		b.leave()
+		c.start("b", c.files("b", "first", "good", "leaked")).wantChat("leaked", "m", 401) // the followed source, from a backup
+	})
+}
+
+func TestRestartsOfNodesWithFilesLockOutNoKey(t *testing.T) {
+	inWorld(t, 42, func(w *world) {
+		c := &cluster{world: w, engines: w.engines("e1")}
+		a := c.startSource("a", "first", "good", "leaked")
+		b := c.startSource("b", "first", "good", "leaked")
+		c.edit("a", "first", "good")
+		b.wantChat("leaked", "m", 401)
+
+		a.leave()
+		a = c.startSource("a", "first", "good", "leaked")
+		time.Sleep(time.Second)
+		a.wantChat("leaked", "m", 200)
+		b.wantChat("leaked", "m", 200)
+
+		a.leave()
+		c.startSource("a", "first", "team") // a wrong file
+		time.Sleep(time.Second)
+		b.wantChat("good", "m", 200)
+	})
+}

@@ -6,7 +6,7 @@
 //  1. The cluster follows one source by name, also through its restarts, and every change of that node's document is put in force.
 //  2. Only while that node is gone does another source take over, and only by an edit or with a document that the cluster has never
 //     seen. A node is a source if it shares an engine or a key with the followed one, or has had the cluster's document.
-//  3. A key that has left the tenants stays revoked, whichever document has it, until an edit adds it again.
+//  3. A key that has left the tenants stays revoked, whichever document has it, until an edit adds it again. Sources refuse it too.
 //
 // Say gw-1 and gw-2 have the same files, and gw-3 has only --join:
 //

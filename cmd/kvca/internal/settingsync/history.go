@@ -174,6 +174,17 @@ func (h *history) revokedAmong(keys keySet) keySet {
 	return found
 }
 
+// revokedByEdits returns the keys that an edit on a running node has revoked.
+func (h *history) revokedByEdits() keySet {
+	found := keySet{}
+	for name, entry := range h.Revocations {
+		if key, _, _ := strings.Cut(name, " "); entry.Count == revoked && strings.HasSuffix(name, " ") {
+			found[key] = true
+		}
+	}
+	return found
+}
+
 // merge adds what another history has.
 func (h *history) merge(other *history) {
 	h.isDirty = true

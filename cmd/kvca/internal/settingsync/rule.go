@@ -2,6 +2,7 @@ package settingsync
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -194,4 +195,21 @@ func (r *record) restoreKeys(c *candidate) {
 	if c.added != nil || r.history.hasOpenEdit(c.node) {
 		r.history.restore(func(key, startOf string) bool { return c.added[key] || c.keys[key] && startOf == c.node })
 	}
+}
+
+// revokedAtSource returns the keys of a source's own document that the source must refuse.
+//
+// Say an edit on gw-2 revokes a key while gw-1 is down. gw-1 returns with its old file, and refuses the key too. Two kinds of key are
+// spared. One was dropped by a start, so that one node with a wrong file can't lock out the clients of all. The other is back in the
+// document in force, in a cluster where no node has ever learned. There, a rollout of new files is the usual way to add a key.
+func (r *record) revokedAtSource(c *candidate) keySet {
+	revoked := r.history.revokedAmong(c.keys)
+	byEdit := r.history.revokedByEdits()
+	maps.DeleteFunc(revoked, func(key string, _ bool) bool {
+		if r.document.keys[key] {
+			return r.inForce.Support != byLearner
+		}
+		return !byEdit[key]
+	})
+	return revoked
 }

@@ -33,6 +33,9 @@ type Config struct {
 	// Apply puts such a document in force. It is called on Run's goroutine, whenever the document or its source changes. Tenants come
 	// without the revoked keys. An error shows in State, and the document is handed on all the same.
 	Apply func(kind Kind, source string, text []byte) error
+	// Revoke names those keys of the node's own tenants that its cluster has revoked, as tenant.ExportedKeys does. It is called on Run's
+	// goroutine whenever they change, and may be nil.
+	Revoke func(hashes []string)
 }
 
 // Service is safe for concurrent use.
@@ -47,6 +50,7 @@ type Service struct {
 	mu         sync.Mutex // guards what follows, and each peerState
 	kinds      [kinds]kindState
 	engines    []string // candidate.engines
+	ownRevoked keySet   // as last passed to Config.Revoke
 	isDeciding bool     // StartDeciding was called
 	tellsKeys  bool     // offer.KeysRequired
 	offer      []byte   // as it is sent
@@ -252,6 +256,7 @@ func (s *Service) followOffers() (isDone bool) {
 		s.updateOffer()
 		s.applyInForce(kind)
 	}
+	s.revokeOwnKeys()
 	if isDone {
 		s.handled = events
 	}
@@ -409,6 +414,26 @@ func (s *Service) applyInForce(kind Kind) {
 	k.err = err
 }
 
+// revokeOwnKeys calls Config.Revoke if its keys have changed. s.mu is held, and released during that call.
+func (s *Service) revokeOwnKeys() {
+	k := &s.kinds[Tenants]
+	var revoked keySet
+	if _, isSource := s.ownSource(Tenants); isSource {
+		revoked = k.revokedAtSource(k.own)
+	}
+	if s.cfg.Revoke == nil || maps.Equal(revoked, s.ownRevoked) {
+		return
+	}
+	s.ownRevoked = revoked
+	var hashes []string
+	if len(revoked) > 0 {
+		hashes = s.hashesOf(k.own.document, revoked)
+	}
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	s.cfg.Revoke(hashes)
+}
+
 func (s *Service) apply(kind Kind, d appliedDocument, text []byte) error {
 	text, err := s.open(kind, text)
 	if err != nil {
@@ -443,16 +468,19 @@ func (s *Service) keysOf(kind Kind, plain []byte) keySet {
 
 // labelKeys returns the first four digits of the hashes of some keys of the tenants. They find a key in its file, and tell too little to guess it.
 func (s *Service) labelKeys(tenants *document, keys keySet) (labels []string) {
+	for _, hash := range s.hashesOf(tenants, keys) {
+		labels = append(labels, hash[:min(len(hash), len("sha256:")+4)])
+	}
+	return labels
+}
+
+// hashesOf returns some keys of the tenants as tenant.ExportedKeys names them.
+func (s *Service) hashesOf(tenants *document, keys keySet) []string {
 	if len(keys) == 0 {
 		return nil
 	}
 	plain, _ := s.open(Tenants, tenants.text) // a document that has keys was opened before
-	for _, hash := range tenant.ExportedKeys(plain) {
-		if keys[shortDigestOf(hash)] {
-			labels = append(labels, hash[:min(len(hash), len("sha256:")+4)])
-		}
-	}
-	return labels
+	return slices.DeleteFunc(tenant.ExportedKeys(plain), func(hash string) bool { return !keys[shortDigestOf(hash)] })
 }
 
 // offeringPeers yields the peers that have made an offer, by name. s.mu is held.

@@ -138,7 +138,7 @@ type Conflict struct {
 	IsGone   bool
 	// Differing are the sources with other tenants.
 	Differing []Source
-	// RevokedKeys has the beginnings of the hashes in the followed file that stay revoked. It is empty while no live node learns the tenants.
+	// RevokedKeys has the beginnings of the hashes in the followed file that stay revoked. It is empty if no node has learned the tenants.
 	RevokedKeys []string
 }
 
@@ -156,7 +156,7 @@ func (s *Service) TenantsConflict() (c Conflict) {
 	for peer := range s.offeringPeers() {
 		isLearned = isLearned || peer.report(Tenants).Learns
 	}
-	if isLearned && isLive {
+	if (isLearned || k.inForce.Support == byLearner) && isLive {
 		c.RevokedKeys = k.applied.revokedLabels
 	}
 	if len(c.Differing) == 0 && len(c.RevokedKeys) == 0 || !isLearned && !isLive { // the latter are in force nowhere
