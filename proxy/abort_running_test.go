@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"kvca/proxy/bodyfilter"
 )
 
 func withBodyID(id, body string) string {
@@ -128,5 +130,5 @@ func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
 		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !strings.HasPrefix(r.text, r.header.Get("X-Request-Id")+"-") {
 			f.Errorf("the engine got the id %q", r.text)
 		}
-	}, with(func(c *rigConfig) { c.Steering.Headers = true }))
+	}, with(func(c *rigConfig) { c.Steering.Mode = bodyfilter.SteeringStrip }))
 }

@@ -62,3 +62,34 @@ func TestUnloadedAdapterIsUnknown(t *testing.T) {
 		})
 	}
 }
+
+func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
+	cards := func(owner, adapter string) string {
+		return fmt.Sprintf(`{"id":"m","owned_by":%[1]q},{"id":%q,"parent":"m","owned_by":%[1]q}`, owner, adapter)
+	}
+	const asModel, asMember = `{"model":"m:sql"}`, `{"model":"m","lora_path":"sql"}`
+	atBothDoors(t, "sglang", func(f *virtualFleet) {
+		f.addListing("sglang", cards("sglang", "sql"), chatAnswer)
+		for path, want := range map[string][2]int{
+			chatPath: {200, 200}, "/v1/messages": {200, 400}, "/v1/responses": {400, 400}, "/generate": {400, 200}, "/v1/rerank": {400, 400},
+			"/tokenize": {200, 200},
+		} {
+			f.want(f.ask(path, asModel), want[0])
+			f.want(f.ask(path, asMember), want[1])
+			f.want(f.ask(path, `{"model":"m","lora_path":null}`), 200)
+		}
+		f.want(f.ask("/v1/responses", asModel), 400, "adapter_ignored")
+
+		f.addListing("vllm", cards("vllm", "m:sql"), chatAnswer)
+		for range 8 {
+			if byName, byMember := f.ask("/v1/responses", asModel), f.ask(chatPath, asMember); byName.backend != "vllm" || byMember.backend != "sglang" {
+				f.Fatalf("got %v and %v", byName, byMember)
+			}
+		}
+	})
+	atBothDoors(t, "vllm", func(f *virtualFleet) {
+		f.addListing("vllm", cards("vllm", "sql"), chatAnswer)
+		f.want(f.ask(chatPath, asMember), 400, "adapter_ignored")
+		f.want(f.ask(chatPath, `{"model":"sql","lora_path":"sql"}`), 200)
+	})
+}

@@ -13,7 +13,10 @@ import (
 
 func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 	longtest.SkipIfShort(t)
-	tenants := with(func(c *rigConfig) { c.Tenants = people{"main": {Name: "main"}, "monitor": {Name: "monitor"}} })
+	tenants := with(func(c *rigConfig) {
+		c.Tenants = people{"main": {Name: "main"}, "monitor": {Name: "monitor"}}
+		c.ShareCaches = true // so that one tenant's prompt draws the other to a
+	})
 	for reason, answer := range map[string]http.HandlerFunc{
 		"client_failures": answers(500, "application/json", `{"error":"CUDA error"}`),
 		"queue_full":      status(429),

@@ -8,6 +8,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 )
 
 func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
@@ -37,7 +38,7 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 		}, with(func(r *rigConfig) {
 			r.Aliases, r.Paths = map[string]string{"alias": "m"}, []string{"/run"}
 			if c.path == "/run" {
-				r.Steering.Strip = []string{"stripped"}
+				r.Steering = bodyfilter.Steering{Mode: bodyfilter.SteeringStrip, Fields: []string{"stripped"}}
 			}
 		}))
 	}

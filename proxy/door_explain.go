@@ -24,7 +24,7 @@ import (
 type readOnlyKey struct{}
 
 // WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
-// then hides what is cached of a salted tenant's prompts, or the caller could probe for them.
+// then hides what is cached of tenants' prompts, or the caller could probe for them.
 func WithReadOnlyAccess(r *http.Request) *http.Request {
 	return r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
 }
@@ -66,8 +66,8 @@ func (r *request) explain(query url.Values) (e explanation, err error) {
 	if c.Client.Endpoint == nil {
 		return e, apierror.BadRequest("unknown_endpoint", "There is no endpoint "+apierror.Quote(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
 	}
-	if name := query.Get("tenant"); name != "" {
-		c.Caller.Tenant, e.Note = explainedTenant(c, name)
+	c.Caller.Tenant, e.Note = explainedTenant(c, query.Get("tenant"))
+	if c.Caller.Tenant != nil {
 		c.Caller.HasKey, c.Caller.Trusted = true, c.Caller.Tenant.Trusted
 	}
 	if err := r.readPrompt(); err != nil {
@@ -97,21 +97,26 @@ type tenantLister interface {
 	Tenants() []*tenant.Tenant
 }
 
-// explainedTenant returns the tenant of that name, or a stand-in and a note that says why.
+// explainedTenant returns the tenant of that name, or a stand-in, or nil. The note says why a real request may get another decision.
 func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string) {
 	var all []*tenant.Tenant
 	if lister, ok := c.Env.CurrentTenants().(tenantLister); ok {
 		all = lister.Tenants()
 	}
-	i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name })
-	switch {
-	case i < 0:
-		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
-	case all[i].CacheSalt == "" || c.Client.Request.Context().Value(readOnlyKey{}) == nil:
-		return all[i], ""
+	if i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name }); i >= 0 {
+		t = all[i]
 	}
-	stranger := *all[i]
-	stranger.Name = rand.Text() // which has no sessions or earlier turns
-	stranger.CacheSalt = rand.Text()
-	return &stranger, "Matches and sessions are left out: the tenant has a cache salt, and this caller may only read. Use the token of --admin-token-file, or without one the node's own host."
+	isSalted := len(all) > 0 && !c.Config.ShareCaches || t != nil && t.CacheSalt != ""
+	switch {
+	case isSalted && c.Client.Request.Context().Value(readOnlyKey{}) != nil: // also without a name: the body may have a tenant's salt
+		stranger := *cmp.Or(t, &tenant.Tenant{Trusted: true})
+		stranger.Name = rand.Text() // which has no sessions or earlier turns
+		stranger.CacheSalt = rand.Text()
+		return &stranger, "Matches and sessions are left out: tenants have cache salts, and this caller may only read. Use the token of --admin-token-file, or without one the node's own host."
+	case t == nil && name != "":
+		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
+	case t == nil && isSalted:
+		return nil, "Each tenant has its own cache: name one with --tenant, or ?tenant=NAME, to see what is cached for it."
+	}
+	return t, ""
 }

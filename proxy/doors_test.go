@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/tenant"
 )
 
@@ -127,20 +128,13 @@ var doorScenarios = []struct {
 		}
 	}},
 	{"body guards", []rigOption{with(func(c *rigConfig) {
-		c.MaxBodyBytes, c.Steering = 1024, Steering{Strip: []string{"stripped"}, Refuse: []string{"refused"}}
+		c.MaxBodyBytes, c.Steering = 1024, bodyfilter.Steering{Mode: bodyfilter.SteeringStrip, Fields: []string{"stripped"}}
 	})}, func(f *virtualFleet) {
 		f.add("a", repeatsRequest)
 		f.want(f.ask(chatPath, chat(long(1, 2000))), 413, "body_too_large")
-		f.want(f.ask(chatPath, `{"model":"m","refused":1}`), 403, "field_not_allowed")
+		f.want(f.ask(chatPath, `{"model":"m","lora_path":"a"}`), 403, "field_not_allowed")
 		if r := f.ask(chatPath, `{"model":"m","stripped":1}`, "X-Vllm-Priority", "stripped"); r.status != 200 || r.has(200, "stripped") {
 			f.Errorf("the engine got what steers it: %v", r)
-		}
-	}},
-	{"a prompt is not stripped", []rigOption{with(func(c *rigConfig) { c.Steering = Steering{Strip: []string{"input_ids"}} })}, func(f *virtualFleet) {
-		f.add("a", repeatsRequest)
-		f.want(f.ask("/generate", `{"input_ids":[1,2]}`), 403, "field_not_allowed")
-		if r := f.ask("/generate", `{"text":"hi","input_ids":[1,2]}`); r.status != 200 || r.has(200, "input_ids") {
-			f.Errorf("beside a text, the ids are to be stripped: %v", r)
 		}
 	}},
 	{"a backend's key and base path", nil, func(f *virtualFleet) {

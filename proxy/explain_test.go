@@ -18,7 +18,7 @@ func TestExplainKnowsTenants(t *testing.T) {
 	for _, c := range []struct {
 		tenant, key      string
 		readOnly, hidden bool
-	}{{"salted", "salted-key", false, false}, {"salted", "salted-key", true, true}, {"single", "single", true, false}} {
+	}{{"salted", "salted-key", false, false}, {"salted", "salted-key", true, true}, {"single", "single", false, false}, {"single", "single", true, true}} {
 		inVirtualFleet(t, c.tenant, func(f *virtualFleet) {
 			f.add("a", chatAnswer)
 			f.ask(chatPath, chat(long(1, 4000)), "Authorization", c.key)
@@ -36,4 +36,19 @@ func TestExplainKnowsTenants(t *testing.T) {
 			}
 		}, withTenants)
 	}
+}
+
+func TestAReaderCannotExplainWithATenantsSalt(t *testing.T) {
+	inVirtualFleet(t, "defaults", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		salted := in.sent(f, "a", chatPath, chat(long(1, 4000)))
+		w := httptest.NewRecorder()
+		(&AdminConfig{Proxy: f.proxy}).explain(w, WithReadOnlyAccess(httptest.NewRequest("POST", "/explain", strings.NewReader(salted))))
+		var e explanation
+		f.must(json.Unmarshal(w.Body.Bytes(), &e))
+		if operator := f.explain("", salted); e.MatchedBlocks != 0 || operator.MatchedBlocks == 0 {
+			f.Errorf("a reader sees %d cached blocks, and the operator %d", e.MatchedBlocks, operator.MatchedBlocks)
+		}
+	}, withSomeTenants(nil))
 }

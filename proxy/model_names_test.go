@@ -165,6 +165,6 @@ func TestOllamasCommandsWorkThroughAFleet(t *testing.T) {
 			}
 		}
 	}, with(func(c *rigConfig) {
-		c.Aliases, c.Tenants = map[string]string{"short": "tiny"}, people{"": {Name: "a", Models: []string{"tiny", "m"}}}
+		c.Aliases, c.Tenants = map[string]string{"short": "tiny"}, people{"": {Name: "a", Models: []string{"tiny", "m"}, Trusted: true}}
 	}))
 }

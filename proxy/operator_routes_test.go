@@ -56,7 +56,7 @@ func TestClientsCanNeitherChangeNorReadTheFleet(t *testing.T) {
 			check(f.request("GET", "http://"+open, "", "Authorization", "plain"), 200, "")
 		}
 		e.answer(aborts)
-		check(f.ask("/api/generate", `{"model":"m","keep_alive":0}`, "Authorization", "plain"), 502, "0 of 1")
+		check(f.ask("/api/generate", `{"model":"m","keep_alive":0}`, "Authorization", "steers"), 502, "0 of 1")
 		check(f.ask("/inference/v1/generate", `{"token_ids":[1]}`, "Authorization", "plain"), 502, "backend_failed")
 	}, with(func(c *rigConfig) {
 		c.PathPrefixes = []string{"/llm"}

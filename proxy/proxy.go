@@ -113,8 +113,6 @@ type (
 	Config = setup.Config
 	// Fixed are the settings that only a restart changes.
 	Fixed = setup.Fixed
-	// Steering configures the filter for fields that let a client bypass the gateway's routing.
-	Steering = setup.Steering
 	// Services are the parts that a Proxy works with, for as long as it lives. Router and Pool are required.
 	Services = setup.Services
 	// Tenants finds the tenant of a request by its API key.

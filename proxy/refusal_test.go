@@ -79,7 +79,9 @@ func TestClientMistakesOpenNoBreaker(t *testing.T) {
 
 func TestFailuresOfOneClientMoveOnlyThatClient(t *testing.T) {
 	for header, option := range map[string]rigOption{
-		"Authorization":   with(func(c *rigConfig) { c.Tenants = people{"::1": {Name: "good"}, "::2": {Name: "bad"}} }),
+		"Authorization": with(func(c *rigConfig) {
+			c.Tenants = people{"::1": {Name: "good", CacheSalt: "s"}, "::2": {Name: "bad", CacheSalt: "s"}}
+		}),
 		"X-Forwarded-For": with(func(c *rigConfig) { c.TrustedProxies = prefixes("10.0.0.0/16") }),
 	} {
 		inVirtualFleet(t, header, func(f *virtualFleet) {

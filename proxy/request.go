@@ -141,7 +141,7 @@ func (r *request) admit() (*intake.Reply, error) {
 	if err := r.readPrompt(); err != nil {
 		return nil, err
 	}
-	if local.UnloadsModel(&r.call) {
+	if r.call.UnloadsModel() {
 		return r.stages.local.UnloadModel(&r.model.prompt)
 	}
 	if err := r.past.Recall(&r.call); err != nil {

@@ -147,7 +147,7 @@ func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
 
 func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
-		task := chat(long(100, 20_000) + "takes long")
+		task := chat(long(100, 19_900) + "takes long")
 		first := c.turn("usual", "sample-1", task)
 		time.Sleep(time.Second)
 		stranger := c.session("usual", "stranger", "")

@@ -13,6 +13,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/retry"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -262,6 +263,9 @@ func TestPriorityIsInTheBodyWhereTheEngineReadsNoHeader(t *testing.T) {
 			if !r.has(200, `"priority":`+c.want) || strings.Count(r.text, "priority") != 1 {
 				f.Errorf("the engine got %v, want the priority %s", r, c.want)
 			}
-		}, tenants, with(func(c *rigConfig) { c.EnginePriority = true }))
+		}, tenants, with(func(c *rigConfig) {
+			c.EnginePriority = true
+			c.Steering.Mode = bodyfilter.SteeringPass
+		}))
 	}
 }

@@ -164,7 +164,7 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 				f.Errorf("%v with %v, want a %s", r, r.header, want)
 			}
 		}
-	}, with(withLocalLimiter), roster)
+	}, with(withLocalLimiter), roster, with(func(c *rigConfig) { c.ShareCaches = true }))
 }
 
 func TestEngineThatRefusesTheQuestionForUsageGetsTheClientsBody(t *testing.T) {

@@ -22,8 +22,9 @@
 #   part P  real Open WebUI and llama.cpp in router mode, with trained models, around two nodes; the manual's llama.cpp command (needs micromamba)
 #   part Q  the account of prompt tokens on three nodes, before llama.cpp and vLLM with a GPU's timing: small caches, a restart
 #   part R  engines with TLS: a burst at two busy uvicorn servers, and real vLLM that requires a client certificate (needs openssl)
+#   part S  two tenants with nothing but keys, on the newest vLLM and on SGLang: neither finds the other's prompts cached, on any API
 #
-# Parts B to D, F, I, J, L and O to R are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F, I, J, L and O to S are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 #
@@ -36,7 +37,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghijklmnopqr}
+parts=${E2E_PARTS:-abcdefghijklmnopqrs}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 newest_vllm_version=0.36.0
@@ -452,7 +453,7 @@ fi
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j k l m n o p q r; do
+for part in a b c d e f g h i j k l m n o p q r s; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -561,6 +562,11 @@ else
   limit=1500 on_testbed r engine_tls.py vllm
 fi
 
+if wanted s; then
+  reason[s]=$(no_newest_vllm)
+  [[ -n ${reason[s]} ]] || limit=1500 on_testbed s tenants_apart.py sglang
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -582,6 +588,7 @@ declare -A title=(
   [p]="Open WebUI 0.12.4 before two nodes and two llama.cpp b9222 in router mode, with SmolLM2-135M and all-MiniLM-L6-v2"
   [q]="the account of prompt tokens on three nodes, before llama.cpp b9222 with SmolLM2-135M and vLLM 0.32.0 with a GPU's timing"
   [r]="engines with TLS: two busy uvicorn servers, and vLLM $vllm_version that requires a client certificate"
+  [s]="two tenants behind two nodes, on vLLM $newest_vllm_version with scripted answers and on SGLang 1.0.1"
 )
 
 report() {
@@ -595,7 +602,7 @@ report() {
   wanted m && echo "SDKs for Node: ${sdks[*]}"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h i j k l m n o p q r; do
+  for part in a b c d e f g h i j k l m n o p q r s; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"

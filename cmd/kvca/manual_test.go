@@ -82,7 +82,7 @@ func TestManualListsFlags(t *testing.T) {
 
 func TestManualListsSteeringFields(t *testing.T) {
 	page := readPage(t, repository+"docs/tenants.md")
-	for _, field := range bodyfilter.DefaultFields() {
+	for _, field := range bodyfilter.SteeringFields() {
 		if !strings.Contains(page, "`"+field+"`") {
 			t.Errorf("docs/tenants.md does not list the steering field %s", field)
 		}

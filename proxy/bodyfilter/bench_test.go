@@ -35,9 +35,9 @@ func BenchmarkApply(b *testing.B) {
 			body []byte
 			r    Rules
 		}{
-			{"nothing to edit", body, Rules{Strip: DefaultFields()}},
-			{"strip", with, Rules{Strip: DefaultFields()}},
-			{"salt", body, Rules{Strip: DefaultFields(), Set: []Member{{Name: "cache_salt", Value: "0123456789abcdef"}}}},
+			{"nothing to edit", body, Rules{Strip: SteeringFields()}},
+			{"strip", with, Rules{Strip: SteeringFields()}},
+			{"salt", body, Rules{Strip: SteeringFields(), Set: []Member{{Name: "cache_salt", Value: "0123456789abcdef"}}}},
 		} {
 			b.Run(fmt.Sprintf("%s/%dkB", c.name, size>>10), func(b *testing.B) {
 				b.ReportAllocs()
@@ -54,7 +54,7 @@ func BenchmarkApply(b *testing.B) {
 
 func TestABodyThatStaysAsItIsCostsNoMemory(t *testing.T) {
 	body := conversation(32 << 10)
-	r := &Rules{Strip: DefaultFields(), Refuse: DefaultFields()}
+	r := &Rules{Strip: SteeringFields(), Refuse: SteeringFields()}
 	if n := testing.AllocsPerRun(10, func() {
 		if out, _, _ := r.Apply(body); &out[0] != &body[0] {
 			t.Error("the body was copied")

@@ -1,6 +1,6 @@
-// Package bodyfilter edits the top-level members of a request's JSON body: it takes
-// away or refuses those that steer an engine past the gateway, and gives a tenant
-// its own cache salt. All other bytes stay as the client sent them.
+// Package bodyfilter edits the members of a request's JSON body: it takes away or
+// refuses those that steer an engine past the gateway, and replaces the values that
+// are to be a tenant's own, such as its cache salt. All other bytes stay as the client sent them.
 //
 // # What it must not miss
 //
@@ -11,7 +11,7 @@
 // order mark, UTF-16 and UTF-32 (Python's parser tells them by their zero bytes),
 // comments, text after the object, brackets that do not match.
 //
-// What stands inside of strings and of nested values is not judged, since it can't move the end of
+// What stands inside of strings, and of nested values without rules, is not judged, since it can't move the end of
 // a member: the caller of Apply has the body read by package cbr afterwards, which is strict. A
 // body that is no object for any parser passes unchanged.
 //

@@ -20,7 +20,7 @@ import (
 // listedBy are the names that the list of a function's documentation has.
 func listedBy(t *testing.T, function string) (names []string) {
 	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), "rules.go", nil, parser.ParseComments)
+	file, err := parser.ParseFile(token.NewFileSet(), "steering.go", nil, parser.ParseComments)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,10 +41,8 @@ func listedBy(t *testing.T, function string) (names []string) {
 
 // Operators read the documentation, the gateway goes by the lists.
 func TestDocumentationListsWhatIsTakenAway(t *testing.T) {
-	for function, list := range map[string][]string{"DefaultFields": DefaultFields(), "StripHeaders": steering} {
-		if got := listedBy(t, function); !slices.Equal(got, list) {
-			t.Errorf("%s lists %q, want %q", function, got, list)
-		}
+	if got := listedBy(t, "StripHeaders"); !slices.Equal(got, steeringHeaders) {
+		t.Errorf("StripHeaders lists %q, want %q", got, steeringHeaders)
 	}
 }
 
@@ -226,7 +224,7 @@ func check(t interface {
 	Errorf(format string, args ...any)
 }, body []byte,
 ) {
-	fields := DefaultFields()
+	fields := SteeringFields()
 	before := bytes.Clone(body)
 	r := &Rules{Strip: fields, Set: []Member{{Name: "cache_salt", Value: "tenant"}}}
 	out, refused, err := r.Apply(body)
@@ -278,7 +276,7 @@ func FuzzApply(f *testing.F) {
 }
 
 func TestEditsAreThoseOfAnObject(t *testing.T) {
-	names := append(DefaultFields(), "model", "messages", "cache_salt", "Cache_Salt", "BOOTSTRAP_X", "bootstrap_room", "", "é", `q"\`)
+	names := append(SteeringFields(), "model", "messages", "cache_salt", "Cache_Salt", "BOOTSTRAP_X", "bootstrap_room", "", "é", `q"\`)
 	values := []string{`1`, `-1.5e3`, `"text \" \\ \u00e9 }],"`, `[]`, `{}`, `[{"nvext":[1,"]"]}]`, `null`, `true`, `{"cache_salt":"x","a":{"b":1}}`}
 	spaces := []string{"", "", " ", "\n\t "}
 	rapid.Check(t, func(t *rapid.T) {

@@ -57,6 +57,7 @@ var classes = func() (table [256]uint8) {
 type scanner struct {
 	body  []byte
 	pos   int
+	depth int // of the open arrays and objects
 	fault *Error
 }
 
@@ -88,6 +89,65 @@ func (s *scanner) byte(c byte, want string) bool {
 	s.pos++
 	s.space()
 	return true
+}
+
+// isAt reports whether c stands at the place of reading.
+func (s *scanner) isAt(c byte) bool { return s.pos < len(s.body) && s.body[s.pos] == c }
+
+// findObject moves to the body's opening brace. Without one it returns false, and an error if
+// another parser may find an object there.
+func (s *scanner) findObject() (bool, error) {
+	if s.space(); s.isAt('{') {
+		return true, nil
+	}
+	if isOtherEncoding(s.body) {
+		return false, &Error{CodeInvalidJSON, s.pos, "UTF-8 without a byte order mark"}
+	}
+	return false, nil
+}
+
+// enter moves past an opening bracket, and the white space behind it.
+func (s *scanner) enter() bool {
+	if s.depth == MaxDepth {
+		return s.failTooDeep()
+	}
+	s.depth++
+	s.pos++
+	s.space()
+	return true
+}
+
+// leave moves past the closing bracket that has to come.
+func (s *scanner) leave(c byte, want string) bool {
+	if !s.isAt(c) {
+		return s.fail(CodeInvalidJSON, want)
+	}
+	s.depth--
+	s.pos++
+	return true
+}
+
+func (s *scanner) failTooDeep() bool {
+	return s.fail(CodeTooDeep, fmt.Sprintf("at most %d levels of arrays and objects", MaxDepth))
+}
+
+// comma moves past white space, and reports whether it has also moved past a comma.
+func (s *scanner) comma() bool {
+	s.space()
+	return s.class() == comma && s.byte(',', "a comma")
+}
+
+// key moves past a member's name and its colon.
+func (s *scanner) key() (key, bool) {
+	start := s.pos
+	if !s.string() {
+		return key{}, false
+	}
+	k, ok := readKey(s.body[start:s.pos])
+	if !ok {
+		return k, s.fail(CodeInvalidJSON, "a name that is a string")
+	}
+	return k, s.byte(':', "a colon")
 }
 
 // string moves from the opening quote past the closing one: the first that no odd
@@ -134,7 +194,7 @@ func (s *scanner) value() bool {
 // between the strings only the brackets matter.
 func (s *scanner) nested() bool {
 	var objects [MaxDepth]bool
-	for depth := 1; ; s.pos++ { // the body's own object is the first level
+	for depth := s.depth; ; s.pos++ {
 		// Skip the classes from space to scalar. The subtraction is unsigned, so bad wraps around and ends the loop.
 		for s.class()-space <= scalar-space {
 			s.pos++
@@ -147,7 +207,7 @@ func (s *scanner) nested() bool {
 			s.pos--
 		case opener:
 			if depth == MaxDepth {
-				return s.fail(CodeTooDeep, fmt.Sprintf("at most %d levels of arrays and objects", MaxDepth))
+				return s.failTooDeep()
 			}
 			objects[depth] = s.body[s.pos] == '{'
 			depth++
@@ -156,7 +216,7 @@ func (s *scanner) nested() bool {
 			if objects[depth] != (s.body[s.pos] == '}') {
 				return s.fail(CodeInvalidJSON, "the matching closing bracket")
 			}
-			if depth == 1 {
+			if depth == s.depth {
 				s.pos++
 				return true
 			}
@@ -187,28 +247,23 @@ func isOtherEncoding(body []byte) bool {
 // of several counts. There are none in a body that is no object for any parser. The error is
 // an *Error, as that of Apply.
 func Find(body []byte, names ...string) (values [][]byte, err error) {
-	// The rules only serve to match names: a member that they would drop is one that is looked for.
-	r := Rules{Strip: names}
-	e := edit{scanner: scanner{body: body}}
-	if found, err := e.findObject(); !found {
+	s := scanner{body: body}
+	if found, err := s.findObject(); !found {
 		return nil, err
 	}
-	e.byte('{', "an object")
-	for more := e.class() != closer; more; {
-		v, ok := e.member(&r)
-		if !ok {
-			return nil, e.fault
+	s.enter()
+	for more := !s.isAt('}'); more; more = s.comma() {
+		k, ok := s.key()
+		start := s.pos
+		if !ok || !s.value() {
+			return nil, s.fault
 		}
-		if v.drop {
-			values = append(values, body[e.valueAt:e.pos])
-		}
-		e.space()
-		if more = e.class() == comma; more {
-			e.byte(',', "a comma")
+		if k.firstMatch(names) != "" {
+			values = append(values, body[start:s.pos])
 		}
 	}
-	if !e.byte('}', "a comma or the } that ends the object") {
-		return nil, e.fault
+	if !s.leave('}', "a comma or the } that ends the object") {
+		return nil, s.fault
 	}
 	return values, nil
 }

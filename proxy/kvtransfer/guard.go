@@ -24,27 +24,35 @@ func HasFields(body []byte) bool { return hasFields(body, carrierDepth) }
 // hasFields looks at an object, and depth levels down into its carriers. allAre without values is true if each named member is absent or
 // null.
 func hasFields(object []byte, depth int) bool {
-	return !allAre(object, fields) || depth > 0 && carries(object, carriers, depth)
-}
-
-// carries reports whether one of the named members has a transfer field inside.
-func carries(object []byte, names []string, depth int) bool {
-	values, _ := bodyfilter.Find(object, names...) // callers meet the same error
+	if !allAre(object, fields) {
+		return true
+	}
+	if depth == 0 {
+		return false
+	}
+	values, _ := bodyfilter.Find(object, carriers...) // allAre has met the same error
 	return slices.ContainsFunc(values, func(v []byte) bool { return hasFields(v, depth-1) })
 }
 
-// StripFields returns a body without transfer fields, and without the members that carry one inside.
-// That is body itself if it has none. The error is a *bodyfilter.Error.
+var withoutFields = stripRules(carrierDepth)
+
+// stripRules remove the transfer fields of an object, and those depth levels down in its carriers.
+func stripRules(depth int) *bodyfilter.Rules {
+	rules := &bodyfilter.Rules{Strip: fields}
+	if depth > 0 {
+		for _, name := range carriers {
+			rules.Within = append(rules.Within, bodyfilter.Within{Name: name, Rules: stripRules(depth - 1)})
+		}
+	}
+	return rules
+}
+
+// StripFields returns a body without transfer fields. The other members of their carriers stay, since those shape the answer.
+// The result is body itself if it has no such field. The error is a *bodyfilter.Error.
 func StripFields(body []byte) ([]byte, error) {
 	if !HasFields(body) {
 		return body, nil
 	}
-	rules := bodyfilter.Rules{Strip: slices.Clone(fields)}
-	for _, name := range carriers {
-		if carries(body, []string{name}, carrierDepth) {
-			rules.Strip = append(rules.Strip, name)
-		}
-	}
-	out, _, err := rules.Apply(body)
+	out, _, err := withoutFields.Apply(body)
 	return out, err
 }

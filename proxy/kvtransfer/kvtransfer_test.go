@@ -135,10 +135,10 @@ func TestEachPromptOfABatchHasARoom(t *testing.T) {
 
 func TestTransferFieldsAreStrippedWhereverEnginesReadThem(t *testing.T) {
 	for body, want := range map[string]string{
-		`{"a":1,"kv_transfer_p\u0061rams":{},"kv_transfer_params":null}`:                    `{"a":1}`,
-		`{"sampling_params":{"extra_args":{"kv_transfer_params":{}}},"vllm_xargs":{"a":1}}`: `{"vllm_xargs":{"a":1}}`,
-		`{"metadata":{"bootstrap_room":1}}`:                                                 `{"metadata":{"bootstrap_room":1}}`,
-		`{"a":NaN,"kv_transfer_params":{}}`:                                                 ``,
+		`{"a":1,"kv_transfer_p\u0061rams":{},"kv_transfer_params":null}`:                          `{"a":1}`,
+		`{"sampling_params":{"n":2,"extra_args":{"kv_transfer_params":{}}},"vllm_xargs":{"a":1}}`: `{"sampling_params":{"n":2,"extra_args":{}},"vllm_xargs":{"a":1}}`,
+		`{"metadata":{"bootstrap_room":1}}`:                                                       `{"metadata":{"bootstrap_room":1}}`,
+		`{"a":NaN,"kv_transfer_params":{}}`:                                                       ``,
 	} {
 		if got, err := StripFields([]byte(body)); string(got) != want || (err != nil) != (want == "") {
 			t.Errorf("%s became %s, %v", body, got, err)

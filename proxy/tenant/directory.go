@@ -289,12 +289,6 @@ func (d *Directory) warn(before, s *snapshot) {
 	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (Limits{}) && len(a.PerModel) == 0:
 		d.log.Warn("anyone may use every model without a key or a limit: if that is not intended, set models or limits under anonymous in the keys file", slog.String("file", d.path))
 	}
-	if hasSalt(s) && !hasSalt(before) {
-		d.log.Warn("cache salts are set for chat, completions, responses and messages: at other endpoints, such as /generate, and at /v1/messages of engines older than vLLM 0.35 and SGLang 1.0, tenants share caches, and can tell by usage and time what others have sent", slog.String("file", d.path))
-	}
-	if names := refusedSalts(s); len(names) > 0 && !slices.Equal(names, refusedSalts(before)) {
-		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", document.JoinNames(names)))
-	}
 	if why := permissionProblem(d.path, s.salted); why != "" {
 		d.log.Warn("keys file permissions are too open", slog.String("file", d.path), slog.String("reason", why))
 	}
@@ -318,21 +312,6 @@ func (d *Directory) warn(before, s *snapshot) {
 	if len(idle) > 0 {
 		d.log.Warn("tenants have no valid key", slog.String("tenants", document.JoinNames(idle)))
 	}
-}
-
-// hasSalt reports whether a tenant is to be kept apart in the engines' caches.
-func hasSalt(s *snapshot) bool {
-	return slices.ContainsFunc(s.tenants, func(t *Tenant) bool { return t.CacheSalt != "" })
-}
-
-// refusedSalts are the tenants whose salts vLLM does not take.
-func refusedSalts(s *snapshot) (names []string) {
-	for _, t := range s.tenants {
-		if len(t.CacheSalt) > 128 || strings.ContainsAny(t.CacheSalt, `@/\`) {
-			names = append(names, t.Name)
-		}
-	}
-	return names
 }
 
 // Check validates the keys file at path without using it. refused joins the faults of single

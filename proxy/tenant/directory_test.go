@@ -227,25 +227,6 @@ func TestVariableInTheKeysFileIsLogged(t *testing.T) {
 	}
 }
 
-func TestSaltsThatVLLMRefusesAreWarnedOf(t *testing.T) {
-	for salt, refused := range map[string]bool{"0123abcd": false, "ab/cd+e=": true, "a@b": true, strings.Repeat("a", 129): true} {
-		_, log := openLogged(t, "anonymous: {cache_salt: \""+salt+"\"}")
-		if got := log.take(); strings.Contains(got, "vLLM refuses") != refused || strings.Contains(got, "cd+e") {
-			t.Errorf("salt %.20s: logged %q", salt, got)
-		}
-	}
-}
-
-func TestWhereSaltsCantBeSetIsToldOnce(t *testing.T) {
-	d, log := openLogged(t, "anonymous: {cache_salt: s}")
-	if got := log.take(); !strings.Contains(got, "/generate") {
-		t.Errorf("at the start: logged %q", got)
-	}
-	if err := d.Reload(); err != nil || strings.Contains(log.take(), "/generate") {
-		t.Errorf("told again when nothing has changed (%v)", err)
-	}
-}
-
 func TestTenantsWithoutAValidKeyAreWarnedOf(t *testing.T) {
 	_, log := openLogged(t, "tenants:\n- {name: empty}\n- {name: late, keys: [{hash: "+someHash(1)+", expires: 2001-01-01}]}\n- {name: fine, keys: ["+someHash(2)+"]}\nanonymous: {}\n")
 	if got := log.take(); !strings.Contains(got, `tenants="empty, late"`) {

@@ -18,7 +18,6 @@ type Roster struct {
 	byName    map[string]*Tenant
 	names     []string
 	reserving []*Tenant
-	salted    []*Tenant
 	// levels has a bit for each level of importance that a tenant has. A lower class is more important, and within a class a tenant
 	// with a reserve comes first.
 	levels uint32
@@ -31,9 +30,6 @@ func NewRoster(tenants []*Tenant) *Roster {
 		r.byName[t.Name] = t
 		r.names = append(r.names, t.Name)
 		r.levels |= 1 << t.level()
-		if t.CacheSalt != "" {
-			r.salted = append(r.salted, t)
-		}
 		if t.ReservedPercent > 0 {
 			r.reserving = append(r.reserving, t)
 		}
@@ -41,9 +37,21 @@ func NewRoster(tenants []*Tenant) *Roster {
 	return r
 }
 
-// IsSalted reports whether a tenant with a cache salt may use one of these models.
-func (r *Roster) IsSalted(models []string) bool {
-	return r != nil && slices.ContainsFunc(r.salted, func(t *Tenant) bool { return slices.ContainsFunc(models, t.Allows) })
+// NeedsSalts reports whether the tenants that may use these models rely on cache salts: one has a salt in the keys file, or there are
+// several, and they don't share caches on purpose.
+func (r *Roster) NeedsSalts(models []string, shareCaches bool) bool {
+	users := 0
+	for _, name := range r.Names() {
+		t := r.Named(name)
+		if !slices.ContainsFunc(models, t.Allows) {
+			continue
+		}
+		users++
+		if t.CacheSalt != "" || users > 1 && !shareCaches {
+			return true
+		}
+	}
+	return false
 }
 
 // IsRanked reports whether the tenants differ in class or weight.

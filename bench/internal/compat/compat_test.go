@@ -46,20 +46,6 @@ OPTIONS:
 	}
 }
 
-func TestOnlyMovedTypesAreLeftToTheOtherCheck(t *testing.T) {
-	for line, want := range map[string]bool{
-		"- ./proxy/backend.Cause: changed from Cause to kvca/proxy/internal/dialect.Cause":         true,
-		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error) Failure":      true,
-		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error, int) Failure": false,
-		"- ./proxy/backend.Origin: changed from Origin to kvca/proxy/internal/upstream.Origin":     true,
-		"- ./proxy/backend.Cause: removed": false,
-	} {
-		if got := isMove(line); got != want {
-			t.Errorf("%s: got %v", line, got)
-		}
-	}
-}
-
 func TestProbeTellsMissingObjectFromMissingRoute(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("DELETE /backends/{id}", func(w http.ResponseWriter, _ *http.Request) {

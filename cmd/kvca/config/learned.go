@@ -25,7 +25,7 @@ var (
 	}
 	// learnedOptions are taken from the cluster, and compared too. Each must be reloadable, and none may name a file.
 	learnedOptions = []string{
-		"share-responses", "steering", "steering-field", "engine-priority", "trusted-proxy", "allow-origin", "path", "path-prefix",
+		"share-responses", "share-caches", "steering", "steering-field", "engine-priority", "trusted-proxy", "allow-origin", "path", "path-prefix",
 		"session-header", "session-wait", "max-active", "time-per-token", "queue-size", "queue-bytes", "queue-wait",
 		"policy", "model-policy", "group-share", "alias", "fallback", "same-vocabulary", "picker-fallbacks", "kv-lease",
 		"drop-system-line", "cbr-out", "cbr-in", "cbr-behind", "cbr-order",
@@ -152,7 +152,6 @@ func (s *Settings) withoutLearnedOptions() *Settings {
 	next.Proxy.DebugHeaders = s.Proxy.DebugHeaders
 	next.Router.Policies = blank.Router.Policies
 	next.Access.Queue = blank.Access.Queue
-	next.Access.steeringFields = nil
 	next.fields = blank.fields
 	return &next
 }

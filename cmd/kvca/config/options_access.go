@@ -37,20 +37,11 @@ type Access struct {
 	// and then answers 502. Envoy keeps one for an hour, Cloudflare for 15 minutes, and Google Cloud for 10.
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
-	steering       string
-	steeringFields []string
 	Queue          tenant.QueueConfig
 }
 
 // TLSFiles names a listener's certificate, key and client CA files.
 type TLSFiles struct{ Cert, Key, ClientCA string }
-
-// Values of --steering.
-const (
-	steeringPass   = "pass"
-	steeringStrip  = "strip"
-	steeringRefuse = "refuse"
-)
 
 func (s *Settings) listenerTLSOptions() []*Option {
 	return append(tlsOptions("tls", "the client API", &s.Access.ListenTLS),
@@ -65,11 +56,14 @@ func (s *Settings) tenantOptions() []*Option {
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),
-		newOption("steering", "what to do with request fields that steer engines past the gateway (kv_transfer_params, input_ids, chat_template and others): pass, strip, or refuse with 403").
-			anyCase().text("WHAT", &s.Access.steering, oneOf(steeringPass, steeringStrip, steeringRefuse)).withDefault(steeringPass).reloadable(),
+		newOption("share-caches", "let tenants without a cache_salt share cached prompts; each can then tell which prompts the others have sent").
+			toggle(&s.Proxy.ShareCaches).reloadable(),
+		newOption("steering", "what to do with request fields that steer engines (kv_transfer_params, input_ids, chat_template and others); auto: keep each untrusted tenant within its own request; pass: allow all; strip: remove them, or refuse with 403 where the answer would change; refuse: 403").
+			anyCase().text("WHAT", &s.Proxy.Steering.Mode, oneOf(bodyfilter.SteeringAuto, bodyfilter.SteeringPass, bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse)).
+			withDefault(bodyfilter.SteeringAuto).reloadable(),
 		newOption("steering-field", "extra top-level field that steers engines; a trailing * matches any suffix").
 			list("FIELD", func(v string) error {
-				s.Access.steeringFields = append(s.Access.steeringFields, v)
+				s.Proxy.Steering.Fields = append(s.Proxy.Steering.Fields, v)
 				if v == "" || v == "*" {
 					return fmt.Errorf("%q is not a field name: want a name such as cache_salt, or one that ends in *", v)
 				}
@@ -152,18 +146,6 @@ func (f *Access) finish(s *Settings) (faults []error) {
 	}
 	s.warnOpenListeners()
 	return append(faults, s.finishPicker()...)
-}
-
-func (f *Access) steeringRules() proxy.Steering {
-	rules := proxy.Steering{Headers: f.steering != steeringPass}
-	fields := append(bodyfilter.DefaultFields(), f.steeringFields...)
-	switch f.steering {
-	case steeringStrip:
-		rules.Strip = fields
-	case steeringRefuse:
-		rules.Refuse = fields
-	}
-	return rules
 }
 
 // adminOptions control access to the admin API.

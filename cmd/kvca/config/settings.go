@@ -139,7 +139,6 @@ func (s *Settings) finishRequestRules() []error {
 	// A client that may pause for long may also take long.
 	s.Proxy.UploadLimit = max(s.Proxy.UploadLimit, s.Proxy.UploadIdle)
 	s.Router.Split.MaxPrefill = s.Proxy.KVLease / 2
-	s.Proxy.Steering = s.Access.steeringRules()
 	s.Access.Queue.MaxBytes = min(s.Access.Queue.MaxBytes, max(s.Proxy.BodyBudget/2, 1))
 	faults := s.compileRules()
 	return append(faults, document.Faults(errors.Join(s.Router.Validate(), s.Proxy.Validate()))...)

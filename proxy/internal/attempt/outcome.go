@@ -168,8 +168,19 @@ func (o *Outcome) RefusesStreamOptions() bool {
 
 // RefusesServiceTier reports whether a 400 or 422 speaks of the member service_tier.
 func (o *Outcome) RefusesServiceTier() bool {
-	isInvalid := o.Status() == http.StatusBadRequest || o.Status() == http.StatusUnprocessableEntity
-	return isInvalid && bytes.Contains(o.errorText(), []byte("service_tier"))
+	return o.isInvalid() && bytes.Contains(o.errorText(), []byte("service_tier"))
+}
+
+// quotedCacheSalt matches the member in a quotation of the request, in JSON or in Python's form.
+var quotedCacheSalt = regexp.MustCompile(`cache_salt\\*["']: ?\\*["']`)
+
+// RefusesCacheSalt reports whether a 400 or 422 speaks of the member cache_salt. One that only quotes the request does not.
+func (o *Outcome) RefusesCacheSalt() bool {
+	return o.isInvalid() && bytes.Contains(quotedCacheSalt.ReplaceAll(o.errorText(), nil), []byte("cache_salt"))
+}
+
+func (o *Outcome) isInvalid() bool {
+	return o.Status() == http.StatusBadRequest || o.Status() == http.StatusUnprocessableEntity
 }
 
 func (o *Outcome) errorText() []byte {

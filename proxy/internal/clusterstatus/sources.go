@@ -37,6 +37,8 @@ type Sources struct {
 	// Queue and Roster may be nil.
 	Queue  *tenant.Queue
 	Roster *tenant.Roster
+	// ShareCaches is the flag of that name.
+	ShareCaches bool
 
 	MaxActive    int
 	TimePerToken time.Duration
@@ -269,8 +271,9 @@ func (s *Sources) Findings(m *blockmap.Map, notes *Notes) []finding.Finding {
 func (s *Sources) diagnose(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map, notes *Notes) []finding.Finding {
 	blocks := m.Stats()
 	fleet := finding.Fleet{
-		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes, IsSalted: s.Roster.IsSalted,
-		Trials: s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
+		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
+		NeedsSalts: func(models []string) bool { return s.Roster.NeedsSalts(models, s.ShareCaches) },
+		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
 		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,

@@ -51,6 +51,8 @@ type Dialect struct {
 	ContextAdvice string
 	// metricsFlag switches its metrics on, and cachedTokensFlag the count of cached tokens in its answers.
 	metricsFlag, cachedTokensFlag string
+	// TakesCacheSalt says that it refuses no cache_salt at the APIs that generate text.
+	TakesCacheSalt bool
 	// IgnoresCacheSalt says that requests with different values of cache_salt share its cache. SaltScope is a phrase that says
 	// for which requests, and is "" for all.
 	IgnoresCacheSalt bool
@@ -112,6 +114,10 @@ type Dialect struct {
 
 	// priority is where it reads no header for a request's priority.
 	priority bodyPriority
+
+	// adapterPaths are where it applies the adapter that the model's name stands for; nil for everywhere. loraPathPaths are where it
+	// applies that of the member lora_path.
+	adapterPaths, loraPathPaths []string
 
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.
 	fixCard func(*ModelCard)
@@ -224,6 +230,14 @@ func (d *Dialect) CountsIfAsked(path string) bool { return slices.Contains(d.usa
 
 // RefusesCacheSalt reports whether a request with the member cache_salt fails at a path.
 func (d *Dialect) RefusesCacheSalt(path string) bool { return slices.Contains(d.refusesSaltAt, path) }
+
+// IgnoresAdapter reports whether the engine answers from the base model at a path, although the request names an adapter: as its
+// model, in the member lora_path, or in both. An unknown engine may apply either, and so may one that wraps others.
+func (d *Dialect) IgnoresAdapter(path string, asModel, inLoRAPath bool) bool {
+	byModel := asModel && (d.adapterPaths == nil || slices.Contains(d.adapterPaths, path))
+	byMember := inLoRAPath && (d == Generic || d == llamaSwap || d == nim || slices.Contains(d.loraPathPaths, path))
+	return !byModel && !byMember
+}
 
 // MetricsPath returns where the engine has what ParseMetrics reads.
 func (d *Dialect) MetricsPath() string { return cmp.Or(d.metricsPath, "/metrics") }

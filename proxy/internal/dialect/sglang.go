@@ -35,6 +35,13 @@ var sglang = &Dialect{
 	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
 	TestRequest: &TestRequest{Path: "/health_generate"},
 
+	TakesCacheSalt: true,
+	// As of 1.0.1. Elsewhere it answers from the base model.
+	adapterPaths: []string{
+		"/v1/chat/completions", "/v1/completions", "/v1/messages", "/v1/embeddings", "/v2/embed", "/v1/score", "/v1/decisions", "/v1/systemone",
+	},
+	loraPathPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/generate", "/classify"},
+
 	WeightsPath: "/model_info",
 
 	MayBeNIM:       true,

@@ -30,6 +30,9 @@ var vllm = &Dialect{
 	WeightsPath:        "/weight_info",
 	KeepsCacheAtUpdate: true,
 
+	TakesCacheSalt: true,
+
+
 	MayBeNIM:       true,
 	metricPrefixes: []string{"vllm:", "lmcache:"},
 	metrics: map[string]sampleReader{

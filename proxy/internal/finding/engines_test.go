@@ -10,19 +10,26 @@ import (
 func TestEngineThatIgnoresSaltsIsFoundOnlyWithASaltedTenant(t *testing.T) {
 	for _, c := range []struct {
 		engine, salt, allowed string
+		others, shareCaches   bool
 		want                  int
 	}{
-		{"llama.cpp", "s", "m", 1},
-		{"ollama", "s", "m", 1},
-		{"tgi", "s", "m", 1},
-		{"tensorrt-llm", "s", "m", 1},
-		{"llama-swap", "s", "m", 1},
-		{"vllm", "s", "m", 0},
-		{"llama.cpp", "", "m", 0},
-		{"llama.cpp", "s", "other", 0},
+		{engine: "llama.cpp", salt: "s", allowed: "m", want: 1},
+		{engine: "ollama", salt: "s", allowed: "m", want: 1},
+		{engine: "tgi", salt: "s", allowed: "m", want: 1},
+		{engine: "tensorrt-llm", salt: "s", allowed: "m", want: 1},
+		{engine: "llama-swap", salt: "s", allowed: "m", want: 1},
+		{engine: "vllm", salt: "s", allowed: "m", others: true},
+		{engine: "llama.cpp", allowed: "m"},
+		{engine: "llama.cpp", allowed: "m", others: true, want: 1},
+		{engine: "llama.cpp", allowed: "m", others: true, shareCaches: true},
+		{engine: "llama.cpp", salt: "s", allowed: "other", others: true},
 	} {
-		roster := tenant.NewRoster([]*tenant.Tenant{{Name: "acme", CacheSalt: c.salt, Models: []string{c.allowed}}})
-		found := Diagnose(&Fleet{IsSalted: roster.IsSalted, Backends: []Backend{{Status: &backend.Status{ID: "a", Engine: c.engine, Models: []string{"m"}}}}})
+		tenants := []*tenant.Tenant{{Name: "acme", CacheSalt: c.salt, Models: []string{c.allowed}}}
+		if c.others {
+			tenants = append(tenants, &tenant.Tenant{Name: "globex"})
+		}
+		needsSalts := func(models []string) bool { return tenant.NewRoster(tenants).NeedsSalts(models, c.shareCaches) }
+		found := Diagnose(&Fleet{NeedsSalts: needsSalts, Backends: []Backend{{Status: &backend.Status{ID: "a", Engine: c.engine, Models: []string{"m"}}}}})
 		if len(found) != c.want || c.want > 0 && found[0].Kind != CacheSaltIgnored {
 			t.Errorf("%+v: %+v", c, found)
 		}

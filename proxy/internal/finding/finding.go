@@ -68,8 +68,8 @@ type Fleet struct {
 	Lags map[string]backendstats.Lag
 	// NodeFaults has the faults of each node's own certificates and logs.
 	NodeFaults map[string]backendstats.NodeFaults
-	// IsSalted reports whether a tenant with a cache salt may use one of these models. It may be nil.
-	IsSalted func(models []string) bool
+	// NeedsSalts reports whether the tenants of these models rely on cache salts. It may be nil.
+	NeedsSalts func(models []string) bool
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64

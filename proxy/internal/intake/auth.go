@@ -3,26 +3,17 @@ package intake
 import (
 	"context"
 	"hash/maphash"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/form"
+	"kvca/proxy/internal/headers"
 	"kvca/proxy/internal/setup"
-	"kvca/proxy/internal/stored"
 	"kvca/proxy/internal/websocket"
-	"kvca/proxy/kvtransfer"
 	"kvca/proxy/tenant"
-	"kvca/state/cbr"
 )
-
-// This file finds the tenant of a request by its API key, and removes what only trusted clients may send. Steering fields choose an
-// engine's cache, rank or priority past the gateway. Transfer fields make an engine send or fetch a KV cache.
 
 // KeyHeaders carry a client's key.
 var KeyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
@@ -32,6 +23,9 @@ type Caller struct {
 	Tenant  *tenant.Tenant // nil where there are no tenants
 	HasKey  bool           // a key was checked; false for the anonymous tenant
 	Trusted bool           // it may steer engines and set its own priority
+
+	// AddedSalt says that the body's cache_salt is the tenant's alone: the client has sent none.
+	AddedSalt bool
 
 	// UserKey is a keyed hash of the end user's name, the same at all nodes; 0 if the request names none.
 	UserKey uint64
@@ -62,6 +56,7 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
 		cl.Subprotocols = c.Request.Header[websocket.ProtocolHeader]
 	}
 	if cl.Trusted = IsTrusted(c.Request); cl.Trusted || tenants == nil {
+		dropVendorKeys(c.Request.Header)
 		return nil
 	}
 	if c.Endpoint.Socket {
@@ -85,6 +80,31 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
 		delete(c.Request.Header, name)
 	}
 	return nil
+}
+
+// vendorKeyPrefixes begin the paid keys and tokens of Anthropic and OpenAI.
+var vendorKeyPrefixes = []string{"sk-ant-", "sk-proj-", "sk-svcacct-", "sk-admin-"}
+
+// dropVendorKeys removes a vendor's key that comes beside another one. Claude Code sends its shell's ANTHROPIC_API_KEY with the token
+// that is meant for this gateway. A vendor's key that comes alone is the client's token, and a backend may need it.
+func dropVendorKeys(h http.Header) {
+	hasOwnToken := func(name string) bool {
+		return headers.First(h, name) != "" && !slices.ContainsFunc(h[name], isVendorKey)
+	}
+	if !slices.ContainsFunc(KeyHeaders, hasOwnToken) {
+		return
+	}
+	for _, name := range KeyHeaders {
+		if slices.ContainsFunc(h[name], isVendorKey) {
+			delete(h, name)
+		}
+	}
+}
+
+// isVendorKey takes a header's value, with or without a scheme such as Bearer.
+func isVendorKey(value string) bool {
+	key := value[strings.LastIndexByte(value, ' ')+1:]
+	return slices.ContainsFunc(vendorKeyPrefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
 // keyInQuery reports whether a client has its key in the address only. It would be served as one
@@ -141,95 +161,4 @@ func (c *Client) SearchHeader() http.Header {
 		}
 	}
 	return h
-}
-
-// filterBody removes an untrusted client's steering fields and the configured system lines, and sets
-// the tenant's cache salt. It runs before the prompt is read, so the hashes are those of what backends get.
-func (call *Call) filterBody() error {
-	rules := call.Caller.filterRules(&call.Client)
-	if rules == nil && len(call.Config.DropSystemLines) == 0 || len(call.Body.Data) == 0 || call.Client.IsForm() {
-		return nil // no engine parses a form as JSON
-	}
-	if err := call.Body.BookCopies(2 * len(call.Body.Data)); err != nil { // one for the rules, one for the lines
-		return err
-	}
-	defer call.Body.ReleaseCopies()
-	body, refused, err := rules.Apply(call.Body.Data)
-	switch {
-	case err != nil:
-		return apierror.FromFilter(err)
-	case refused != "":
-		return apierror.Forbidden("field_not_allowed", "The field "+apierror.Quote(refused)+" steers the engine and is not allowed here. Leave it out.", refused)
-	}
-	if call.Client.Endpoint.CBR == cbr.Generate && len(body) < len(call.Body.Data) && hasPrompt(call.Body.Data) && !hasPrompt(body) {
-		return apierror.Forbidden("field_not_allowed", "The field \"input_ids\" is not allowed here, because of --steering. Send the prompt as text, or as a trusted client.", "input_ids")
-	}
-	if len(call.Config.DropSystemLines) > 0 && call.Client.Endpoint.CBR != cbr.Other {
-		body = bodyfilter.DropSystemLines(body, call.Config.DropSystemLines)
-	}
-	if len(body) > 0 && &body[0] != &call.Body.Data[0] {
-		return call.Body.Replace(body)
-	}
-	return nil
-}
-
-// hasPrompt reports whether a body for /generate has a prompt, as text or as tokens.
-func hasPrompt(body []byte) bool {
-	prompts, _ := bodyfilter.Find(body, "text", "inputs", "input_ids") // the filter has accepted the syntax
-	return len(prompts) > 0
-}
-
-// filterRules are the rules for this request, nil for none.
-func (cl *Caller) filterRules(c *Client) *bodyfilter.Rules {
-	var r bodyfilter.Rules
-	if !cl.Trusted {
-		r.Strip, r.Refuse = c.Config.Steering.Strip, c.Config.Steering.Refuse
-	}
-	if cl.Tenant != nil && cl.Tenant.CacheSalt != "" && c.Endpoint.AcceptsCacheSalt() {
-		r.Set = append(r.Set, bodyfilter.Member{Name: "cache_salt", Value: cl.Tenant.CacheSalt})
-	}
-	// The engine stores the response under this id, from which any node can tell the tenant that owns it.
-	if cl.Tenant != nil && c.Endpoint.CBR == cbr.Responses {
-		r.Set = append(r.Set, bodyfilter.Member{Name: "request_id", Value: stored.NewID(c.Config.Key, cl.Name())})
-	}
-	if len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0 {
-		return nil
-	}
-	return &r
-}
-
-// GuardTransfers returns the request without an untrusted client's transfer fields and routing
-// headers, whatever Config.Steering says. One such field can stop an engine that has a KV connector,
-// or make it answer from another client's cache. The error is an *apierror.Error.
-func (cl *Caller) GuardTransfers(c *Client, out attempt.Request) (attempt.Request, error) {
-	if cl.Trusted {
-		return out, nil
-	}
-	if !c.Config.Steering.Headers { // else PrepareHeader has done it
-		out.Header = maps.Clone(out.Header)
-		bodyfilter.StripHeaders(out.Header)
-		cl.setPriority(out.Header, c.Config.EnginePriority)
-	}
-	if c.IsForm() {
-		if err := checkFormForTransfers(out.Body, c.FormBoundary()); err != nil {
-			return out, err
-		}
-	}
-	var err error
-	out.Body, err = kvtransfer.StripFields(out.Body)
-	return out, apierror.FromFilter(err)
-}
-
-// checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
-// vllm_xargs as JSON.
-func checkFormForTransfers(body []byte, boundary string) error {
-	spans, allowed := form.Fields(body, boundary, "vllm_xargs")
-	for _, span := range spans {
-		allowed = allowed && !kvtransfer.HasFields(body[span[0]:span[1]])
-	}
-	if allowed {
-		return nil
-	}
-	return apierror.Forbidden("field_not_allowed",
-		"The form has transfer parameters in vllm_xargs, or a part that engines may parse differently. Leave it out.", "vllm_xargs")
 }

@@ -154,6 +154,9 @@ func (call *Call) ReadFilteredBody() error {
 // open for its tenant and the record's model. defaultClass is that of a client without a tenant.
 func (call *Call) Accept(defaultClass int) {
 	call.Caller.PrepareHeader(&call.Client)
+	if call.HasSalt() {
+		delete(call.Client.Request.Header, saltHeader) // an engine that reads it must not prefer it to the body's
+	}
 	call.Env.Pool.MarkPassed(call.Client.Request.Header)
 	call.Record.IsFlex = call.Caller.IsFlex
 	class := defaultClass

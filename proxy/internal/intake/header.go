@@ -59,16 +59,13 @@ func (cl *Caller) PrepareHeader(c *Client) {
 	if !c.Endpoint.Custom {
 		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
 	}
-	if cl.Tenant != nil && cl.Tenant.CacheSalt != "" {
-		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
-	}
 	if c.Endpoint.Computes && !c.Endpoint.Custom {
 		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
 	}
 	if !cl.Trusted {
 		dropUnderscores(h)
 	}
-	if c.Config.Steering.Headers && !cl.Trusted {
+	if cl.IsRestricted(c.Config) {
 		bodyfilter.StripHeaders(h)
 	}
 	cl.setPriority(h, c.Config.EnginePriority)

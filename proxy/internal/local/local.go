@@ -16,7 +16,6 @@ import (
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/setup"
 	"kvca/router"
-	"kvca/state/cbr"
 )
 
 // This file has the routes that the gateway answers itself, such as the lists of models. A call is the client's HTTP request. A command is
@@ -133,13 +132,7 @@ func (h *handler) listLoaded() (*intake.Reply, error) {
 	return h.call.Client.ReplyJSON(map[string]any{"models": models})
 }
 
-// UnloadsModel reports whether the call is that of `ollama stop`.
-func UnloadsModel(c *intake.Call) bool {
-	api := c.Client.Endpoint.CBR
-	return (api == cbr.OllamaGenerate || api == cbr.OllamaChat) && ollama.IsUnload(c.Body.Data)
-}
-
-// UnloadModel unloads the prompt's model from every server that is up. Ollama lets any client do that. The error is a 503.
+// UnloadModel unloads the prompt's model from every server that is up. The error is a 503.
 func (s *Service) UnloadModel(p *prompt.Prompt) (*intake.Reply, error) {
 	if asked := p.FallbackFor(); asked != "" {
 		down, _ := s.env.Pool.Model(asked)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 	"kvca/state/session"
 )
@@ -17,6 +18,7 @@ func (r *reader) identifyAdapter() {
 		return
 	}
 	names, _ := adapterNames(values[len(values)-1])
+	r.hasLoRAPath = len(names) > 0
 	pool, base := r.models.pool, r.Parsed.Model
 	holders := func(name string) []*router.Backend {
 		list, _ := pool.Model(adapterModel(base, name))
@@ -30,6 +32,34 @@ func (r *reader) identifyAdapter() {
 			r.Request.Model, r.Backends = adapterModel(base, name), list
 		}
 	}
+}
+
+// IgnoringAdapter lists those of the backends that would answer from the base model, although the request names an adapter.
+func (p *Prompt) IgnoringAdapter(backends []*router.Backend) (ignoring []*router.Backend) {
+	pool, e := p.models.pool, p.Call.Client.Endpoint
+	if !p.modelIsAdapter && !p.hasLoRAPath || !e.Computes || e.Custom {
+		return nil
+	}
+	for _, facts := range backends {
+		if b := pool.Of(facts); b != nil && b.Dialect().IgnoresAdapter(e.Path, p.modelIsAdapter, p.hasLoRAPath) {
+			ignoring = append(ignoring, facts)
+		}
+	}
+	return ignoring
+}
+
+// checkAdapterApplies refuses a request whose adapter all its backends would ignore.
+func (r *reader) checkAdapterApplies() error {
+	r.modelIsAdapter = r.models.pool.Adapter(r.Parsed.Model) != ""
+	if n := len(r.IgnoringAdapter(r.Backends)); n == 0 || n < len(r.Backends) {
+		return nil
+	}
+	if asked := r.FallbackFor(); asked != "" { // the client's own model may serve it later
+		down, _ := r.models.pool.Model(asked)
+		return NoBackend(down)
+	}
+	return apierror.BadRequest("adapter_ignored", "At "+r.client.Endpoint.Path+" this model's engines would ignore the adapter, and answer from the base model. "+
+		`Name the adapter as the model at /v1/chat/completions, or in "lora_path" at SGLang's /generate.`, "model")
 }
 
 // adapterModel is the name under which SGLang's adapter of a base model is served.

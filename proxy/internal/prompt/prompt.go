@@ -42,6 +42,8 @@ type Prompt struct {
 	least           lowerBound
 	HasPermit       bool // the tenant's limits for this model have admitted the request
 	hasTools        bool
+	modelIsAdapter  bool
+	hasLoRAPath     bool   // the body names an adapter in lora_path
 	fingerprint     uint64 // see hashPrompt
 	rewrittenTarget string // the path and query for backends, "" for the client's
 }
@@ -132,7 +134,8 @@ var ErrAborted = &apierror.Error{
 
 // AbortTarget returns the model and the ids by which an abort command may name the request.
 func (p *Prompt) AbortTarget() backend.AbortTarget {
-	return backend.AbortTarget{Arrival: p.Call.Aborts.Seen, Model: p.Request.Model, IDs: [...]string{p.Call.Client.ID, p.Parsed.RequestID, p.Parsed.RID}}
+	ids := [...]string{p.Call.Client.ID, p.Parsed.RequestID, p.Parsed.RID, p.Call.ClientRID(p.Parsed.RID)}
+	return backend.AbortTarget{Arrival: p.Call.Aborts.Seen, Model: p.Request.Model, IDs: ids}
 }
 
 // IsAborted reports whether an abort has ended the request since it arrived. Waiters ask, and so does each

@@ -121,6 +121,9 @@ func (r *reader) identify() error {
 	if err := r.pinStoredResponse(); err != nil {
 		return err
 	}
+	if err := r.checkAdapterApplies(); err != nil {
+		return err
+	}
 	r.identifyOpaqueSession()
 	r.identifySide()
 	r.fingerprint = r.hashPrompt()

@@ -53,6 +53,7 @@ type Try struct {
 	sentAt     time.Time
 	hasID      bool // the attempt has a request id of the gateway's
 	askedUsage bool // the gateway has asked for the stream's usage
+	sentSalt   bool // the body has a cache salt that the gateway has added
 }
 
 // Open begins an attempt in a value that is zero or closed. The caller must close the try.
@@ -68,7 +69,7 @@ func (t *Try) Close() { t.Outcome.Close() }
 func (t *Try) Result() retry.Result {
 	return retry.Result{
 		Prompt: t.Prompt, Ticket: t.Reservation.Ticket, Outcome: &t.Outcome, End: t.End, Recovery: t.recovery, SentAt: t.sentAt,
-		HadRank: t.Reservation.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage,
+		HadRank: t.Reservation.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage, SentSalt: t.sentSalt,
 	}
 }
 
@@ -380,13 +381,14 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 }
 
 // withAcceptedMembers removes two members if b's engine would refuse them: the service tier "flex", which is meant for the gateway,
-// and the tenant's cache salt, of whose loss status warns. A client's own salt stays, so that the client sees the refusal.
+// and the tenant's cache salt. A client's own salt stays, so that the client sees the refusal.
 func (t *Try) withAcceptedMembers(body []byte, b *backend.Backend) ([]byte, error) {
 	var refused bodyfilter.Rules
 	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) {
 		refused.Strip = append(refused.Strip, "service_tier")
 	}
-	if tenant := t.Call.Caller.Tenant; tenant != nil && tenant.CacheSalt != "" && b.Dialect().RefusesCacheSalt(t.Call.Client.Endpoint.Path) {
+	t.sentSalt = t.Call.Caller.AddedSalt && t.past.MaySendSalt(t.Call, b)
+	if t.Call.Caller.AddedSalt && !t.sentSalt {
 		refused.Strip = append(refused.Strip, "cache_salt")
 	}
 	if len(refused.Strip) == 0 {
@@ -426,7 +428,7 @@ func (t *Try) attemptHeader(b *backend.Backend) http.Header {
 // begins with the request's id, so that the engine's logs can be searched for that.
 //
 // An id by which the client will abort the request stays: that of a trusted client, and one in the body that no other
-// request of this node has, unless clients may not steer engines.
+// request of this node has, unless its client may not steer engines.
 func (t *Try) attemptID(b *backend.Backend) string {
 	c, inBody := &t.Call.Client, t.Prompt.Parsed.RequestID
 	if c.Endpoint.CBR == cbr.Responses { // there it names the response, and the header does not replace it
@@ -435,7 +437,7 @@ func (t *Try) attemptID(b *backend.Backend) string {
 	switch {
 	case c.OwnID && t.Call.Caller.Trusted:
 		return c.ID
-	case inBody != "" && !c.OwnID && (t.Call.Caller.Trusted || !t.Call.Config.Steering.Headers && t.Call.ClaimBodyID(inBody)):
+	case inBody != "" && !c.OwnID && (t.Call.Caller.Trusted || !t.Call.Caller.IsRestricted(t.Call.Config) && t.Call.ClaimBodyID(inBody)):
 		return ""
 	case inBody == "" && (t.past.SendsBare() || !b.TakesID()):
 		return ""

@@ -27,6 +27,7 @@ var (
 	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
 	excludedCutting    = router.Exclusion{Why: "may cut the prompt to fit its context"}
 	excludedWouldCut   = router.Exclusion{Why: "would cut the prompt to fit its context"}
+	excludedNoAdapter  = router.Exclusion{Why: "would ignore the adapter at this path"}
 	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
 	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
 	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
@@ -66,6 +67,7 @@ func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
 	c.excludeOutOfReach()
 	c.excludeWithoutPath()
 	c.excludeCutting()
+	c.exclude(c.prompt.IgnoringAdapter(c.Backends), excludedNoAdapter)
 	c.prompt.Call.Env.Waiting.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
 }
 

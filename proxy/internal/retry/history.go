@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/crash"
 	"kvca/proxy/internal/prompt"
@@ -18,13 +20,15 @@ import (
 // Service holds the limits that the retries of all calls share. It is safe for concurrent use.
 type Service struct {
 	// Crashes counts the engines that fail under a request.
-	Crashes *crash.Detector
-	budget  retryBudget
+	Crashes      *crash.Detector
+	budget       retryBudget
+	saltRefusals *lru.Cache[saltRefusal, time.Time]
 }
 
 // NewService returns a service with an unused retry budget.
 func NewService(e *setup.Env) *Service {
-	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger, e.ReportCrash)}
+	saltRefusals, _ := lru.New[saltRefusal, time.Time](maxSaltRefusals) // it fails only for a size of 0
+	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger, e.ReportCrash), saltRefusals: saltRefusals}
 }
 
 // CountRequest adds a request that the gateway sends itself to the traffic of which retries may be a fifth.
@@ -52,6 +56,7 @@ const (
 	additionsRefused                // the gateway's rank or request id may have caused the engine's refusal
 	usageRefused                    // the engine has refused the gateway's question for the stream's usage
 	flexRefused                     // the engine has refused the member service_tier
+	saltRefused                     // the engine has refused the tenant's cache salt
 )
 
 // failedAttempt is one entry of a history.
@@ -178,8 +183,8 @@ func (h *History) LastError() error {
 
 // WithheldRefusal returns the error that the client gets in place of the latest attempt's response, or nil.
 func (h *History) WithheldRefusal() error {
-	if n := len(h.failures); n > 0 && h.failures[n-1].err == prompt.ErrLongerContextAway {
-		return prompt.ErrLongerContextAway
+	if n := len(h.failures); n > 0 && (h.failures[n-1].err == prompt.ErrLongerContextAway || h.failures[n-1].err == errSaltRefused) {
+		return h.failures[n-1].err
 	}
 	return nil
 }

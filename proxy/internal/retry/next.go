@@ -49,6 +49,8 @@ type Result struct {
 	HadRank, HadID bool
 	// AskedUsage says that the gateway has changed the body's stream_options.
 	AskedUsage bool
+	// SentSalt says that the body had a cache salt that the gateway has added.
+	SentSalt bool
 }
 
 // Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for some seconds, to see
@@ -66,9 +68,13 @@ func (h *History) Next(r Result) Step {
 		return SameModel
 	}
 	d.noteFailedBackend()
+	isSaltRefused := d.noteRefusedSalt()
 	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
 		d.countVictim()
 		d.withholdMisleadingRefusal()
+		if isSaltRefused {
+			d.failure.err = errSaltRefused
+		}
 		return GiveUp
 	}
 	if d.recoverPair() {
@@ -80,6 +86,9 @@ func (h *History) Next(r Result) Step {
 	}
 	if r.Prompt.Parsed.Flex && h.MaySendFlex() && !r.Outcome.Spent && r.Outcome.RefusesServiceTier() { // likewise
 		d.failure.verdict = flexRefused
+		return SameModel
+	}
+	if isSaltRefused { // likewise, once for each backend
 		return SameModel
 	}
 	next := d.decide()

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/group"
 	"kvca/router"
 	"kvca/state"
@@ -115,7 +116,9 @@ type Config struct {
 	// these are replaced.
 	TrustedProxies []netip.Prefix
 	// Steering is what is done with fields that steer engines.
-	Steering Steering
+	Steering bodyfilter.Steering
+	// ShareCaches gives no cache salt to the tenants that have none in the keys file.
+	ShareCaches bool
 	// DropSystemLines are the beginnings of lines that are removed from system texts.
 	DropSystemLines []string
 	// MaxActive is how many requests a backend of weight 1 may have at the same
@@ -248,12 +251,13 @@ var agentSessionHeaders = []string{"X-Claude-Code-Session-Id", "Thread-Id", "Ses
 type ActiveConfig struct {
 	Config
 	Endpoints           map[string]*Endpoint
-	KnownSessionHeaders []string // the operator's, and then the agents'
+	KnownSessionHeaders []string         // the operator's, and then the agents'
+	SteeringRules       bodyfilter.Rules // for the clients that Steering restricts
 }
 
 // NewActiveConfig adds the tables that follow from a valid configuration.
 func NewActiveConfig(cfg Config) *ActiveConfig {
-	c := &ActiveConfig{cfg, maps.Clone(endpoints), cfg.allSessionHeaders()}
+	c := &ActiveConfig{cfg, maps.Clone(endpoints), cfg.allSessionHeaders(), cfg.Steering.Rules()}
 	for _, path := range cfg.Paths {
 		if e := c.Endpoints[path]; e == nil && !slices.Contains(reservedPaths, path) || e != nil && e.yields() {
 			c.Endpoints[path] = passThrough(path)
@@ -280,13 +284,3 @@ func (c *ActiveConfig) HaveSameVocabulary(a, b string) bool {
 
 // ResolveAlias is the name that backends know a model by.
 func (c *ActiveConfig) ResolveAlias(name string) string { return cmp.Or(c.Aliases[name], name) }
-
-// Steering configures the filter for fields that let a client bypass the gateway's routing. Trusted
-// clients are exempt.
-type Steering struct {
-	// Strip are the fields that are taken away, Refuse those for which a request is
-	// refused: names of top-level members, where a trailing * stands for any ending.
-	Strip, Refuse []string
-	// Headers says whether headers that do the same are taken away.
-	Headers bool
-}

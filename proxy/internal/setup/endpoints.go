@@ -66,13 +66,13 @@ func init() {
 		{Path: "/classify", Computes: true, PromptOnly: true},
 		{Path: "/pooling", Computes: true, PromptOnly: true},
 
-		{Path: "/inference/v1/generate", CBR: cbr.TokenIDs, Computes: true, takesSalt: true},
+		{Path: "/inference/v1/generate", CBR: cbr.TokenIDs, Computes: true},
 		{Path: "/api/chat", CBR: cbr.OllamaChat, Style: apierror.Ollama, Native: true, Computes: true, streams: streamsByDefault},
 		{Path: "/api/generate", CBR: cbr.OllamaGenerate, Style: apierror.Ollama, Native: true, Computes: true, streams: streamsByDefault},
 		{Path: "/api/embed", Style: apierror.Ollama, Native: true, Computes: true, PromptOnly: true},
 		{Path: "/api/embeddings", Style: apierror.Ollama, Native: true, Computes: true, PromptOnly: true},
 		{Path: "/api/show", Style: apierror.Ollama, Native: true},
-		{Path: "/generate", CBR: cbr.Generate, Style: apierror.TGI, Native: true, Computes: true},
+		{Path: "/generate", CBR: cbr.Generate, Style: apierror.TGI, Native: true, Computes: true, takesSalt: true},
 		{Path: "/generate_stream", CBR: cbr.Generate, Style: apierror.TGI, Native: true, Computes: true, streams: streamsAlways},
 		{Path: "/completion", CBR: cbr.Complete, Native: true, Computes: true},
 		{Path: "/infill", CBR: cbr.Complete, Native: true, Computes: true},
@@ -123,9 +123,13 @@ var storedResponse = &Endpoint{
 	Methods: []string{http.MethodGet, http.MethodPost, http.MethodDelete},
 }
 
+// saltedCustomPaths are the paths that an operator must open, and at which vLLM takes a cache_salt.
+var saltedCustomPaths = []string{"/invocations", "/generative_scoring"}
+
 // passThrough makes the endpoint of a path that the operator configured.
 func passThrough(path string) *Endpoint {
 	e := &Endpoint{Path: path, Computes: true, Custom: true, Methods: []string{http.MethodGet, http.MethodPost}}
+	e.takesSalt = slices.Contains(saltedCustomPaths, path)
 	if command, ok := control.Commands[path]; ok {
 		e.Computes = false
 		e.Command, e.Local = &command, LocalCommand
@@ -209,7 +213,7 @@ type Endpoint struct {
 	NeedsModel bool
 	// HasResponseID says whether the path ends in the id of a response.
 	HasResponseID bool
-	// takesSalt says whether engines take a cache_salt there although it is none of the vendors' APIs.
+	// takesSalt says whether engines take a cache_salt there although it is native, or has no known prompt.
 	takesSalt bool
 	// Native says whether the path is an engine's own, and usage stands under the
 	// engine's own names.
@@ -276,10 +280,9 @@ func (e *Endpoint) API() answer.API {
 	}
 }
 
-// AcceptsCacheSalt reports whether vLLM and SGLang take a cache_salt at the endpoint. Elsewhere an
-// engine refuses or ignores it.
+// AcceptsCacheSalt reports whether vLLM or SGLang takes a cache_salt at the endpoint.
 func (e *Endpoint) AcceptsCacheSalt() bool {
-	return e.takesSalt || e.CBR == cbr.Chat || e.CBR == cbr.Completions || e.CBR == cbr.Responses || e.CBR == cbr.Messages
+	return e.takesSalt || !e.Native && (e.PromptOnly || e.CBR != cbr.Other)
 }
 
 // The paths of health checks, which the gateway answers to everyone.

@@ -403,8 +403,8 @@ type AbortTarget struct {
 	// Arrival is the number of the last abort before the request came.
 	Arrival uint64
 	Model   string
-	// IDs are its X-Request-Id and those in its body; "" for none.
-	IDs [3]string
+	// IDs are its X-Request-Id and those in its body, as the engine gets them and as the client wrote them; "" for none.
+	IDs [4]string
 }
 
 // CountRunning returns how many requests with a Work the engine has not ended, of those that match accepts. match runs

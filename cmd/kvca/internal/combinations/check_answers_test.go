@@ -273,15 +273,25 @@ func (w *world) checkVisits(r *request) {
 		switch {
 		case t != nil && v.header.Get("Authorization") != "":
 			w.fail(promiseRights, "the engine got the tenant's key: %v", r)
-		case t != nil && r.api != nil && r.api.salted && r.refusals == nil && body.Salt != t.Salt:
+		case t != nil && r.api != nil && r.api.salted && r.refusals == nil && !w.isSaltOf(t, body.Salt):
 			w.fail(promiseRights, "the salt is %q: %v", body.Salt, r)
 		case body.Model != "" && !mayUse(t, body.Model):
 			w.fail(promiseRights, "the model is %q: %v", body.Model, r)
-		case body.Knob != nil && !w.ever("steering", "pass"):
+		case body.Knob != nil && !w.ever("steering", "pass") && (t != nil || !w.ever("steering", "auto")):
 			w.fail(promiseRights, "the engine got a steering field: %v", r)
 		}
 		w.checkControl(r, v)
 	}
+}
+
+// isSaltOf reports whether a salt may be the tenant's: that of the keys file, or one that no other tenant has had and that all nodes agree on.
+func (w *world) isSaltOf(t *tenantSpec, salt string) bool {
+	if t.Salt != "" || salt == "" {
+		return salt == t.Salt && (salt != "" || w.ever("share-caches", true))
+	}
+	owner, _ := w.salts.LoadOrStore(salt, t)
+	first, _ := w.salts.LoadOrStore(t, salt)
+	return owner == t && first == salt
 }
 
 func mayUse(t *tenantSpec, model string) bool {

@@ -55,7 +55,7 @@ func (w *world) findExcuse(r *request) excuse {
 	case code == "no_backend" && slices.Contains(r.refusals, http.StatusNotFound) && w.tenantLostAllEngines(r):
 		return excuse{"an unknown name may be that of a model whose engines are down", w.incidents}
 	case code == "field_not_allowed":
-		return excuseIf(r.steers && w.ever("steering", "refuse"), "--steering", steeringField)
+		return excuseIf(r.steers && (w.ever("steering", "refuse") || r.tenant != nil && w.ever("steering", "auto")), "--steering", steeringField)
 	case code == "gateway_busy":
 		return excuseIf(w.has("small-limits") && w.bytesBeside(r) > 64<<10, "--body-budget", fmt.Sprint(w.bytesBeside(r), " bytes under way"))
 	case code == "request_crashed_engines":

@@ -148,7 +148,7 @@ var optionFeatures = []feature{
 		s.set(d, "picker-fallbacks", 0, 2)
 	}},
 	{"steering", 1, func(s *scenario, d dice) {
-		s.set(d, "steering", "strip", "refuse", "pass")
+		s.set(d, "steering", "auto", "strip", "refuse", "pass")
 		s.settings["steering-field"] = []string{steeringField}
 	}},
 	{"engine-priority", 1, func(s *scenario, _ dice) { s.settings["engine-priority"] = true }},
@@ -220,6 +220,10 @@ var tenantFeatures = []feature{
 		for _, t := range s.withTenants()[:2] {
 			t.Salt = "the-salt-of-" + t.Name + "-0123456789abcdef"
 		}
+	}},
+	{"share-caches", 1, func(s *scenario, d dice) {
+		s.withTenants()
+		s.set(d, "share-caches", true, false)
 	}},
 	{"model-lists", 1, func(s *scenario, d dice) { s.withTenants()[1].Models = []string{oneOf(d, s.engines...).model} }},
 	{"reserves", 2, func(s *scenario, d dice) {

@@ -24,6 +24,7 @@ type world struct {
 	began   time.Time
 	fleet   []*engineHost
 	servers sync.WaitGroup
+	salts   sync.Map // has each tenant by the salt that engines got for it, and that salt by its tenant
 
 	// mu guards what follows, the scenario's settings, and the records that these lists point to.
 	mu        sync.Mutex

@@ -1,0 +1,339 @@
+package proxy
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"kvca/proxy/bodyfilter"
+)
+
+// someTenants have their names as keys.
+var someTenants = people{
+	"a": {Name: "a"}, "b": {Name: "b"}, "router": {Name: "router", Trusted: true},
+	"x": {Name: "x", CacheSalt: "group"}, "y": {Name: "y", CacheSalt: "group"}, "odd": {Name: "odd", CacheSalt: "a/b"},
+}
+
+func withSomeTenants(edit func(*rigConfig)) rigOption {
+	return with(func(c *rigConfig) {
+		c.Tenants = someTenants
+		if edit != nil {
+			edit(c)
+		}
+	})
+}
+
+// inbox is an engine that keeps the requests that it gets.
+type inbox struct {
+	mu     sync.Mutex
+	bodies []string
+	header http.Header
+}
+
+func (in *inbox) serve(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	in.mu.Lock()
+	in.bodies, in.header = append(in.bodies, string(body)), r.Header.Clone()
+	in.mu.Unlock()
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	chatAnswer(w, r)
+}
+
+// sent asks as a tenant, and returns the body that the engine has got.
+func (in *inbox) sent(f *virtualFleet, tenant, path, body string, header ...string) string {
+	f.Helper()
+	f.want(f.ask(path, body, append(header, "Authorization", tenant)...), 200)
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.bodies[len(in.bodies)-1]
+}
+
+// member returns a top-level member as Python's parser reads it.
+func member(body, name string) string {
+	var members map[string]json.RawMessage
+	_ = json.Unmarshal([]byte(body), &members) // which leaves ""
+	return string(members[name])
+}
+
+func wantDistinct(f *virtualFleet, what string, values ...string) {
+	f.Helper()
+	if sorted := slices.Compact(slices.Sorted(slices.Values(values))); len(sorted) < len(values) || sorted[0] == "" {
+		f.Errorf("%s: %q, want all different and none missing", what, values)
+	}
+}
+
+func TestEachTenantHasItsOwnSaltOnEveryPathThatTakesOne(t *testing.T) {
+	atBothDoors(t, "defaults", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		for _, path := range []string{
+			chatPath, "/v1/completions", "/v1/responses", "/v1/messages", "/v1/chat/completions/batch", "/inference/v1/generate", "/generate",
+			"/v1/embeddings", "/v2/embed", "/v1/rerank", "/score", "/classify", "/pooling", "/v1/decisions", "/generative_scoring",
+		} {
+			salt := func(tenant string) string { return member(in.sent(f, tenant, path, `{"model":"m"}`), "cache_salt") }
+			wantDistinct(f, path, salt("a"), salt("b"), salt("router"), salt("x"), salt("odd"))
+			if salt("a") != member(in.sent(f, "a", chatPath, chat("hi")), "cache_salt") || salt("x") != `"group"` || salt("y") != `"group"` {
+				f.Errorf("%s: a's salt is another than for a chat, or the group's is %s and %s", path, salt("x"), salt("y"))
+			}
+			if strings.Contains(salt("odd"), "/") {
+				f.Errorf("%s: vLLM refuses the salt %s", path, salt("odd"))
+			}
+		}
+		for _, path := range []string{"/tokenize", "/api/chat", "/v1/audio/speech", "/opened"} {
+			if got := in.sent(f, "a", path, `{"model":"m","stream":false}`); got != `{"model":"m","stream":false}` {
+				f.Errorf("%s got %s", path, got)
+			}
+		}
+	}, withSomeTenants(func(c *rigConfig) { c.Paths = []string{"/generative_scoring", "/opened"} }))
+}
+
+func TestAClientsSaltIsMixedWithItsTenants(t *testing.T) {
+	atBothDoors(t, "defaults", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		salt := func(tenant, members string, header ...string) string {
+			return member(in.sent(f, tenant, chatPath, `{"model":"m"`+members+`}`, header...), "cache_salt")
+		}
+		ofB, user := salt("b", ""), `,"cache_salt":"user"`
+		wantDistinct(f, "salts", ofB, salt("a", ""), salt("a", user), salt("b", user), salt("x", user), salt("a", `,"cache_salt":"other"`),
+			salt("a", `,"cache_salt":`+ofB), salt("a", `,"cache_salt":"group"`), `"group"`)
+		if salt("x", user) != salt("y", user) || salt("a", `,"cache\u005fsalt":"us\u0065r"`) != salt("a", user) {
+			f.Error("a group's tenants, or two spellings, have different salts")
+		}
+		if salt("a", "", "X-Cache-Salt", "user") != salt("a", user) || in.header.Get("X-Cache-Salt") != "" {
+			f.Error("a salt in the header is not mixed in, or reaches the engine")
+		}
+		for _, none := range []string{`,"cache_salt":null`, `,"cache_salt":""`, `,"cache_salt":[ ]`, `,"Cache_Salt":"user"`} {
+			if got := salt("a", none); got != salt("a", "") {
+				f.Errorf("%s gave %s, want the tenant's salt", none, got)
+			}
+		}
+		if got, want := salt("a", `,"cache_salt":["user","user"]`), fmt.Sprintf("[%[1]s,%[1]s]", salt("a", user)); got != want {
+			f.Errorf("a batch has %s, want %s", got, want)
+		}
+		if got := in.sent(f, "a", "/opened", `{"cache_salt":`+ofB+`}`); strings.Contains(got, ofB) {
+			f.Errorf("another tenant's salt has passed at an opened path: %s", got)
+		}
+	}, withSomeTenants(func(c *rigConfig) { c.Paths = []string{"/opened"} }))
+}
+
+func TestShareCachesLeavesOnlyTheSaltsOfTheKeysFile(t *testing.T) {
+	inVirtualFleet(t, "shared", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		if a, x := in.sent(f, "a", chatPath, chat("hi")), in.sent(f, "x", chatPath, chat("hi")); a != chat("hi") || member(x, "cache_salt") != `"group"` {
+			f.Errorf("the engine got %s and %s", a, x)
+		}
+	}, withSomeTenants(func(c *rigConfig) { c.ShareCaches = true }))
+}
+
+// refusesSalts answers as a server that forbids unknown members. It counts its refusals.
+func refusesSalts(in *inbox, refusals *int) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if member(string(body), "cache_salt") != "" {
+			*refusals++
+			answers(422, "application/json", `{"detail":[{"type":"extra_forbidden","loc":["body","cache_salt"]}]}`)(w, r)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		in.serve(w, r)
+	}
+}
+
+func TestAnEngineThatRefusesSaltsIsServedWithout(t *testing.T) {
+	inVirtualFleet(t, "unknown engine", func(f *virtualFleet) {
+		var in inbox
+		refusals := 0
+		f.add("e", refusesSalts(&in, &refusals))
+		in.sent(f, "a", chatPath, chat("what is a cache_salt?")) // an error may repeat those words, so this teaches nothing
+		for range 3 {
+			in.sent(f, "a", chatPath, chat("hi"))
+		}
+		if refusals != 2 {
+			f.Errorf("%d refusals, want 2", refusals)
+		}
+		f.want(f.ask(chatPath, `{"model":"m","cache_salt":"user"}`, "Authorization", "a"), 422)
+		time.Sleep(time.Hour)
+		in.sent(f, "a", chatPath, chat("hi"))
+		if refusals != 4 {
+			f.Errorf("%d refusals after an hour, want 4", refusals)
+		}
+	}, withSomeTenants(nil))
+}
+
+func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
+	behindDataPlane(t, "picker", func(f *virtualFleet, _ *dataPlane) {
+		var in inbox
+		f.add("e", refusesSalts(&in, new(int)))
+		f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 503, "Try again")
+		in.sent(f, "a", chatPath, chat("hi"))
+	}, withSomeTenants(nil))
+}
+
+func TestNoErrorTakesASaltAwayThatTheEngineHeeds(t *testing.T) {
+	for _, c := range []struct{ owner, text, keeps string }{
+		{"vllm", "can't fetch http://host/cache_salt", "a"},
+		{"sglang", "can't fetch http://host/cache_salt", "a"},
+		{"unknown", "can't fetch http://host/cache_salt", "b"},
+		{"unknown", `invalid input: {'model': 'm', 'cache_salt': '0123'}`, "a"},
+	} {
+		inVirtualFleet(t, c.owner, func(f *virtualFleet) {
+			var in inbox
+			e := f.addListing("e", `{"id":"m","owned_by":"`+c.owner+`"}`, answers(400, "application/json", `{"message":"`+c.text+`"}`))
+			f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 400)
+			e.route(chatPath, in.serve)
+			if got := in.sent(f, c.keeps, chatPath, chat("hi")); member(got, "cache_salt") == "" {
+				f.Errorf("after %q, %s has no salt: %s", c.text, c.keeps, got)
+			}
+		}, withSomeTenants(nil))
+	}
+}
+
+func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
+	const part = `{"type":"image_url","image_url":{"url":"http://host/i"},"uuid":"image-1"}`
+	const message = `{"role":"user","content":[{"type":"text","text":"hi"},` + part + `]}`
+	renamed := regexp.MustCompile(`d":"([0-9a-f]{32})"}|\["([0-9a-f]{32})"\]`)
+	atBothDoors(t, "defaults", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		for _, c := range []struct{ path, members string }{
+			{chatPath, `"messages":[` + message + `]`},
+			{chatPath, `"messages":[` + strings.Replace(message, "uuid", `\u0075uid`, 1) + `]`},
+			{chatPath, `"messages":[` + strings.Replace(message, `"image-1"`, "1", 1) + `]`},
+			{"/v1/chat/completions/batch", `"messages":[[` + message + `]]`},
+			{"/v1/embeddings", `"input":[` + message + `]`},
+			{"/v1/responses", `"input":[{"type":"function_call_output","output":[` + part + `]}]`},
+			{"/v1/rerank", `"query":"q","documents":{"content":[` + part + `]}`},
+			{"/tokenize", `"messages":[` + message + `]`},
+			{"/inference/v1/generate", `"token_ids":[1],"content_parts":[` + part + `]`},
+			{"/inference/v1/generate", `"token_ids":[1],"features":{"mm_hashes":{"image":["image-1"]}}`},
+		} {
+			name := func(tenant string) string {
+				return renamed.FindString(in.sent(f, tenant, c.path, `{"model":"m",`+c.members+`}`))
+			}
+			first := name("a")
+			wantDistinct(f, c.members, first, name("b"), name("x"), name("y"))
+			if again := name("a"); again != first {
+				f.Errorf("%s: a's image is %s and then %s", c.members, first, again)
+			}
+		}
+		const prompt = `{"model":"m","documents":[{"uuid":"d"}],"tools":[{"input_schema":{"properties":{"uuid":{"type":"string"}}}}],` +
+			`"messages":[{"role":"assistant","content":[{"type":"tool_use","input":{"uuid":"u","content":[{"uuid":"v"}]}}]}]`
+		if got := in.sent(f, "a", "/v1/messages", prompt+"}"); !strings.HasPrefix(got, prompt) {
+			f.Errorf("the prompt has changed: %s", got)
+		}
+	}, withSomeTenants(nil))
+}
+
+func TestATenantsRIDBeginsNoOther(t *testing.T) {
+	inVirtualFleet(t, "defaults", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		rid := func(tenant, rid string) string {
+			return strings.Trim(member(in.sent(f, tenant, "/generate", `{"text":"hi","rid":`+rid+`}`), "rid"), `["]`)
+		}
+		all := []string{rid("a", `"1"`), rid("a", `"12"`), rid("b", `"1"`), rid("b", `["12"]`)}
+		for i, one := range all {
+			for j, other := range all {
+				if !strings.HasPrefix(one, "1") || i != j && strings.HasPrefix(other, one) {
+					f.Errorf("an abort of %s ends %s, or one of the client's own rid does not end it", one, other)
+				}
+			}
+		}
+		if empty, trusted := rid("a", `""`), rid("router", `"1"`); empty != "" || trusted != "1" {
+			f.Errorf("an empty rid became %q, and a trusted tenant's %q", empty, trusted)
+		}
+	}, withSomeTenants(nil))
+}
+
+func TestSteeringNeverDropsWhatShapesTheAnswer(t *testing.T) {
+	const passed, removed, refused = 'p', '-', 'x'
+	members := []struct{ member, outcomes string }{ // under auto, strip and refuse
+		{`"kv_transfer_params":{"do_remote_prefill":true}`, "--x"},
+		{`"priority":-5`, "--x"},
+		{`"encoder_urls":["http://host"]`, "--x"},
+		{`"keep_alive":"1s"`, "---"},
+		{`"session_params":{"id":"s"}`, "xxx"},
+		{`"session_params":null`, "---"},
+		{`"custom_logit_processor":"{}"`, "xxx"},
+		{`"vllm_xargs":{"kv_transfer_params":"x"}`, "xxx"},
+		{`"vllm_xargs":{"ngram_size":30}`, "ppx"},
+		{`"sampling_params":{"extra_args":{"kv_hints":1}}`, "xxx"},
+		{`"sampling_params":{"temperature":0}`, "ppp"},
+		{`"nvext":{"backend_instance_id":1}`, "xxx"},
+		{`"nvext":{"guided_choice":["yes"]}`, "ppx"},
+		{`"lora_path":"sql"`, "pxx"},
+		{`"input_ids":[1]`, "pxx"},
+		{`"chat_template":"t"`, "pxx"},
+		{`"operators_own":1`, "x-x"},
+	}
+	for i, mode := range []string{"", bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse} {
+		atBothDoors(t, "mode "+mode, func(f *virtualFleet) {
+			var in inbox
+			f.add("e", in.serve)
+			for _, c := range members {
+				body := `{"model":"m",` + c.member + `}`
+				name, _, _ := strings.Cut(c.member, ":")
+				if want := c.outcomes[i]; want == refused {
+					f.want(f.ask(chatPath, body, "Authorization", "a"), 403, "field_not_allowed", "trusted: true", "--steering pass")
+				} else if got := in.sent(f, "a", chatPath, body); want == passed && !strings.Contains(got, c.member) || want == removed && strings.Contains(got, name) {
+					f.Errorf("%s: the engine got %s, want %c", c.member, got, want)
+				}
+				if got := in.sent(f, "router", chatPath, body); !strings.Contains(got, c.member) {
+					f.Errorf("a trusted tenant has lost %s", c.member)
+				}
+			}
+			if in.sent(f, "a", chatPath, chat("hi"), "X-Override-Rid", "1"); in.header.Get("X-Override-Rid") != "" {
+				f.Error("a steering header has reached the engine")
+			}
+			form := "--b\r\nContent-Disposition: form-data; name=\"vllm_xargs\"\r\n\r\n{\"kv_transfer_params\":1}\r\n--b--\r\n"
+			f.want(f.ask("/v1/audio/transcriptions", form, "Authorization", "a", "Content-Type", "multipart/form-data; boundary=b"), 403, "vllm_xargs")
+			f.want(f.ask("/api/generate", `{"model":"m","keep_alive":0}`, "Authorization", "a"), 403, "Unloading", "trusted: true")
+			f.want(f.ask("/api/generate", `{"model":"m","keep_alive":0}`, "Authorization", "router"), 200)
+		}, withSomeTenants(func(c *rigConfig) { c.Steering = bodyfilter.Steering{Mode: mode, Fields: []string{"operators_own"}} }))
+	}
+}
+
+func TestSteeringPassesWithoutTenantsOrOnRequest(t *testing.T) {
+	const members = `{"model":"m","rid":"1","session_params":{"id":"s"},"priority":1,"keep_alive":0`
+	for name, option := range map[string]rigOption{
+		"no tenants": with(func(*rigConfig) {}),
+		"pass":       withSomeTenants(func(c *rigConfig) { c.Steering.Mode = bodyfilter.SteeringPass }),
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			var in inbox
+			f.add("e", in.serve)
+			if got := in.sent(f, "a", chatPath, members+"}"); !strings.HasPrefix(got, members) {
+				f.Errorf("the engine got %s", got)
+			}
+		}, option)
+	}
+}
+
+func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
+	atBothDoors(t, "no tenants", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		for _, c := range []struct{ authorization, apiKey, want string }{
+			{"Bearer team", "sk-ant-api03-paid", "Bearer team|"},
+			{"Bearer sk-proj-paid", "team", "|team"},
+			{"Bearer sk-ant-oat01-paid", "team", "|team"},
+			{"Bearer team", "team", "Bearer team|team"},
+			{"", "sk-ant-api03-paid", "|sk-ant-api03-paid"},
+		} {
+			in.sent(f, c.authorization, "/v1/messages", chat("hi"), "X-Api-Key", c.apiKey)
+			if got := in.header.Get("Authorization") + "|" + in.header.Get("X-Api-Key"); got != c.want {
+				f.Errorf("%q and %q: the engine got %q, want %q", c.authorization, c.apiKey, got, c.want)
+			}
+		}
+	})
+}
