@@ -121,7 +121,7 @@ func TestNobodyGetsInWithoutAKey(t *testing.T) {
 		{"no key", "", aChat, 401, "invalid_api_key"},
 		{"a wrong key", "kvca-wrong", aChat, 401, "invalid_api_key"},
 		{"the admin's token", adminSecret, aChat, 401, "invalid_api_key"},
-		{"a field that steers", s.tenantKey, strings.Replace(aChat, "{", `{"kv_transfer_params":{},`, 1), 403, "field_not_allowed"},
+		{"a field that steers", s.tenantKey, strings.Replace(aChat, "{", `{"kv_transfer_params":{"a":1},`, 1), 403, "field_not_allowed"},
 		{"the tenant's key", s.tenantKey, aChat, 200, ""},
 	} {
 		status, text := s.ask(t, http.MethodPost, chat, c.key, c.body)
@@ -138,7 +138,7 @@ func TestNobodyGetsInWithoutAKey(t *testing.T) {
 		}
 	}
 	trusted := r.listeners.byFlag("trusted-listen").url() + "/v1/chat/completions"
-	if status, text := s.ask(t, http.MethodPost, trusted, "", strings.Replace(aChat, "{", `{"kv_transfer_params":{},`, 1)); status != 200 {
+	if status, text := s.ask(t, http.MethodPost, trusted, "", strings.Replace(aChat, "{", `{"kv_transfer_params":{"a":1},`, 1)); status != 200 {
 		t.Errorf("a trusted client that steers: %d %s", status, text)
 	}
 }

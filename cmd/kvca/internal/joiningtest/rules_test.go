@@ -28,8 +28,8 @@ func TestJoinedNodeTreatsClientsAsItsSourceDoes(t *testing.T) {
 		a := w.startReady("a", file)
 		b := w.start("b", nil)
 		b.wantChat("acme", "gpt", 200) // its very first request
-		if visits := w.takeVisits(); len(visits) != 1 || !strings.Contains(visits[0].body, "salt-of-acme") || strings.Contains(visits[0].body, "chat_template") {
-			t.Errorf("the engine got %+v, want a salt and no chat_template", visits)
+		if visits := w.takeVisits(); len(visits) != 1 || !strings.Contains(visits[0].body, "salt-of-acme") || strings.Contains(visits[0].body, "priority") {
+			t.Errorf("the engine got %+v, want a salt and no priority", visits)
 		}
 		b.wantChat("", "m", 401)
 		running := b.inForce()
@@ -39,14 +39,14 @@ func TestJoinedNodeTreatsClientsAsItsSourceDoes(t *testing.T) {
 		}
 
 		file["alias"] = settings{"other": "m"}
-		delete(file, "steering")
+		file["steering"] = "pass"
 		w.configure("a", file)
 		w.keys("beta")
 		time.Sleep(editTime)
 		b.wantChat("acme", "m", 401)
 		b.wantChat("beta", "gpt", 404)
 		b.wantChat("beta", "other", 200)
-		w.wantIn("what the engine gets after the edit", w.takeVisits()[0].body, "chat_template")
+		w.wantIn("what the engine gets after the edit", w.takeVisits()[0].body, "priority")
 		time.Sleep(2 * time.Minute) // the refusals above leave the last minute
 		a.wantWell()
 		b.wantWell()

@@ -288,7 +288,7 @@ func (g *gateway) call(method, portAndPath, token string, body io.Reader) (statu
 const chatPath = "/v1/chat/completions"
 
 func chatBody(model, text string) string {
-	return fmt.Sprintf(`{"model":%q,"chat_template":"x","messages":[{"role":"user","content":%q}]}`, model, text)
+	return fmt.Sprintf(`{"model":%q,"priority":1,"messages":[{"role":"user","content":%q}]}`, model, text)
 }
 
 // chat asks as a tenant, or without a key for "".
