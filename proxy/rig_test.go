@@ -75,7 +75,7 @@ func (e *testEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/health", "/ready":
 	case "/v1/models":
 		fmt.Fprintf(w, `{"object":"list","data":[{"id":%q,"object":"model","created":1,"owned_by":%q}]}`, e.model, cmp.Or(e.owner, "test"))
-	case "/metrics", "/v1/metrics", "/api/ps", "/api/tags", "/v1/loads", "/model_info", "/server_info":
+	case "/metrics", "/v1/metrics", "/api/ps", "/api/tags", "/v1/loads", "/model_info", "/server_info", "/version":
 		http.NotFound(w, r)
 	default:
 		e.served.Add(1)

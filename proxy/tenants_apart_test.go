@@ -13,7 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/tenant"
 )
 
 // someTenants have their names as keys.
@@ -336,4 +338,34 @@ func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
+	for _, c := range []struct{ owner, route, page, path string }{
+		{"vllm", "/version", `{"version":"0.34.1"}`, "/v1/messages"},
+		{"vllm", "/version", `{"version":"0.35.0"}`, ""},
+		{"sglang", "/server_info", `{"frontend":"rust"}`, "/v1/completions"},
+		{"sglang", "/server_info", `{"frontend":"python"}`, ""},
+		{"strict", "/none", "", "/v1/completions and /v1/messages"},
+	} {
+		inVirtualFleet(t, c.owner, func(f *virtualFleet) {
+			e := f.start("e", chatAnswer)
+			e.owner = c.owner
+			if c.owner == "strict" {
+				e.answer(refusesSalts(new(inbox), new(int)))
+			}
+			e.route(c.route, answersJSON(c.page))
+			f.register(backend.Config{ID: "e"})
+			if found := f.proxy.currentFindings(f.blocks); len(found) > 0 {
+				f.Errorf("%+v, before any request: %+v", c, found)
+			}
+			for _, path := range []string{"/v1/messages", "/v1/completions"} {
+				f.want(f.ask(path, `{"model":"m"}`, "Authorization", "a"), 200)
+			}
+			found := f.proxy.currentFindings(f.blocks)
+			if (len(found) > 0) != (c.path != "") || len(found) > 0 && !strings.HasSuffix(found[0].Problem, "cache salts at "+c.path+".") {
+				f.Errorf("%+v: %+v", c, found)
+			}
+		}, withRoster(tenant.Tenant{Name: "a"}, tenant.Tenant{Name: "b"}))
+	}
 }

@@ -362,6 +362,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 		return
 	}
 	w.setContexts(&properties, w.modelsAt)
+	w.saltGaps.ignored.Store(&properties.IgnoresSaltAt)
 	w.maySleep = properties.MaySleep
 	w.propertiesFixed = properties.Fixed
 	c := properties.Capacity

@@ -174,6 +174,8 @@ type Properties struct {
 	BootstrapPort int
 	// HasStorage says that it may keep prompts in a storage backend, which its flush leaves alone.
 	HasStorage bool
+	// IgnoresSaltAt has the paths at which this version or frontend ignores cache_salt.
+	IgnoresSaltAt []string
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
 	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.
@@ -332,6 +334,8 @@ func parseVersion(text string) (v version) {
 	return v
 }
 
+func (v version) isBefore(other version) bool { return slices.Compare(v[:], other[:]) < 0 }
+
 // RanksNeedVersion reports whether IgnoresRank depends on the engine's version.
 func (d *Dialect) RanksNeedVersion() bool { return len(d.rankSince) > 0 }
 
@@ -342,8 +346,7 @@ func (d *Dialect) IgnoresRank(path, engineVersion string) bool {
 	if !varies {
 		return false
 	}
-	own := parseVersion(engineVersion)
-	return slices.Compare(own[:], since[:]) < 0
+	return parseVersion(engineVersion).isBefore(since)
 }
 
 // RankMember returns the member of the body that names the rank at a path, or "" if RankHeader does.

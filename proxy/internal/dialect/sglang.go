@@ -119,6 +119,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		CutsPrompts   bool   `json:"allow_auto_truncate"`
 		HasTiers      bool   `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
 		HasLMCache    bool   `json:"enable_lmcache"`
+		Frontend      string `json:"frontend"`
 		Schedulers    []struct {
 			Slots uint32 `json:"effective_max_running_requests_per_dp"`
 		} `json:"internal_states"`
@@ -128,7 +129,12 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	if len(info.Schedulers) > 0 {
 		slots = min(int(info.Schedulers[0].Slots)*max(ranks, 1), MaxSlots)
 	}
+	var ignoresSaltAt []string
+	if info.Frontend == "rust" { // as of 1.0.1
+		ignoresSaltAt = []string{"/v1/completions"}
+	}
 	return Properties{
+		IgnoresSaltAt: ignoresSaltAt,
 		Capacity:      router.Capacity{Slots: router.Count(slots, router.FromEngine)},
 		Ranks:         ranks,
 		BootstrapPort: int(info.BootstrapPort),

@@ -31,7 +31,7 @@ var vllm = &Dialect{
 	KeepsCacheAtUpdate: true,
 
 	TakesCacheSalt: true,
-
+	readProperties: readVLLMProperties,
 
 	MayBeNIM:       true,
 	metricPrefixes: []string{"vllm:", "lmcache:"},
@@ -315,4 +315,14 @@ func readVLLMConnector(s *scraper, name []byte) {
 	case has("vllm:mooncake_"), has("vllm:hf3fs_"):
 		s.load.Connector = max(s.load.Connector, OtherConnector)
 	}
+}
+
+// readVLLMProperties reads what follows from the engine's version.
+func readVLLMProperties(get Getter, _ []ModelCard) (Properties, error) {
+	text, err := ReadVersion(get)
+	p := Properties{Fixed: true}
+	if v := parseVersion(text); v != (version{}) && v.isBefore(version{0, 35}) {
+		p.IgnoresSaltAt = []string{"/v1/messages"}
+	}
+	return p, err
 }

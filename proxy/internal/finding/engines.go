@@ -10,15 +10,20 @@ import (
 
 // This file has the findings about an engine's own state: it ignores cache salts, has lost weights or adapters, or has stale metrics.
 
-// ignoredSalts finds the engines whose kind ignores cache_salt in some or all requests, if their tenants rely on salts.
+// ignoredSalts finds the engines that ignore or refuse cache_salt in some or all requests, if their tenants rely on salts.
 func ignoredSalts(f *Fleet) (found []Finding) {
 	for _, b := range f.Backends {
-		if d := dialect.Named(b.Engine); d.IgnoresCacheSalt && f.NeedsSalts != nil && f.NeedsSalts(b.Models) {
+		d := dialect.Named(b.Engine)
+		scope := d.SaltScope
+		if !d.IgnoresCacheSalt {
+			scope = "at " + strings.Join(b.UnsaltedPaths, " and ")
+		}
+		if (d.IgnoresCacheSalt || len(b.UnsaltedPaths) > 0) && f.NeedsSalts != nil && f.NeedsSalts(b.Models) {
 			found = append(found, Finding{
 				Kind: CacheSaltIgnored, Backend: b.ID,
-				Problem: strings.TrimSpace(fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts %s", b.ID, b.Engine, d.SaltScope)) + ".",
+				Problem: strings.TrimSpace(fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts %s", b.ID, b.Engine, scope)) + ".",
 				Cost:    "Tenants share its cache, so one can tell by cached tokens and times which prompts another has sent.",
-				Advice:  "Serve those tenants with vLLM or SGLang, or give each its own engines. If they may share a cache, set --share-caches and remove their salts.",
+				Advice:  "Serve those tenants with vLLM 0.35 or later, or with SGLang's Python server, or give each its own engines. If they may share a cache, set --share-caches and remove their salts.",
 			})
 		}
 	}

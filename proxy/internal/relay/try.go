@@ -381,15 +381,19 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 }
 
 // withAcceptedMembers removes two members if b's engine would refuse them: the service tier "flex", which is meant for the gateway,
-// and the tenant's cache salt. A client's own salt stays, so that the client sees the refusal.
+// and the tenant's cache salt, of whose loss status warns. A client's own salt stays, so that the client sees the refusal.
 func (t *Try) withAcceptedMembers(body []byte, b *backend.Backend) ([]byte, error) {
 	var refused bodyfilter.Rules
 	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) {
 		refused.Strip = append(refused.Strip, "service_tier")
 	}
 	t.sentSalt = t.Call.Caller.AddedSalt && t.past.MaySendSalt(t.Call, b)
-	if t.Call.Caller.AddedSalt && !t.sentSalt {
+	dropsSalt := t.Call.Caller.AddedSalt && !t.sentSalt
+	if dropsSalt {
 		refused.Strip = append(refused.Strip, "cache_salt")
+	}
+	if t.Call.HasSalt() {
+		b.NoteSalt(t.Call.Client.Endpoint.Path, !dropsSalt)
 	}
 	if len(refused.Strip) == 0 {
 		return body, nil

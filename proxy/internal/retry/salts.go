@@ -50,13 +50,8 @@ func (d *decision) noteRefusedSalt() bool {
 		return false
 	}
 	d.failure.verdict = saltRefused
-	if bytes.Count(d.call.Body.Data, []byte("cache_salt")) > 1 { // the error may only repeat the prompt's words
-		return true
+	if bytes.Count(d.call.Body.Data, []byte("cache_salt")) <= 1 { // else the error may only repeat the prompt's words
+		d.past.service.saltRefusals.Add(saltRefusalOf(d.call, b), time.Now())
 	}
-	refusal := saltRefusalOf(d.call, b)
-	if !d.past.service.saltRefusals.Contains(refusal) {
-		d.call.Env.Logger.Warn("backend refuses cache salts, so tenants share its cache", "backend", b.ID(), "path", refusal.path, "tenant", refusal.tenant)
-	}
-	d.past.service.saltRefusals.Add(refusal, time.Now())
 	return true
 }
