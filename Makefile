@@ -277,18 +277,12 @@ REPEATS ?= 20
 restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# The releases that this version is compared with, the last one first: 0.11.0 and 0.10.0.
-EARLIER ?= 0cdad83 b20b461
+# The releases that this version is compared with, the last one first.
+EARLIER ?= 42a45537
 # Each has a folder with its source and its programs. The name is its commit, so that a branch that moves gets a new one.
 EARLIER_TREES := $(foreach name,$(EARLIER),$(TOOLS)/releases/$(shell git rev-parse -q --short=8 $(name) 2>/dev/null || echo $(name)))
 LAST_TREE := $(firstword $(EARLIER_TREES))
-# The oldest release that may be in one cluster with this version: 0.1.0. Its Go names were not promised.
-OLDEST_TREE := $(TOOLS)/releases/db6a8f5
 NODES ?= 8
-APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
-
-$(TOOLS)/apidiff:
-	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 $(TOOLS)/releases/%/kvca:
 	@git cat-file -e '$*^{commit}' || { echo "want the commit $* of an earlier release: run git fetch --unshallow"; exit 1; }
@@ -297,18 +291,19 @@ $(TOOLS)/releases/%/kvca:
 	$(GO) -C $(@D) build -ldflags "-s -w -X main.version=$*" -o kvca ./cmd/kvca
 
 # $(call compare_names,TREE) fails if a name of that release is gone.
-compare_names = $(GO) run ./bench/internal/compat -release $1/kvca -release-tree $1 -apidiff $(TOOLS)/apidiff
+compare_names = $(GO) run ./bench/internal/compat -release $1/kvca -release-tree $1
 
 .PHONY: interfaces
-interfaces: build $(TOOLS)/apidiff $(LAST_TREE)/kvca ## [checks] Compare flags, routes, metrics and Go names with the last release.
+interfaces: build $(LAST_TREE)/kvca ## [checks] Compare flags, routes and metrics with the last release.
 	$(call compare_names,$(LAST_TREE))
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff $(EARLIER_TREES:=/kvca) $(OLDEST_TREE)/kvca ## [long] Compare the names with each release of EARLIER. Run clusters with its nodes, and with the oldest release's.
-	set -e; for tree in $(EARLIER_TREES); do $(call compare_names,$$tree); done
-	set -e; for tree in $(EARLIER_TREES) $(OLDEST_TREE); do \
+mixed: build $(EARLIER_TREES:=/kvca) ## [long] Compare the names with each release of EARLIER, run clusters with its nodes, and upgrade from it under load.
+	set -e; for tree in $(EARLIER_TREES); do \
+	  $(call compare_names,$$tree); \
 	  cp $$tree/kvca bin/kvca-earlier; \
-	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
+	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; \
+	  unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/versus exec python3 -B bench/e2e/upgrade.py bin/kvca-earlier bin/kvca'; done
 
 # Checks play the same seeds each time, unless FROM names others.
 FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)

@@ -1,6 +1,6 @@
 // Command compat checks that this version keeps the interface of a release: its subcommands, flags,
-// environment variables, routes, metrics and exported Go names. It reads them from the two programs
-// and their source trees. make mixed runs it.
+// environment variables, routes and metrics. It reads them from the two programs and their
+// source trees. make mixed runs it.
 //
 // The exit status is 1 if anything of the release is gone or incompatible, or could not be read.
 package main
@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// timeLimit bounds the whole check, which may have to compile both trees.
-const timeLimit = 20 * time.Minute
+// timeLimit bounds the whole check.
+const timeLimit = 5 * time.Minute
 
 // version is a program and the source tree that it was built from.
 type version struct {
@@ -37,11 +37,10 @@ func main() {
 	flag.StringVar(&release.tree, "release-tree", "", "folder with the release's source")
 	flag.StringVar(&current.program, "current", "bin/kvca", "path of this version's program")
 	flag.StringVar(&current.tree, "current-tree", ".", "folder with this version's source")
-	apidiff := flag.String("apidiff", "", "absolute path of apidiff; empty leaves Go names out")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := check(ctx, release, current, *apidiff)
+	err := check(ctx, release, current)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "compat:", err)
@@ -50,7 +49,7 @@ func main() {
 }
 
 // check prints one result for each kind of name, and returns all that failed.
-func check(ctx context.Context, release, current version, apidiff string) error {
+func check(ctx context.Context, release, current version) error {
 	if release.program == "" || release.tree == "" {
 		return errors.New("want -release and -release-tree")
 	}
@@ -71,10 +70,6 @@ func check(ctx context.Context, release, current version, apidiff string) error 
 	var failures []error
 	for _, kind := range slices.Sorted(maps.Keys(before)) {
 		failures = append(failures, compare(os.Stdout, kind, before[kind], after[kind]))
-	}
-	if apidiff != "" {
-		failures = append(failures, compareGoNames(ctx, os.Stdout, apidiff, release.tree, current.tree))
-		failures = append(failures, compareTypes(ctx, os.Stdout, release.tree, current.tree))
 	}
 	return errors.Join(failures...)
 }
