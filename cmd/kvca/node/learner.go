@@ -31,6 +31,8 @@ type learner struct {
 	learnsTenants bool
 	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
 	awaitsSettings atomic.Bool
+	// lacksClientCA says that the source of the settings admits clients by certificate, and that other hosts reach this node without one.
+	lacksClientCA atomic.Bool
 	// hasOfferedSettings belongs to offerSettings.
 	hasOfferedSettings bool
 	// conflictSince is nil while all sources' keys files are in force.
@@ -184,7 +186,9 @@ func (l *learner) applySettings(source string, text []byte) error {
 	if len(changes) > 0 {
 		l.node.log.Info("the cluster's settings are in force", "source", source, "changes", changes.String())
 	}
-	if guards := l.node.current.Load().MissingGuards(); len(guards) > 0 && !slices.Equal(guards, guardsBefore) {
+	guards := l.node.current.Load().MissingGuards()
+	l.lacksClientCA.Store(slices.Contains(guards, "--tls-client-ca") && !config.IsLoopback(l.node.settings.Listen))
+	if len(guards) > 0 && !slices.Equal(guards, guardsBefore) {
 		l.node.log.Warn("the source of the settings has flags that a node can't learn, and this node lacks them: set them here too, unless that is meant",
 			"source", source, "flags", strings.Join(guards, " "))
 	}
@@ -228,10 +232,20 @@ func (l *learner) lacksKeys() bool {
 // isFetching is what lacksRules says while a peer's offer is on its way.
 const isFetching = "it is fetching its cluster's settings"
 
+// isOpenBesideCertificates reports whether the node would serve anyone, where its cluster has certificates in place of keys.
+func (l *learner) isOpenBesideCertificates() bool {
+	return l.lacksClientCA.Load() && l.node.tenants.Load() == nil
+}
+
+const needsClientCA = "its cluster admits clients by certificate, which a node can't learn: give this node --tls-client-ca, " + otherwise
+
 // lacksRules says why the node must serve no client, or returns "". It takes no lock once the node has its cluster's settings.
 func (l *learner) lacksRules() string {
 	if l.lacksKeys() {
 		return l.whyNoKeys()
+	}
+	if l.isOpenBesideCertificates() {
+		return needsClientCA
 	}
 	if !l.awaitsSettings.Load() || l.node.discovering() {
 		return ""
@@ -250,6 +264,8 @@ func (l *learner) lacksRules() string {
 		return fmt.Sprintf("it refuses the settings of %s: %s", learned.Source, firstLine(learned.Err))
 	case l.lacksKeys(): // an offer has just told of them
 		return l.whyNoKeys()
+	case l.isOpenBesideCertificates(): // likewise
+		return needsClientCA
 	case doubt != "":
 		return doubt
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/cmd/kvca/internal/nodetest"
 )
 
@@ -42,6 +43,22 @@ func TestJoinedNodeKeepsTenantsApartAsItsSourceDoes(t *testing.T) {
 		time.Sleep(editTime)
 		if got := sent(joined, "acme", plain); strings.Contains(got, "cache_salt") {
 			t.Errorf("under the source's share_caches the engine got %s", got)
+		}
+	})
+}
+
+func TestJoinedNodeWithoutItsSourcesClientAuthorityServesNoClient(t *testing.T) {
+	cert, key, ca := simtest.CertificateFiles(t)
+	inWorld(t, 1, func(w *world) {
+		w.startReady("a", settings{"backend": w.engines("e1"), "tls_cert": cert, "tls_key": key, "tls_client_ca": ca})
+		joined := w.start("b", nil)
+		for range 50 {
+			joined.wantChat("", "m", http.StatusServiceUnavailable)
+			time.Sleep(100 * time.Millisecond)
+		}
+		status, text := joined.call(http.MethodGet, nodetest.AdminPort+"/cluster/status", "", nil)
+		if joined.isReady() || !strings.Contains(text, "give this node --tls-client-ca") {
+			t.Errorf("it is ready, or its status does not say why not: %d %s", status, text)
 		}
 	})
 }
