@@ -38,6 +38,10 @@
 // so that questions follow a document that is still being computed. A lone tenant's agent fits on the engine that has its prompt,
 // even while all are full.
 //
+// # Without --max-active
+//
+// Only the memory of an engine that FailsWhenFull then counts, and all requests are Alone. See Engine.OnlyFailingMemory and Size.IsLenient.
+//
 // # Units
 //
 // Sizes are in bytes of CBR. Weights and reserves count Units, of which a request holds its Engine.Share.

@@ -58,6 +58,18 @@ type Engine struct {
 	hasQueue    bool          // at its last reading
 }
 
+// OnlyFailingMemory returns the engine with no bound but a memory that FailsWhenFull.
+func (e *Engine) OnlyFailingMemory() Engine {
+	only := Engine{Sequences: e.Sequences, PrefillRate: e.PrefillRate}
+	if e.FailsWhenFull {
+		only.FailsWhenFull = true
+		only.Memory = e.Memory
+		only.Prompts = e.Prompts
+		only.Answers = e.Answers
+	}
+	return only
+}
+
 // Resource is one of the things that an engine can run out of. Its values appear in status.
 type Resource string
 

@@ -132,6 +132,9 @@ type Size struct {
 	// BytesPerToken is its model's, above 0. It is an assumption unless an answer has taught it.
 	BytesPerToken      float64
 	KnowsBytesPerToken bool
+	// IsLenient prices it on an engine that FailsWhenFull by what it will probably take, and not by the most that it may. That is for a
+	// gateway without --max-active, where no request may wait without good cause.
+	IsLenient bool
 }
 
 // Layout is how an engine hands out its KV memory. The zero value takes just what is needed.
@@ -142,6 +145,8 @@ type Layout struct {
 	StateTokens int
 	// HasWindows and FailsWhenFull are as in Engine. The sequences of an engine that fails share nothing.
 	HasWindows, FailsWhenFull bool
+	// ContextTokens is the memory of an engine that FailsWhenFull.
+	ContextTokens int
 }
 
 // Overhead returns the memory that a sequence takes beyond its length, on average: its state, and the empty half of its last block.
@@ -151,10 +156,26 @@ func (l Layout) Overhead(bytesPerToken float64) int64 {
 
 // NeedOn returns the request's need on an engine that has nothing of it. Its Prefill is left to the caller.
 func (s *Size) NeedOn(l Layout) Need {
-	if l.FailsWhenFull {
+	switch {
+	case l.FailsWhenFull && s.IsLenient:
+		return s.price(l, s.mostPromptTokens(), s.likelyAnswerTokens(l))
+	case l.FailsWhenFull:
 		return s.price(l, s.mostPromptTokens(), max(float64(s.Limit), s.Forecast.MostTokens))
 	}
 	return s.price(l, s.promptTokens(), s.Forecast.PeakTokens)
+}
+
+// likelyAnswerTokens is twice the longest recent answer, within the client's limit. Many clients name a limit that they never reach. So it
+// is believed only until an answer of their job has ended, up to unknownTokens, and if it is below half of the context.
+func (s *Size) likelyAnswerTokens(l Layout) float64 {
+	tokens, limit := 2*s.Forecast.MostTokens, limitOrInfinity(s.Limit)
+	switch {
+	case s.Forecast.Seconds > 0:
+		return min(tokens, limit)
+	case limit < float64(l.ContextTokens)/2:
+		return min(unknownTokens, limit)
+	}
+	return min(tokens, unknownTokens, limit)
 }
 
 // HeldOn is NeedOn with the memory that the request holds on average over its time, for which its tenant pays.
@@ -188,12 +209,16 @@ func (s *Size) promptTokens() float64 {
 	return float64(s.Length) / s.BytesPerToken
 }
 
-// mostPromptTokens takes each byte for a token while nothing says better. A prompt's length says nothing of the size of its pictures,
+// mostPromptTokens takes each byte for a token while nothing says better, or two if it IsLenient. A prompt's length says nothing of the size of its pictures,
 // and the next may be larger than the few so far. So the largest of n such prompts gets a margin of 1/n: 100 % after one, and 10 % after ten.
 func (s *Size) mostPromptTokens() float64 {
 	unknown := 1.0
-	if s.KnowsBytesPerToken && !s.HasMedia {
+	switch {
+	case s.HasMedia:
+	case s.KnowsBytesPerToken:
 		unknown = 1 / s.BytesPerToken
+	case s.IsLenient:
+		unknown = 0.5
 	}
 	most := s.Forecast.MostTokensPerByte
 	if s.HasMedia {

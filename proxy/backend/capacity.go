@@ -74,6 +74,9 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	return c
 }
 
+// MayFailWhenFull is false until the slots of some backend have shared a context.
+func (p *Pool) MayFailWhenFull() bool { return p.hadSharedContext.Load() }
+
 // publishCapacity passes the backend's description to the router.
 func (b *Backend) publishCapacity() {
 	b.publishing.Lock()
@@ -82,6 +85,9 @@ func (b *Backend) publishCapacity() {
 	c := capacityOf(&b.config, &b.engine)
 	blockTokens := b.engine.cache.blockTokens
 	b.mu.Unlock()
+	if c.SharedContext.Value > 0 {
+		b.pool.hadSharedContext.Store(true)
+	}
 	b.facts.Describe(c)
 	b.publishRanks()
 	b.pool.registry.SetCache(b.facts, c.Tokens.Value, blockTokens)

@@ -365,7 +365,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	w.saltGaps.ignored.Store(&properties.IgnoresSaltAt)
 	w.maySleep = properties.MaySleep
 	w.propertiesFixed = properties.Fixed
-	c := properties.Capacity
+	c := w.withOwnContexts(ctx, properties.Capacity)
 	if c.Loaded.From != "" {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
 	}
@@ -379,6 +379,22 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	if changed {
 		w.publishCapacity()
 	}
+}
+
+// withOwnContexts drops the assumption that the engine's slots share a context, once they have held more than that. Only a busy engine
+// is asked, since the question keeps it awake.
+func (w *watcher) withOwnContexts(ctx context.Context, c router.Capacity) router.Capacity {
+	if c.SharedContext.From != router.FromDefault {
+		return c
+	}
+	if !w.hasOwnContexts && w.pool.registry.Active(w.facts) > 0 {
+		w.hasOwnContexts = dialect.SlotsHoldMore(w.getter(ctx), c.SharedContext.Value)
+	}
+	if w.hasOwnContexts {
+		c.Tokens = dialect.FromEngine(c.Slots.Value * c.SharedContext.Value)
+		c.SharedContext = router.Sourced[int]{}
+	}
+	return c
 }
 
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their

@@ -54,6 +54,7 @@ type watcher struct {
 	generates       bool // a health check has the engine generate something
 	maySleep        bool // it can unload its model when idle
 	propertiesFixed bool // they need not be read again: see dialect.Properties.Fixed
+	hasOwnContexts  bool // its slots have shown that they share no context
 	warned          bool // that it lists no models
 	returning       bool // is being inspected after an outage
 	healthAsked     bool // the next health check was asked for, so no peer's stands in for it

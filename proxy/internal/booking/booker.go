@@ -184,7 +184,7 @@ func (b *Booker) Explain() (d router.Decision, room *int, err error) {
 	b.lookupKVIndex()
 	b.candidates.ReadPreferred()
 	b.candidates.CheckSplitting()
-	q.NeedsSlot = b.needsRoom() && service.LimitsRoom()
+	q.NeedsSlot = b.needsRoom() && service.NeedsRoom(q.Model)
 	q.MayWait = true
 	service.SetPriority(q, new(queueEntry{b}.Waiter()))
 	d, err = b.call.Env.Router.Explain(q, b.candidates.Backends)

@@ -102,6 +102,27 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	return Properties{Capacity: c, MaySleep: maySleep}, nil
 }
 
+// SlotsHoldMore reports whether llama.cpp's slots hold more than so many tokens together. That tells --parallel 4 from the default, whose
+// /props are the same. Of the busy slots only one counts, since a request's choices share their prompt. Older builds don't tell.
+func SlotsHoldMore(get Getter, tokens int) bool {
+	var slots []struct {
+		Tokens uint32 `json:"n_prompt_tokens"`
+		IsBusy bool   `json:"is_processing"`
+	}
+	if get("/slots", &slots) != nil {
+		return false
+	}
+	var idle, busy int
+	for _, s := range slots {
+		if s.IsBusy {
+			busy = max(busy, int(s.Tokens))
+		} else {
+			idle += int(s.Tokens)
+		}
+	}
+	return idle+busy > tokens
+}
+
 // maxRouterModels bounds the loaded models of one router that are asked for their slots and their metrics.
 const maxRouterModels = 16
 

@@ -13,6 +13,9 @@
 // a backend has in excess takes no slot of another. A split request takes none for its prefill leg. For --max-active auto, see
 // package kvca/internal/room.
 //
+// Without --max-active, a request waits only if it would overflow the shared context of each llama.cpp that could take it. Such waiters go
+// by arrival, and the queue refuses none for an hour.
+//
 // A request waits in the Pool of the backends that can take it. For most requests those are the backends of a model on
 // one side of a trial. A retry has fewer, and a stored conversation has one. Pools that have backends in common form a group, which
 // one node of the cluster schedules (packages kvca/proxy/internal/queue and kvca/internal/admission).

@@ -107,15 +107,15 @@ func isPrefill(b *router.Backend) bool {
 	return role == router.RolePrefill
 }
 
-// roomLimit returns the kind of --max-active, or 0 without one.
-func (s *Service) roomLimit() queuemsg.Limit {
-	switch s.settings.Load().MaxActive {
-	case 0:
-		return 0
-	case router.AutoMaxActive:
+// roomLimit returns the kind of limit under which a pool's requests wait, or 0 if they don't.
+func (s *Service) roomLimit(p Pool) queuemsg.Limit {
+	switch {
+	case s.settings.Load().MaxActive > 0:
+		return queuemsg.SlotLimit
+	case s.NeedsRoom(p.Model):
 		return queuemsg.AutoLimit
 	}
-	return queuemsg.SlotLimit
+	return 0
 }
 
 // engineLists implements queue.EngineLists, for Config.SessionQueue if it isForPlaces, and else for Config.Queue.
@@ -136,16 +136,16 @@ func (l engineLists) List(name string) queue.EngineList {
 func (l engineLists) CanSchedule(name string, limit queuemsg.Limit) bool {
 	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() != 0
 	if !l.isForPlaces {
-		hasLimit = limit == l.roomLimit() && fleet{l.Service}.Matches(name, 0)
+		hasLimit = limit == l.roomLimit(l.parse(name)) && fleet{l.Service}.Matches(name, 0)
 	}
 	return hasLimit && len(l.List(name).Usable) > 0
 }
 
 func (l engineLists) AppendEnginesIn(to []admission.Engine, name string, subset *queue.Subset) (engines []admission.Engine, isLimited bool) {
-	if l.roomLimit() == 0 {
+	p := l.parse(name)
+	if l.roomLimit(p) == 0 {
 		return to, false
 	}
-	p := l.parse(name)
 	backends := l.backendsIn(p, subset)
 	if len(backends) == 0 {
 		return to, true

@@ -136,19 +136,19 @@ func (p Pool) pinAmong(backends []*router.Backend) *router.Backend {
 // lacksEngines reports whether the pool's requests wait for an engine to start.
 func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEngine(p.Model) }
 
-// room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Under --max-active auto it
+// room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Other than under a number it
 // counts requests with that need.
 func (s *Service) room(p Pool, need room.Need) int {
 	most := s.settings.Load().MaxActive
 	switch {
-	case most == 0:
+	case most == 0 && !s.NeedsRoom(p.Model):
 		return math.MaxInt
 	case s.lacksEngines(p):
 		return 0
 	}
 	v := s.viewOf(p)
 	request := &router.Request{Model: p.Model, Pin: p.pinAmong(v.backends)}
-	if most == router.AutoMaxActive {
+	if most <= 0 {
 		return v.roomForNeed(need, func() int { return s.cfg.Router.RoomForNeed(request, v.backends, need) })
 	}
 	if v.isLarge() {

@@ -131,8 +131,28 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 	return use, err
 }
 
-// LimitsRoom reports whether requests need room.
+// LimitsRoom reports whether all requests need room, and get it by their priority.
 func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
+
+// NeedsRoom reports whether the requests of a model need room, "" for all backends. Without --max-active they do if a backend in service
+// fails when full.
+func (s *Service) NeedsRoom(model string) bool {
+	if s.cfg.Queue == nil || s.settings.Load().MaxActive != 0 {
+		return s.cfg.Queue != nil
+	}
+	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *router.Backend) bool {
+		return router.FailsWhenFull(b) && b.Eligibility() == router.Eligible
+	})
+}
+
+// members returns all backends of a model, on any side of a trial.
+func (s *Service) members(model string) []*router.Backend {
+	if model == "" {
+		return s.cfg.Fleet.All()
+	}
+	members, _ := s.cfg.Fleet.Model(model)
+	return members
+}
 
 func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 	before := w.forPlace
@@ -142,7 +162,7 @@ func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 		}
 	}
 	switch {
-	case needs.Room && w.LimitsRoom():
+	case needs.Room && w.NeedsRoom(needs.Model):
 		return w.takeRoom(ctx)
 	case w.forPlace > before && w.request.MustLeave():
 		return RoomUse{}, ErrLeave
@@ -195,6 +215,8 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 func (s *Service) maxWait(described *queue.Waiter, q *router.Request) time.Duration {
 	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
 	switch {
+	case !s.LimitsRoom(): // the engine's own queue would have refused nothing either
+		return tenant.MaxQueueWait
 	case t != nil && t.QueueWait > 0:
 		return t.QueueWait
 	case q.Work == router.WorkPrompt, s.Priorities.givesWay(described, q.Model):
@@ -233,6 +255,9 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	pool, waits := w.findPool()
 	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
+	if !w.LimitsRoom() {
+		described = byArrival(described)
+	}
 	w.SetPriority(w.routing, &described)
 	w.priority = w.routing.Rank
 	if w.deadline.IsZero() {
@@ -245,7 +270,7 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	if !waits {
 		return w.book(ctx, use, Terms{NeedsSlot: true}) // for routing's error
 	}
-	if w.cfg.HasTenants() {
+	if w.cfg.HasTenants() && w.LimitsRoom() {
 		use.lease = new(queue.Lease)
 	}
 	if booked, err := w.bookAtOnce(ctx, use, pool, described.Tenant); !isFull(err) {
@@ -257,10 +282,15 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	return w.bookAfterWait(ctx, use, pool, described)
 }
 
+// byArrival returns a waiter that no tenant, user or class sets apart, as in an engine's own queue.
+func byArrival(w queue.Waiter) queue.Waiter {
+	return queue.Waiter{Weight: 1, Model: w.Model, Bytes: w.Bytes, Since: w.Since, Timeout: w.Timeout}
+}
+
 // bookAtOnce returns a *router.FullError if the request has to pass the scheduler.
 func (w *waiter) bookAtOnce(ctx context.Context, use RoomUse, pool Pool, tenant string) (RoomUse, error) {
 	admitted, ok := use.queue.TryLease(use.pool, tenant, use.lease, func() int {
-		if use.isSized && !w.lacksEngines(pool) {
+		if (use.isSized || !w.LimitsRoom()) && !w.lacksEngines(pool) {
 			return math.MaxInt // routing finds out
 		}
 		return w.room(pool, room.Need{})
@@ -311,7 +341,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	defer w.unsubscribe(changed)
 	w.queuedUntil.Store(new(w.deadline))
 	described.MaxWait = w.limit
-	described.IgnoresBounds = w.heldByAuto
+	described.IgnoresBounds = w.heldByAuto || !w.LimitsRoom() // the budget for bodies bounds both
 	described.Deadline = w.deadline
 	described.Changed = changed
 	w.overdue = w.watchOverdue(&described, changed)
@@ -329,7 +359,7 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	if lacksEngines {
 		described.Backends = noFleet
 	} else {
-		described.Limit = w.roomLimit()
+		described.Limit = w.roomLimit(pool)
 		described.Members = members
 	}
 	service, need := w.Service, described.Need

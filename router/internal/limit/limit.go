@@ -1,6 +1,6 @@
 // Package limit is the third stage of a decision. It finds the eligible backends that have room for the request.
 //
-// Without --max-active all of them have. With --max-active 4, a backend that runs four requests is full. Under auto, a scheduler
+// Without --max-active all of them have, except a llama.cpp whose shared context is full. With --max-active 4, a backend that runs four requests is full. Under auto, a scheduler
 // has judged the room, and the request brings its grant.
 package limit
 

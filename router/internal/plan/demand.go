@@ -20,13 +20,14 @@ import (
 // bytes. Offer has their prices. A need is the memory for the prompt and the answer, and the prefill. The memory depends on the layout of
 // an engine's cache.
 
-// Demand describes the request for a scheduler, which sees neither its prompt nor the block map. The size is set only under AutoMaxActive.
+// Demand describes the request for a scheduler, which sees neither its prompt nor the block map. The size is not set under a number.
 // Where the engines' layouts differ, the need is the largest. Call LookUp first, and only Close, ReadEngines or ReadFavorites afterwards.
 func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size room.Size) {
 	m := p.Query.Estimates
 	d = &admission.Demand{MaySplit: len(p.Eligible.Groups) > 0}
-	if p.Fleet.IsAuto() {
+	if p.Fleet.MaxActive() <= 0 {
 		size = histories.SizeOf(p.Query)
+		size.IsLenient = !p.Fleet.IsAuto()
 		var layout room.Layout
 		d.Need = size.NeedOn(layout)
 		for _, b := range p.Eligible.Backends {
