@@ -88,6 +88,7 @@ type watcher struct {
 	shared sharedProbes
 
 	check           progressCheck
+	rankCheck       rankCheck
 	testRequest     *testRequest // nil unless one was started and has not been collected
 	nextTestRequest time.Time
 	pauseVersion    uint64 // of the PauseState at the last check
@@ -99,6 +100,7 @@ func (b *Backend) watch(ctx context.Context) {
 	defer b.closeJobs()
 	w := &watcher{Backend: b, healthPath: dialect.HealthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	defer w.awaitTestRequest()
+	defer w.rankCheck.tests.Wait()
 	w.withProbePermit(ctx, w.firstProbe)
 	close(b.checked)
 	timer := time.NewTimer(w.untilNext())

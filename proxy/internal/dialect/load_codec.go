@@ -13,7 +13,7 @@ import (
 
 // LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
 // zeros of another release for the engine's word.
-const LoadFormat = 3
+const LoadFormat = 4
 
 var errBadLoad = errors.New("the load is cut off, or a figure is out of bounds")
 
@@ -65,10 +65,14 @@ func AppendLoad(b []byte, l *Load) []byte {
 	for _, adapter := range l.LoRA {
 		b = appendText(b, adapter)
 	}
-	b = binary.AppendUvarint(b, uint64(len(l.RankRequests)))
-	for _, rank := range slices.Sorted(maps.Keys(l.RankRequests)) {
+	return appendRanks(appendRanks(b, l.RankRequests), l.RankSteps)
+}
+
+func appendRanks(b []byte, values RankValues) []byte {
+	b = binary.AppendUvarint(b, uint64(len(values)))
+	for _, rank := range slices.Sorted(maps.Keys(values)) {
 		b = binary.AppendUvarint(b, uint64(rank))
-		b = appendFloat(b, l.RankRequests[rank])
+		b = appendFloat(b, values[rank])
 	}
 	return b
 }
@@ -104,10 +108,8 @@ func ReadLoad(b []byte) (Load, error) {
 	for range r.number(MaxModels) {
 		l.LoRA = append(l.LoRA, r.text())
 	}
-	for range r.number(MaxRanks) {
-		rank := int(r.number(math.MaxInt32))
-		l.RankRequests.set(rank, r.float())
-	}
+	l.RankRequests = r.ranks()
+	l.RankSteps = r.ranks()
 	if r.failed || len(r.rest) > 0 || l.KVUsage > 1 {
 		return Load{}, errBadLoad
 	}
@@ -128,6 +130,14 @@ func (r *loadReader) number(most uint64) uint64 {
 	}
 	r.rest = r.rest[size:]
 	return n
+}
+
+func (r *loadReader) ranks() (values RankValues) {
+	for range r.number(MaxRanks) {
+		rank := int(r.number(math.MaxInt32))
+		values.set(rank, r.float())
+	}
+	return values
 }
 
 func (r *loadReader) float() float64 {

@@ -42,6 +42,8 @@ type Load struct {
 	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
 	RankRequests RankValues
+	// RankSteps has a figure for each rank that changes with every step of its scheduler; nil for a single rank, and where that is unknown.
+	RankSteps RankValues
 	// HitAlignment is the step of cache hits in tokens, 0 unknown. Few engines tell it.
 	HitAlignment int
 	// Layout says how the model's attention uses the cache. Its BlockTokens is not set: see the field above.
@@ -167,6 +169,9 @@ func (s *scraper) finish() Load {
 	if len(s.load.RankRequests) < 2 {
 		s.load.RankRequests = nil
 	}
+	if len(s.load.RankSteps) < 2 {
+		s.load.RankSteps = nil
+	}
 	if tokens := s.tokens.sum() + s.blocks.sum()*float64(s.load.BlockTokens); tokens < MaxCacheTokens {
 		s.load.CacheTokens += int(tokens)
 	}
@@ -221,17 +226,29 @@ func (s *scraper) addRunning(rest []byte) { s.addLoad(&s.load.Running, rest) }
 func (s *scraper) addWaiting(rest []byte) { s.addLoad(&s.load.Waiting, rest) }
 
 func (s *scraper) addLoad(to *float64, rest []byte) {
-	rank := 0
+	if rank, v, ok := rankSample(rest); ok {
+		*to += v
+		s.load.RankRequests.set(rank, s.load.RankRequests[rank]+v)
+		s.load.Known = true
+	}
+}
+
+// addRankStep adds a sample to its rank's Load.RankSteps.
+func (s *scraper) addRankStep(rest []byte) {
+	if rank, v, ok := rankSample(rest); ok {
+		s.load.RankSteps.set(rank, s.load.RankSteps[rank]+v)
+	}
+}
+
+// rankSample reads a sample that is not negative, with the rank in its label engine.
+func rankSample(rest []byte) (rank int, v float64, ok bool) {
 	after := eachLabel(rest, func(name, value []byte) {
 		if string(name) == "engine" {
 			rank = number(value)
 		}
 	})
-	if v, ok := sampleValue(after); ok && v >= 0 {
-		*to += v
-		s.load.RankRequests.set(rank, s.load.RankRequests[rank]+v)
-		s.load.Known = true
-	}
+	v, ok = sampleValue(after)
+	return rank, v, ok && v >= 0
 }
 
 func (s *scraper) addUsage(rest []byte) { s.usage.addSample(rest) }

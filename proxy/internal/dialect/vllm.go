@@ -40,7 +40,7 @@ var vllm = &Dialect{
 		"vllm:num_requests_waiting":                 (*scraper).addWaiting,
 		"vllm:num_requests_waiting_by_reason":       readVLLMWaitingReason,
 		"vllm:prefix_cache_hits_total":              func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.HitTokens, rest) },
-		"vllm:kv_cache_usage_perc":                  (*scraper).addUsage,
+		"vllm:kv_cache_usage_perc":                  readVLLMUsage,
 		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage, // up to 0.11, beside the new name from 0.9.2
 		"vllm:prompt_tokens_total":                  (*scraper).addWork,
 		"vllm:generation_tokens_total":              readVLLMGenerated,
@@ -135,8 +135,15 @@ func readVLLMMessagesError(text []byte) (status int, refusesRank bool) {
 // readVLLMGenerated reads a counter that moves with every step of the scheduler.
 func readVLLMGenerated(s *scraper, rest []byte) {
 	s.load.CountsSteps = true
+	s.addRankStep(rest)
 	s.addWork(rest)
 	addCount(&s.load.Scheduler.GeneratedTokens, rest)
+}
+
+// readVLLMUsage reads the only figure that moves during a long prefill.
+func readVLLMUsage(s *scraper, rest []byte) {
+	s.addUsage(rest)
+	s.addRankStep(rest)
 }
 
 func readVLLMWaitingReason(s *scraper, rest []byte) {

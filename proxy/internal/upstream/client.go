@@ -215,6 +215,9 @@ type Config struct {
 	// ClosesPortLast reports whether a refused connect shows that the engine will finish none of its requests.
 	ClosesPortLast func() bool
 
+	// RankHeader is the header by which a request names a data-parallel rank.
+	RankHeader string
+
 	Logger *slog.Logger
 }
 

@@ -46,6 +46,7 @@ type roundTrip struct {
 	maxPause           atomic.Int64 // nanoseconds, 0 for no limit
 	computes           bool         // see Work
 	work               Work
+	rank               string      // the value of its Config.RankHeader, "" for none
 	succeeded          bool        // its status is 2xx
 	hasLength          atomic.Bool // its response has told its length, so the engine is done with it
 	hasOutput          atomic.Bool // see MarkOutput

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/proxy/internal/headers"
 	"kvca/proxy/socket"
 )
 
@@ -123,6 +124,7 @@ func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 	if work, ok := ctx.Value(workKey{}).(*Work); ok {
 		e.computes = true
 		e.work = *work
+		e.rank = headers.First(e.header, w.client.config.RankHeader)
 	}
 	e.ctx, e.cancel = context.WithCancelCause(ctx)
 	w.mu.Lock()
@@ -382,6 +384,17 @@ func (w *stallWatch) mustLeave(e *roundTrip, evict Eviction) bool {
 	}
 	hasOther := w.client.config.HasOtherBackend
 	return e.work.Model != "" && (hasOther(e.work.Model) || slices.ContainsFunc(e.work.Fallbacks, hasOther))
+}
+
+// EvictRank ends the waiting requests that name a data-parallel rank with ErrLost. The engine's other ranks may make progress.
+func (c *Client) EvictRank(rank string) {
+	c.stalls.mu.Lock()
+	defer c.stalls.mu.Unlock()
+	for e := range c.stalls.requests {
+		if e.rank == rank && e.waited.Load() != notWaiting {
+			e.cancel(ErrLost)
+		}
+	}
 }
 
 // countAbandoned counts a request that ends, if its client has given up on it. w.mu is held.

@@ -36,6 +36,8 @@ type rankLoad struct {
 	others int64
 	// placed is the novel work that this node has sent there, in bytes of CBR. It fades.
 	placed float64
+	// isStalled keeps requests from it while another rank is left.
+	isStalled bool
 }
 
 func (l *rankLoad) requests() int64 { return l.active + l.others }
@@ -54,6 +56,16 @@ func (b *Backend) SetRanks(first int, requests []int64) {
 		l.ranks[i].others = max(n-l.ranks[i].active, 0)
 	}
 	l.count.Store(int32(len(requests)))
+}
+
+// SetRankStalled says whether a rank, counted from 0, computes nothing. It then gets no requests while another rank is left.
+func (b *Backend) SetRankStalled(rank int, on bool) {
+	l := &b.capacity.ranks
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if rank < len(l.ranks) {
+		l.ranks[rank].isStalled = on
+	}
 }
 
 // Ranks returns the number of the backend's data-parallel ranks, at least 1.
@@ -130,6 +142,9 @@ func (l *RankLoads) Reserve(o *RankOrder, now time.Duration) (best int) {
 	for i := range o.Count {
 		rank := (start + i) % o.Count
 		load := &l.ranks[rank]
+		if load.isStalled {
+			continue
+		}
 		if price := o.Price(rank, float64(load.requests()), leastRequests, load.placed-leastPlaced); price < least {
 			best = rank
 			least = price

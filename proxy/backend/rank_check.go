@@ -1,0 +1,127 @@
+package backend
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/backend/internal/health"
+	"kvca/proxy/internal/dialect"
+)
+
+// rankCheck finds a data-parallel rank that computes nothing while others of its engine work, which hides it from the progressCheck.
+//
+// With a LostAfter of 45 s, a rank that has had requests and no step for 11 s gets a test request. If that is unanswered at 45 s, and
+// other ranks have kept working, the rank is stalled. It loses its requests, and gets no new ones until its metrics move again.
+type rankCheck struct {
+	ranks []*rankProgress // by Rank.Local
+	tests sync.WaitGroup
+	// steppedAt is the last step of any rank.
+	steppedAt time.Time
+}
+
+// rankProgress belongs to the watcher, except for what its test request sets.
+type rankProgress struct {
+	steps float64 // of dialect.Load.RankSteps
+	// quietSince is since when it has had requests, and neither a step nor an excuse.
+	quietSince time.Time
+	isStalled  bool
+
+	isTested    atomic.Bool // a test request is on its way
+	hasAnswered atomic.Bool // one was answered or refused since the last check
+}
+
+// update takes the rank's figure. owesWork says that it has requests and no excuse.
+func (r *rankProgress) update(steps float64, owesWork bool, now time.Time) (hasStepped bool) {
+	hasStepped = steps != r.steps
+	hasAnswered := r.hasAnswered.Swap(false)
+	if hasStepped || hasAnswered {
+		r.isStalled = false
+	}
+	if hasStepped || hasAnswered || !owesWork || r.quietSince.IsZero() {
+		r.quietSince = now
+	}
+	r.steps = steps
+	return hasStepped
+}
+
+// checkRanks follows each checkProgress. isExcused says that the whole engine stands still on purpose, or that its steps can't be seen.
+func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time) {
+	w.mu.Lock()
+	steps := w.engine.load.RankSteps
+	w.mu.Unlock()
+	c := &w.rankCheck
+	if steps == nil && len(c.ranks) == 0 {
+		return
+	}
+	requests := w.facts.RankRequests()
+	for len(c.ranks) < len(requests) {
+		c.ranks = append(c.ranks, new(rankProgress))
+	}
+	// Ranks that all stand still are the progressCheck's, and need not go on at the same moment.
+	isExcused = isExcused || now.Sub(c.steppedAt) >= w.pool.config.LostAfter/2
+	for local, r := range c.ranks {
+		figure, isShown := steps[w.RankAt(local).Reported]
+		if !isShown {
+			figure = r.steps
+		}
+		owesWork := isShown && !isExcused && local < len(requests) && requests[local] > 0
+		hasStepped := r.update(figure, owesWork, now)
+		if hasStepped {
+			c.steppedAt = now
+		}
+	}
+	var stalled []int
+	for local := range requests {
+		if w.judgeRank(ctx, local, now) {
+			stalled = append(stalled, local)
+		}
+	}
+	w.publishStalledRanks(stalled)
+}
+
+// judgeRank tests a quiet rank, and reports whether it is stalled.
+func (w *watcher) judgeRank(ctx context.Context, local int, now time.Time) bool {
+	r, lostAfter := w.rankCheck.ranks[local], w.pool.config.LostAfter
+	number := strconv.Itoa(w.RankNumber(w.RankAt(local)))
+	quiet := now.Sub(r.quietSince)
+	if r.isStalled || quiet >= lostAfter/suspicionShare {
+		w.testRank(ctx, r, number)
+	}
+	if !r.isStalled && quiet >= lostAfter {
+		r.isStalled = true
+		w.pool.log.Warn("a data-parallel rank makes no progress, so it gets no requests: restart the engine", "backend", w.config.ID, "rank", local)
+		w.facts.SetRankStalled(local, true) // before its requests are sent again
+		w.client.EvictRank(number)
+	}
+	w.facts.SetRankStalled(local, r.isStalled)
+	return r.isStalled
+}
+
+// testRank starts a test request for the rank with that number, unless one is on its way.
+func (w *watcher) testRank(ctx context.Context, r *rankProgress, number string) {
+	request := w.Dialect().TestRequest
+	if request == nil || r.isTested.Swap(true) {
+		return
+	}
+	header := maps.Clone(w.probeHeader)
+	header[dialect.RankHeader] = []string{number}
+	w.rankCheck.tests.Go(func() {
+		defer r.isTested.Store(false)
+		if w.sendTestRequest(ctx, request, header) != testRequestUnanswered {
+			r.hasAnswered.Store(true)
+		}
+	})
+}
+
+func (w *watcher) publishStalledRanks(ranks []int) {
+	var text string
+	if len(ranks) > 0 {
+		text = fmt.Sprintf("the data-parallel ranks %v make no progress, so only the others get requests: restart the engine", ranks)
+	}
+	w.updateCondition(func(c *health.Condition, _ time.Time) { c.SetRankError(text) })
+}
