@@ -112,7 +112,7 @@ func (s *Service) roomLimit(p Pool) queuemsg.Limit {
 	switch {
 	case s.settings.Load().MaxActive > 0:
 		return queuemsg.SlotLimit
-	case s.NeedsRoom(p.Model):
+	case s.isLimited(p.Model):
 		return queuemsg.AutoLimit
 	}
 	return 0

@@ -141,7 +141,7 @@ func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEng
 func (s *Service) room(p Pool, need room.Need) int {
 	most := s.settings.Load().MaxActive
 	switch {
-	case most == 0 && !s.NeedsRoom(p.Model):
+	case most == 0 && !s.isLimited(p.Model):
 		return math.MaxInt
 	case s.lacksEngines(p):
 		return 0

@@ -182,7 +182,7 @@ func (s fleet) Group(pool string) string {
 func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
 	p := ParsePool(pool)
 	switch {
-	case !s.NeedsRoom(p.Model):
+	case !s.isLimited(p.Model):
 		return to, false
 	case s.lacksEngines(p):
 		return to, true
@@ -198,7 +198,7 @@ func (s fleet) Matches(pool string, backends uint64) bool {
 	members, _ := s.cfg.Fleet.Model(p.Model)
 	sameFleet := len(members) > 0 && (backends == 0 || s.viewOf(p).matches(backends))
 	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
-	return s.NeedsRoom(p.Model) && sameFleet && hasOnly
+	return s.isLimited(p.Model) && sameFleet && hasOnly
 }
 
 func (s fleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }

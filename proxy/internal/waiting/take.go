@@ -134,11 +134,13 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 // LimitsRoom reports whether all requests need room, and get it by their priority.
 func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
-// NeedsRoom reports whether the requests of a model need room, "" for all backends. Without --max-active they do if a backend in service
-// fails when full.
-func (s *Service) NeedsRoom(model string) bool {
-	if s.cfg.Queue == nil || s.settings.Load().MaxActive != 0 {
-		return s.cfg.Queue != nil
+// NeedsRoom reports whether the requests of a model need room, "" for all backends.
+func (s *Service) NeedsRoom(model string) bool { return s.cfg.Queue != nil && s.isLimited(model) }
+
+// isLimited reports whether a model's room has a limit. Without --max-active it has if a backend in service fails when full.
+func (s *Service) isLimited(model string) bool {
+	if s.settings.Load().MaxActive != 0 {
+		return true
 	}
 	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *router.Backend) bool {
 		return router.FailsWhenFull(b) && b.Eligibility() == router.Eligible
