@@ -122,7 +122,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	if wait == router.AutoSessionWait {
 		turns = p.env.Router.Turns(model)
 	}
-	holds := wait > 0 || turns.Active
+	holds, holdMore := wait > 0 || turns.Active, clusterstatus.AdviceToHoldMore(wait, p.MaxActive(), turns)
 	// A turn is served without a place when its wait reaches --session-wait (at the limit), or when the node can hold no more (full).
 	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {
@@ -134,15 +134,12 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return fmt.Sprintf("use --policy cost in place of %s, or add engines", policy)
 	case !holds && !holdingPays: // while turns are held, the places of all nodes tell
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
-	case wait == 0:
-		return "set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) + " so that sessions take turns, or add engines"
 	case turns.ClientsLeft:
 		return "add engines or cache: agents take no turns for an hour, because held clients have left; check the timeouts of those clients, and of proxies in front"
 	case turns.DurationHoldsMore && turns.PeerDiffers:
 		return "give all nodes the same release and the same --session-wait, so that agents take turns, or add engines"
-	case turns.DurationHoldsMore:
-		return "add engines or cache, or set " + clusterstatus.FlagsForTakingTurns(p.MaxActive()) +
-			" if all clients wait that long: by default, only agents that stream and are known to wait take turns"
+	case holdMore != "":
+		return "add engines or cache, or let more sessions take turns: " + holdMore
 	case holds && time.Since(lastAtLimit) < cutShortMemory:
 		longest := waiting.LongestHold(wait)
 		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*longest).Round(time.Second)

@@ -90,7 +90,14 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 		return r.places.Ask(a.Pool, members, turn)
 	}
 	turn.Unheld = !query.IsHoldable(req)
-	return r.places.AskAuto(a.Pool, members, turn, place.Client{Model: req.Model, Timeout: req.FirstTokenTimeout})
+	return r.places.AskAuto(a.Pool, members, turn, r.clientOf(req))
+}
+
+func (r *Router) clientOf(req *Request) place.Client {
+	q := query.Query{Request: *req, Now: r.tables.Now(), Estimates: r.fleet.Model(req.Model)}
+	tokens, _ := q.ExpectedAnswer()
+	answerTime := time.Duration(tokens * q.Estimates.StepSeconds() * float64(time.Second))
+	return place.Client{Model: req.Model, Timeout: req.FirstTokenTimeout, AnswerTime: answerTime}
 }
 
 // FinishSession frees the place of a session on all nodes, and reports whether it had one.

@@ -52,7 +52,7 @@ func TestAutoChangesNothingForClientsThatMayNotWait(t *testing.T) {
 	for name, edit := range map[string]func(*Config){
 		"unstreamed":     func(c *Config) { c.Unstreamed = true },
 		"no timeout":     func(c *Config) { c.Timeouts = []Timeout{{}} },
-		"short timeouts": func(c *Config) { c.Timeouts = []Timeout{{After: 2 * time.Minute, Named: 2 * time.Minute}} },
+		"short timeouts": func(c *Config) { c.Timeouts = []Timeout{{After: 110 * time.Second, Named: 110 * time.Second}} },
 	} {
 		auto, none := playBatch(t, edit), playBatch(t, func(c *Config) { edit(c); c.SessionWait = 0 })
 		if !slices.Equal(auto.TTFTs, none.TTFTs) {

@@ -3,6 +3,8 @@ package sim
 import (
 	"slices"
 	"time"
+
+	"kvca/router"
 )
 
 // This file lets simulated clients leave when their first token takes too long, and ask again. A `job` is one request on its way.
@@ -20,6 +22,10 @@ const MaxTries = 10
 
 // patient is the client of a run without Config.Timeouts.
 var patient = Timeout{Named: 10 * time.Minute}
+
+// Unsure is a client of an SDK, around which a framework may leave after two minutes whatever the SDK names. A gateway holds it as one
+// that names two minutes, so `kvca simulate --client-timeout 2m` plays it.
+var Unsure = Timeout{After: router.MinAutoTimeout, Named: router.MinAutoTimeout}
 
 // TimeoutResult is what became of the requests of the clients with one Timeout.
 type TimeoutResult struct {

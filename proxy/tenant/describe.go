@@ -57,6 +57,7 @@ type Description struct {
 	Class           int                          `json:"class"`
 	TimePerToken    string                       `json:"time_per_token,omitempty"`
 	QueueWait       string                       `json:"queue_wait,omitempty"`
+	ClientTimeout   string                       `json:"client_timeout,omitempty"`
 	Weight          float64                      `json:"weight"`
 	ReservedPercent float64                      `json:"reserved_percent,omitempty"`
 	Priority        int                          `json:"priority,omitempty"`
@@ -123,6 +124,9 @@ func (t *Tenant) describe(keys []KeyDescription) Description {
 	if t.TimePerToken > 0 {
 		d.TimePerToken = t.TimePerToken.String()
 	}
+	if t.ClientTimeout > 0 {
+		d.ClientTimeout = t.ClientTimeout.String()
+	}
 	if t.QueueWait > 0 {
 		d.QueueWait = t.QueueWait.String()
 	}
@@ -183,6 +187,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"class", t.Class != was.Class},
 		{"time_per_token", t.TimePerToken != was.TimePerToken},
 		{"queue_wait", t.QueueWait != was.QueueWait},
+		{"client_timeout", t.ClientTimeout != was.ClientTimeout},
 		{"priority", t.Priority != was.Priority},
 		{"weight", t.Weight != was.Weight},
 		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},

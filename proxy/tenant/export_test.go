@@ -23,6 +23,7 @@ tenants:
   class: 0
   time_per_token: 80500us
   queue_wait: 90s
+  client_timeout: 10m
   priority: 100
   weight: 2.5
   reserved_percent: 12.5

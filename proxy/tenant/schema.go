@@ -44,6 +44,9 @@ const (
 // MaxQueueWait bounds the wait that a tenant or a node may allow.
 const MaxQueueWait = time.Hour
 
+// MaxClientTimeout bounds the timeout that a tenant or a node may state for its clients.
+const MaxClientTimeout = 24 * time.Hour
+
 // tenant reads one tenant, or the anonymous one, which has no keys.
 func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenantEntry {
 	t := &Tenant{Class: defaultClass, Weight: 1}
@@ -61,6 +64,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"class":            r.integer(&t.Class, 0, lowestClass),
 		"time_per_token":   r.timePerToken(t),
 		"queue_wait":       r.duration(&t.QueueWait, time.Millisecond, MaxQueueWait),
+		"client_timeout":   r.duration(&t.ClientTimeout, time.Second, MaxClientTimeout),
 		"priority":         r.scalar("0 or 100", t.setPriority),
 		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),

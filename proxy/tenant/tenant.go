@@ -38,6 +38,10 @@ type Tenant struct {
 	// QueueWait is how long its requests may wait in the queue, from 1 ms to an hour. 0: as --queue-wait says.
 	QueueWait time.Duration
 
+	// ClientTimeout is for how long its clients, and all proxies before them, wait for a first token, from a second to a day.
+	// --session-wait auto holds their turns for a part of that. 0: as --client-timeout says.
+	ClientTimeout time.Duration
+
 	// Priority is what X-Gateway-Priority says to the engine, where that is
 	// switched on: 0 or 100.
 	Priority int

@@ -370,19 +370,18 @@ func (t *Places) Previous(conversation Key, chain []uint64, promptBytes int64) (
 	return Place{}, false
 }
 
-// IsRunning reports whether a turn with the same prompt is under way.
-//
-// Deprecated: SharedBytes tells how much of a prompt the residents have.
-func (t *Places) IsRunning(conversation Key, chain []uint64, promptBytes int64) bool {
+// Waiting returns the session's turn with the same prompt that has waited longest, and whether any waits. chain must not be empty.
+func (t *Places) Waiting(conversation, session Key, chain []uint64, promptBytes int64) (first Place, found bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for e := range t.allOpen {
-		isInChain := e.Probe.Index < len(chain) && chain[e.Probe.Index] == e.Probe.Hash
-		if e.Stage == Running && e.Conversation == conversation && e.PromptBytes == promptBytes && isInChain {
-			return true
+	for _, hash := range chain[ProbeOf(chain).Index:] { // a shared prefix moves a probe towards the end
+		for _, e := range t.byProbe[probeKey{conversation, hash}] {
+			if e.counted && e.Stage == Waiting && e.Session == session && e.PromptBytes == promptBytes && (!found || e.At < first.At) {
+				first, found = e.Place, true
+			}
 		}
 	}
-	return false
+	return first, found
 }
 
 // SharedBytes returns the length in bytes of CBR of the longest prefix of p's prompt that another resident has: in

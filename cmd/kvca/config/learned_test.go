@@ -34,7 +34,7 @@ func TestEachOptionIsTheHostsOwnOrLearnedOrCompared(t *testing.T) {
 var learnedExamples = map[string][]string{
 	"share-responses": {"true"}, "share-caches": {"true"}, "steering": {"refuse"}, "steering-field": {"x"}, "engine-priority": {"true"}, "trusted-proxy": {"10.0.0.0/8"},
 	"allow-origin": {"*"}, "path": {"/generate"}, "path-prefix": {"/llm"}, "session-header": {"X-Chat"}, "session-wait": {"20s"},
-	"max-active": {"auto"}, "time-per-token": {"80ms"}, "queue-size": {"7"}, "queue-bytes": {"2MiB"}, "queue-wait": {"9s"}, "policy": {"p2c"},
+	"client-timeout": {"10m"}, "max-active": {"auto"}, "time-per-token": {"80ms"}, "queue-size": {"7"}, "queue-bytes": {"2MiB"}, "queue-wait": {"9s"}, "policy": {"p2c"},
 	"model-policy": {"m=random"}, "group-share": {"next=10"}, "alias": {"a=m", "b=m"}, "fallback": {"m=x", "m=y"}, "picker-fallbacks": {"2"},
 	"same-vocabulary": {"m=x"},
 	"kv-lease":        {"8s"}, "drop-system-line": {"Time:"}, "cbr-out": {"o"}, "cbr-in": {"m=i"}, "cbr-behind": {"b"}, "cbr-order": {"m=tools-first"},

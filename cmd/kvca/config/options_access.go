@@ -101,6 +101,8 @@ func (s *Settings) queueOptions() []*Option {
 			}).reloadable(),
 		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; auto: up to 4m, once the caches thrash, and only agents whose clients will wait; 0: none is held").
 			anyCase().sessionWait(&s.Proxy.SessionWait).withDefault("auto").reloadable(),
+		newOption("client-timeout", "how long all clients, and the proxies before them, wait for a stream's first token; --session-wait auto holds agents for a part of that; a tenant's client_timeout overrides it").
+			duration(&s.Proxy.ClientTimeout, time.Second, tenant.MaxClientTimeout).defaultNote("by each request's headers").reloadable(),
 		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; N: the most requests that one engine of weight 1 runs at once; 0: no queue").
 			anyCase().maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
 		newOption("time-per-token", "under --max-active auto: how slow lower priorities may make each token of a stream, such as 80ms; a tenant's time_per_token overrides it").

@@ -152,6 +152,8 @@ type clientGroup struct {
 	// An agent names its session. A client names its timeout, in seconds, and its user agent unless they are "".
 	isAgent            bool
 	timeout, userAgent string
+	// isSDK says that an SDK names the timeout, and not the client's author.
+	isSDK bool
 	// hasTimeStamp puts one into the system text. samePrompt makes all conversations begin alike.
 	hasTimeStamp, samePrompt bool
 }
@@ -206,6 +208,9 @@ func (f *operatedFleet) ask(g clientGroup, id uint64, turn int) (status int) {
 	r.Header = http.Header{"Content-Type": {"application/json"}, "X-Api-Key": {g.key}, "X-Chat-Id": {fmt.Sprint(id)}}
 	if g.timeout != "" {
 		r.Header.Set("X-Stainless-Timeout", g.timeout)
+	}
+	if g.isSDK {
+		r.Header.Set("X-Stainless-Lang", "python")
 	}
 	if g.userAgent != "" {
 		r.Header.Set("User-Agent", g.userAgent)

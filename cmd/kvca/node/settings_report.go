@@ -171,6 +171,9 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 		if t.QueueWait > 0 { // likewise
 			lines[i] += fmt.Sprintln("queue_wait", t.QueueWait)
 		}
+		if t.ClientTimeout > 0 { // likewise
+			lines[i] += fmt.Sprintln("client_timeout", t.ClientTimeout)
+		}
 	}
 	slices.Sort(lines)
 	sum := sha256.Sum256([]byte(strings.Join(lines, "")))

@@ -96,6 +96,8 @@ func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 		{"five-minutes", func(g *clientGroup) { g.timeout = "300" }, true},
 		{"one-minute", func(g *clientGroup) { g.timeout = "60" }, false},
 		{"unknown", func(g *clientGroup) { g.timeout = "" }, false},
+		{"stated, client_timeout: 10m", func(g *clientGroup) { g.timeout = "" }, true},
+		{"stated-short, client_timeout: 1m", func(*clientGroup) {}, false},
 		{"unstreamed", func(g *clientGroup) { g.stream = false }, false},
 		{"limited, limits: {concurrent: 2}", func(*clientGroup) {}, false},
 		{"limited-model, per_model: {sim: {concurrent: 2}}", func(*clientGroup) {}, false},
@@ -144,14 +146,78 @@ func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 	})
 }
 
-func TestStatusAdvisesADurationForClientsThatAutoLetsPass(t *testing.T) {
-	inOperatedFleet(t, func(f *operatedFleet) {
-		f.startWithSmallCache("")
-		g := patientAgents("", 10)
-		g.timeout = ""
-		f.keepSending(g)
-		f.followAdvice("thrashing", "set --session-wait 4m", f.editing(oneEngine+"session_wait: 4m"))
-	})
+func TestStatusAdvisesHoldingWithItsCondition(t *testing.T) {
+	for name, c := range map[string]struct {
+		change           func(*clientGroup)
+		advice, settings string
+	}{
+		"no timeout":    {func(g *clientGroup) { g.timeout = "" }, "set --client-timeout 10m", "client_timeout: 10m"},
+		"unsure agents": {func(g *clientGroup) { g.isSDK, g.clients = true, 30 }, "set --client-timeout 10m", ""},
+		"no agents":     {func(g *clientGroup) { g.isAgent = false }, "set --session-wait 4m", "session_wait: 4m"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inOperatedFleet(t, func(f *operatedFleet) {
+				n := f.startWithSmallCache("")
+				g := patientAgents("", 10)
+				c.change(&g)
+				f.keepSending(g)
+				time.Sleep(overloadTime / 2)
+				f.awaitFinding("thrashing", true)
+				cache, _ := json.Marshal(f.statusOf(n).Cache)
+				f.expectWords(string(cache), c.advice, "wait that long")
+				f.expectWords(f.finding("thrashing"), c.advice, "wait that long")
+				if c.settings != "" {
+					f.followAdvice("thrashing", c.advice, f.editing(oneEngine+c.settings))
+				}
+			})
+		})
+	}
+}
+
+// A framework around an SDK may leave after 120 s without a token. Without turns, a first token takes about 3 s for each of these agents.
+func TestUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
+	for _, agents := range []int{10, 20, 30} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			n := f.startWithSmallCache("")
+			g := patientAgents("", agents)
+			g.isSDK = true
+			f.keepSending(g)
+			time.Sleep(overloadTime)
+			f.expectNoFailure()
+			slowest := f.slowestRequests(n, "")[0]
+			f.Logf("%d agents: %d answers, %d held, the slowest took %v ms", agents, f.answered.Load(), f.heldTurns(), slowest.Duration)
+			if slowest.Duration >= 120_000 || agents == 10 && f.heldTurns() == 0 {
+				f.Errorf("of %d agents, %d turns were held, and the slowest is %+v", agents, f.heldTurns(), slowest)
+			}
+		})
+	}
+}
+
+func TestHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
+	for gap, wantHeld := range map[time.Duration]bool{20 * time.Second: false, time.Second: true} { // a retry, and a trainer's samples
+		inOperatedFleet(t, func(f *operatedFleet) {
+			first := f.startWithSmallCache("client_timeout: 10m")
+			entrance := f.entrance.Load()
+			joined := f.start("")
+			direct := &operatedFleet{T: f.T, sending: f.sending, http: f.http}
+			direct.entrance.Store(entrance)
+			g := patientAgents("", 16)
+			g.timeout = ""
+			f.keepSending(g) // at the joined node, which has learned the timeout
+			f.awaitHeldTurns(joined)
+			statuses := make(chan int, 2)
+			f.clients.Go(func() { statuses <- direct.ask(g, 1, 0) })
+			time.Sleep(gap)
+			f.clients.Go(func() { statuses <- f.ask(g, 1, 0) })
+			time.Sleep(20 * time.Second)
+			if isHeld := len(statuses) < 2; isHeld != wantHeld {
+				f.Errorf("%d of 2 copies that came %v apart are answered: %+v", len(statuses), gap, f.statusOf(first).Sessions)
+			}
+			if a, b := <-statuses, <-statuses; a != http.StatusOK || b != http.StatusOK {
+				f.Errorf("the copies got %d and %d", a, b)
+			}
+		})
+	}
 }
 
 func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {

@@ -19,7 +19,11 @@ func (b *Booker) firstTokenTimeout(w *Wait) time.Duration {
 	if w.KeepaliveGap == 0 || w.KeepaliveGap > maxKeepaliveGap || !mayHoldTurnsOf(b.call.Caller.Tenant) {
 		return 0
 	}
-	return waiting.FirstTokenTimeout(b.call.Client.Request.Header)
+	stated := b.call.Config.ClientTimeout
+	if t := b.call.Caller.Tenant; t != nil && t.ClientTimeout > 0 {
+		stated = t.ClientTimeout
+	}
+	return waiting.FirstTokenTimeout(b.call.Client.Request.Header, stated)
 }
 
 // mayHoldTurnsOf is false for a tenant that has asked for shorter waits, and for one with a limit on concurrent requests. Held turns

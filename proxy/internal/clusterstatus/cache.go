@@ -152,17 +152,30 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 	case s.hasCache(model, members, router.CacheCheckpoints):
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}
-	isNotHeld := s.SessionWait == 0 || s.SessionWait == router.AutoSessionWait && s.Router.Turns(model).DurationHoldsMore
-	if o := s.Router.Overload(model); isNotHeld && o.Overloaded && o.HoldingPays {
-		step = "First set " + FlagsForTakingTurns(s.MaxActive) + ", so that agents take turns. " + step
+	if o := s.Router.Overload(model); o.Overloaded && o.HoldingPays {
+		if advice := AdviceToHoldMore(s.SessionWait, s.MaxActive, s.Router.Turns(model)); advice != "" {
+			step = "First let agents take turns: " + advice + ". " + step
+		}
 	}
 	return "The caches are too small for this traffic. " + step
 }
 
-// FlagsForTakingTurns names the flags to advise where sessions evict each other, for a node with that --max-active.
-func FlagsForTakingTurns(maxActive int) string {
+// AdviceToHoldMore names the settings with which more of a model's sessions would take turns, each with its condition. It is for a node
+// with those values of --session-wait and --max-active, and "" if no setting would hold more.
+func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns router.Turns) string {
+	const stateTimeout = "--client-timeout 10m, or a tenant's client_timeout, if those clients and all proxies in front wait that long for a first token"
+	holdAll := "--session-wait 4m"
 	if maxActive == 0 {
-		return "--session-wait 4m --max-active auto --queue-wait 10m"
+		holdAll += " --max-active auto --queue-wait 10m"
 	}
-	return "--session-wait 4m"
+	holdAll = "; for requests that are no agents' streams, set " + holdAll + " if all clients wait that long"
+	switch isAuto := sessionWait == router.AutoSessionWait; {
+	case sessionWait == 0:
+		return "set --session-wait auto, and also " + stateTimeout + holdAll
+	case isAuto && turns.DurationHoldsMore:
+		return "set " + stateTimeout + holdAll
+	case isAuto && turns.HoldsAreShort:
+		return "set " + stateTimeout
+	}
+	return ""
 }

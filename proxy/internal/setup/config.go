@@ -135,6 +135,9 @@ type Config struct {
 	// Default 0: none is held. At most MaxSessionWait. router.AutoSessionWait, which is the default of `kvca serve`, holds only agents
 	// whose clients will wait, and only after their model has thrashed.
 	SessionWait time.Duration
+	// ClientTimeout stands for the tenant.Tenant.ClientTimeout of requests without one. Too long lets router.AutoSessionWait hold turns
+	// until their clients fail. Default 0: each request's headers tell it.
+	ClientTimeout time.Duration
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool
@@ -178,6 +181,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.MaxActive >= router.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
 	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait || c.SessionWait == router.AutoSessionWait,
 		"session_wait: %v is neither between 0s and %v, nor router.AutoSessionWait", c.SessionWait, MaxSessionWait)
+	faults.Want(c.ClientTimeout >= 0, "client_timeout: %v must not be negative", c.ClientTimeout)
 	faults.Want(c.TimePerToken >= 0, "time_per_token: %v must not be negative", c.TimePerToken)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)

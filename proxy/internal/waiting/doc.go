@@ -3,7 +3,8 @@
 //
 //  1. Its side. In a trial, only the backends of its conversation's side may take it (sides.go, and package group).
 //  2. Its place. Under --session-wait, a session's turn waits until a cache of that side has room for it (places.go). The
-//     router decides that, and under auto also whether and for how long the turn may be held. The place lasts for all attempts.
+//     router decides that, and under auto also whether and for how long the turn may be held, by its client's timeout (client_timeout.go).
+//     The place lasts for all attempts.
 //  3. Its room. Under --max-active, it waits until an engine has room that is not reserved for others (take.go, reserves.go).
 //
 // # Room

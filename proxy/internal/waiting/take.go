@@ -265,7 +265,7 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	if w.deadline.IsZero() {
 		w.limit = w.maxWait(&described, w.routing)
 		if w.heldByAuto {
-			w.limit = max(w.limit, min(w.routing.FirstTokenTimeout, tenant.MaxQueueWait))
+			w.limit = max(w.limit, min(max(w.routing.FirstTokenTimeout, described.Timeout), tenant.MaxQueueWait))
 		}
 		w.deadline = time.Now().Add(w.limit)
 	}

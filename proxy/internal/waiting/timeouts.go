@@ -5,7 +5,6 @@ import (
 	"math/bits"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,8 +16,8 @@ import (
 	"kvca/state"
 )
 
-// This file knows after how long clients give up. A turn is held by default only if its client will wait, and a waiting request whose
-// answer would come too late gives way to others. A leaver is a client that has left before its answer.
+// A waiting request whose answer would come too late gives way to others, so the queue needs to know after how long clients give up.
+// A leaver is a client that has left before its answer.
 
 const (
 	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The one that has not waited for longest is forgotten.
@@ -48,26 +47,6 @@ func NamedTimeout(h http.Header) time.Duration {
 		}
 	}
 	return 0
-}
-
-// knownClients are the clients whose wait for a first token was measured, with their default settings and with keep-alives as the
-// only output. Part E of `make e2e` runs them.
-var knownClients = [...]struct {
-	userAgentPrefix string
-	timeout         time.Duration
-}{
-	{"codex", 5 * time.Minute}, // it names no timeout
-}
-
-// FirstTokenTimeout returns for how long a client that gets keep-alives waits for its first token, or 0 if that is unknown.
-func FirstTokenTimeout(h http.Header) time.Duration {
-	named, userAgent := NamedTimeout(h), headers.First(h, "User-Agent")
-	for _, c := range knownClients {
-		if strings.HasPrefix(userAgent, c.userAgentPrefix) {
-			return min(cmp.Or(named, c.timeout), c.timeout)
-		}
-	}
-	return named
 }
 
 // clientKind stands for the clients of one tenant that name about the same timeout, or none. A patient batch thus does not

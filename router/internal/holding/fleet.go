@@ -30,6 +30,7 @@ const (
 type Table interface {
 	Record(p session.Place)
 	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
+	Waiting(conversation, key session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
 	Resident(key session.Key, now time.Duration) (session.Place, bool)
 	SharedBytes(p *session.Place, cache *session.Cache, now time.Duration) int64
 	Usages(dst []session.CacheUsage, caches []session.Cache, now time.Duration) []session.CacheUsage
@@ -155,8 +156,27 @@ func (f *Fleet) WaitersPrefill() time.Duration {
 	return prefillTime(float64(f.state.Waiters.Bytes)/float64(max(len(f.Caches), 1)), f.PrefillRate)
 }
 
+// LongestFirstToken estimates how long a first token takes if all waiters go on at once. The engines then compute the prompts of all
+// sessions again, and those that don't fit wait for earlier answers, which take answerTime each.
+func (f *Fleet) LongestFirstToken(answerTime time.Duration) time.Duration {
+	bytes := float64(f.state.Waiters.Bytes+f.state.Residents.Bytes) / float64(max(len(f.Caches), 1))
+	rounds := 0.0
+	if f.meanBytes > 0 {
+		rounds = max(bytes/f.meanBytes-1, 0)
+	}
+	return prefillTime(bytes, f.PrefillRate) + time.Duration(rounds*float64(answerTime))
+}
+
 // HasWaiters reports whether any node holds a turn.
 func (f *Fleet) HasWaiters() bool { return f.state.Waiters.Sessions > 0 }
+
+// EqualWaiter returns the turn of the same session and with the same prompt that any node has held longest.
+func (f *Fleet) EqualWaiter(req *Request) (first session.Place, found bool) {
+	if !f.HasWaiters() {
+		return first, false
+	}
+	return f.Table.Waiting(req.Conversation, req.Session, req.Chain, req.Bytes)
+}
 
 // UnheldShare is how much of the residents' room belongs to turns that can't be held, 0 to 1.
 func (f *Fleet) UnheldShare() float64 {

@@ -24,13 +24,6 @@ import (
 // may leave, such as behind a proxy with a short timeout. A note is a hash in the table of sessions, whose age all nodes know.
 
 const (
-	// MaxAutoWait bounds a hold. Holds of a minute gain next to nothing, and Codex leaves after five.
-	MaxAutoWait = 4 * time.Minute
-	// MinAutoTimeout is the shortest timeout of a client that is held.
-	MinAutoTimeout = 5 * time.Minute
-	// holdShare is how much of its client's timeout a hold may take. The rest is for the first token, which can take minutes at a full engine.
-	// A share that fell as the engines' queues grow would let more turns in, and so make those queues longer still.
-	holdShare = 0.4
 	// settlesIn is how long it takes until the requests from before the turns have left the caches. They have no place, so a miss in that
 	// time does not show that the sessions with a place take too much.
 	settlesIn = 4 * time.Minute
@@ -86,6 +79,8 @@ type Turns struct {
 	Gain float64
 	// DurationHoldsMore says that the model thrashes, and that a duration would hold requests which auto lets pass.
 	DurationHoldsMore bool
+	// HoldsAreShort says that turns are taken, and that a timeout below five minutes has lately limited one's hold.
+	HoldsAreShort bool
 	// ClientsLeft says that turns are stopped because held clients have left.
 	ClientsLeft bool
 	// PeerDiffers says that no turns can be taken, because a peer has another --session-wait or is of an earlier release.
@@ -98,6 +93,7 @@ type Auto struct {
 	fleet  *fleet.Fleet
 	model  string
 	key    session.Key
+	limits holdLimits
 
 	reviewAt atomic.Int64 // a time.Duration
 	isActive atomic.Bool
@@ -177,6 +173,7 @@ func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.Backend
 func (a *Auto) Turns() Turns {
 	now := a.tables.Now()
 	turns := Turns{Active: a.IsActive(), ClientsLeft: a.hasLeft(a.key), PeerDiffers: !a.tables.AllTakePlaces()}
+	turns.HoldsAreShort = turns.Active && int64(now) < a.limits.shortUntil.Load()
 	if t := a.thrashing(now); t.HoldingWouldCure && !turns.ClientsLeft {
 		turns.DurationHoldsMore = !turns.Active || t.Holdable < nearlyAllHoldable
 	}
@@ -239,12 +236,4 @@ func (a *Auto) countLeaver(client session.Key, backend state.BackendNumber) {
 		a.leavers = 0
 		a.putNote(noteLeft, a.key, backend)
 	}
-}
-
-// maxWait is the longest hold of a client with that timeout.
-func (a *Auto) maxWait(timeout time.Duration) time.Duration {
-	if !a.IsActive() {
-		return 0
-	}
-	return min(time.Duration(holdShare*float64(timeout)), MaxAutoWait)
 }

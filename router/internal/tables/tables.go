@@ -275,7 +275,7 @@ type Sessions interface {
 type Places interface {
 	Record(p session.Place)
 	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
-	IsRunning(conversation session.Key, chain []uint64, promptBytes int64) bool
+	Waiting(conversation, key session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
 	Resident(key session.Key, now time.Duration) (session.Place, bool)
 	Usages(dst []session.CacheUsage, caches []session.Cache, now time.Duration) []session.CacheUsage
 	UsageAhead(p *session.Place, now time.Duration) session.Usage

@@ -48,12 +48,12 @@ func (w *world) longest(option, def string) (longest time.Duration) {
 	return longest
 }
 
-// longestHold is the most for which --session-wait may have held a request. Under auto that takes a client which names its timeout.
+// longestHold is the most for which --session-wait may have held a request. Under auto that takes a timeout which the client or the operator names.
 func (w *world) longestHold(r *request) (longest time.Duration) {
 	for _, value := range w.values("session-wait", "auto") {
 		d, err := config.ParseSessionWait(value)
 		w.must(err)
-		if d == router.AutoSessionWait && r.header.Get(timeoutHeader) != "" {
+		if d == router.AutoSessionWait && (r.header.Get(timeoutHeader) != "" || w.longest("client-timeout", "0s") > 0) {
 			d = router.MaxAutoWait
 		}
 		longest = max(longest, d)
