@@ -7,7 +7,8 @@ import (
 )
 
 // A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block
-// leaves a ghost of 8 bytes when its last location goes. No decision reads ghosts: they explain misses, and show how large a cache is.
+// leaves a ghost of 8 bytes when its last location goes. Ghosts explain misses, and show how large a cache is. Decisions read
+// them only while caches are found to be larger than their mirrors.
 //
 // The table has one position for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost
 // that survives proves all the blocks before it.

@@ -233,3 +233,10 @@ func MayHaveFilled(b *Backend, nodes int) bool {
 	}
 	return IsSlotted(b) || 2*b.capacity.size.written.Load()*int64(nodes) >= int64(tokens)
 }
+
+// OutgrowsMirrors reports whether the model's engines mostly keep what their mirrors have evicted, as with a tier that none reports. Only
+// a prompt that returns to its engine can show how much that one keeps.
+func (m *Model) OutgrowsMirrors() bool {
+	const assumedMisses = 2 // so that a single hit decides nothing
+	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5
+}

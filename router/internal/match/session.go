@@ -49,6 +49,7 @@ func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 	*s = Session{tables: s.tables, req: req, set: set, Backend: -1}
 	if !req.InSession() {
 		s.Starts = req.Session.Key != 0 && req.Phase == cbr.Bootstrap
+		s.findDropped(h)
 		return
 	}
 	last, i := s.lastTurn(req.Session.Key)
@@ -67,10 +68,30 @@ func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 	// cache is an estimate.
 	isForgotten := h.held[i] < min(last.Bytes, req.Bytes)/2
 	s.PastTTL = s.Idle >= s.tables.Locations.TTL() || isForgotten && s.mayHaveMadeRoom(last)
-	evicted := isForgotten && fleet.HasTiers(set.Backends[i]) && fleet.LearnsSize(set.Backends[i])
+	evicted := isForgotten && s.mayKeepEvicted(i)
 	expired := (s.PastTTL || evicted || req.Session.Opaque) && !h.isIndexed(&set.Facts[i])
 	if bytes := min(last.Bytes, req.Bytes); expired && req.Phase == cbr.FollowUp && bytes > h.longest {
 		s.Expired = bytes
+	}
+}
+
+// mayKeepEvicted reports whether the eligible backend i may hold what its mirror has evicted.
+func (s *Session) mayKeepEvicted(i int) bool {
+	b := s.set.Backends[i]
+	return fleet.LearnsSize(b) && (fleet.HasTiers(b) || s.req.Estimates.OutgrowsMirrors())
+}
+
+// findDropped stands in for the session table where a conversation is too short for it: the block map recalls who had its evicted blocks.
+func (s *Session) findDropped(h holdings) {
+	req := s.req
+	if req.Phase != cbr.FollowUp || h.longest > h.shared || req.SkipsCache || req.LoadOnly || s.tables.Recaller == nil || !req.Estimates.OutgrowsMirrors() {
+		return
+	}
+	size := s.tables.BlockSize
+	last := s.tables.Recaller.Recall(req.Chain, int(h.longest)/size, 0).Deepest[blockmap.Evicted]
+	if i := s.set.IndexOf(last.Backend); last.Blocks > 0 && i >= 0 && s.mayKeepEvicted(i) && !h.isIndexed(&s.set.Facts[i]) {
+		s.Backend = i
+		s.Expired = int64(last.Blocks * size)
 	}
 }
 

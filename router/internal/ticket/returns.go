@@ -1,6 +1,9 @@
 package ticket
 
-import "kvca/router/internal/fleet"
+import (
+	"kvca/router/internal/estimate"
+	"kvca/router/internal/fleet"
+)
 
 // This file finds the prompts that put a cache's size to a test: those that return to the backend which had them. Such a prompt's depth is
 // how many blocks the backend has been sent in between. Package fleet learns the size from the depths at which they hit and miss.
@@ -48,5 +51,12 @@ func (t *Ticket) learnSize(tokens func(bytes int64) int64) {
 		return
 	}
 	isHit := t.Backend.JudgeHit(hit) != fleet.HitEvicted // one that ends at an earlier checkpoint has found the conversation too
+	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && fleet.LearnsSize(t.Backend) {
+		hits := 0.0
+		if isHit {
+			hits = 1
+		}
+		t.model.DroppedHits.Add(estimate.Share, hits)
+	}
 	t.issuer.fleet.Mirrors.LearnSize(t.Backend, fleet.Return{Depth: p.depth, Hit: isHit, FollowUp: t.expectation.followUp})
 }
