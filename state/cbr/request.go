@@ -58,7 +58,7 @@ type Request struct {
 	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
 	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
 	EndsToolLoop bool
-	// NarrowsTools says that a follow-up has tools, and that its tool_choice forbids them or names one. SGLang then leaves the others out
+	// NarrowsTools says that a request has tools, and that its tool_choice forbids them or names one. SGLang then leaves the others out
 	// of its prompt, which so changes where the CBR does not.
 	NarrowsTools bool
 	// AddsSystemText says that a system or developer message follows the last answer. Where a chat template allows
@@ -154,7 +154,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
 	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
-	req.NarrowsTools = req.Phase == FollowUp && hasTools && hasNarrowChoice
+	req.NarrowsTools = hasTools && hasNarrowChoice
 	req.AddsSystemText = req.Phase == FollowUp && e.turn.addsSystem
 }
 

@@ -279,7 +279,7 @@ func TestUserMessageAfterToolsEndsToolLoop(t *testing.T) {
 	}
 }
 
-func TestFollowUpThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
+func TestRequestThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
 	const followUp, tools = `"messages":[{"role":"user"},{"role":"assistant"},{"role":"user"}],`, `"tools":[{"name":"a"}],`
 	for members, want := range map[string]bool{
 		followUp + tools + `"tool_choice":"none"`:                                      true,
@@ -289,7 +289,7 @@ func TestFollowUpThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
 		followUp + tools + `"tool_choice":"required"`:                                  false,
 		followUp + tools + `"tool_choice":null`:                                        false,
 		followUp + `"tools":[],"tool_choice":"none"`:                                   false,
-		`"messages":[{"role":"user"}],` + tools + `"tool_choice":"none"`:               false,
+		`"messages":[{"role":"user"}],` + tools + `"tool_choice":"none"`:               true,
 	} {
 		for _, ep := range []Endpoint{Chat, Messages} {
 			if _, req := encoded(t, ep, `{"model":"m",`+members+`}`, nil); req.NarrowsTools != want {

@@ -74,3 +74,29 @@ func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
 		t.Errorf("the causes are %q, %q and %q", first, hit, later)
 	}
 }
+
+func TestMissesAroundAFirstTurnThatForcesAToolAreChanged(t *testing.T) {
+	for _, isForced := range []bool{true, false} {
+		g := routertest.New(t, 1, nil)
+		system := routertest.Text(0, 20_000)
+		miss := func(req *router.Request) router.Account {
+			ticket := g.MustRoute(req)
+			defer ticket.Close()
+			ticket.Begin()
+			ticket.Observe(req.Bytes/4, 16)
+			return ticket.Account(req.Bytes/4, 16, 0)
+		}
+		miss(routertest.NewChat(0, system).Next())
+		talk := routertest.NewChat(1, system)
+		opening := talk.Next()
+		opening.NarrowsTools = isForced
+		for turn, a := range []router.Account{miss(opening), miss(talk.Next())} {
+			if (a.Missed() == 0) != isForced || (a.Changed > 4000) != isForced {
+				t.Errorf("with a forced tool %v, turn %d has the account %+v", isForced, turn, a)
+			}
+		}
+		if a := miss(talk.Next()); a.Changed > 0 {
+			t.Errorf("with a forced tool %v, the third turn has the account %+v", isForced, a)
+		}
+	}
+}

@@ -20,7 +20,8 @@ const (
 	MovedSystemText RewriteCause = "moved_system_text"
 	// DroppedReasoning is the reasoning of a tool loop, which the template drops once the user speaks again.
 	DroppedReasoning RewriteCause = "dropped_reasoning"
-	// DroppedTools are those that the engine leaves out of the prompt, because tool_choice is "none" or names another.
+	// DroppedTools are those that the engine leaves out of the prompt, because tool_choice is "none" or names another. The next
+	// turn has them again, and so misses too.
 	DroppedTools RewriteCause = "dropped_tools"
 )
 
@@ -52,10 +53,10 @@ type possibleRewrite struct {
 }
 
 // findPossibleRewrite takes a request of which the backend is believed to hold so many bytes of CBR, the canonical byte representation of
-// its prompt.
-func findPossibleRewrite(q *query.Query, held int64) (r possibleRewrite) {
+// its prompt. wasNarrowed says that the conversation's last turn has narrowed the tools.
+func findPossibleRewrite(q *query.Query, held int64, wasNarrowed bool) (r possibleRewrite) {
 	switch {
-	case q.NarrowsTools && q.Now >= time.Duration(q.Estimates.KeepsToolsUntil.Load()):
+	case (q.NarrowsTools || wasNarrowed) && q.Now >= time.Duration(q.Estimates.KeepsToolsUntil.Load()):
 		r.cause = DroppedTools
 	case q.SystemTextEnd > 0 && q.Now >= time.Duration(q.Estimates.KeepsSystemUntil.Load()):
 		r.cause = MovedSystemText
@@ -67,6 +68,22 @@ func findPossibleRewrite(q *query.Query, held int64) (r possibleRewrite) {
 		r.narrowsTools = q.NarrowsTools
 	}
 	return r
+}
+
+// narrowedSalt turns the mark of a turn into the name under which tokenCounts remember that it has narrowed the tools.
+const narrowedSalt = 0x6e6172726f776564
+
+// noteNarrowedTools lets the conversation's next turn at this node know that this one narrows the tools. It reports whether the last one did.
+func (t *Ticket) noteNarrowedTools(q *query.Query) (wasNarrowed bool) {
+	if q.NarrowsTools && t.locations.mark != 0 {
+		t.model.HasNarrowedTools.Store(true)
+		t.issuer.counts.put(t.locations.mark^narrowedSalt, 1, 0)
+	}
+	if t.reach.TurnHash == 0 || !t.model.HasNarrowedTools.Load() {
+		return false
+	}
+	noted, _ := t.issuer.counts.get(t.reach.TurnHash ^ narrowedSalt)
+	return noted > 0
 }
 
 // learnFromHit learns from a hit of so many bytes of CBR that a late system message or a choice of tools has left the prompt alone.
@@ -82,7 +99,7 @@ func (r possibleRewrite) learnFromHit(m *fleet.Model, v fleet.Verdict, cached in
 	}
 }
 
-// explain returns the rewrite behind a follow-up's miss, if the model's other follow-ups hit. It counts those others in m.Evictions. The
+// explain returns the rewrite behind a miss, if the model's other follow-ups hit. It counts those others in m.Evictions. The
 // verdict on a short hit is HitUnclear, and not HitEvicted, if the template may have caused it.
 func (r possibleRewrite) explain(m *fleet.Model, e *fleet.Evidence) Rewrite {
 	switch {
