@@ -26,9 +26,12 @@ func patientAgents(key string, n int) clientGroup {
 	}
 }
 
+// smallCacheTokens is the size of the cache, and so the longest context.
+const smallCacheTokens = 64_000
+
 func (f *operatedFleet) startWithSmallCache(settings string) *configured {
 	small := engine.Profile70B
-	small.KVTokens = 64_000
+	small.KVTokens = smallCacheTokens
 	f.addEngines(small, "e1")
 	return f.start(oneEngine + settings)
 }
@@ -218,6 +221,21 @@ func TestHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTurnThatIsOnlyJustTooLongGetsItsStatusAtOnce(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("")
+		f.keepSending(patientAgents("", 16))
+		for id, size := range [][2]int{{smallCacheTokens + 100, 12}, {20_000, smallCacheTokens - 19_000}} {
+			f.awaitHeldTurns(n)
+			g := patientAgents("", 1)
+			g.prompt, g.answer = size[0], size[1]
+			if status := f.ask(g, uint64(id), 0); status != http.StatusBadRequest {
+				f.Errorf("a prompt of %d tokens with an answer of %d got the status %d", g.prompt, g.answer, status)
+			}
+		}
+	})
 }
 
 func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {

@@ -40,6 +40,8 @@ func mayHoldTurnsOf(t *tenant.Tenant) bool {
 	return t.Limits.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= router.MaxAutoWait)
 }
 
+func (e queueEntry) MayBeTooLong() bool { return e.booker.prompt.MayExceedAllContexts() }
+
 // CrowdsBodyBudget is true once half of the budget is in use. Tenants of the lowest class get little more than that.
 func (e queueEntry) CrowdsBodyBudget() bool {
 	call := e.booker.call

@@ -147,6 +147,19 @@ func (p *Prompt) ExceedsAllContexts() bool {
 	})
 }
 
+// MayExceedAllContexts reports whether every backend of its model may refuse the prompt and its answer as too long. It leaves a margin of
+// 10 % above the usual estimate. A limit on the answer that no prompt would fit beside is taken for one that engines lower.
+func (p *Prompt) MayExceedAllContexts() bool {
+	tokens := p.models.usualTokens(p.Request.Model) * 11 / 10
+	return !slices.ContainsFunc(p.CurrentBackends(), func(b *router.Backend) bool {
+		room := p.ContextAt(b).Tokens
+		if answer := p.Parsed.MaxOutputTokens; answer < room {
+			room -= answer
+		}
+		return room == 0 || tokens <= room
+	})
+}
+
 // leastDefaultContext is the shortest context that Ollama has ever chosen by itself, in tokens.
 const leastDefaultContext = 2048
 

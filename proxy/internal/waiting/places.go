@@ -100,7 +100,7 @@ func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 			h.giveUpPlace()
 			break
 		}
-		if !needs.MayBeHeld || byAuto && h.place.MaxWait() <= 0 {
+		if !needs.MayBeHeld || byAuto && (h.place.MaxWait() <= 0 || w.request.MayBeTooLong()) {
 			h.place.Enter(w.Backends(h.pool))
 			break
 		}

@@ -106,6 +106,7 @@ func (*benchRequest) MustLeave() bool { return false }
 
 func (*benchRequest) CrowdsBodyBudget() bool   { return false }
 func (*benchRequest) FillsNoCache() bool       { return false }
+func (*benchRequest) MayBeTooLong() bool       { return false }
 func (*benchRequest) RefusalBeforeWait() error { return nil }
 
 func (r *benchRequest) Waiter() queue.Waiter { return queue.Waiter{Tenant: r.tenant, Weight: 1} }
