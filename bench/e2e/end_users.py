@@ -34,18 +34,19 @@ MODELS = """model_list:
 """
 
 
-def settings_of_manual() -> str:
+def settings_of_manual(word: str) -> str:
+    """Returns the page's first block of YAML with that word."""
     blocks: list[str] = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    return next(text for text in blocks if "add_user_information" in text)
+    return next(text for text in blocks if word in text)
 
 
 @contextmanager
 def litellm(args: argparse.Namespace, config: str) -> Iterator[str]:
     """Runs LiteLLM's proxy, and yields its URL."""
     (port,) = ports(1)
-    url, file = f"http://127.0.0.1:{port}", Path(args.work, "litellm.yaml")
+    url, file = f"http://127.0.0.1:{port}", Path(args.work, f"litellm-{port}.yaml")
     file.write_text(config)
-    proxy = Process(args.work, "litellm").start(
+    proxy = Process(args.work, file.stem).start(
         [args.litellm, f"--config={file}", "--host=127.0.0.1", f"--port={port}"],
         LITELLM_MASTER_KEY=KEY,
         LITELLM_LOCAL_MODEL_COST_MAP="True",
@@ -127,7 +128,8 @@ def measure(args: argparse.Namespace, settings: str) -> Result:
 
 
 def check_turns(args: argparse.Namespace) -> str:
-    unnamed, named = measure(args, ""), measure(args, settings_of_manual())
+    settings = settings_of_manual("add_user_information")
+    unnamed, named = measure(args, ""), measure(args, settings)
     figure = f"named: {named}; unnamed: {unnamed}"
     want(
         named.refused == 0 and named.median_seconds <= unnamed.median_seconds / 5,

@@ -1,4 +1,4 @@
-"""A node without flags whose one engine has far too many agents, so that they take turns. Part E sends real agents to it."""
+"""A node whose one engine has far too many agents, so that they take turns. Parts E and T send real clients to it."""
 
 import http.client
 import json
@@ -24,11 +24,15 @@ IMPATIENT = "impatient"
 class OverloadedNode:
     """Has held turns when it is entered. One of its simulated agents names a timeout of 60 s, and the others 600 s."""
 
-    def __init__(self, work: str, kvca: str, bench: str) -> None:
-        self.work, self.bench = work, bench
-        self.engine = Process(work, "small-cache")
-        self.node = Node(work, "node-overloaded", kvca)
-        self.access_log = Path(work, "node-overloaded.access")
+    def __init__(
+        self, work: str, kvca: str, bench: str, models: str, *flags: str
+    ) -> None:
+        """models has commas between the engine's names. The simulated agents ask for the first."""
+        self.work, self.bench, self.models, self.flags = work, bench, models, flags
+        name = f"overloaded-{uuid.uuid4().hex[:6]}"
+        self.engine = Process(work, f"{name}-engine")
+        self.node = Node(work, name, kvca)
+        self.access_log = Path(work, f"{name}.access")
         self.address = f"127.0.0.1:{self.node.listen}"
         self.ended = threading.Event()
         self.agents: list[threading.Thread] = []
@@ -50,13 +54,15 @@ class OverloadedNode:
 
     def start(self) -> None:
         log = Path(self.engine.log)
-        log.unlink(missing_ok=True)
-        self.access_log.unlink(missing_ok=True)
         sizes = ["-backends", "1", "-speed", "1", "-cache-tokens", str(CACHE_TOKENS)]
-        turns = f"{self.work}/small-cache.json"
-        self.engine.start([self.bench, "scripted", *sizes, "-turns", turns])
+        files = ["-turns", str(log.with_suffix(".json"))]
+        self.engine.start(
+            [self.bench, "scripted", "-models", self.models, *sizes, *files]
+        )
         _, url = until(lambda: log.read_text().strip(), 20, "the engine does not start")
-        self.node.run("--backend", url, "--access-log", str(self.access_log)).ready()
+        self.node.run(
+            f"--backend={url}", f"--access-log={self.access_log}", *self.flags
+        ).ready()
         for kind, timeout in [("patient", 600)] * PATIENT_AGENTS + [(IMPATIENT, 60)]:
             agent = threading.Thread(target=self.converse, args=(kind, timeout))
             agent.start()
@@ -69,10 +75,10 @@ class OverloadedNode:
 
     def converse(self, kind: str, timeout: int) -> None:
         """Play one session until the end. The access log has its failures."""
-        session = uuid.uuid4().hex
+        session, model = uuid.uuid4().hex, self.models.partition(",")[0]
         messages = [{"role": "user", "content": session + " abc" * PROMPT_TOKENS}]
         while not self.ended.wait(1):
-            body = {"model": "coder", "stream": True, "max_tokens": 30}
+            body = {"model": model, "stream": True, "max_tokens": 30}
             headers = {
                 "Content-Type": "application/json",
                 "X-Request-Id": f"{kind}-{time.monotonic_ns()}",

@@ -1,32 +1,38 @@
 /* global process */
-// node sdk_call.js CLIENT URL PROMPT TOKENS streams one answer with a client's defaults, and prints its text.
-const [client, url, prompt, tokens] = process.argv.slice(2);
+// node sdk_call.js CLIENT URL PROMPT TOKENS [KEY] streams one answer with a client's defaults, and prints its text.
+// With a key it offers a tool too, as an agent does.
+const [client, url, prompt, tokens, key] = process.argv.slice(2);
 const model = "sim";
-const apiKey = "none";
+const apiKey = key ?? "none";
 const baseURL = `${url}/v1`;
 const limit = Number(tokens);
 const chat = { model, max_tokens: limit, messages: [{ role: "user", content: prompt }] };
+const parameters = { type: "object", properties: {} };
+const offer = (tools) => (key ? { tools } : {});
+const functions = offer([{ type: "function", function: { name: "ls", parameters } }]);
 
 const clients = {
   async openai() {
     const { OpenAI } = await import("openai");
-    return new OpenAI({ baseURL, apiKey }).chat.completions.stream(chat).finalContent();
+    return new OpenAI({ baseURL, apiKey }).chat.completions.stream({ ...chat, ...functions }).finalContent();
   },
   async anthropic() {
     const { Anthropic } = await import("@anthropic-ai/sdk");
-    return new Anthropic({ baseURL: url, apiKey }).messages.stream(chat).finalText();
+    const tools = offer([{ name: "ls", input_schema: parameters }]);
+    return new Anthropic({ baseURL: url, apiKey }).messages.stream({ ...chat, ...tools }).finalText();
   },
   async vercel() {
-    const { streamText } = await import("ai");
+    const { jsonSchema, streamText } = await import("ai");
     const { createOpenAICompatible } = await import("@ai-sdk/openai-compatible");
     const provider = createOpenAICompatible({ name: "kvca", baseURL, apiKey });
-    return streamText({ model: provider(model), prompt, maxOutputTokens: limit }).text;
+    const tools = offer({ ls: { inputSchema: jsonSchema(parameters) } });
+    return streamText({ model: provider(model), prompt, maxOutputTokens: limit, ...tools }).text;
   },
   async langchain() {
     const { ChatOpenAI } = await import("@langchain/openai");
     const chatModel = new ChatOpenAI({ model, apiKey, maxTokens: limit, configuration: { baseURL } });
     let text = "";
-    for await (const chunk of await chatModel.stream(prompt)) {
+    for await (const chunk of await chatModel.stream(prompt, functions)) {
       text += chunk.text;
     }
     return text;

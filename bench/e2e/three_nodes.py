@@ -1,4 +1,4 @@
-"""What parts M and N share: simulated engines, and three nodes behind a balancer."""
+"""What parts M, N and T share: simulated engines, and three nodes behind a balancer."""
 
 import argparse
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from relays import Relay
 
 
 def new_parser(*required: str) -> argparse.ArgumentParser:
-    """Returns a parser with the options of both parts, and further ones."""
+    """Returns a parser with the options of all these parts, and further ones."""
     parser = argparse.ArgumentParser()
     for name in ("kvca", "bench", "work", "report", *required):
         parser.add_argument("--" + name, required=True)
