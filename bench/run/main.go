@@ -182,7 +182,7 @@ func runStudy(ctx context.Context, args []string) error {
 	only := f.String("only", "", "sections, with commas between them; all if empty")
 	f.IntVar(&o.Seeds, "seeds", 3, "seeds, 1 to 100")
 	f.Uint64Var(&o.FirstDraw, "first-draw", 1, "number of the first of -draws; tune with those below 10000")
-	f.Uint64Var(&o.Draws, "draws", 0, "how many draws the sections random, random-hybrids, auto and turns-random play, up to 10000; 0 for the reported ones")
+	f.Uint64Var(&o.Draws, "draws", 0, "how many draws the sections random, random-hybrids, random-idle, auto and turns-random play, up to 10000; 0 for the reported ones")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

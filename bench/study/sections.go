@@ -29,6 +29,7 @@ var sections = []section{
 	{"answers", answersIntro, answers},
 	{"random", randomIntro, random},
 	{"random-hybrids", randomHybridsIntro, randomHybrids},
+	{"random-idle", randomIdleIntro, randomIdle},
 	{"steps", stepsIntro, steps},
 	{"rules", rulesIntro, rules},
 	{"unstreamed", unstreamedIntro, compare(unstreamed)},

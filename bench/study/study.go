@@ -30,7 +30,8 @@ type Options struct {
 	Only []string
 	// Seeds is how often a setup is simulated, at least once.
 	Seeds int
-	// FirstDraw and Draws number the draws of the sections "random", "random-hybrids", "auto" and "turns-random". Where Draws is 0, they are the reported ones.
+	// FirstDraw and Draws number the draws of the sections "random", "random-hybrids", "random-idle", "auto" and "turns-random".
+	// Where Draws is 0, they are the reported ones.
 	FirstDraw, Draws uint64
 	// Conversations and Agents are the paths of the recorded traces.
 	Conversations, Agents string

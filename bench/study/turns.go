@@ -255,7 +255,7 @@ var (
 	// The default may hold these kinds of client.
 	holdableClients = []sim.Timeout{named(300 * time.Second), named(600 * time.Second)}
 	otherClients    = []sim.Timeout{
-		named(60 * time.Second), named(120 * time.Second),
+		named(60 * time.Second), named(110 * time.Second),
 		unnamed(60 * time.Second), unnamed(120 * time.Second), unnamed(300 * time.Second), unnamed(600 * time.Second),
 	}
 	mostlyHoldable = slices.Concat(otherClients, slices.Repeat(holdableClients, 9))
@@ -266,6 +266,7 @@ var clientMixes = []struct {
 	name     string
 	timeouts []sim.Timeout
 }{
+	{"all are unsure", []sim.Timeout{sim.Unsure}},
 	{"all name 300 s", holdableClients[:1]},
 	{"all name 600 s", holdableClients[1:]},
 	{"three in four can be held", mostlyHoldable},
