@@ -143,6 +143,10 @@ func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 		if gauge, _ := metricTotal(f.T, "kvca_sessions_taking_turns", n); gauge != 1 || !s.Sessions.Models[0].TakingTurns {
 			f.Errorf("the gauge is %v, and status says %+v", gauge, s.Sessions)
 		}
+		demand, _ := metricTotal(f.T, "kvca_model_demand_requests", n)
+		if waiting, _ := metricTotal(f.T, "kvca_sessions_waiting", n); waiting == 0 || demand < waiting {
+			f.Errorf("an autoscaler sees a demand of %v and %v held turns", demand, waiting)
+		}
 		if r := f.slowestRequests(n, "")[0]; r.MainDelay != "queue" || r.Held < r.Delay/2 {
 			f.Errorf("the slowest request is %+v", r)
 		}
