@@ -56,7 +56,7 @@ func TestJoinedNodeWithoutItsSourcesClientAuthorityServesNoClient(t *testing.T) 
 			joined.wantChat("", "m", http.StatusServiceUnavailable)
 			time.Sleep(100 * time.Millisecond)
 		}
-		status, text := joined.call(http.MethodGet, nodetest.AdminPort+"/cluster/status", "", nil)
+		status, text := joined.call(http.MethodGet, nodetest.AdminPort+"/cluster/status", adminToken, nil)
 		if joined.isReady() || !strings.Contains(text, "give this node --tls-client-ca") {
 			t.Errorf("it is ready, or its status does not say why not: %d %s", status, text)
 		}
