@@ -44,21 +44,16 @@ func (m *metricsReader) ReadMetrics(ctx context.Context) (Reading, error) {
 	return Reading{Counters: load.Counters, HasMetrics: load.Dialect != nil, Requests: int(min(load.Running+load.Waiting, maxSlots))}, nil
 }
 
-// pageGetter asks the engine for a path, and hands the body of a 200 to read. Backend.get is one.
-type pageGetter func(ctx context.Context, path string, read func(body []byte) error) (status int, err error)
+// pageGetter asks the engine for a path, and hands the body of a 200 to read. With an error the status is 0.
+type pageGetter func(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error)
 
 // getAsRequest is a pageGetter that leaves the watcher's connection alone.
-func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
+func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
 	resp, err := m.backend.Do(ctx, http.MethodGet, path, nil, nil)
 	if err != nil {
 		return 0, err
 	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxProbeBytes))
-	if err == nil && resp.StatusCode == http.StatusOK {
-		err = read(body)
-	}
-	return resp.StatusCode, err
+	return readPage(resp, read)
 }
 
 // readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status. An engine that may be NIM and
@@ -67,7 +62,14 @@ func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	if paths, perModel := m.modelMetricsPaths(); perModel {
 		return readModelMetrics(ctx, get, paths, load)
 	}
-	parse := func(body []byte) error { *load = dialect.ParseMetrics(body); return nil }
+	parse := func(body io.Reader) error {
+		var parser dialect.MetricsParser
+		err := parser.Parse(body)
+		if err == nil {
+			*load = parser.Load()
+		}
+		return err
+	}
 	if m.isNIM.Load() {
 		if status, err = get(ctx, dialect.NIMMetricsPath, parse); !isMissingPath(status) {
 			return status, err
@@ -99,24 +101,21 @@ func (m *metricsReader) modelMetricsPaths() (paths []string, perModel bool) {
 
 // readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded models has an empty load.
 func readModelMetrics(ctx context.Context, get pageGetter, paths []string, load *dialect.Load) (status int, err error) {
-	var all []byte
-	result := http.StatusOK
+	var parser dialect.MetricsParser
+	result, hasPage := http.StatusOK, false
 	for _, path := range paths {
-		status, err := get(ctx, path, func(body []byte) error {
-			all = append(append(all, body...), '\n')
-			return nil
-		})
-		switch {
+		switch status, err := get(ctx, path, parser.Parse); {
 		case err != nil:
 			return 0, err
-		case status == http.StatusOK, status == http.StatusBadRequest: // 400: the model has been evicted since it was listed
-		default:
+		case status == http.StatusOK:
+			hasPage = true
+		case status != http.StatusBadRequest: // 400: the model has been evicted since it was listed
 			result = status
 		}
 	}
-	if len(all) > 0 {
+	if hasPage {
 		result = http.StatusOK
 	}
-	*load = dialect.ParseMetrics(all)
+	*load = parser.Load()
 	return result, nil
 }

@@ -104,7 +104,7 @@ func (b *Backend) setCards(cards []ModelCard, at time.Time) (names, bases bool) 
 		b.engine.forgetUnloadedAdapters(cards)
 	}
 	b.engine.history.noteList(b.engine.cards, cards, at)
-	b.engine.cards = cards
+	b.engine.setLists(cards, b.engine.models)
 	b.mu.Unlock()
 	names = !configured && b.setModels(cardNames(cards))
 	return names, names || bases
@@ -165,7 +165,7 @@ func (b *Backend) setModels(names []string) bool {
 	if slices.Equal(names, b.engine.models) {
 		return false
 	}
-	b.engine.models = names
+	b.engine.setLists(b.engine.cards, names)
 	if b.engine.everServed == nil {
 		b.engine.everServed = make(map[string]bool)
 	}
@@ -200,19 +200,25 @@ func (p *Pool) ModelCards() []ModelCard {
 	return cards
 }
 
-// servedCards has a card for each name that the backend serves.
+// servedCards has a card for each name that the backend serves, in the order of names. The slice must not be changed.
 func (b *Backend) servedCards() []ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	cards := make([]ModelCard, 0, len(b.engine.models))
-	for _, name := range b.engine.models {
-		card := ModelCard{ID: name}
-		if i := slices.IndexFunc(b.engine.cards, func(c ModelCard) bool { return c.ID == name }); i >= 0 {
-			card = b.engine.cards[i]
-		}
-		cards = append(cards, card)
+	return b.engine.served
+}
+
+// setLists stores what the engine lists, and the sorted names that it serves. b.mu is held.
+func (e *engineState) setLists(cards []ModelCard, models []string) {
+	e.cards, e.models = cards, models
+	e.served = make([]ModelCard, len(models))
+	for i, name := range models {
+		e.served[i].ID = name
 	}
-	return cards
+	for _, card := range slices.Backward(cards) { // the first card of a name wins
+		if i, isServed := slices.BinarySearch(models, card.ID); isServed {
+			e.served[i] = card
+		}
+	}
 }
 
 func mergeCards(a, b ModelCard) ModelCard {
@@ -267,7 +273,7 @@ func (b *Backend) ReportMissingModel(model string) {
 		b.mu.Unlock()
 		return
 	}
-	b.engine.models = slices.Delete(slices.Clone(b.engine.models), at, at+1)
+	b.engine.setLists(b.engine.cards, slices.Delete(slices.Clone(b.engine.models), at, at+1))
 	b.mu.Unlock()
 	b.pool.updateModels(b)
 	b.pool.log.Info("backend no longer serves a model", "backend", b.config.ID, "model", model)

@@ -44,7 +44,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) {
 	d := w.Dialect()
 	s := observation.Scrape{Booked: w.ownSequences()}
-	status, err := w.readMetrics(ctx, w.get, &s.Load)
+	status, err := w.readMetrics(ctx, w.getStream, &s.Load)
 	s.MetricsStatus = status
 	if noMetrics(status) && d.LoadsPath != "" {
 		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { s.Load, err = d.ParseLoads(body); return err })

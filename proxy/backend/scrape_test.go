@@ -154,16 +154,16 @@ func TestRestartVoidsWhatWasLearned(t *testing.T) {
 	}
 }
 
-func TestOversizedMetricsAreAFailure(t *testing.T) {
+func TestLargeMetricsPageIsRead(t *testing.T) {
 	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
 		e := newEngine(f.network, "a")
-		e.metrics = string(make([]byte, maxProbeBytes+1))
+		e.metrics = strings.Repeat("# "+strings.Repeat("x", 1<<10)+"\n", maxProbeBytes>>10) + vllm(1, 4, 0, 100)
 		e.start()
 		f.engines["a"] = e
 		f.add(Config{ID: "a", URL: "http://a:80"})
-		time.Sleep(10 * time.Second)
-		if got := f.backend("a").Status().counts.scrapeFailures.Load(); got == 0 {
-			t.Fatal("no failure counted")
+		time.Sleep(2 * time.Second)
+		if got := f.backend("a").Status(); got.Running != 4 || got.counts.scrapeFailures.Load() > 0 {
+			t.Fatalf("%v running, %d failures", got.Running, got.counts.scrapeFailures.Load())
 		}
 	})
 }

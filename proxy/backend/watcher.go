@@ -450,7 +450,7 @@ func (w *watcher) idle() bool {
 }
 
 const (
-	maxProbeBytes = 4 << 20 // of any answer to a probe
+	maxProbeBytes = 4 << 20 // of any answer to a probe but the metrics
 	keepBuffer    = 1 << 20 // larger buffers are not kept
 )
 
@@ -462,24 +462,42 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
 func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
+	return b.getStream(ctx, path, func(body io.Reader) error {
+		buf := buffers.Get().(*bytes.Buffer)
+		defer recycle(buf)
+		_, err := buf.ReadFrom(io.LimitReader(body, maxProbeBytes+1))
+		switch {
+		case err == nil && buf.Len() > maxProbeBytes:
+			return errTooLong
+		case err == nil && read != nil:
+			return read(buf.Bytes())
+		}
+		return err
+	})
+}
+
+// getStream is the pageGetter on the watcher's own connection.
+func (b *Backend) getStream(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
 	resp, err := b.sendProbe(ctx, path)
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode == http.StatusUnauthorized && !b.HasServed() {
 		b.showRefusedKey(path, resp.StatusCode)
 	}
-	buf := buffers.Get().(*bytes.Buffer)
-	defer recycle(buf)
-	if _, err := buf.ReadFrom(io.LimitReader(resp.Body, maxProbeBytes+1)); err != nil {
+	return readPage(resp, read)
+}
+
+// readPage hands the body of a 200 to read, drains any other, and closes it.
+func readPage(resp *http.Response, read func(body io.Reader) error) (status int, err error) {
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode == http.StatusOK {
+		err = read(resp.Body)
+	} else {
+		_, err = io.Copy(io.Discard, io.LimitReader(resp.Body, maxProbeBytes))
+	}
+	if err != nil {
 		return 0, err
-	}
-	if buf.Len() > maxProbeBytes {
-		return 0, errTooLong
-	}
-	if resp.StatusCode == http.StatusOK && read != nil {
-		return resp.StatusCode, read(buf.Bytes())
 	}
 	return resp.StatusCode, nil
 }

@@ -39,7 +39,7 @@ func TestLayoutIsReadFromMetrics(t *testing.T) {
 		"SGLang, linear":         {"sglang:mamba_available_tokens 30\nsglang:mamba_evictable_tokens 8\nsglang:mamba_used_tokens 2\n", router.Layout{Checkpoints: true, MaxCheckpoints: 40}},
 		"SGLang, windows":        {"sglang:max_total_num_tokens_swa 51200\n", router.Layout{Checkpoints: true, MaxCheckpoints: 100}},
 	} {
-		if got := ParseMetrics([]byte(c.metrics)).Layout; got != c.want {
+		if got := parseMetrics([]byte(c.metrics)).Layout; got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
 		}
 	}
@@ -54,7 +54,7 @@ func TestImpossibleCacheSizeIsUnknown(t *testing.T) {
 		`block_size="16",num_gpu_blocks="4000",mamba_cache_mode="align"`:     0,
 		`block_size="528",num_gpu_blocks="4000",mamba_cache_mode="align"`:    2_112_000,
 	} {
-		load := ParseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1.0\n"))
+		load := parseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1.0\n"))
 		load.DropImpossibleCache(cards)
 		if load.CacheTokens != want || (load.BlockTokens == 0) != (want == 0) {
 			t.Errorf("%s: %d tokens in blocks of %d, want %d tokens", labels, load.CacheTokens, load.BlockTokens, want)
@@ -67,7 +67,7 @@ func TestRecordedLayoutsOfVLLM036AreRead(t *testing.T) {
 		"vllm_0.36_plain.txt":  {},
 		"vllm_0.36_hybrid.txt": {Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632},
 	} {
-		if got := ParseMetrics(capture(t, file)); got.Layout != want || !got.Known || got.CacheTokens == 0 {
+		if got := parseMetrics(capture(t, file)); got.Layout != want || !got.Known || got.CacheTokens == 0 {
 			t.Errorf("%s: got %+v, want the layout %+v", file, got, want)
 		}
 	}

@@ -241,7 +241,7 @@ func (d *Dialect) IgnoresAdapter(path string, asModel, inLoRAPath bool) bool {
 	return !byModel && !byMember
 }
 
-// MetricsPath returns where the engine has what ParseMetrics reads.
+// MetricsPath returns where the engine has what a MetricsParser reads.
 func (d *Dialect) MetricsPath() string { return cmp.Or(d.metricsPath, "/metrics") }
 
 // ModelMetricsPaths reports whether an engine with these cards has metrics for each model in place of MetricsPath. It returns the paths

@@ -68,7 +68,7 @@ func TestEachEngineIsDetectedAndRead(t *testing.T) {
 		}
 		var load Load
 		if file, ok := e.Metrics[d.MetricsPath()]; ok {
-			load = ParseMetrics(capture(t, path.Join(d.Name, file)))
+			load = parseMetrics(capture(t, path.Join(d.Name, file)))
 		}
 		if found := Detect(cards, load.Dialect); found != d {
 			t.Errorf("it is taken for %s", found.Name)

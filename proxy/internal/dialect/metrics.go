@@ -1,11 +1,14 @@
 package dialect
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
+	"io"
 	"math"
 	"strconv"
 	"strings"
+	"sync"
 
 	"kvca/internal/room"
 	"kvca/router"
@@ -122,7 +125,8 @@ type scraper struct {
 	load       Load
 	usage      mean
 	oldUsage   mean    // under an earlier name, which counts only without usage
-	adaptersAt float64 // the time of load.LoRA
+	adapters   []byte  // the labels of the newest series of adapters
+	adaptersAt float64 // its time
 	awake      bool    // one scheduler says so
 
 	running, waiting, tokens RankValues // for engines whose processes repeat a rank's figures
@@ -135,21 +139,46 @@ type scraper struct {
 	pools  sglangPools
 }
 
-// sampleReader takes one line of a metric. rest follows the name: labels, if any, and the value.
+// sampleReader takes one line of a metric. rest follows the name: labels, if any, and the value. It is valid only during the call.
 type sampleReader func(s *scraper, rest []byte)
 
-// ParseMetrics reads the Prometheus text format for the few samples that are
-// wanted, and skips the rest, which is nine tenths histograms, at the speed of a
-// byte search. What it can't read it skips, as engines differ.
-func ParseMetrics(text []byte) Load {
-	var s scraper
-	for line := range bytes.SplitSeq(text, []byte("\n")) {
-		if len(line) > 0 && line[0] != '#' {
-			s.line(line)
+// MetricsParser reads the Prometheus text format for the few samples that are wanted. It skips the rest, which is 90 % histograms, at the
+// speed of a byte search. What it can't read it skips too, as engines differ. The zero value is ready.
+type MetricsParser struct{ s scraper }
+
+// maxMetricsLine bounds a line, in bytes. A longer one is skipped. A page has no bound: vLLM's grows with each list of adapters that it
+// has ever run.
+const maxMetricsLine = 256 << 10
+
+// lineReaders are shared by all watchers: few of them read at the same time.
+var lineReaders = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, maxMetricsLine) }}
+
+// Parse adds the samples of one page. It fails only if page does.
+func (p *MetricsParser) Parse(page io.Reader) error {
+	lines := lineReaders.Get().(*bufio.Reader)
+	defer lineReaders.Put(lines)
+	lines.Reset(page)
+	defer lines.Reset(nil)
+	for isRest := false; ; { // of a line that is too long
+		line, err := lines.ReadSlice('\n')
+		switch {
+		case err == bufio.ErrBufferFull:
+			isRest = true
+			continue
+		case err != nil && err != io.EOF:
+			return err
+		case !isRest && len(line) > 0 && line[0] != '#':
+			p.s.line(bytes.TrimSuffix(line, []byte("\n")))
 		}
+		if err == io.EOF {
+			return nil
+		}
+		isRest = false
 	}
-	return s.finish()
 }
+
+// Load returns what the pages say together. Call it once, after the last of them.
+func (p *MetricsParser) Load() Load { return p.s.finish() }
 
 func (s *scraper) finish() Load {
 	if v, ok := s.usage.value(); ok {
@@ -157,6 +186,7 @@ func (s *scraper) finish() Load {
 	} else if v, ok := s.oldUsage.value(); ok {
 		s.load.KVUsage = v
 	}
+	s.readAdapters()
 	s.load.HasKVUsage = s.usage.n+s.oldUsage.n > 0
 	if s.running != nil || s.waiting != nil {
 		s.load.Known = true

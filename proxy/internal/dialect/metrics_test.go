@@ -3,12 +3,15 @@ package dialect
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
@@ -27,7 +30,7 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 	}
 	for name, want := range cases {
 		t.Run(name, func(t *testing.T) {
-			got := ParseMetrics(capture(t, name))
+			got := parseMetrics(capture(t, name))
 			if want.Work == 0 {
 				got.Work, got.Scheduler = 0, Scheduler{}
 			}
@@ -53,8 +56,48 @@ func TestSGLangsRanksAreCountedOnce(t *testing.T) {
 			text.WriteString("sglang:num_queue_reqs{" + labels + "} 2\n")
 		}
 	}
-	if got := ParseMetrics([]byte(text.String())); got.CacheTokens != 200000 || got.Running != 14 || got.Waiting != 4 || !got.Known {
+	if got := parseMetrics([]byte(text.String())); got.CacheTokens != 200000 || got.Running != 14 || got.Waiting != 4 || !got.Known {
 		t.Errorf("got %+v, want 200000 tokens, 14 running, 4 waiting", got)
+	}
+}
+
+func parseMetrics(text []byte) Load {
+	var p MetricsParser
+	p.Parse(bytes.NewReader(text))
+	return p.Load()
+}
+
+// adapterSeries returns what vLLM keeps of so many lists of adapters.
+func adapterSeries(n int) (page []byte) {
+	for i := range n {
+		page = fmt.Appendf(page, "vllm:lora_requests_info{max_lora=\"8\",running_lora_adapters=\"%s,last-%d\",waiting_lora_adapters=\"\"} %d\n",
+			strings.Repeat("customer-support,", 8), i, 1_800_000_000+i)
+	}
+	return page
+}
+
+func TestMetricsPageOfAnySizeIsRead(t *testing.T) {
+	long := "vllm:num_requests_running{x=\"" + strings.Repeat(" ", maxMetricsLine-len(`vllm:num_requests_running{x="`)) + "vllm:num_requests_running 100\n"
+	page := slices.Concat([]byte("vllm:num_requests_running 14\n"), adapterSeries(30_000), []byte(long+"vllm:num_requests_waiting 3"))
+	var p MetricsParser
+	err := p.Parse(iotest.HalfReader(bytes.NewReader(page)))
+	if got := p.Load(); err != nil || got.Running != 14 || got.Waiting != 3 || got.MaxAdapters != 8 || !slices.Equal(got.LoRA, []string{"customer-support", "last-29999"}) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if err := p.Parse(io.MultiReader(bytes.NewReader(page[:100]), iotest.ErrReader(io.ErrUnexpectedEOF))); err == nil {
+		t.Error("a page that broke off is taken for whole")
+	}
+}
+
+func BenchmarkParseAdapterSeries(b *testing.B) {
+	for _, n := range []int{2_500, 25_000} {
+		page := adapterSeries(n)
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				parseMetrics(page)
+			}
+		})
 	}
 }
 
@@ -87,7 +130,7 @@ func oracle(t testing.TB, text []byte, names ...string) float64 {
 func TestScannerAgreesWithTheClientLibrary(t *testing.T) {
 	for _, name := range []string{"vllm_load.txt", "vllm_idle.txt", "vllm_ranks_lora.txt", "sglang.txt", "llamacpp.txt", "tgi.txt"} {
 		text := capture(t, name)
-		got := ParseMetrics(text)
+		got := parseMetrics(text)
 		running := oracle(t, text, "vllm:num_requests_running", "sglang:num_running_reqs", "tgi_batch_current_size", "llamacpp:requests_processing")
 		waiting := oracle(t, text, "vllm:num_requests_waiting", "sglang:num_queue_reqs", "tgi_queue_size", "llamacpp:requests_deferred")
 		work := oracle(t, text, "vllm:prompt_tokens_total", "vllm:generation_tokens_total", "sglang:prompt_tokens_total", "llamacpp:prompt_tokens_total", "tgi_request_count")
@@ -116,20 +159,20 @@ func TestMalformedMetricsAreSkipped(t *testing.T) {
 		"\n\n{}\n",
 		"\xff\xfe\n",
 	} {
-		got := ParseMetrics([]byte(bad + good))
+		got := parseMetrics([]byte(bad + good))
 		want := Load{Dialect: vllm, Known: true, Running: 2}
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: %+v", bad, got)
 		}
 	}
-	if got := ParseMetrics([]byte("tgi_queue_size 3 1700000000000\r\ntgi_batch_current_size\t4")); got.Waiting != 3 || got.Running != 4 {
+	if got := parseMetrics([]byte("tgi_queue_size 3 1700000000000\r\ntgi_batch_current_size\t4")); got.Waiting != 3 || got.Running != 4 {
 		t.Errorf("time stamp, tab, CR, no end of line: %+v", got)
 	}
 }
 
 func TestKVUsageStaysBetweenZeroAndOne(t *testing.T) {
 	for text, want := range map[string]float64{"1.5": 1, "-2": 0, "0.25": 0.25} {
-		if got := ParseMetrics([]byte("sglang:token_usage " + text)).KVUsage; got != want {
+		if got := parseMetrics([]byte("sglang:token_usage " + text)).KVUsage; got != want {
 			t.Errorf("%s: %v, want %v", text, got, want)
 		}
 	}
@@ -141,7 +184,7 @@ func FuzzParseMetrics(f *testing.F) {
 	}
 	f.Add([]byte("vllm:cache_config_info{a=\"\\\\\\n\\\"\",block_size = \"16\" , num_gpu_blocks=\"3\",} 1 5"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		got := ParseMetrics(text)
+		got := parseMetrics(text)
 		if got.KVUsage < 0 || got.KVUsage > 1 || got.Running < 0 || got.Waiting < 0 || got.CacheTokens < 0 || got.BlockTokens < 0 {
 			t.Fatalf("%+v", got)
 		}
@@ -156,13 +199,13 @@ func BenchmarkParseMetrics(b *testing.B) {
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	for b.Loop() {
-		ParseMetrics(text)
+		parseMetrics(text)
 	}
 }
 
 func TestPrefixCachingIsOffOnlyIfTheEngineSaysSo(t *testing.T) {
 	for labels, want := range map[string]bool{`enable_prefix_caching="False"`: true, `enable_prefix_caching="True"`: false, ``: false} {
-		if got := ParseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1")).PrefixCachingOff; got != want {
+		if got := parseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1")).PrefixCachingOff; got != want {
 			t.Errorf("%s: off is %t, want %t", labels, got, want)
 		}
 	}
@@ -180,7 +223,7 @@ func TestCountersOfEachEngine(t *testing.T) {
 sglang:cached_tokens_total{cache_source="device"} 40
 sglang:cached_tokens_total{cache_source="host"} 20`: {Prompt: 100, Queries: 100, Hits: 60},
 	} {
-		if got := ParseMetrics([]byte(text)).Counters; got != want {
+		if got := parseMetrics([]byte(text)).Counters; got != want {
 			t.Errorf("%s: got %+v, want %+v", text, got, want)
 		}
 	}
@@ -189,7 +232,7 @@ sglang:cached_tokens_total{cache_source="host"} 20`: {Prompt: 100, Queries: 100,
 func TestOnlyWaitsForASlotCount(t *testing.T) {
 	type reading struct{ deferred, prompt, hits, generated, first, usage float64 }
 	parse := func(r reading) Load {
-		return ParseMetrics(fmt.Appendf(nil, `vllm:num_requests_running 4
+		return parseMetrics(fmt.Appendf(nil, `vllm:num_requests_running 4
 vllm:num_requests_waiting 5
 vllm:num_requests_waiting_by_reason{engine="0",reason="capacity"} %v
 vllm:num_requests_waiting_by_reason{engine="0",reason="deferred"} %v
@@ -242,8 +285,8 @@ sglang:realtime_tokens_total{mode="prefill_compute",tp_rank="0"} %[3]d
 sglang:realtime_tokens_total{mode="prefill_compute",tp_rank="1"} %[3]d
 sglang:realtime_tokens_total{mode="decode",tp_rank="0"} %[4]d`,
 	} {
-		previous := ParseMetrics(fmt.Appendf(nil, page, 1000, 0, 1000, 0))
-		load := ParseMetrics(fmt.Appendf(nil, page, 11_000, 2000, 9000, 20))
+		previous := parseMetrics(fmt.Appendf(nil, page, 1000, 0, 1000, 0))
+		load := parseMetrics(fmt.Appendf(nil, page, 11_000, 2000, 9000, 20))
 		if got := load.RoomSince(&previous); got != want {
 			t.Errorf("%s: got %+v", load.Dialect.Name, got)
 		}
@@ -251,7 +294,7 @@ sglang:realtime_tokens_total{mode="decode",tp_rank="0"} %[4]d`,
 }
 
 func TestSingleBlockIsNoCache(t *testing.T) {
-	load := ParseMetrics([]byte(`vllm:cache_config_info{block_size="16",num_gpu_blocks="1",kv_cache_size_tokens="None"} 1`))
+	load := parseMetrics([]byte(`vllm:cache_config_info{block_size="16",num_gpu_blocks="1",kv_cache_size_tokens="None"} 1`))
 	if load.CacheTokens != 0 {
 		t.Errorf("the cache has %d tokens", load.CacheTokens)
 	}
@@ -274,7 +317,7 @@ vllm:simple_kv_offload_info{capacity_blocks="3000",engine="1",lazy_offload="true
 		`vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="30000",engine="0"} 0`: 0,
 		`vllm:simple_kv_offload_used_blocks{engine="0"} 0`:                           0,
 	} {
-		l, hasDisk := ParseMetrics([]byte(twoRanks+tier)), strings.Contains(tier, "1:fs")
+		l, hasDisk := parseMetrics([]byte(twoRanks+tier)), strings.Contains(tier, "1:fs")
 		if l.HostTokens != want || l.HasFurtherTier != hasDisk || !l.Offloads || l.Connector != OtherConnector {
 			t.Errorf("%s: got %+v, want a tier of %d tokens", tier, l, want)
 		}

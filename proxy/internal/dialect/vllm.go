@@ -255,28 +255,32 @@ func (s *scraper) noteTierConnector() {
 	s.load.Connector = max(s.load.Connector, OtherConnector)
 }
 
-// readVLLMAdapters keeps the adapters of the newest series: vLLM leaves the old ones behind, each with
-// its time as the value.
+// readVLLMAdapters keeps the newest series of adapters: vLLM leaves the old ones behind, each with its time as the value.
 func readVLLMAdapters(s *scraper, rest []byte) {
+	end := bytes.LastIndexByte(rest, '}') + 1
+	if at, ok := sampleValue(rest[end:]); ok && at >= s.adaptersAt {
+		s.adaptersAt = at
+		s.adapters = append(s.adapters[:0], rest[:end]...)
+	}
+}
+
+// readAdapters reads the labels of the series that readVLLMAdapters has kept.
+func (s *scraper) readAdapters() {
 	var names []string
-	after := eachLabel(rest, func(name, value []byte) {
-		if string(name) == "max_lora" {
+	eachLabel(s.adapters, func(name, value []byte) {
+		switch string(name) {
+		case "max_lora":
 			s.load.MaxAdapters = min(number(value), MaxModels)
-		}
-		if n := string(name); n != "running_lora_adapters" && n != "waiting_lora_adapters" {
-			return
-		}
-		for name := range strings.SplitSeq(string(value), ",") {
-			if name = strings.TrimSpace(name); name != "" && len(names) < MaxModels {
-				names = append(names, name)
+		case "running_lora_adapters", "waiting_lora_adapters":
+			for name := range strings.SplitSeq(string(value), ",") {
+				if name = strings.TrimSpace(name); name != "" && len(names) < MaxModels {
+					names = append(names, name)
+				}
 			}
 		}
 	})
-	if at, ok := sampleValue(after); ok && at >= s.adaptersAt {
-		slices.Sort(names)
-		s.adaptersAt = at
-		s.load.LoRA = slices.Compact(names)
-	}
+	slices.Sort(names)
+	s.load.LoRA = slices.Compact(names)
 }
 
 // readVLLMSleepState reads whether one of the engine's schedulers is awake.
