@@ -40,7 +40,7 @@ func recordCommand() *cli.Command {
 		) + "\n\n" +
 			"Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
 			"It has the requests of all nodes, also those that were refused or abandoned. It needs write access to the admin\n" +
-			"API. Ctrl-C stops it and leaves a valid file.",
+			"API. Ctrl-C stops it and leaves a whole file. A killed recording lacks its last two minutes.",
 		Flags: append(connection,
 			&cli.StringFlag{Name: "for", Usage: "`DURATION` of the recording, such as 10m or 1d", Value: "1h"},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FILE`, gzipped if it ends in .gz; - for standard output", Value: "traffic.jsonl.gz"},
@@ -109,7 +109,15 @@ func createTrace(path string, stdout io.Writer) (out io.Writer, closeOutput func
 		return f, f.Close, err
 	}
 	packed := gzip.NewWriter(f)
-	return packed, func() error { return cmp.Or(packed.Close(), f.Close()) }, nil
+	return flushingPacker{packed}, func() error { return cmp.Or(packed.Close(), f.Close()) }, nil
+}
+
+// flushingPacker puts each write into the file at once, so that a killed recording still opens.
+type flushingPacker struct{ packed *gzip.Writer }
+
+func (p flushingPacker) Write(text []byte) (int, error) {
+	n, err := p.packed.Write(text)
+	return n, cmp.Or(err, p.packed.Flush())
 }
 
 // recorder polls the admin API for all nodes' requests.

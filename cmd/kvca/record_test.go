@@ -180,6 +180,27 @@ func TestRefusedRequestsAreRecorded(t *testing.T) {
 	}
 }
 
+func TestAKilledRecordingOpensWithoutItsLastTwoMinutes(t *testing.T) {
+	for _, name := range []string{"traffic.jsonl", "traffic.jsonl.gz"} {
+		path := filepath.Join(t.TempDir(), name)
+		out, closeOutput, err := createTrace(path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeOutput()
+		w := recording.NewWriter(out, func(string) recording.Fleet { return recording.Fleet{Engines: 1} })
+		for now := time.Second; now <= 200*time.Second; now += time.Second {
+			request := &tap.Request{Model: "m", Began: now, PromptTokens: 100, OutputTokens: 10}
+			if _, err := w.Add(map[string]*tap.Batch{"a": {Now: now, Requests: []*tap.Request{request}}}, now); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if text, errs, code := kvca(t, "", "simulate", "--trace", path); code != 0 || !strings.Contains(text+errs, "80 requests") {
+			t.Errorf("%s: exit code %d, want 80 requests: %s%s", name, code, text, errs)
+		}
+	}
+}
+
 func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	if notes, err := recordUnderLoad(t, fullDisk{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(notes, "recorded") {

@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"bufio"
 	"cmp"
 	"encoding/json"
 	"io"
@@ -25,8 +26,7 @@ type Writer struct {
 	// OnResize, unless it is nil, is called when a model's number of engines changes.
 	OnResize func(model string, from, to int)
 
-	out       *json.Encoder
-	err       error // the first of out
+	out       *bufio.Writer // keeps its first error
 	fleetOf   func(model string) Fleet
 	models    map[string]*model
 	gateway   Fleet                    // the members that the batches tell
@@ -44,6 +44,9 @@ const (
 	maxHeldBytes = 512 << 20
 )
 
+// writeBytes is the most that one write to the file takes.
+const writeBytes = 64 << 10
+
 // model is what a Writer knows of one model.
 type model struct {
 	policy  string
@@ -60,7 +63,7 @@ type fleetChange struct {
 // NewWriter returns a Writer to out. It calls fleetOf for each model that it has seen, at each poll.
 func NewWriter(out io.Writer, fleetOf func(model string) Fleet) *Writer {
 	return &Writer{
-		Cursors: make(map[string]tap.Cursor), out: json.NewEncoder(out), fleetOf: fleetOf,
+		Cursors: make(map[string]tap.Cursor), out: bufio.NewWriterSize(out, writeBytes), fleetOf: fleetOf,
 		models: make(map[string]*model), offsets: make(map[string]time.Duration), gateway: Fleet{WithUnanswered: true},
 	}
 }
@@ -131,12 +134,14 @@ func (w *Writer) hold(r *tap.Request) {
 func (w *Writer) Flush() error { return w.writeUpTo(math.MaxInt64) }
 
 func (w *Writer) writeUpTo(at time.Duration) error {
-	for w.err == nil && len(w.held) > 0 && (w.held[0].Began <= at || w.heldBytes > maxHeldBytes) {
+	for len(w.held) > 0 && (w.held[0].Began <= at || w.heldBytes > maxHeldBytes) {
 		r := w.held[0]
 		w.held[0], w.held, w.heldBytes = nil, w.held[1:], w.heldBytes-r.Size()
-		w.err = w.out.Encode(w.line(r))
+		if err := json.NewEncoder(w.out).Encode(w.line(r)); err != nil {
+			return err
+		}
 	}
-	return w.err
+	return w.out.Flush()
 }
 
 func (w *Writer) line(r *tap.Request) *Line {
