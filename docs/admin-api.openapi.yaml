@@ -291,6 +291,7 @@ paths:
   /v1/unload_lora_adapter: { $ref: "#/components/pathItems/Control" }
   /abort_request: { $ref: "#/components/pathItems/Control" }
   /abort_requests: { $ref: "#/components/pathItems/Control" }
+  /inference/v1/abort_requests: { $ref: "#/components/pathItems/Control" }
   /pause_generation: { $ref: "#/components/pathItems/Control" }
   /continue_generation: { $ref: "#/components/pathItems/Control" }
   /pause: { $ref: "#/components/pathItems/Control" }

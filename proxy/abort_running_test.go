@@ -11,7 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
+	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
+	"kvca/router"
 )
 
 func withBodyID(id, body string) string {
@@ -131,4 +135,52 @@ func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
 			f.Errorf("the engine got the id %q", r.text)
 		}
 	}, with(func(c *rigConfig) { c.Steering.Mode = bodyfilter.SteeringStrip }))
+}
+
+func TestAbortByIDGivesThePartialAnswer(t *testing.T) {
+	longtest.SkipIfShort(t)
+	const limit = `"model":"m","request_id":"ep-17","max_tokens":30000,"ignore_eos":true`
+	prompt := strings.Repeat("word ", 400)
+	completion := `{` + limit + `,"prompt":"` + prompt + `"}`
+	aborts := []struct{ path, body, abortPath, id string }{
+		{chatPath, `{` + limit + `,"messages":[{"role":"user","content":"` + prompt + `"}]}`, "/abort_requests", "chatcmpl-ep-17"},
+		{"/v1/completions", completion, "/abort_requests", "cmpl-ep-17"},
+		{"/v1/completions", completion, "/abort_requests", "cmpl-ep-17-0"},
+		{"/v1/completions", completion, "/abort_requests", "ep-17"},
+		{
+			"/inference/v1/generate", `{"model":"m","request_id":"ep-17","sampling_params":{` + limit + `},"token_ids":[` + strings.Repeat("7,", 900) + `7]}`,
+			"/inference/v1/abort_requests", "generate-tokens-ep-17",
+		},
+	}
+	for name, c := range map[string]struct {
+		protocol  engine.Protocol
+		ids, sent string
+	}{
+		"whole": {engine.NIXLPull, "d0", "plain"}, "pull": {engine.NIXLPull, "p0 d0", "P D"},
+		"push": {engine.NIXLPush, "p0 d0", "P D"}, "mooncake": {engine.Mooncake, "p0 d0", "P D"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newSplitRig(t, c.protocol, c.ids, func(c *rigConfig, _ *router.Config, _ *poolConfig) { withAbortPaths(c) })
+			g.await("the version", func() bool {
+				_, transfer := g.facts("d0").Role()
+				return c.protocol != engine.NIXLPush || !backend.PushesByRequestID(transfer)
+			})
+			for _, a := range aborts {
+				aborted := make(chan struct{})
+				g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+					go func() {
+						defer close(aborted)
+						g.await("the answer to begin", func() bool { return e.(*engine.Server).Live() > 0 })
+						g.expect(200, a.abortPath, `{"request_ids":["`+a.id+`"]}`)
+					}()
+					e.ServeHTTP(w, r)
+				}})
+				text := g.expect(200, a.path, a.body)
+				<-aborted
+				if sent := kinds(g.settle()); !strings.Contains(text, `"finish_reason":"abort"`) || !strings.HasPrefix(sent, c.sent) {
+					t.Errorf("%s aborted as %s: engines got %s, the client %.300s", a.path, a.id, sent, text)
+				}
+			}
+		})
+	}
 }

@@ -13,26 +13,30 @@ import (
 )
 
 func withAbortPaths(c *rigConfig) {
-	c.Paths = []string{"/abort_request", "/abort_requests", "/pause", "/pause_generation"}
+	c.Paths = []string{"/abort_request", "/abort_requests", "/inference/v1/abort_requests", "/pause", "/pause_generation"}
 }
 
 func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
 	longtest.SkipIfShort(t)
 	waiters := []string{`"rid":"one"`, `"request_id":"two"`, `"rid":["three","x"]`}
 	for name, c := range map[string]struct{ target, body, ends string }{
-		"all of SGLang":      {"/abort_request", `{"abort_all":true}`, "yyy"},
-		"a rid":              {"/abort_request", `{"rid":"one"}`, "ynn"},
-		"a batch":            {"/abort_request", `{"rid":"three"}`, "nny"},
-		"nothing":            {"/abort_request", `{}`, "nnn"},
-		"all of vLLM":        {"/abort_requests", `{}`, "yyy"},
-		"ids":                {"/abort_requests", `{"request_ids":["chatcmpl-two","chatcmpl-header-2"]}`, "nyy"},
-		"a malformed body":   {"/abort_requests", `{"request_ids":7}`, "nnn"},
-		"their model":        {"/abort_requests?model=m", `{}`, "yyy"},
-		"another model":      {"/abort_requests?model=small", `{}`, "nnn"},
-		"vLLM's pause":       {"/pause", ``, "yyy"},
-		"a pause that keeps": {"/pause?mode=keep", ``, "nnn"},
-		"SGLang's pause":     {"/pause_generation", `{}`, "yyy"},
-		"a pause in place":   {"/pause_generation", `{"mode":"in_place"}`, "nnn"},
+		"all of SGLang":          {"/abort_request", `{"abort_all":true}`, "yyy"},
+		"a rid":                  {"/abort_request", `{"rid":"one"}`, "ynn"},
+		"a batch":                {"/abort_request", `{"rid":"three"}`, "nny"},
+		"nothing":                {"/abort_request", `{}`, "nnn"},
+		"all of vLLM":            {"/abort_requests", `{}`, "yyy"},
+		"ids":                    {"/abort_requests", `{"request_ids":["chatcmpl-two","chatcmpl-header-2"]}`, "nyy"},
+		"one string":             {"/abort_requests", `{"request_ids":"chatcmpl-two"}`, "nyn"},
+		"a completion's name":    {"/abort_requests", `{"request_ids":["cmpl-two-0"]}`, "nyn"},
+		"the token API":          {"/inference/v1/abort_requests", `{"request_ids":"generate-tokens-two"}`, "nyn"},
+		"no id at the token API": {"/inference/v1/abort_requests", `{"request_ids":[]}`, "nnn"},
+		"a malformed body":       {"/abort_requests", `{"request_ids":7}`, "nnn"},
+		"their model":            {"/abort_requests?model=m", `{}`, "yyy"},
+		"another model":          {"/abort_requests?model=small", `{}`, "nnn"},
+		"vLLM's pause":           {"/pause", ``, "yyy"},
+		"a pause that keeps":     {"/pause?mode=keep", ``, "nnn"},
+		"SGLang's pause":         {"/pause_generation", `{}`, "yyy"},
+		"a pause in place":       {"/pause_generation", `{"mode":"in_place"}`, "nnn"},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {
 			path, _, _ := strings.Cut(c.target, "?")

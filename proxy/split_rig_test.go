@@ -22,7 +22,10 @@ import (
 
 const chatPath = "/v1/chat/completions"
 
-var protocols = map[string]engine.Protocol{"pull": engine.NIXLPull, "push": engine.NIXLPush, "sglang": engine.SGLangRooms, "mooncake": engine.Mooncake}
+var protocols = map[string]engine.Protocol{
+	"pull": engine.NIXLPull, "push": engine.NIXLPush, "push before 0.36": engine.NIXLPushByRequestID,
+	"sglang": engine.SGLangRooms, "mooncake": engine.Mooncake,
+}
 
 // splitRig is a gateway that splits whatever it can, in front of simulated engines that check it.
 // Backends whose ID begins with p prefill, the others decode. One whose ID ends in "ranks" has three.

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"io"
@@ -86,12 +87,13 @@ func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	} {
 		mux.HandleFunc("POST "+path, s.inference(&s.textFaults, h))
 	}
-	mux.HandleFunc("GET /version", s.plain(func(*call) (any, error) { return map[string]string{"version": version}, nil }))
+	mux.HandleFunc("GET /version", s.plain(func(*call) (any, error) { return map[string]string{"version": s.vllmVersion()}, nil }))
 	mux.HandleFunc("GET /load", s.plain(func(*call) (any, error) { return map[string]int{"server_load": s.Live()}, nil }))
 	mux.HandleFunc("GET /metrics", s.metrics)
 	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
 	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) { return map[string]bool{"success": s.clearIfIdle()}, nil }))
 	mux.HandleFunc("POST /abort_requests", s.plain((*call).abort))
+	mux.HandleFunc("POST "+tokenAbortPath, s.plain((*call).abort))
 	mux.HandleFunc("POST "+tokenIDsPath, s.inference(&s.faults, scheduled((*call).generateTokenIDs)))
 	s.addMooncakeRoutes(mux)
 	s.addSleepRoutes(mux)
@@ -244,6 +246,30 @@ func (c *call) checkLength(prompt, maxTokens int) error {
 func (c *call) id(prefix string) string {
 	n := ring.Mix(c.s.ids.Add(1) ^ c.s.cfg.Seed ^ uint64(c.s.born.UnixNano()))
 	return prefix + strconv.FormatUint(n, 16)
+}
+
+// answerID returns the id of an answer. vLLM takes it from X-Request-Id, or else from the body's request_id. It knows the jobs by
+// that id, and those of a completion by the id and their prompt's number.
+func (c *call) answerID(prefix, inBody string, jobs []*job) string {
+	chosen := cmp.Or(c.r.Header.Get("X-Request-Id"), inBody)
+	if chosen == "" || c.s.playsSGLang() || c.s.cfg.LlamaCpp {
+		return c.id(prefix)
+	}
+	for _, j := range jobs {
+		j.name = prefix + chosen
+		if prefix == "cmpl-" {
+			j.name += "-" + strconv.Itoa(j.index)
+		}
+	}
+	return prefix + chosen
+}
+
+// vllmVersion is what /version says: 0.36 where the connector is one of that release.
+func (s *Server) vllmVersion() string {
+	if f := s.cfg.Transfer.Fabric; f != nil && f.cfg.Protocol == NIXLPush {
+		return "0.36.0"
+	}
+	return version
 }
 
 func (c *call) created() int64 { return time.Now().Unix() }

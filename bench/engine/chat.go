@@ -65,7 +65,7 @@ func (c *call) chat() error {
 	if err != nil {
 		return err
 	}
-	reply := chatReply{id: c.id("chatcmpl-"), created: c.created(), model: model, q: &q, jobs: jobs}
+	reply := chatReply{id: c.answerID("chatcmpl-", q.RequestID, jobs), created: c.created(), model: model, q: &q, jobs: jobs}
 	if q.Stream {
 		return reply.stream(c.stream())
 	}

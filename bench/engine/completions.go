@@ -81,7 +81,7 @@ func (c *call) completions() error {
 	if err != nil {
 		return err
 	}
-	reply := completionReply{id: c.id("cmpl-"), created: c.created(), model: model, q: &q, jobs: jobs}
+	reply := completionReply{id: c.answerID("cmpl-", q.RequestID, jobs), created: c.created(), model: model, q: &q, jobs: jobs}
 	if q.Stream {
 		return reply.stream(c.stream())
 	}

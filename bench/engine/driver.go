@@ -46,7 +46,8 @@ type ticket struct {
 	produced, cached   int
 	started, done, bad bool
 	aborted            bool
-	tokensPerWrite     int // at least 1
+	name               string // its job's
+	tokensPerWrite     int    // at least 1
 }
 
 // notify wakes the request's handler.
@@ -183,7 +184,7 @@ func (d *driver) submit(jobs []*job, note chan<- struct{}) []*ticket {
 	for i, j := range jobs {
 		d.lastID++
 		j.req.ID = d.lastID
-		list[i] = &ticket{note: note, tokensPerWrite: max(j.tokensPerWrite, 1)}
+		list[i] = &ticket{note: note, name: j.name, tokensPerWrite: max(j.tokensPerWrite, 1)}
 		d.tickets[j.req.ID] = list[i]
 		if d.core == coreServing {
 			d.engine.Submit(now, j.req)

@@ -15,6 +15,7 @@ import (
 // job is one answer being generated: what was asked for, what will be said, and how far it has come.
 type job struct {
 	index  int
+	name   string // by which an abort finds it; "" for none
 	prompt tokens
 	answer message
 	text   string // answer.Content

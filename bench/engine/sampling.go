@@ -12,6 +12,7 @@ import (
 // sampling is what chat and completions share: what is asked for, apart from the prompt.
 type sampling struct {
 	Model               string         `json:"model"`
+	RequestID           string         `json:"request_id"`
 	MaxTokens           *int           `json:"max_tokens"`
 	MaxCompletionTokens *int           `json:"max_completion_tokens"`
 	Temperature         *float64       `json:"temperature"`

@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"net/http"
 	"slices"
 	"sync/atomic"
@@ -319,39 +320,52 @@ func (c *call) updateWeights() (any, error) {
 
 const finishAbort = "abort"
 
-// abort answers SGLang's POST /abort_request and vLLM's /abort_requests. Requests end with what they have so far, and the finish
-// reason "abort". Only an abort of all requests is simulated.
+// abort answers SGLang's POST /abort_request and vLLM's two paths for aborts. Requests end with what they have so far, and the finish
+// reason "abort". Without ids vLLM aborts all, except at the token API. Of SGLang only an abort of all is simulated.
 func (c *call) abort() (any, error) {
 	var command struct {
-		All bool     `json:"abort_all"`
-		IDs []string `json:"request_ids"`
+		All bool            `json:"abort_all"`
+		IDs json.RawMessage `json:"request_ids"`
 	}
 	if err := c.decode(&command); err != nil {
 		return nil, err
 	}
-	if c.s.playsSGLang() && !command.All || len(command.IDs) > 0 {
-		return nil, badRequest("", "an abort of single requests is not simulated: abort all")
+	names := make([]string, 1)
+	if json.Unmarshal(command.IDs, &names[0]) != nil {
+		_ = json.Unmarshal(command.IDs, &names) // what is no list names nothing
 	}
-	c.s.abortAll()
+	names = slices.DeleteFunc(names, func(name string) bool { return name == "" })
+	switch {
+	case c.s.playsSGLang() && !command.All:
+		return nil, badRequest("", "an abort of single requests is not simulated: abort all")
+	case len(names) == 0 && c.r.URL.Path != tokenAbortPath:
+		c.s.abortAll()
+	default:
+		c.s.abort(func(t *ticket) bool { return slices.Contains(names, t.name) })
+	}
 	return struct{}{}, nil
 }
 
-func (s *Server) abortAll() {
+func (s *Server) abortAll() { s.abort(func(*ticket) bool { return true }) }
+
+func (s *Server) abort(matches func(*ticket) bool) {
 	for _, r := range s.ranks {
-		r.driver.abortAll()
+		r.driver.abort(matches)
 	}
 }
 
-// abortAll ends the requests that wait or run.
-func (d *driver) abortAll() {
+// abort ends the matching requests that wait or run.
+func (d *driver) abort(matches func(*ticket) bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.advance()
 	for id, t := range d.tickets {
-		d.engine.Cancel(id)
-		t.abort()
+		if matches(t) {
+			d.engine.Cancel(id)
+			t.abort()
+			delete(d.tickets, id)
+		}
 	}
-	clear(d.tickets)
 	d.poke()
 }
 

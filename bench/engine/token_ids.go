@@ -8,11 +8,15 @@ import (
 // This file is the simulated vLLM's /inference/v1/generate, which takes and answers token ids. It is a completion in another shape. A
 // `call` is one HTTP request. A `job` is one answer that the simulated engine generates.
 
-const tokenIDsPath = "/inference/v1/generate"
+const (
+	tokenIDsPath   = "/inference/v1/generate"
+	tokenAbortPath = "/inference/v1/abort_requests"
+)
 
 // tokenIDsRequest has its limits of output in Sampling. vLLM ignores those at the top.
 type tokenIDsRequest struct {
 	Model         string          `json:"model"`
+	RequestID     string          `json:"request_id"`
 	TokenIDs      json.RawMessage `json:"token_ids"`
 	Sampling      *sampling       `json:"sampling_params"`
 	Stream        bool            `json:"stream"`
@@ -39,7 +43,7 @@ func (c *call) generateTokenIDs() error {
 	if err != nil {
 		return err
 	}
-	id := c.id("generate-tokens-")
+	id := c.answerID("generate-tokens-", t.RequestID, jobs)
 	if t.Stream {
 		return streamTokenIDs(c.stream(), id, &q, jobs)
 	}

@@ -149,14 +149,15 @@ func (c *call) await(event <-chan struct{}, limit time.Duration) (bool, error) {
 
 // lease is a prompt that a vLLM prefill engine keeps for one decode leg. It does not change once it is in the fabric.
 type lease struct {
-	source    *Server
-	params    json.RawMessage // as given out
-	requestID string          // the prefill leg's X-Request-Id
-	engineID  string          // with Mooncake, of the rank that has the blocks
-	digest    uint64          // of the prompt
-	cached    int             // tokens that the source found in its cache
-	lost      bool            // the transfer is to fail
-	expires   time.Time
+	source     *Server
+	params     json.RawMessage // as given out
+	requestID  string          // the prefill leg's X-Request-Id
+	transferID string          // the prefill leg's
+	engineID   string          // with Mooncake, of the rank that has the blocks
+	digest     uint64          // of the prompt
+	cached     int             // tokens that the source found in its cache
+	lost       bool            // the transfer is to fail
+	expires    time.Time
 }
 
 // leaseFormat is vLLM's kv_transfer_params. A gateway that decodes and encodes them loses a digit of the time, the ".0", the order
@@ -195,7 +196,7 @@ func (f *Fabric) receiveVLLMLeg(c *call, body members) (leg, error) {
 		return f.receiveMooncakeDecode(params.TransferID, raw)
 	case params.RemotePrefill:
 		f.add(&f.stats.DecodeLegs, 1)
-		return f.receiveNIXLDecode(c, params.RequestID, raw)
+		return f.receiveNIXLDecode(c, params.RequestID, params.TransferID, raw)
 	}
 	f.add(&f.stats.PrefillLegs, 1)
 	if fault := prefillBodyFault(c.r.URL.Path, body); fault != "" {
@@ -234,15 +235,17 @@ func prefillBodyFault(path string, body members) string {
 	return ""
 }
 
-func (f *Fabric) receiveNIXLDecode(c *call, id string, params []byte) (leg, error) {
+func (f *Fabric) receiveNIXLDecode(c *call, id, transferID string, params []byte) (leg, error) {
 	const status = http.StatusInternalServerError
 	l, requestID := f.claimLease(id), c.r.Header.Get("X-Request-Id")
 	switch {
 	case l == nil:
 		return nil, f.violation(status, "decode leg: no lease %.80q: the parameters were used before, came late or were made up", id)
-	case !bytes.Equal(params, l.params):
+	case f.cfg.Protocol == NIXLPush && transferID != l.transferID:
+		return nil, f.violation(status, "decode leg: transfer_id is %.80q, and was %.80q on the prefill leg", transferID, l.transferID)
+	case !bytes.Equal(bytes.Replace(params, []byte(`,"transfer_id":`+encode(transferID)), nil, 1), l.params):
 		return nil, f.violation(status, "decode leg: the parameters were changed from %s to %.1000s", l.params, params)
-	case f.cfg.Protocol == NIXLPush && (requestID == "" || requestID != l.requestID):
+	case f.cfg.Protocol == NIXLPushByRequestID && (requestID == "" || requestID != l.requestID):
 		return nil, f.violation(status, "decode leg: X-Request-Id is %.80q, and was %.80q on the prefill leg", requestID, l.requestID)
 	}
 	return vllmDecode{f, l}, nil
@@ -251,7 +254,7 @@ func (f *Fabric) receiveNIXLDecode(c *call, id string, params []byte) (leg, erro
 // grantLease completes l and keeps it for the decode leg.
 func (f *Fabric) grantLease(l *lease, promptTokens int) {
 	mode := "pull"
-	if f.cfg.Protocol == NIXLPush {
+	if f.cfg.Protocol != NIXLPull {
 		mode = "push"
 	}
 	f.mu.Lock()
@@ -294,7 +297,7 @@ func (f *Fabric) expireLeases() {
 type vllmPrefill struct {
 	fabric     *Fabric
 	ignoreEOS  bool
-	transferID string // with Mooncake, which keeps no blocks without one
+	transferID string // NIXLPush and Mooncake keep no blocks without one
 }
 
 func (vllmPrefill) begin(_ *call, j *job) error {
@@ -304,12 +307,13 @@ func (vllmPrefill) begin(_ *call, j *job) error {
 
 func (p vllmPrefill) end(c *call, j *job, err error) {
 	switch {
-	case err != nil, j.bad, c.legFault == failNoParams:
+	case err != nil, j.bad, c.legFault == failNoParams, p.fabric.cfg.Protocol == NIXLPush && p.transferID == "":
 	case c.legFault == failEndToken && !p.ignoreEOS:
 		j.finish = "stop"
 	default:
 		l := &lease{
-			source: c.s, requestID: c.r.Header.Get("X-Request-Id"), digest: j.digest, cached: j.cached, lost: c.legFault == failTransfer,
+			source: c.s, requestID: c.r.Header.Get("X-Request-Id"), transferID: p.transferID,
+			digest: j.digest, cached: j.cached, lost: c.legFault == failTransfer,
 		}
 		if p.fabric.cfg.Protocol != Mooncake {
 			p.fabric.grantLease(l, len(j.prompt))
@@ -480,10 +484,11 @@ type Protocol uint8
 
 // The protocols that a Fabric speaks.
 const (
-	NIXLPull    Protocol = iota // vLLM: the prefill leg's answer has the parameters for the decode leg
-	NIXLPush                    // as NIXLPull, and both legs need the same X-Request-Id
-	SGLangRooms                 // SGLang: both legs have one body, and meet by its bootstrap_room
-	Mooncake                    // vLLM: both legs have one transfer_id, and the decode leg an engine id from the prefill engine's /query
+	NIXLPull            Protocol = iota // vLLM: the prefill leg's answer has the parameters for the decode leg
+	NIXLPush                            // as NIXLPull, and both legs need the same transfer_id, as in vLLM 0.36
+	SGLangRooms                         // SGLang: both legs have one body, and meet by its bootstrap_room
+	Mooncake                            // vLLM: both legs have one transfer_id, and the decode leg an engine id from the prefill engine's /query
+	NIXLPushByRequestID                 // as NIXLPull, and both legs need the same X-Request-Id, as before vLLM 0.36
 )
 
 // FabricConfig describes the network between engines that transfer KV cache.

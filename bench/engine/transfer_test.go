@@ -81,7 +81,7 @@ func (x splitPair) wantStats(want FabricStats) {
 	}
 }
 
-var protocols = map[string]Protocol{"pull": NIXLPull, "push": NIXLPush, "rooms": SGLangRooms}
+var protocols = map[string]Protocol{"pull": NIXLPull, "push": NIXLPushByRequestID, "rooms": SGLangRooms}
 
 func TestDecodeEngineAnswersWithoutComputingThePrompt(t *testing.T) {
 	for name, protocol := range protocols {
@@ -137,7 +137,10 @@ func TestFabricCatchesAFaultyGateway(t *testing.T) {
 		{"another prompt", NIXLPull, func(x splitPair) *timed { return x.split(`,"prompt":"other"`) }},
 		{"cache salt", NIXLPull, func(x splitPair) *timed { return x.split(`,"cache_salt":"other"`) }},
 		{"changed", NIXLPull, func(x splitPair) *timed { return x.send(x.d, strings.Replace(x.prefill(""), "20.0", "20", 1)) }},
-		{"X-Request-Id", NIXLPush, func(x splitPair) *timed { return sendLeg(x.t.Context(), x.d, "two", x.prefill("")) }},
+		{"transfer_id", NIXLPush, func(x splitPair) *timed {
+			return x.send(x.d, x.prefill(`,"kv_transfer_params":{"do_remote_decode":true,"transfer_id":"one"}`))
+		}},
+		{"X-Request-Id", NIXLPushByRequestID, func(x splitPair) *timed { return sendLeg(x.t.Context(), x.d, "two", x.prefill("")) }},
 		{"without bootstrap room", SGLangRooms, func(x splitPair) *timed { return x.send(x.d, "") }},
 		{"no integer", SGLangRooms, func(x splitPair) *timed { return x.send(x.d, inRoom+`,"bootstrap_room":9.2e18`) }},
 		{"not at p:1", SGLangRooms, func(x splitPair) *timed { return x.send(x.p, inRoom+`,"bootstrap_port":1`) }},

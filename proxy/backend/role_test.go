@@ -35,8 +35,10 @@ func TestOnlyVLLMsOfOneVersionArePaired(t *testing.T) {
 			})
 		}
 		time.Sleep(2 * noMetricsRetry)
-		if f.engines["a"].asked("/version") > 1 || f.MayHaveRoles() {
-			t.Error("a fleet without roles is asked for its versions more than once")
+		asked := f.engines["a"].asked("/version")
+		time.Sleep(2 * modelsInterval)
+		if f.engines["a"].asked("/version") > asked || f.MayHaveRoles() {
+			t.Error("a fleet without roles is asked for its versions again and again")
 		}
 		if err := f.Change(Config{ID: "a", URL: "http://a:80", Role: "prefill"}); err != nil {
 			t.Fatal(err)

@@ -2,6 +2,7 @@ package kvtransfer
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"reflect"
@@ -47,8 +48,8 @@ func TestWhichRequestsCanBeSplit(t *testing.T) {
 }
 
 func TestThePrefillLegAsksForOneToken(t *testing.T) {
-	got, err := PrefillBody(chatPath, []byte(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
-	want := `{"seed":1.50,"kv_transfer_params":` + keepBlocks + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
+	got, err := NIXL{ID: "x"}.PrefillBody(chatPath, []byte(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
+	want := `{"seed":1.50,"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
 	if string(got) != want {
 		t.Errorf("got %s, %v", got, err)
 	}
@@ -76,8 +77,8 @@ func TestObstacleNamesThePathOrTheMember(t *testing.T) {
 }
 
 func TestPrefillLegOfTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
-	got, err := PrefillBody(tokensPath, []byte(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
-	want := `{"token_ids":[1],"kv_transfer_params":` + keepBlocks + `,"stream":false,"sampling_params":{"top_p":0.50,"max_tokens":1,"ignore_eos":true}}`
+	got, err := NIXL{ID: "x"}.PrefillBody(tokensPath, []byte(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
+	want := `{"token_ids":[1],"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"sampling_params":{"top_p":0.50,"max_tokens":1,"ignore_eos":true}}`
 	if string(got) != want {
 		t.Errorf("got %s, %v", got, err)
 	}
@@ -107,7 +108,7 @@ const someParams = `{"do_remote_prefill":true, "remote_request_id":"r","remote_e
 
 func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 	answer := `{"id":1,"kv_transfer_params":` + someParams + `}`
-	p, err := ReadParams([]byte(answer))
+	p, err := (NIXL{}).Params(chatPath, []byte(answer))
 	if got, _ := p.DecodeBody([]byte(`{"kv_transfer_params":null,"id":1}`)); string(got) != answer {
 		t.Errorf("got %s, %v", got, err)
 	}
@@ -116,7 +117,7 @@ func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 		wrong = append(wrong, strings.Replace(answer, name, "other", 1))
 	}
 	for _, text := range wrong {
-		if _, err := ReadParams([]byte(text)); err == nil {
+		if _, err := (NIXL{}).Params(chatPath, []byte(text)); err == nil {
 			t.Errorf("accepted %s", text)
 		}
 	}

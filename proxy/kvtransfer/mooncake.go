@@ -34,7 +34,7 @@ func (p mooncakeParams) encode() string {
 	return string(text)
 }
 
-// PrefillBody is the package's PrefillBody for this transfer.
+// PrefillBody implements Connector.
 func (m Mooncake) PrefillBody(path string, body []byte) ([]byte, error) {
 	return prefillBody(path, body, mooncakeParams{Decode: true, ID: m.ID}.encode())
 }

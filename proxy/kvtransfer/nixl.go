@@ -14,17 +14,31 @@ import (
 
 const paramsField = "kv_transfer_params"
 
-// keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions want all six members.
-const keepBlocks = `{"do_remote_decode":true,"do_remote_prefill":false,"remote_engine_id":null,"remote_block_ids":null,"remote_host":null,"remote_port":null}`
+// keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions want the first six members.
+const keepBlocks = `{"do_remote_decode":true,"do_remote_prefill":false,"remote_engine_id":null,"remote_block_ids":null,"remote_host":null,"remote_port":null,"transfer_id":%q}`
+
+// Connector makes the legs of one transfer between vLLM engines.
+type Connector interface {
+	// PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
+	// That token must end the answer by its length, or some versions keep no blocks.
+	PrefillBody(path string, body []byte) ([]byte, error)
+	// Params returns the decode leg's parameters, given the answer to the prefill leg.
+	Params(path string, answer []byte) (Params, error)
+}
+
+// NIXL is one transfer by vLLM's NixlConnector or NixlPushConnector.
+type NIXL struct {
+	// ID pairs the legs of a push since vLLM 0.36. No other transfer may have it. It is printable ASCII.
+	ID string
+}
 
 func literal(name, value string) bodyfilter.Member {
 	return bodyfilter.Member{Name: name, Value: value, Raw: true}
 }
 
-// PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
-// That token must end the answer by its length, or some versions keep no blocks.
-func PrefillBody(path string, body []byte) ([]byte, error) {
-	return prefillBody(path, body, keepBlocks)
+// PrefillBody implements Connector.
+func (n NIXL) PrefillBody(path string, body []byte) ([]byte, error) {
+	return prefillBody(path, body, fmt.Sprintf(keepBlocks, n.ID))
 }
 
 // earlyEnds are the members that could end an answer before its limit, or that contradict a limit of one token.
@@ -33,7 +47,7 @@ var earlyEnds = []string{"min_tokens", "stop", "stop_token_ids", "stop_sequences
 // oneToken asks for an answer of one token, whatever that token is.
 var oneToken = []bodyfilter.Member{literal("max_tokens", "1"), literal("ignore_eos", "true")}
 
-// prefillBody is PrefillBody with params as its kv_transfer_params.
+// prefillBody is Connector.PrefillBody with params as its kv_transfer_params.
 func prefillBody(path string, body []byte, params string) ([]byte, error) {
 	rules := bodyfilter.Rules{
 		Strip: append([]string{"stream_options"}, earlyEnds...),
@@ -83,9 +97,9 @@ type Params struct {
 	text        string // as the engine wrote them
 }
 
-// ReadParams finds the parameters in the answer to a prefill leg. It fails unless they have all that
+// Params finds the parameters in the answer to a prefill leg. It fails unless they have all that
 // a decode engine needs: incomplete ones can stop it.
-func ReadParams(answer []byte) (Params, error) {
+func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 	found, err := bodyfilter.Find(answer, paramsField)
 	if err != nil || len(found) != 1 || found[0][0] != '{' {
 		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector, or set kv_transfer: mooncake if it has MooncakeConnector")
@@ -107,12 +121,17 @@ func ReadParams(answer []byte) (Params, error) {
 	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || len(p.Blocks) == 0 && p.Mode != "push" {
 		return Params{}, errors.New("kv_transfer_params are incomplete: want do_remote_prefill, and the remote request, engine, host, port and blocks")
 	}
-	return Params{Host: p.Host, Push: p.Mode == "push", MayReadLate: p.Mode != "push" && p.Expiry == nil, text: string(found[0])}, nil
+	if p.Mode != "push" {
+		return Params{Host: p.Host, MayReadLate: p.Expiry == nil, text: string(found[0])}, nil
+	}
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "transfer_id", Value: n.ID}}} // the answer does not repeat it
+	text, _, err := rules.Apply(found[0])
+	return Params{Host: p.Host, Push: true, text: string(text)}, err
 }
 
 // HasRoutedExperts reports whether the answer to a prefill leg has the experts of its prompt, as under --enable-return-routed-experts.
 func HasRoutedExperts(answer []byte) (has bool) {
-	choices, _ := bodyfilter.Find(answer, "choices") // ReadParams reports a malformed answer
+	choices, _ := bodyfilter.Find(answer, "choices") // Connector.Params reports a malformed answer
 	for _, list := range choices {
 		bodyfilter.EachElement(list, func(choice []byte) bool {
 			experts, _ := bodyfilter.Find(choice, "routed_experts")
@@ -140,7 +159,7 @@ func NamesResponse(path string, body []byte) bool {
 	return path == responsesPath && !allAre(body, []string{"request_id"})
 }
 
-// WithResponseID gives a request of the Responses API an id, unless it has one. A push pairs the legs
+// WithResponseID gives a request of the Responses API an id, unless it has one. Before vLLM 0.36 a push pairs the legs
 // by their id, and this API ignores X-Request-Id.
 func WithResponseID(path string, body []byte, unique string) ([]byte, error) {
 	if path != responsesPath || NamesResponse(path, body) {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/json"
 	"net/url"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +13,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/state/session"
 )
 
@@ -42,14 +45,58 @@ func sglangAbort(_ url.Values, body []byte) Abort {
 	return Abort{All: command.All, Requests: keysOf([]string{command.ID})}
 }
 
+// vllmAbort reads /abort_requests, where no id means all requests.
 func vllmAbort(_ url.Values, body []byte) Abort {
-	var command struct {
+	ids, ok := vllmAbortIDs(body)
+	return Abort{All: ok && len(ids) == 0, Requests: keysOf(ids)}
+}
+
+// tokenAPIAbort reads /inference/v1/abort_requests, which ends only the requests that it names.
+func tokenAPIAbort(_ url.Values, body []byte) Abort {
+	ids, _ := vllmAbortIDs(body)
+	return Abort{Requests: keysOf(ids)}
+}
+
+// vllmAbortIDs returns a body's request_ids, which are a list or one string. ok is false for a malformed body.
+func vllmAbortIDs(body []byte) (ids []string, ok bool) {
+	var one struct {
+		ID string `json:"request_ids"`
+	}
+	if json.Unmarshal(body, &one) == nil {
+		return slices.DeleteFunc([]string{one.ID}, func(id string) bool { return id == "" }), true
+	}
+	var list struct {
 		IDs []string `json:"request_ids"`
 	}
-	if json.Unmarshal(body, &command) != nil {
-		return Abort{}
+	if json.Unmarshal(body, &list) != nil {
+		return nil, false
 	}
-	return Abort{All: len(command.IDs) == 0, Requests: keysOf(command.IDs)}
+	return list.IDs, true
+}
+
+// withVLLMNames adds to an abort the names by which vLLM knows its requests. The engine then ends each request that the gateway would
+// end, and its client gets the partial answer.
+func withVLLMNames(body []byte) []byte {
+	ids, _ := vllmAbortIDs(body)
+	names := slices.Clone(ids)
+	for _, id := range ids[:min(len(ids), maxAborted)] {
+		switch {
+		case id == "", strings.HasPrefix(id, chatPrefix), strings.HasPrefix(id, tokensPrefix):
+		case strings.HasPrefix(id, completionPrefix):
+			names = append(names, id+firstPromptSuffix)
+		default:
+			names = append(names, chatPrefix+id, tokensPrefix+id, completionPrefix+id+firstPromptSuffix)
+		}
+	}
+	if len(names) == len(ids) {
+		return body
+	}
+	list, _ := json.Marshal(names) // strings: can't fail
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "request_ids", Value: string(list), Raw: true}}}
+	if edited, _, err := rules.Apply(body); err == nil {
+		return edited
+	}
+	return body
 }
 
 // abortMode is the default of both engines' pauses.
@@ -74,16 +121,20 @@ func keysOf(ids []string) (keys []session.Key) {
 	return keys
 }
 
-// idPrefixes are what vLLM puts before the id that a request brings.
-var idPrefixes = []string{"", "chatcmpl-", "cmpl-", "generate-tokens-"}
+// vLLM puts a prefix before the id that a request brings, and so does its answer. It knows a completion by that and its prompt's number:
+// the request ep-17 is cmpl-ep-17-0.
+const (
+	chatPrefix        = "chatcmpl-"
+	tokensPrefix      = "generate-tokens-"
+	completionPrefix  = "cmpl-"
+	firstPromptSuffix = "-0"
+)
 
 // requestKeys returns the keys under which an abort may name a request with these ids.
 func requestKeys(ids []string) (keys []session.Key) {
 	for _, id := range ids {
-		for _, prefix := range idPrefixes {
-			if id != "" {
-				keys = append(keys, session.NameKey(prefix+id))
-			}
+		if id != "" {
+			keys = append(keys, keysOf([]string{id, chatPrefix + id, tokensPrefix + id, completionPrefix + id, completionPrefix + id + firstPromptSuffix})...)
 		}
 	}
 	return keys

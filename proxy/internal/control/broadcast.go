@@ -71,6 +71,10 @@ type Result struct {
 func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (results []Result, news News) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	if r.EngineBody != nil {
+		r = new(*r)
+		r.Body = r.EngineBody(r.Body)
+	}
 	arguments, cache := r.arguments(), KeepsCache
 	if r.ReadCacheEffect != nil {
 		cache = r.ReadCacheEffect(arguments)

@@ -42,6 +42,8 @@ type Command struct {
 	Otherwise string
 	// ReadAbort returns which requests the command ends, without its model. It is nil if it never ends any.
 	ReadAbort func(query url.Values, body []byte) Abort
+	// EngineBody returns the body that engines get. It is nil if they get the caller's.
+	EngineBody func(body []byte) []byte
 }
 
 // NamesAdapter reports whether the body's lora_name is an adapter to load or unload.
@@ -85,12 +87,13 @@ var Commands = map[string]Command{
 	"/v1/load_lora_adapter":           {ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter},
 	"/v1/unload_lora_adapter":         {ChangesModels: true, NeedsModel: true, Adapter: UnloadsAdapter},
 
-	"/abort_request":       {ReadAbort: sglangAbort},
-	"/abort_requests":      {ReadAbort: vllmAbort},
-	"/pause_generation":    {ReadAbort: sglangPause, Effect: backend.Pauses},
-	"/continue_generation": {Effect: backend.Resumes},
-	"/pause":               {ReadCacheEffect: vllmPauseCacheEffect, ReadAbort: vllmPause, Effect: backend.Pauses},
-	"/resume":              {Effect: backend.Resumes},
+	"/abort_request":               {ReadAbort: sglangAbort},
+	"/abort_requests":              {ReadAbort: vllmAbort, EngineBody: withVLLMNames},
+	"/inference/v1/abort_requests": {ReadAbort: tokenAPIAbort, EngineBody: withVLLMNames},
+	"/pause_generation":            {ReadAbort: sglangPause, Effect: backend.Pauses},
+	"/continue_generation":         {Effect: backend.Resumes},
+	"/pause":                       {ReadCacheEffect: vllmPauseCacheEffect, ReadAbort: vllmPause, Effect: backend.Pauses},
+	"/resume":                      {Effect: backend.Resumes},
 
 	"/release_kv_cache_memory":   {ReadCacheEffect: vllmReleaseCacheEffect, Effect: backend.Occupies},
 	"/release_memory_occupation": {ReadCacheEffect: sglangReleaseCacheEffect, Effect: backend.Occupies},

@@ -328,6 +328,11 @@ func readVLLMConnector(s *scraper, name []byte) {
 	}
 }
 
+// NIXLTakesTransferID reports whether the NixlPushConnector of a version pairs legs by transfer_id. An unknown version counts as old.
+func NIXLTakesTransferID(vllmVersion string) bool {
+	return !parseVersion(vllmVersion).isBefore(version{0, 36})
+}
+
 // readVLLMProperties reads what follows from the engine's version.
 func readVLLMProperties(get Getter, _ []ModelCard) (Properties, error) {
 	text, err := ReadVersion(get)

@@ -280,7 +280,7 @@ func newSplitter(splits *split.Service, t *Try) *split.Splitter {
 	c, e := t.Call, t.Call.Client.Endpoint
 	return splits.New(c.Client.Request.Context(), split.Request{
 		ID: c.Client.ID, Path: e.Path, Target: t.Prompt.Target(), API: e.API(), Stream: t.Prompt.Parsed.Stream, Origin: t.Prompt.Origin(),
-		Lease: c.Config.KVLease, Attempts: c.Config.Attempts,
+		Lease: c.Config.KVLease, Attempts: c.Config.Attempts, NamedID: t.namedID,
 		Routing: t.Reservation.Routing, Record: &c.Record.Record, Query: t.Reservation.Query, Span: c.Span,
 	})
 }
@@ -430,20 +430,12 @@ func (t *Try) attemptHeader(b *backend.Backend) http.Header {
 // attemptID is the X-Request-Id of the next attempt, "" for none. vLLM takes that header for its own id of the
 // request, and else the body's request_id. Two alike at once could end its engine, so an attempt has an id of its own. It
 // begins with the request's id, so that the engine's logs can be searched for that.
-//
-// An id by which the client will abort the request stays: that of a trusted client, and one in the body that no other
-// request of this node has, unless its client may not steer engines.
 func (t *Try) attemptID(b *backend.Backend) string {
-	c, inBody := &t.Call.Client, t.Prompt.Parsed.RequestID
-	if c.Endpoint.CBR == cbr.Responses { // there it names the response, and the header does not replace it
-		inBody = ""
+	if id, isNamed := t.namedID(); isNamed {
+		return id
 	}
-	switch {
-	case c.OwnID && t.Call.Caller.Trusted:
-		return c.ID
-	case inBody != "" && !c.OwnID && (t.Call.Caller.Trusted || !t.Call.Caller.IsRestricted(t.Call.Config) && t.Call.ClaimBodyID(inBody)):
-		return ""
-	case inBody == "" && (t.past.SendsBare() || !b.TakesID()):
+	c, inBody := &t.Call.Client, t.bodyID()
+	if inBody == "" && (t.past.SendsBare() || !b.TakesID()) {
 		return ""
 	}
 	t.hasID = inBody == ""
@@ -452,6 +444,24 @@ func (t *Try) attemptID(b *backend.Backend) string {
 	}
 	var digits [13]byte
 	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36)) // no secret
+}
+
+// namedID is attemptID for an id by which the client will abort the request, and which therefore stays: that of a trusted client, and one
+// in the body that no other request of this node has, unless its client may not steer engines.
+func (t *Try) namedID() (id string, isNamed bool) {
+	c, inBody := t.Call, t.bodyID()
+	if c.Client.OwnID {
+		return c.Client.ID, c.Caller.Trusted
+	}
+	return "", inBody != "" && (c.Caller.Trusted || !c.Caller.IsRestricted(c.Config) && c.ClaimBodyID(inBody))
+}
+
+// bodyID returns the body's request_id, if X-Request-Id would replace it. At the Responses API it names the response instead.
+func (t *Try) bodyID() string {
+	if t.Call.Client.Endpoint.CBR == cbr.Responses {
+		return ""
+	}
+	return t.Prompt.Parsed.RequestID
 }
 
 // WithWork returns the context of an attempt, by which its backend tells whether it makes progress. A

@@ -20,8 +20,8 @@ var (
 	errPrefillRemoved = errors.New("the prefill engine was removed")
 )
 
-// newMooncakePrefill returns the prefill leg, or sets badBody or noEngineID and returns nil. No other transfer has the text unique.
-func (p *vllmPair) newMooncakePrefill(ctx context.Context, unique string) *leg {
+// newMooncakePrefill returns the prefill leg, or sets badBody or noEngineID and returns nil.
+func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *leg {
 	s, out := p.splitter, p.out
 	b := s.service.pool.Of(s.ticket.Prefill.Backend)
 	if b == nil {
@@ -40,8 +40,8 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, unique string) *leg {
 		}
 		out.Header = rank.WithHeader(out.Header, b.RankNumber(chosen))
 	}
-	p.mooncake = &kvtransfer.Mooncake{ID: "xfer-" + unique, BootstrapURL: server.URL, EngineID: server.EngineIDs[chosen.Local]}
-	if out.Body, p.badBody = p.mooncake.PrefillBody(s.request.Path, out.Body); p.badBody != nil {
+	p.connector = kvtransfer.Mooncake{ID: transferID, BootstrapURL: server.URL, EngineID: server.EngineIDs[chosen.Local]}
+	if out.Body, p.badBody = p.connector.PrefillBody(s.request.Path, out.Body); p.badBody != nil {
 		return nil
 	}
 	s.request.Query.SetBackend(b)

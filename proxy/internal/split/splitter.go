@@ -122,13 +122,16 @@ type leg struct {
 	endSpan func(status int, failure string) // of a prefill leg, nil without traces
 }
 
-// newLeg prepares the leg of a ticket, and begins its span. id is the X-Request-Id of both legs.
+// newLeg prepares the leg of a ticket, and begins its span. id is its X-Request-Id, "" for none.
 func (s *Splitter) newLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
 	l := &leg{
 		Request: attempt.Request{Header: maps.Clone(out.Header), Body: out.Body}, ticket: ticket, backend: s.service.pool.Of(ticket.Backend),
 		api: s.request.API, target: s.request.Target, origin: s.request.Origin,
 	}
-	l.Header["X-Request-Id"] = []string{id}
+	delete(l.Header, "X-Request-Id")
+	if id != "" {
+		l.Header["X-Request-Id"] = []string{id}
+	}
 	switch {
 	case s.request.Span == nil:
 	case ticket == s.ticket:
@@ -336,6 +339,9 @@ type Request struct {
 	// Lease is vLLM's kv_lease_duration, and Attempts the most that a request may make.
 	Lease    time.Duration
 	Attempts int
+
+	// NamedID returns the X-Request-Id that lets an engine know the request by the id that its client chose, if it chose one.
+	NamedID func() (id string, isNamed bool)
 
 	// Routing is the request as the router gets it.
 	Routing *router.Request

@@ -27,7 +27,7 @@ import (
 // transfer is a prompt whose blocks a vLLM prefill engine holds for one decode leg.
 type transfer struct {
 	attempt.Request                  // the decode leg, with the parameters
-	id              string           // X-Request-Id of both legs
+	id              string           // the X-Request-Id of the decode leg, "" for none
 	prefill         *backend.Backend // holds the blocks
 	group           router.Transfer  // of the engines that can fetch it
 	deadline        time.Time        // by which a decode engine must have the leg
@@ -58,7 +58,7 @@ type vllmPair struct {
 	result  prefillResult
 	badBody error // why the body gives no prefill leg
 
-	mooncake   *kvtransfer.Mooncake // nil with NIXL
+	connector  kvtransfer.Connector // set with the prefill leg
 	noEngineID error                // why Mooncake has no prefill leg
 
 	decoding  context.Context // of the decode leg
@@ -83,9 +83,9 @@ func (p *vllmPair) Prefill(ctx context.Context) {
 		return
 	}
 	if s.protocol == backend.TransferMooncake {
-		p.prefill = p.newMooncakePrefill(limited, unique)
+		p.prefill = p.newMooncakePrefill(limited, "xfer-"+unique)
 	} else {
-		p.prefill = p.newNIXLPrefill()
+		p.prefill = p.newNIXLPrefill("xfer-" + unique)
 	}
 	if p.prefill == nil {
 		return
@@ -96,20 +96,13 @@ func (p *vllmPair) Prefill(ctx context.Context) {
 }
 
 // newNIXLPrefill returns the prefill leg, or sets badBody and returns nil.
-func (p *vllmPair) newNIXLPrefill() *leg {
+func (p *vllmPair) newNIXLPrefill(transferID string) *leg {
 	s, out := p.splitter, attempt.Request{Header: p.out.Header}
-	if out.Body, p.badBody = kvtransfer.PrefillBody(s.request.Path, p.out.Body); p.badBody != nil {
+	p.connector = kvtransfer.NIXL{ID: transferID}
+	if out.Body, p.badBody = p.connector.PrefillBody(s.request.Path, p.out.Body); p.badBody != nil {
 		return nil
 	}
 	return s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
-}
-
-// params returns the decode leg's parameters, after a prefill leg that has succeeded.
-func (p *vllmPair) params() (kvtransfer.Params, error) {
-	if p.mooncake != nil {
-		return p.mooncake.Params(p.splitter.request.Path, p.result.text)
-	}
-	return kvtransfer.ReadParams(p.result.text)
 }
 
 // sendWholeWithoutParams gives up a split for which the prefill engine has not given what a decode leg needs.
@@ -149,7 +142,7 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 			return attempt.SendWhole(), false
 		}
 	}
-	params, err := p.params()
+	params, err := p.connector.Params(s.request.Path, p.result.text)
 	if err == nil {
 		t.Body, err = params.DecodeBody(p.out.Body)
 	}
@@ -162,6 +155,9 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	t.push = params.Push
 	t.mayReadLate = params.MayReadLate
 	t.generation = t.prefill.Generation()
+	if id, isNamed := s.request.NamedID(); isNamed && !(t.push && backend.PushesByRequestID(t.group)) {
+		t.id = id // the client may abort the request by it
+	}
 	s.checkSideChannel(params.Host, t.prefill)
 	return attempt.Recovery{}, true
 }
