@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"fmt"
 	"log/slog"
 	"net/http"
 	"time"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/listen"
 )
 
@@ -13,10 +15,10 @@ import (
 // shuts it down.
 func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 	s := &http.Server{
-		Handler:           h,
+		Handler:           limitHeaders(h),
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
+		MaxHeaderBytes:    maxReadHeaderBytes,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, SendPingTimeout: 30 * time.Second, WriteByteTimeout: writeIdle},
 		// What net/http has to say is about clients that misbehave.
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
@@ -25,13 +27,33 @@ func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 	return s
 }
 
+// limitHeaders refuses a request with more than maxHeaderBytes.
+func limitHeaders(next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		size := len(r.RequestURI)
+		for name, values := range r.Header {
+			for _, value := range values {
+				size += len(name) + len(value) + len(": \r\n")
+			}
+		}
+		if size > maxHeaderBytes {
+			apierror.WriteAdmin(w, http.StatusRequestHeaderFieldsTooLarge, "headers_too_large",
+				fmt.Sprintf("The request's address and headers exceed %d bytes, the limit of this gateway.", maxHeaderBytes))
+			return
+		}
+		next.ServeHTTP(w, r)
+	}
+}
+
 // Bounds on a client's connection. There is none on the whole of an answer,
 // since a stream may last for an hour; Config.WriteIdle bounds each write.
 const (
 	headerTimeout  = listen.HeaderTimeout
 	idleTimeout    = listen.IdleTimeout
-	maxHeaderBytes = 64 << 10
-	maxStreams     = 1000 // of one HTTP/2 connection
+	maxHeaderBytes = 64 << 10 // of the target and the headers, as HTTP/1 writes them
+	// maxReadHeaderBytes is where net/http stops reading. Its refusal names no limit.
+	maxReadHeaderBytes = 2 * maxHeaderBytes
+	maxStreams         = 1000 // of one HTTP/2 connection
 	// writeIdle is how long a client of HTTP/2 may take nothing at all from its
 	// connection. A stream's own deadline frees the stream only, and a client that
 	// sends something now and then is never pinged.

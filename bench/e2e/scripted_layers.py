@@ -27,7 +27,13 @@ def layer_config(kind: str, config: Any) -> Any:
             dtypes=(torch.uint8,),
             block_size=block_tokens,
         )
-        return managers.MambaManager.layer_config(state, enable_prefix_caching=True)
+        # As Qwen3.5 on a GPU, whose kernel writes checkpoints within a prefill.
+        return managers.MambaManager.layer_config(
+            state,
+            enable_prefix_caching=True,
+            num_prefill_checkpoint_blocks=1,
+            prefill_checkpoint_alignment=64,
+        )
     if kind == "sliding_attention":
         window = config.model_config.hf_text_config.sliding_window
         return managers.SlidingWindowManager.layer_config(

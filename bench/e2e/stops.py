@@ -171,7 +171,10 @@ ABORTS: dict[str, Callable[[Fleet], str]] = {
     for title, check in (
         ("/abort_requests", partial(check_abort_of_all, path="/abort_requests")),
         ("/pause", partial(check_abort_of_all, path="/pause")),
-        ("/abort_requests by the body's request_id", partial(check_abort_by_id)),
+        *(
+            (f"{path} by the body's request_id", partial(check_abort_by_id, path=path))
+            for path in ("/abort_requests", "/inference/v1/abort_requests")
+        ),
     )
     for through in (True, False)
 }

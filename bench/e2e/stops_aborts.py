@@ -68,14 +68,14 @@ def check_abort_of_all(fleet: Fleet, path: str, through_gateway: bool) -> str:
     return f"{figure} ended with the engine's text; 0 started again"
 
 
-def engine_id(request: Request) -> str:
-    """Returns the name by which vLLM knows a request with a request_id in its body."""
+def abort_id(request: Request, through_gateway: bool) -> str:
+    """Returns the id of the answer to a request with a request_id in its body. vLLM itself wants a completion's prompt number too."""
     if request.kind.api == "chat":
         return f"chatcmpl-{request.request_id}"
-    return f"cmpl-{request.request_id}-0"
+    return f"cmpl-{request.request_id}" + ("" if through_gateway else "-0")
 
 
-def check_abort_by_id(fleet: Fleet, through_gateway: bool) -> str:
+def check_abort_by_id(fleet: Fleet, path: str, through_gateway: bool) -> str:
     """Aborts half of a trusted client's requests by the ids in their bodies. Messages have no such member."""
     prompt = fleet.endless_prompt()
     clients = Clients(f"http://{fleet.trusted}")
@@ -86,8 +86,8 @@ def check_abort_by_id(fleet: Fleet, through_gateway: bool) -> str:
     fleet.await_begun(named + others)
     fleet.use_spare(True)
 
-    body = {"request_ids": [engine_id(request) for request in named]}
-    post(command_url(fleet, through_gateway) + "/abort_requests", body)
+    body = {"request_ids": [abort_id(request, through_gateway) for request in named]}
+    post(command_url(fleet, through_gateway) + path, body)
     await_aborted(named)
     want(all(r.is_alive() for r in others), "a request that was not named has ended")
     fleet.finish_answers(prompt)

@@ -34,8 +34,8 @@ func (g *groupBlocks) end() int {
 	return g.positions[len(g.positions)-1] + 1
 }
 
-// liveStates is how many states a request needs in each linear group: a step reads one, and may write another.
-const liveStates = 2
+// liveStates is how many states a request needs in each linear group: a step reads one, writes another, and may write a checkpoint on its way.
+const liveStates = 3
 
 // reservedBlocks is the most that a request of so many tokens holds in all further groups, with so many steps under way.
 func (c Checkpoints) reservedBlocks(p Profile, tokens, steps int) int {

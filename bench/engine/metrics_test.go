@@ -54,7 +54,7 @@ func TestCacheConfigTellsTheLayout(t *testing.T) {
 	p := Profile{BlockTokens: 544, KVTokens: 300 * 544}
 	for want, cfg := range map[string]ServerConfig{
 		`kv_cache_size_tokens="None",num_gpu_blocks="1"`:       {NoKVCache: true},
-		`"159196",mamba_block_size="544",num_gpu_blocks="300"`: {Profile: p, Checkpoints: Checkpoints{Groups: 3, Blocks: 1}},
+		`"157286",mamba_block_size="544",num_gpu_blocks="300"`: {Profile: p, Checkpoints: Checkpoints{Groups: 3, Blocks: 1}},
 		`"95672",mamba_block_size="None",num_gpu_blocks="300"`: {Profile: p, Checkpoints: Checkpoints{Groups: 5, Blocks: 2}},
 	} {
 		if page := get(started(t, cfg), "/metrics").Body.String(); !strings.Contains(page, want) {

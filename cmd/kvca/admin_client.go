@@ -20,6 +20,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
+	"kvca/state/printable"
 )
 
 // adminClient is a client of a node's admin API. It rereads its token and CA files for each call.
@@ -70,10 +71,10 @@ func (a adminClient) call(ctx context.Context, method, path string, body io.Read
 		return nil, fmt.Errorf("read the node's answer: %w", err)
 	}
 	if answer.StatusCode == http.StatusUnauthorized {
-		return nil, fmt.Errorf("the node answered %s: %s Want --token-file FILE, or KVCA_TOKEN_FILE", printable(answer.Status), messageOf(text))
+		return nil, fmt.Errorf("the node answered %s: %s Want --token-file FILE, or KVCA_TOKEN_FILE", printable.Line(answer.Status), messageOf(text))
 	}
 	if answer.StatusCode/100 != 2 {
-		return nil, fmt.Errorf("the node answered %s: %s", printable(answer.Status), messageOf(text))
+		return nil, fmt.Errorf("the node answered %s: %s", printable.Line(answer.Status), messageOf(text))
 	}
 	return text, nil
 }
@@ -140,7 +141,7 @@ func (a adminClient) tls() (*tls.Config, error) {
 func messageOf(text []byte) string {
 	var e struct{ Error struct{ Message string } }
 	if json.Unmarshal(text, &e) == nil && e.Error.Message != "" {
-		return printable(e.Error.Message)
+		return printable.Line(e.Error.Message)
 	}
-	return printable(strings.TrimSpace(string(text[:min(len(text), 500)])))
+	return printable.Line(strings.TrimSpace(string(text[:min(len(text), 500)])))
 }

@@ -21,6 +21,7 @@ import (
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 	"kvca/proxy/timing"
+	"kvca/state/printable"
 )
 
 func backendCommand() *cli.Command {
@@ -281,9 +282,9 @@ func notIdle(_ *proxy.Status, b *proxy.BackendStatus) string {
 func notServingHere(b *proxy.BackendStatus) string {
 	switch {
 	case b.Health != "healthy" && b.Reason != "":
-		return fmt.Sprintf("is %s (%s)", printable(b.Health), printable(b.Reason))
+		return fmt.Sprintf("is %s (%s)", printable.Line(b.Health), printable.Line(b.Reason))
 	case b.Health != "healthy":
-		return "is " + printable(b.Health)
+		return "is " + printable.Line(b.Health)
 	case len(b.Models) == 0:
 		return "lists no models"
 	}
@@ -299,7 +300,7 @@ func notServing(_ *proxy.Status, b *proxy.BackendStatus) string {
 func notServingEverywhere(s *proxy.Status, b *proxy.BackendStatus) string {
 	for _, m := range s.Members {
 		if m.Name != s.Node && m.State == "alive" && b.Peers[m.Name] == "" {
-			return "is not known to the node " + printable(m.Name)
+			return "is not known to the node " + printable.Line(m.Name)
 		}
 	}
 	return notServing(s, b)
@@ -308,7 +309,7 @@ func notServingEverywhere(s *proxy.Status, b *proxy.BackendStatus) string {
 func peerThatDiffers(b *proxy.BackendStatus, health string) string {
 	for _, node := range slices.Sorted(maps.Keys(b.Peers)) {
 		if b.Peers[node] != health {
-			return fmt.Sprintf("is %s for the node %s", printable(b.Peers[node]), printable(node))
+			return fmt.Sprintf("is %s for the node %s", printable.Line(b.Peers[node]), printable.Line(node))
 		}
 	}
 	return ""
@@ -326,5 +327,5 @@ func modelsLeftWithout(s *proxy.Status, id string) string {
 			return other.ID != id && other.Health == "healthy" && replaces && slices.Contains(other.Models, model)
 		})
 	})
-	return printable(strings.Join(alone, ", "))
+	return printable.Line(strings.Join(alone, ", "))
 }

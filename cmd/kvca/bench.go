@@ -16,6 +16,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/benchmark"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/state/printable"
 )
 
 // This file is the command line of `kvca bench`: it checks the flags, runs package benchmark and prints the report. A run compares two
@@ -154,7 +155,7 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 	case errors.Is(err, context.Canceled):
 		return nil, errors.New("interrupted before the first round")
 	case err != nil:
-		return nil, errors.New(printable(err.Error()))
+		return nil, errors.New(printable.Line(err.Error()))
 	}
 	report.Setup = sides.setup
 	return report, nil
@@ -162,11 +163,11 @@ func runBench(c *cli.Context) (report *benchmark.Report, err error) {
 
 func printBenchReport(c *cli.Context, report *benchmark.Report) error {
 	if c.Bool("json") {
-		out := json.NewEncoder(c.App.Writer)
+		out := json.NewEncoder(printable.Writer{Out: c.App.Writer})
 		out.SetIndent("", "  ")
 		return out.Encode(report)
 	}
-	_, err := io.WriteString(c.App.Writer, "\n"+escape(report.Text(), "\n"))
+	_, err := io.WriteString(c.App.Writer, "\n"+printable.Lines(report.Text()))
 	return err
 }
 
@@ -179,7 +180,7 @@ type benchLog struct {
 func (l *benchLog) Write(text []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	lines := escape(string(text), "\n")
+	lines := printable.Lines(string(text))
 	if isTerminal(l.out) {
 		lines = eraseLine + lines
 	}

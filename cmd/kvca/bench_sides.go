@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/router"
+	"kvca/state/printable"
 )
 
 // This file sets up the two "sides" that `kvca bench` compares on the same engines. Side 0 is KVCA, whose nodes run in this process.
@@ -47,7 +48,7 @@ func (s *benchSides) open(ctx context.Context, c *cli.Context, b *benchmark.Benc
 	}
 	backends, err := chooseEngines(ours[0].Pool(), c.String("model"), b)
 	if err != nil {
-		return errors.New(printable(err.Error()))
+		return errors.New(printable.Line(err.Error()))
 	}
 	if b.Sides[0], err = s.connect("kvca", backend.Config{URL: ours[0].ClientURL()}); err != nil {
 		return err

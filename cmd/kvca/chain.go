@@ -11,6 +11,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/state/cbr"
 	"kvca/state/chain"
+	"kvca/state/printable"
 )
 
 // This file is `kvca chain`, which hashes a request as a gateway would, to show why two prompts do or don't match. The prompt is turned
@@ -39,7 +40,7 @@ func chainCommand() *cli.Command {
 			if err != nil {
 				return fmt.Errorf("chain: %w", err)
 			}
-			return json.NewEncoder(c.App.Writer).Encode(report)
+			return json.NewEncoder(printable.Writer{Out: c.App.Writer}).Encode(report)
 		},
 	}
 }

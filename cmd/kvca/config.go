@@ -15,6 +15,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
 	"kvca/proxy/discovery"
+	"kvca/state/printable"
 )
 
 func configCommand() *cli.Command {
@@ -169,7 +170,7 @@ func writeInForce(w io.Writer, f *node.InForce) error {
 	writeDocument(&b, "backends", f.Backends)
 	writeDocument(&b, "tenants", f.Tenants)
 	for line := range strings.Lines(b.String()) {
-		if _, err := fmt.Fprintln(w, printable(strings.TrimSuffix(line, "\n"))); err != nil {
+		if _, err := fmt.Fprintln(w, printable.Line(strings.TrimSuffix(line, "\n"))); err != nil {
 			return err
 		}
 	}

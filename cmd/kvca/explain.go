@@ -15,6 +15,7 @@ import (
 
 	"kvca/router"
 	"kvca/state/cbr"
+	"kvca/state/printable"
 )
 
 func explainCommand() *cli.Command {
@@ -86,7 +87,7 @@ func argumentOrInput(c *cli.Context) ([]byte, error) {
 
 // writeRaw prints a JSON answer with terminal control characters escaped.
 func writeRaw(w io.Writer, answer []byte) error {
-	_, err := fmt.Fprintln(w, escape(string(bytes.TrimSpace(answer)), "\n\t"))
+	_, err := fmt.Fprintln(w, printable.Lines(string(bytes.TrimSpace(answer))))
 	return err
 }
 

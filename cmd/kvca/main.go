@@ -19,6 +19,7 @@ import (
 	"github.com/xrash/smetrics"
 
 	"kvca/cmd/kvca/config"
+	"kvca/state/printable"
 )
 
 // subcommands are what kvca can do, in the order that help lists them.
@@ -150,11 +151,11 @@ func report(w io.Writer, err error) int {
 	}
 	var list config.Faults
 	if !errors.As(err, &list) {
-		fmt.Fprintln(w, "kvca:", err)
+		fmt.Fprintln(w, "kvca:", printable.Lines(err.Error()))
 		return 1
 	}
 	for _, f := range list {
-		fmt.Fprintln(w, "kvca:", f)
+		fmt.Fprintln(w, "kvca:", printable.Line(f.String()))
 	}
 	return 1
 }

@@ -16,6 +16,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/plan"
 	"kvca/proxy"
+	"kvca/state/printable"
 )
 
 func planCommand() *cli.Command {
@@ -129,7 +130,7 @@ func describeProgress(p *plan.Progress) string {
 
 func writePlan(c *cli.Context, p *plan.Plan) (err error) {
 	if c.Bool("json") {
-		err = json.NewEncoder(c.App.Writer).Encode(p)
+		err = json.NewEncoder(printable.Writer{Out: c.App.Writer}).Encode(p)
 	} else {
 		err = p.WriteText(c.App.Writer)
 	}

@@ -27,6 +27,7 @@ import (
 	"kvca/proxy/observe/tap"
 	"kvca/proxy/timing"
 	"kvca/router"
+	"kvca/state/printable"
 )
 
 func recordCommand() *cli.Command {
@@ -79,7 +80,7 @@ func record(c *cli.Context) error {
 	r := &recorder{admin: newAdminClient(c), notes: c.App.ErrWriter, began: time.Now(), missed: make(map[string]int)}
 	r.trace = recording.NewWriter(out, r.fleetOf)
 	r.trace.OnResize = func(model string, from, to int) {
-		r.note("the fleet of %s has gone from %d to %s", printable(model), from, count(to, "engine"))
+		r.note("the fleet of %s has gone from %d to %s", printable.Line(model), from, count(to, "engine"))
 	}
 	err = r.run(ctx, limit)
 	switch writeErr := cmp.Or(r.trace.Flush(), closeOutput()); {
@@ -167,7 +168,7 @@ func (r *recorder) poll(last bool) error {
 		}
 		r.countMiss("the admin API", err != nil)
 		for node, batch := range batches {
-			r.countMiss("node "+printable(node), batch == nil)
+			r.countMiss("node "+printable.Line(node), batch == nil)
 		}
 		if more, err = r.trace.Add(batches, time.Since(r.began)); err != nil {
 			return err

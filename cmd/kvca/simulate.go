@@ -24,6 +24,7 @@ import (
 	"kvca/cmd/kvca/internal/plan"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/router"
+	"kvca/state/printable"
 )
 
 // This file is `kvca simulate`: it reads or generates a trace, plays it in the simulator once for each policy, and prints the figures.
@@ -274,7 +275,7 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 		case err != nil:
 			return fmt.Errorf("simulate: %w", err)
 		case c.Bool("json"):
-			if err := json.NewEncoder(c.App.Writer).Encode(matchedResult{r, s.match, t.LeftOut.Requests}); err != nil {
+			if err := json.NewEncoder(printable.Writer{Out: c.App.Writer}).Encode(matchedResult{r, s.match, t.LeftOut.Requests}); err != nil {
 				return fmt.Errorf("write the result: %w", err)
 			}
 		}

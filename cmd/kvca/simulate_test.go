@@ -379,7 +379,7 @@ func TestSimulatedEngineServesAGatewayAtTheAddressThatItPrints(t *testing.T) {
 		return c.Layout.CheckpointTokens > 0 && c.Kind.Value == router.CacheTiers
 	})
 	recorder := &recorder{backends: []backend.Status{r.Pool().Get("e").Status()}, listed: time.Now()}
-	if got, want := recorder.fleetOf("tiny").Layout, (recording.Layout{Attention: "linear", BlockTokens: 512, PoolTokens: 409_600, CheckpointTokens: 1536}); got != want {
+	if got, want := recorder.fleetOf("tiny").Layout, (recording.Layout{Attention: "linear", BlockTokens: 512, PoolTokens: 414_208, CheckpointTokens: 1536}); got != want {
 		t.Errorf("a recording has the layout %+v, want %+v", got, want)
 	}
 	stop()

@@ -4,32 +4,12 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"strings"
-	"unicode"
-	"unicode/utf16"
+
+	"kvca/state/printable"
 )
 
 // A node's answers hold text from engines, peers and clients. It is escaped so that it can't send
 // commands to the terminal.
-
-// printable escapes unprintable characters, including line breaks and tabs.
-func printable(text string) string { return escape(text, "") }
-
-// escape writes unprintable characters as JSON escapes, except those in keep. Invalid UTF-8 becomes
-// U+FFFD.
-func escape(text, keep string) string {
-	var b strings.Builder
-	for _, r := range text {
-		if unicode.IsPrint(r) || strings.ContainsRune(keep, r) {
-			b.WriteRune(r)
-			continue
-		}
-		for _, unit := range utf16.Encode([]rune{r}) {
-			fmt.Fprintf(&b, `\u%04x`, unit)
-		}
-	}
-	return b.String()
-}
 
 // readAnswer decodes a node's JSON answer and escapes all its strings.
 func readAnswer(raw []byte, into any) error {
@@ -53,7 +33,7 @@ func readAnswer(raw []byte, into any) error {
 func allPrintable(v any) any {
 	switch v := v.(type) {
 	case string:
-		return printable(v)
+		return printable.Line(v)
 	case []any:
 		for i := range v {
 			v[i] = allPrintable(v[i])
@@ -61,7 +41,7 @@ func allPrintable(v any) any {
 	case map[string]any:
 		clean := make(map[string]any, len(v))
 		for key, value := range v {
-			clean[printable(key)] = allPrintable(value)
+			clean[printable.Line(key)] = allPrintable(value)
 		}
 		return clean
 	}

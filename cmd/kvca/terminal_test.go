@@ -4,13 +4,18 @@ import (
 	"bytes"
 	"encoding/json"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/statusview"
 )
 
@@ -21,17 +26,20 @@ const hostile = "m\x1b[2J\x1b]0;title\x07\ngpu-9\tforged\r\u202e\u009b2J\x7f"
 // commands are characters that no answer may bring to a terminal.
 const commands = "\x1b\x07\r\u202e\u009b\x7f"
 
-func TestPrintableKeepsWordsAndEscapesCommands(t *testing.T) {
-	for text, want := range map[string]string{
-		"Qwen/Qwen3-8B, größer 大": "Qwen/Qwen3-8B, größer 大",
-		"a\x1b[2J":                `a\u001b[2J`,
-		"a\nb\tc":                 `a\u000ab\u0009c`,
-		"a\xffb":                  "a\ufffdb",
-		"a\u202eb\U000e0001":      `a\u202eb\udb40\udc01`,
-	} {
-		if got := printable(text); got != want {
-			t.Errorf("%q becomes %q, want %q", text, got, want)
-		}
+func TestJSONLogAndFaultsBringNoCommandsToATerminal(t *testing.T) {
+	var out bytes.Buffer
+	config.NewLogger(&out, "json", slog.LevelInfo).Info("refused", "model", hostile)
+	var line struct{ Model string }
+	if err := json.Unmarshal(out.Bytes(), &line); err != nil || line.Model != hostile {
+		t.Errorf("the log says %q: %v", line.Model, err)
+	}
+	path := filepath.Join(t.TempDir(), "kvca.yaml")
+	if err := os.WriteFile(path, []byte(strconv.Quote(hostile)+": 1\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, errs, _ := kvca(t, "", "config", "check", path)
+	if text := out.String() + errs; strings.ContainsAny(text, commands) || !strings.Contains(errs, "no such key") {
+		t.Errorf("%q", text)
 	}
 }
 

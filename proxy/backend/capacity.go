@@ -46,7 +46,7 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	c.Layout = cache.layout
 	c.Layout.BlockTokens = cache.blockTokens
 	c.Layout.PoolTokens = engine.overAllRanks(c.Layout.PoolTokens)
-	c.Layout.MaxCheckpoints = engine.overAllRanks(c.Layout.MaxCheckpoints)
+	c.Layout.MaxCheckpoints = engine.checkpointPool.MaxCheckpoints(engine.overAllRanks(c.Layout.MaxCheckpoints), engine.toldRanks)
 	if cache.gpuTokens > 0 {
 		c.Kind = dialect.FromEngine(router.CacheBlocks)
 		if c.Layout.Checkpoints {

@@ -172,6 +172,15 @@ func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 		status, body, err := b.askAside(ctx, http.MethodGet, d.PausedPath, nil)
 		answered = err == nil && status < http.StatusInternalServerError
 		paused = status == http.StatusOK && d.IsPaused(body)
+		if answered {
+			b.hidesPauses.Store(status == http.StatusNotFound && b.hasPostRoute(ctx, d.PausePath))
+		}
 	}
 	b.changePause(func(p *health.PauseState) { p.ApplyAnswer(before.Version, answered, paused) })
+}
+
+// hasPostRoute reports whether the engine takes a POST at a path, without sending one.
+func (b *Backend) hasPostRoute(ctx context.Context, path string) bool {
+	status, _, _ := b.askAside(ctx, http.MethodGet, path, nil) // silence shows no route
+	return status == http.StatusMethodNotAllowed
 }

@@ -376,9 +376,11 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
 	}
 	w.mu.Lock()
-	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks
+	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks ||
+		w.engine.checkpointPool != properties.CheckpointPool
 	w.engine.properties = c
 	w.engine.hasStorage = properties.HasStorage
+	w.engine.checkpointPool = properties.CheckpointPool
 	w.engine.toldRanks = properties.Ranks
 	w.engine.bootstrapPort = properties.BootstrapPort
 	w.mu.Unlock()

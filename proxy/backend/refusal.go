@@ -15,10 +15,10 @@ import (
 // This file reads why an engine has refused a request. It also finds an engine that keeps refusing what others serve, so that such
 // requests avoid it. A request is bare if the gateway has added neither a request id nor a data-parallel rank to it.
 
-// LacksPath reports whether an answer of Do is a web server's 404 for an unknown path.
+// LacksPath reports whether an answer of Do says that the engine lacks the path, or has it switched off.
 func LacksPath(resp *http.Response) bool {
 	text, ok := upstream.ErrorText(resp)
-	return ok && resp.StatusCode == http.StatusNotFound && dialect.SaysNoPath(text)
+	return ok && dialect.SaysNoPath(resp.StatusCode, text)
 }
 
 // LacksModel reports whether an answer of Do says that the engine has no such model.

@@ -69,10 +69,16 @@ func (a *KeyAddition) extend(path, text string) (string, error) {
 	if line := before.digestLine[added]; line > 0 {
 		return "", fmt.Errorf("%s:%d has this key already", path, line)
 	}
+	if err := a.checkRoom(before.merge(nil)); err != nil {
+		return "", fmt.Errorf("%s %w", path, err)
+	}
 	for _, candidate := range a.candidates(text) {
+		if len(candidate) > maxFileBytes {
+			return "", fmt.Errorf("%s would exceed %d bytes, the limit of a keys file: remove keys, notes or comments first", path, maxFileBytes)
+		}
 		after := readText(path, []byte(candidate))
 		s := after.merge(nil)
-		if s == nil || after.err() != nil || len(candidate) > maxFileBytes || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil {
+		if s == nil || after.err() != nil || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil {
 			continue
 		}
 		switch t := s.keys[added].tenant; {
@@ -83,7 +89,19 @@ func (a *KeyAddition) extend(path, text string) (string, error) {
 			return candidate, nil
 		}
 	}
-	return "", fmt.Errorf("%s is full, has conflicting settings, or has no list to which a key of %s can be added: edit it by hand", path, a.Tenant)
+	return "", fmt.Errorf("%s has conflicting settings, or no list to which a key of %s can be added: edit it by hand", path, a.Tenant)
+}
+
+// checkRoom fails if the key or its tenant would pass a limit. s may be nil.
+func (a *KeyAddition) checkRoom(s *snapshot) error {
+	switch {
+	case s == nil:
+	case len(s.keys) >= maxKeys:
+		return fmt.Errorf("has %d keys, the limit of a keys file: remove one first", maxKeys)
+	case len(s.tenants) >= maxTenants && !slices.ContainsFunc(s.tenants, func(t *Tenant) bool { return t.Name == a.Tenant }):
+		return fmt.Errorf("has %d tenants, the limit of a keys file: remove one first", maxTenants)
+	}
+	return nil
 }
 
 // candidates returns the texts that may be the right one.

@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -55,6 +56,26 @@ func TestAddKeyChangesNothingWhenItFails(t *testing.T) {
 	} {
 		if got, err := addToText(t, c.text, c.addition); err == nil || !strings.Contains(err.Error(), says) || got != c.text {
 			t.Errorf("got %q and %v, want the error %q", got, err, says)
+		}
+	}
+}
+
+func TestAddKeyNamesTheLimitThatItWouldPass(t *testing.T) {
+	lines := func(n int, format string) string {
+		var text strings.Builder
+		for i := range n {
+			fmt.Fprintf(&text, format, i)
+		}
+		return text.String()
+	}
+	for want, text := range map[string]string{
+		"10000 keys":    "tenants:\n- name: a\n  keys:\n" + lines(maxKeys, "  - sha256:%064d\n"),
+		"5000 tenants":  "tenants:\n" + lines(maxTenants, "- name: t%[1]d\n  keys: [sha256:%064[1]d]\n"),
+		"1048576 bytes": "#" + strings.Repeat("x", maxFileBytes-100) + "\ntenants:\n- name: a\n  keys: []\n",
+	} {
+		addition := KeyAddition{Tenant: "new", Hash: "sha256:" + strings.Repeat("f", 64)}
+		if _, err := addition.extend("keys.yaml", text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want the limit of %s", err, want)
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
+	"kvca/state/printable"
 )
 
 // Group is one section of options in help and the manual.
@@ -399,7 +400,7 @@ func (s *Settings) setTraceRatio(text string) error {
 func NewLogger(w io.Writer, format string, level slog.Leveler) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level}
 	if format == "json" {
-		return slog.New(slog.NewJSONHandler(w, options))
+		return slog.New(slog.NewJSONHandler(printable.Writer{Out: w}, options))
 	}
 	return slog.New(slog.NewTextHandler(w, options))
 }

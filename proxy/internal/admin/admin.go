@@ -146,7 +146,8 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAdminBody))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&c); err != nil {
-		apierror.WriteAdmin(w, http.StatusBadRequest, "invalid_json", `Expected {"id","url","weight"}: `+err.Error()+".")
+		e := apierror.FromDecoder(err, `{"id","url","weight"}`)
+		apierror.WriteAdmin(w, e.Status, e.Code, e.Message)
 		return
 	}
 	b, err := backend.Config{

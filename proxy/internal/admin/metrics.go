@@ -21,10 +21,9 @@ func MetricsHandler(g prometheus.Gatherer) http.Handler {
 			plain.ServeHTTP(w, r)
 			return
 		}
-		w.Header().Set("Content-Encoding", "gzip")
-		body, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // it fails only for a wrong level
-		defer body.Close()
-		plain.ServeHTTP(gzipResponse{w, body}, r)
+		packed := &gzipResponse{ResponseWriter: w}
+		defer packed.close()
+		plain.ServeHTTP(packed, r)
 	})
 }
 
@@ -38,10 +37,34 @@ func acceptsGzip(r *http.Request) bool {
 	return false
 }
 
-// gzipResponse is a response whose body goes through a compressor.
+// gzipResponse compresses the body of a 200. An error stays plain, since http.Error removes Content-Encoding.
 type gzipResponse struct {
 	http.ResponseWriter
-	body *gzip.Writer
+	hasStatus bool
+	body      *gzip.Writer // nil for an error
 }
 
-func (g gzipResponse) Write(b []byte) (int, error) { return g.body.Write(b) }
+func (g *gzipResponse) WriteHeader(status int) {
+	if !g.hasStatus && status == http.StatusOK {
+		g.Header().Set("Content-Encoding", "gzip")
+		g.body, _ = gzip.NewWriterLevel(g.ResponseWriter, gzip.BestSpeed) // it fails only for a wrong level
+	}
+	g.hasStatus = true
+	g.ResponseWriter.WriteHeader(status)
+}
+
+func (g *gzipResponse) Write(b []byte) (int, error) {
+	if !g.hasStatus {
+		g.WriteHeader(http.StatusOK)
+	}
+	if g.body == nil {
+		return g.ResponseWriter.Write(b)
+	}
+	return g.body.Write(b)
+}
+
+func (g *gzipResponse) close() {
+	if g.body != nil {
+		_ = g.body.Close() // a failed write means that the client is gone
+	}
+}

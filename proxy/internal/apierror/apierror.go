@@ -312,3 +312,19 @@ func WriteJSON(w http.ResponseWriter, status int, v any) {
 	w.WriteHeader(status)
 	w.Write(append(b, '\n')) // a client that is gone loses nothing
 }
+
+// BodyTooLarge is the error for a body of more than limit bytes.
+func BodyTooLarge(limit int64) *Error {
+	return &Error{
+		Status: http.StatusRequestEntityTooLarge, Code: "body_too_large",
+		Message: fmt.Sprintf("The request body exceeds %d bytes, the limit of this gateway.", limit),
+	}
+}
+
+// FromDecoder is the error for a JSON body, read through http.MaxBytesReader, that could not be decoded. example shows a good one.
+func FromDecoder(err error, example string) *Error {
+	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return BodyTooLarge(tooLarge.Limit)
+	}
+	return BadRequest("invalid_json", "Expected "+example+": "+err.Error()+".", "")
+}

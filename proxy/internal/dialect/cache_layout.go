@@ -1,6 +1,7 @@
 package dialect
 
 import (
+	"cmp"
 	"math"
 
 	"kvca/router"
@@ -10,8 +11,10 @@ import (
 // the sizes in its metrics. Such a model can resume a cached prompt only at a checkpoint, where the state of those layers was kept.
 
 const (
-	// vllmLiveStates is how many states vLLM sets aside in each linear group for a request that does not draft.
+	// vllmLiveStates is how many states vLLM sets aside at least in each linear group, for a request that does not draft.
 	vllmLiveStates = 2
+	// usualLinearGroups are those of Qwen3.5 and Kimi Linear, which have three linear layers for each of full attention.
+	usualLinearGroups = 3
 	// minLinearBlockTokens is less than the block of any model with linear attention, since one block has to hold a state.
 	minLinearBlockTokens = 64
 	// maxStateBlocks is more than the linear groups of any model take for one request.
@@ -29,6 +32,7 @@ type vllmPool struct {
 	concurrency float64
 	tokens      int
 	linear      bool // some layers keep their state at checkpoints only
+	isBefore036 bool // it has the label mamba_cache_mode
 	windows     bool // all layers have a sliding window; if only some have, vLLM does not say so
 	draftTokens int  // that speculative decoding proposes in one step
 	// tierBlocks are those of a tier that copies the pool's layout.
@@ -50,9 +54,9 @@ func (p *vllmPool) tierTokens(poolTokens int) float64 {
 }
 
 // layout describes the pool, given the tokens of a block. vLLM puts layers of one kind into a cache group, and each group takes blocks of
-// its own. The pool's blocks divided by its concurrency are what the longest prompt takes in all groups. Say that is 262, and full
-// attention needs 256 for that prompt. The further 6 are no multiple of 256, so they belong to layers with checkpoints. With two live
-// states for each request, a checkpoint of a linear model then takes 3 blocks.
+// its own. The pool's blocks divided by its concurrency are what the longest prompt takes in all groups. Say that is 265, and full
+// attention needs 256 for that prompt. The further 9 are no multiple of 256, so they belong to layers with checkpoints. With three
+// states in each group, a linear model has 3 groups, and a checkpoint takes a block in each.
 func (p *vllmPool) layout(block int) router.Layout {
 	layout := router.Layout{Drafts: p.draftTokens > 0, Checkpoints: p.linear || p.windows}
 	if block == 0 || p.tokens == 0 || !(p.concurrency > 0) || p.blocks < p.ranks || p.blocks >= MaxCacheTokens/block {
@@ -68,9 +72,22 @@ func (p *vllmPool) layout(block int) router.Layout {
 		layout.PoolTokens = p.blocks * block
 	}
 	if p.linear && further > 0 && further <= maxStateBlocks {
-		layout.CheckpointTokens = int(further) / (vllmLiveStates + p.draftTokens) * block
+		layout.CheckpointTokens = p.linearGroups(int(further)) * block
 	}
 	return layout
+}
+
+// linearGroups returns the number of linear groups, given the states that one request has in all of them. A group sets one more state
+// aside if its kernel writes checkpoints within a prefill. No label tells that, but in 0.36 nearly all kernels do.
+func (p *vllmPool) linearGroups(states int) int {
+	without, with := vllmLiveStates+p.draftTokens, vllmLiveStates+p.draftTokens+1
+	switch {
+	case states%with != 0:
+		return states / without
+	case states%without == 0 && (p.isBefore036 || states/without == usualLinearGroups):
+		return states / without
+	}
+	return states / with
 }
 
 // DropImpossibleCache forgets a size that was worked out from vLLM's blocks, if it is below the model's context. vLLM does
@@ -109,4 +126,18 @@ func (p *sglangPools) layout() router.Layout {
 		layout.MaxCheckpoints = int(checkpoints)
 	}
 	return layout
+}
+
+// CheckpointPool is where SGLang keeps checkpoints under --enable-int8-mamba-checkpoint, as its /server_info tells.
+type CheckpointPool struct {
+	Exists bool   `json:"enable_int8_mamba_checkpoint"`
+	Slots  uint32 `json:"int8_mamba_ckpt_size"` // of one rank; 0 for twice the states of running requests
+}
+
+// MaxCheckpoints corrects the number that the metrics show for so many ranks.
+func (p CheckpointPool) MaxCheckpoints(shown, ranks int) int {
+	if !p.Exists || shown == 0 {
+		return shown
+	}
+	return cmp.Or(int(p.Slots)*max(ranks, 1), 2*shown)
 }

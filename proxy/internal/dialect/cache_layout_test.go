@@ -1,6 +1,7 @@
 package dialect
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 
@@ -45,6 +46,25 @@ func TestLayoutIsReadFromMetrics(t *testing.T) {
 	}
 }
 
+func TestLinearGroupsAreCountedWithOrWithoutACheckpointBlock(t *testing.T) {
+	for _, c := range []struct {
+		model          string
+		pool           vllmPool
+		states, groups int
+	}{
+		{"Qwen3.5 on a GPU", vllmPool{}, 9, 3},
+		{"Qwen3.5 on a GPU, drafting", vllmPool{draftTokens: 2}, 15, 3},
+		{"Qwen3.5 with a kernel that writes no checkpoints", vllmPool{}, 6, 3},
+		{"four groups of Mamba 2", vllmPool{}, 12, 4},
+		{"six groups before 0.36", vllmPool{isBefore036: true}, 12, 6},
+		{"four groups without checkpoints", vllmPool{}, 8, 4},
+	} {
+		if got := c.pool.linearGroups(c.states); got != c.groups {
+			t.Errorf("%s: %d groups, want %d", c.model, got, c.groups)
+		}
+	}
+}
+
 func TestImpossibleCacheSizeIsUnknown(t *testing.T) {
 	cards := []ModelCard{ReadCard([]byte(`{"id":"m","max_model_len":32768}`))}
 	for labels, want := range map[string]int{
@@ -69,6 +89,19 @@ func TestRecordedLayoutsOfVLLM036AreRead(t *testing.T) {
 	} {
 		if got := parseMetrics(capture(t, file)); got.Layout != want || !got.Known || got.CacheTokens == 0 {
 			t.Errorf("%s: got %+v, want the layout %+v", file, got, want)
+		}
+	}
+}
+
+func TestSGLangsPoolOfInt8CheckpointsCounts(t *testing.T) {
+	for info, want := range map[string]int{
+		`{"enable_int8_mamba_checkpoint":false,"int8_mamba_ckpt_size":null}`: 40,
+		`{"enable_int8_mamba_checkpoint":true,"int8_mamba_ckpt_size":null}`:  80,
+		`{"enable_int8_mamba_checkpoint":true,"int8_mamba_ckpt_size":500}`:   1000,
+	} {
+		p, err := readSGLangProperties(func(_ string, into any) error { return json.Unmarshal([]byte(info), into) }, nil)
+		if got := p.CheckpointPool.MaxCheckpoints(40, 2); got != want || err != nil {
+			t.Errorf("%s: %d checkpoints, want %d; %v", info, got, want, err)
 		}
 	}
 }

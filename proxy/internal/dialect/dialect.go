@@ -72,8 +72,9 @@ type Dialect struct {
 	// prompt, or load a model.
 	TestRequest *TestRequest
 	// PausedPath is where it says whether it is paused, and IsPaused reads that answer.
-	PausedPath string
-	IsPaused   func(body []byte) bool
+	// A trainer may add the PausePath, which pauses the engine, without it.
+	PausedPath, PausePath string
+	IsPaused              func(body []byte) bool
 	// WeightsPath is where it names its weights, in the JSON members model_path or weight_version.
 	WeightsPath string
 	// KeepsCacheAtUpdate says that an update of its weights clears no cache.
@@ -176,6 +177,8 @@ type Properties struct {
 	HasStorage bool
 	// IgnoresSaltAt has the paths at which this version or frontend ignores cache_salt.
 	IgnoresSaltAt []string
+	// CheckpointPool is a pool for the checkpoints of linear layers that its metrics omit.
+	CheckpointPool CheckpointPool
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
 	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.

@@ -94,7 +94,7 @@ func TestEachEngineIsDetectedAndRead(t *testing.T) {
 
 func meaning(d *Dialect, status int, body []byte, model string) string {
 	switch {
-	case status == 404 && SaysNoPath(body):
+	case SaysNoPath(status, body):
 		return "no path"
 	case status == 404 && SaysNoModel(body, model):
 		return "no model"

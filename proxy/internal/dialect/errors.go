@@ -141,8 +141,11 @@ var allWords = func() (w errorWords) {
 // MeansFullQueue reports whether the text of an engine's 503 or 429 says that it has too much work.
 func MeansFullQueue(text []byte) bool { return mentions(text, allWords.fullQueue) }
 
-// SaysNoPath reports whether the body of a 404 is a web server's answer for an unknown path.
-func SaysNoPath(body []byte) bool {
+// SaysNoPath reports whether an error is a web server's 404 for an unknown path, or vLLM's 403 for one that it has switched off.
+func SaysNoPath(status int, body []byte) bool {
+	if status != http.StatusNotFound {
+		return status == http.StatusForbidden && bytes.Contains(body, []byte(`"Scale-out endpoints are disabled.`))
+	}
 	text := string(bytes.Join(bytes.Fields(body), nil))
 	return slices.ContainsFunc(allWords.noPath, func(known string) bool {
 		return text == known || strings.HasPrefix(known, `"`) && strings.Contains(text, known)

@@ -120,7 +120,8 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		HasTiers      bool   `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
 		HasLMCache    bool   `json:"enable_lmcache"`
 		Frontend      string `json:"frontend"`
-		Schedulers    []struct {
+		CheckpointPool
+		Schedulers []struct {
 			Slots uint32 `json:"effective_max_running_requests_per_dp"`
 		} `json:"internal_states"`
 	}
@@ -134,13 +135,14 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		ignoresSaltAt = []string{"/v1/completions"}
 	}
 	return Properties{
-		IgnoresSaltAt: ignoresSaltAt,
-		Capacity:      router.Capacity{Slots: router.Count(slots, router.FromEngine)},
-		Ranks:         ranks,
-		BootstrapPort: int(info.BootstrapPort),
-		CutsPrompts:   info.CutsPrompts,
-		HasStorage:    info.HasTiers || info.HasLMCache,
-		Fixed:         info.Replicas > 0 || info.BootstrapPort > 0,
+		IgnoresSaltAt:  ignoresSaltAt,
+		CheckpointPool: info.CheckpointPool,
+		Capacity:       router.Capacity{Slots: router.Count(slots, router.FromEngine)},
+		Ranks:          ranks,
+		BootstrapPort:  int(info.BootstrapPort),
+		CutsPrompts:    info.CutsPrompts,
+		HasStorage:     info.HasTiers || info.HasLMCache,
+		Fixed:          info.Replicas > 0 || info.BootstrapPort > 0,
 	}, err
 }
 

@@ -25,6 +25,7 @@ var vllm = &Dialect{
 
 	TestRequest: &TestRequest{Path: "/v1/completions", Body: oneTokenCompletion},
 	PausedPath:  "/is_paused",
+	PausePath:   "/pause",
 	IsPaused:    vllmIsPaused,
 
 	WeightsPath:        "/weight_info",
@@ -189,6 +190,7 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 		return
 	}
 	s.pool.linear = stateMode == "align" || stateMode == "" && stateBlock > 0 && !s.load.PrefixCachingOff
+	s.pool.isBefore036 = stateMode != ""
 	if tokens == 0 && s.pool.linear && block < minLinearBlockTokens {
 		block = 0 // 0.21 tells the size from before it has enlarged its blocks
 	}

@@ -73,7 +73,7 @@ func staleMetrics(backends []Backend) (found []Finding) {
 		found = append(found, Finding{
 			Kind: StaleMetrics, Backend: b.ID, Problem: "The metrics of " + b.ID + problem,
 			Cost:   "KVCA can't see how full the engine is, and may give it too much work or too little.",
-			Advice: "Request its /metrics twice and compare: the whole page must come within --health-timeout. Look for a proxy that caches or blocks that path, or restart the engine.",
+			Advice: "Request its /metrics twice and compare: the whole page must come within 2 s. Look for a proxy that caches or blocks that path, or restart the engine.",
 		})
 	}
 	return found

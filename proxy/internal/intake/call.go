@@ -2,6 +2,7 @@ package intake
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"net/http"
@@ -314,7 +315,8 @@ func (call *Call) releaseBodyID() {
 // ReadBody reads the whole body as the client has sent it. The errors are an *apierror.Error and ErrClientGone.
 func (call *Call) ReadBody() error {
 	c := &call.Client
-	if coding := headers.First(c.Request.Header, "Content-Encoding"); coding != "" && coding != "identity" {
+	coding := cmp.Or(headers.First(c.Request.Header, "X-Body-Compressed"), headers.First(c.Request.Header, "Content-Encoding")) // the first is SGLang's
+	if coding != "" && coding != "identity" {
 		c.Header["Accept-Encoding"] = []string{"identity"}
 		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
 	}

@@ -22,7 +22,7 @@ var ErrClientGone = errors.New("the client left")
 func (u *Body) readUpload(c *setup.ActiveConfig, upload ReadDeadline, r *http.Request) error {
 	size, limit := r.ContentLength, c.MaxBodyBytes
 	if size > limit {
-		return tooLarge(limit)
+		return apierror.BodyTooLarge(limit)
 	}
 	if size == 0 {
 		return nil
@@ -35,15 +35,15 @@ func (u *Body) readUpload(c *setup.ActiveConfig, upload ReadDeadline, r *http.Re
 		switch err := fillBuffer(u.buf, r.Body, &clock, size); {
 		case err == io.EOF:
 			if int64(len(*u.buf)) > limit {
-				return tooLarge(limit)
+				return apierror.BodyTooLarge(limit)
 			}
 			clock.stop()
 			u.Data = *u.buf
 			return nil
 		case err != nil:
-			return uploadError(r, err)
+			return uploadError(c, r, err)
 		case int64(len(*u.buf)) > limit:
-			return tooLarge(limit)
+			return apierror.BodyTooLarge(limit)
 		}
 	}
 }
@@ -109,20 +109,16 @@ func (c *uploadDeadline) arm() {
 // stop lifts the deadline after the body. The server's further reads only detect a disconnect.
 func (c *uploadDeadline) stop() { c.upload.SetReadDeadline(time.Time{}) }
 
-func uploadError(r *http.Request, err error) error {
+func uploadError(c *setup.ActiveConfig, r *http.Request, err error) error {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return &apierror.Error{Status: http.StatusRequestTimeout, Code: "upload_timeout", Message: "The request body did not arrive in time. Send it without pauses."}
+		return &apierror.Error{
+			Status: http.StatusRequestTimeout, Code: "upload_timeout",
+			Message: fmt.Sprintf("The request body did not arrive in time: it may pause for %v, and take %v in all.", c.UploadIdle, c.UploadLimit),
+		}
 	case r.Context().Err() != nil, errors.Is(err, io.ErrUnexpectedEOF):
 		return ErrClientGone
 	default:
 		return apierror.BadRequest("unreadable_body", "The request body could not be read: "+err.Error()+".", "")
-	}
-}
-
-func tooLarge(limit int64) error {
-	return &apierror.Error{
-		Status: http.StatusRequestEntityTooLarge, Code: "body_too_large",
-		Message: fmt.Sprintf("The request body exceeds %d bytes, the limit of this gateway.", limit),
 	}
 }

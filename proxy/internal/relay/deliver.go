@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
 	"kvca/router"
+	"kvca/state/printable"
 )
 
 // This file copies a backend's answer to the client, and judges how it has ended. A Try is one attempt at a backend, and a Responder
@@ -163,7 +164,7 @@ func (t *Try) SetAnswerHeader(from http.Header, stream bool) {
 // setRoutingHeaders names the model of a fallback, and adds the debug headers.
 func (t *Try) setRoutingHeaders(h http.Header) {
 	if t.Prompt.FallbackFor() != "" && h["X-Kvca-Model"] == nil {
-		h["X-Kvca-Model"] = []string{t.Prompt.Parsed.Model}
+		h["X-Kvca-Model"] = []string{printable.Line(t.Prompt.Parsed.Model)}
 	}
 	if !t.Call.Config.DebugHeaders {
 		return

@@ -178,8 +178,8 @@ func (a *API) add(r *http.Request) (any, error) {
 		BootstrapPort int    `json:"bootstrap_port"`
 		APIKey        string `json:"api_key"`
 	}
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxBodyBytes)).Decode(&w); err != nil {
-		return nil, apierror.BadRequest("invalid_json", `Expected {"url": "http://HOST:PORT"}: `+err.Error()+".", "")
+	if err := json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxBodyBytes)).Decode(&w); err != nil {
+		return nil, apierror.FromDecoder(err, `{"url": "http://HOST:PORT"}`)
 	}
 	c := backend.Config{URL: w.URL, BootstrapPort: w.BootstrapPort, APIKey: w.APIKey}
 	if w.WorkerType != regular {

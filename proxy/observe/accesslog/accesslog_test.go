@@ -161,6 +161,13 @@ func TestWhateverOthersChoseIsOneLineOfJSON(t *testing.T) {
 	})
 }
 
+func TestJSONLineBringsNoCommandsToATerminal(t *testing.T) {
+	e := encoder{json: true}
+	if e.text("user", "größer\u009b\u202e"); string(e.b) != `,"user":"größer\u009b\u202e"` {
+		t.Errorf("got %q", e.b)
+	}
+}
+
 func TestClientsAddress(t *testing.T) {
 	r := full()
 	for _, c := range []struct{ how, address, want string }{

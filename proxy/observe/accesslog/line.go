@@ -14,6 +14,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"kvca/proxy/observe"
+	"kvca/state/printable"
 )
 
 // This file formats one request as a line of the access log, in JSON or as key=value pairs.
@@ -128,8 +129,12 @@ func (e *encoder) text(name, v string) {
 	e.key(name)
 	v = truncate(v)
 	switch {
+	case e.json && plain(v):
+		e.b = append(append(append(e.b, '"'), v...), '"')
 	case e.json:
+		start := len(e.b)
 		e.b, _ = jsontext.AppendQuote(e.b, v) // v is valid UTF-8
+		e.b = append(e.b[:start], printable.Line(string(e.b[start:]))...)
 	case plain(v):
 		e.b = append(e.b, v...)
 	default:

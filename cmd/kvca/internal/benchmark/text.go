@@ -8,6 +8,8 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"kvca/state/printable"
 )
 
 // This file writes the plan and the report of `kvca bench` for a terminal. The two "sides" are KVCA and the balancer that it is
@@ -62,7 +64,7 @@ func (s Setup) settingsText() string {
 }
 
 func (r *Report) setupText() string {
-	text := fmt.Sprintf("kvca bench %s, model %s, with %s", r.Version, r.Model, cmp.Or(r.settingsText(), "default settings"))
+	text := fmt.Sprintf("kvca bench %s, model %s, with %s", r.Version, printable.Line(r.Model), cmp.Or(r.settingsText(), "default settings"))
 	if r.Nodes > 1 {
 		text += fmt.Sprintf(", on %d nodes", r.Nodes)
 	}
