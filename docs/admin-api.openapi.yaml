@@ -436,7 +436,7 @@ components:
                   running: { type: integer, description: Sessions of the whole cluster that have a place in a cache. }
                   waiting: { type: integer, description: Sessions of the whole cluster whose next turn is held. }
                   longest_wait_s: { type: number }
-                  taking_turns: { type: boolean, description: "--session-wait auto has found thrashing, and holds turns where the caches have no room." }
+                  taking_turns: { type: boolean, description: "--session-wait auto has found too many sessions, and holds turns where the caches have no room." }
                   gain: { type: number, description: "An estimate of how many times as long the engines would work if auto held no turns. Absent if unknown." }
                   recomputed: { type: number, description: "Share of this node's recently sent prompts that engines computed again, 0 to 1." }
                   overloaded: { type: boolean, description: That takes much of the fleet's time. }

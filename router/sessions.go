@@ -35,12 +35,12 @@ type Applicant struct {
 	// pool gets another name keeps its place.
 	Pool  string
 	Owner session.Owner
-	// Auto says that the session wait is AutoSessionWait.
+	// Auto says that the session wait is AutoSessionWait. Call SkipPlace first.
 	Auto bool
 }
 
 const (
-	// AutoSessionWait is the session wait that holds turns only after thrashing was measured, and only those of agents whose
+	// AutoSessionWait is the session wait that holds turns only while the sessions outgrow the caches, and only those of agents whose
 	// clients will wait. See Router.TakesTurns.
 	AutoSessionWait time.Duration = -1
 	// MaxAutoWait bounds a hold under AutoSessionWait.
@@ -54,7 +54,7 @@ const (
 // See [place.Turns] for its fields.
 type Turns = place.Turns
 
-// TakesTurns reports whether a model's requests ask for places under AutoSessionWait. It is cheap enough for each request.
+// TakesTurns reports whether a model's agents take turns under AutoSessionWait.
 func (r *Router) TakesTurns(model string) bool {
 	return r.places.Auto(model).IsActive() && r.PolicyOf(model) == placingPolicy
 }
@@ -70,27 +70,46 @@ func (r *Router) Turns(model string) Turns {
 	return r.places.Auto(model).Turns()
 }
 
+// SkipPlace reports whether a request need not call AskPlace under AutoSessionWait, since its model's sessions are far from filling the
+// caches of members. That is cheap enough for each request. For an agent's it may set Request.Place, which must then be closed.
+func (r *Router) SkipPlace(req *Request, members []*Backend, owner func() session.Owner) bool {
+	if !req.Session.Agent && !r.places.Auto(req.Model).Records() || !takesRoom(req) || r.PolicyOf(req.Model) != placingPolicy {
+		return true
+	}
+	if req.Session.Agent {
+		turn := r.turnOf(req, owner())
+		turn.Unheld = !query.IsHoldable(req)
+		req.Place = r.places.Defer(req.Model, members, &turn)
+	}
+	return req.Place != nil
+}
+
 // AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
 // a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
 // Enter if it Waits, and Close it in any case.
 func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place {
-	if req.Work != WorkAnswer || req.SkipsCache || req.PartialPrompt || len(req.Chain) == 0 {
+	if !takesRoom(req) {
 		return nil
 	}
-	if a.Auto && !r.TakesTurns(req.Model) {
-		return nil
-	}
-	// A prompt without messages has no conversation.
-	conversation := cmp.Or(req.Conversation, req.Session.Key, a.Owner.Tenant)
-	turn := &holding.Request{
-		ID: r.tables.Rand(), Conversation: conversation, Session: req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
-		Owner: a.Owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
-	}
+	turn := r.turnOf(req, a.Owner)
+	turn.ID = r.tables.Rand()
 	if !a.Auto {
-		return r.places.Ask(a.Pool, members, turn)
+		return r.places.Ask(a.Pool, req.Model, members, &turn)
 	}
 	turn.Unheld = !query.IsHoldable(req)
-	return r.places.AskAuto(a.Pool, members, turn, r.clientOf(req))
+	return r.places.AskAuto(a.Pool, members, &turn, r.clientOf(req))
+}
+
+func takesRoom(req *Request) bool {
+	return req.Work == WorkAnswer && !req.SkipsCache && !req.PartialPrompt && len(req.Chain) > 0
+}
+
+func (r *Router) turnOf(req *Request, owner session.Owner) holding.Request {
+	return holding.Request{
+		Conversation: cmp.Or(req.Conversation, req.Session.Key, owner.Tenant), // a prompt without messages has none
+		Session:      req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
+		Owner: owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
+	}
 }
 
 func (r *Router) clientOf(req *Request) place.Client {

@@ -47,7 +47,11 @@ func (j *job) isHeld() bool { return j.place != nil && j.place.Waits() }
 // admit routes a request once it has a place, or has waited for as long as it may.
 func (h *heldTurns) admit(j *job) {
 	s, n := h.sim, h.nodes.nodeAt(j.node)
-	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: s.tenantOf(j).owner(), Auto: h.isAuto})
+	r, tenant := n.routerRequest(j), s.tenantOf(j)
+	if !h.isAuto || !n.router.SkipPlace(r, n.present, tenant.owner) {
+		r.Place = n.router.AskPlace(r, n.present, router.Applicant{Pool: model, Owner: tenant.owner(), Auto: h.isAuto})
+	}
+	j.place = r.Place
 	h.nodes.settle(j)
 	if !j.isHeld() {
 		s.enqueue(j)

@@ -65,7 +65,7 @@ const (
 	Observations Extensions = 1 << iota
 	// SharedSettings means that the node offers its settings and tenants to peers that learn them.
 	SharedSettings
-	// AutoTurns means that the node knows --session-wait auto: it takes places when a peer has measured thrashing.
+	// AutoTurns means that the node knows --session-wait auto: it takes places when a peer has begun turns.
 	AutoTurns
 )
 

@@ -112,7 +112,7 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
-			&cli.StringFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; auto holds agents once they thrash, and 0 holds none", Value: "auto"},
+			&cli.StringFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; auto holds agents once they outgrow the caches, and 0 holds none", Value: "auto"},
 			&cli.StringSliceFlag{Name: "client-timeout", Usage: "clients name this `DURATION`, leave if it passes without a first token, and ask again; repeatable or with commas, for equal shares of the sessions. Without it and --unnamed-timeout, they name 10m and never leave"},
 			&cli.StringSliceFlag{Name: "unnamed-timeout", Usage: "like --client-timeout, for clients that don't name their `DURATION`; with 0 they never leave"},
 			&cli.StringFlag{Name: "max-active", Usage: "requests wait in the gateway beyond `N` for each backend, or with auto while the engines are full, as in kvca serve; none times out", Value: "0"},

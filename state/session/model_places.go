@@ -38,6 +38,9 @@ type modelPlaces struct {
 	afterTurn, afterQuestion Pauses
 	afterOpening             map[Key]*Pauses
 	share                    float64
+	growth                   growth
+	// held has the waiters, the one that has waited longest on top.
+	held expiryHeap
 }
 
 // The share of a cache that residents may take. It starts at the whole cache, so that nothing is held
@@ -186,6 +189,11 @@ type ModelState struct {
 	Unheld Usage
 	// Share is how much of each cache the residents may take.
 	Share float64
+	// Growth is how much of its room a session has added with its last turn, on average, 0 to 1.
+	Growth float64
+	// LongestWait is for how long the oldest waiter has waited, and LongestWaitClass its Owner.Class. Both are 0 without waiters.
+	LongestWait      time.Duration
+	LongestWaitClass uint8
 	// Keep is for how long a paused session should keep its place, 0 if that does not pay. Until their pauses are
 	// known, sessions are taken to come back soon.
 	Keep time.Duration
@@ -208,6 +216,11 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 		Unheld: m.unheld, Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
+	s.Growth = m.growth.share()
+	if len(m.held) > 0 {
+		s.LongestWait = max(now-m.held[0].At, 0)
+		s.LongestWaitClass = m.held[0].Owner.Class
+	}
 	return s
 }
 

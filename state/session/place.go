@@ -157,7 +157,7 @@ type Landmarks string
 
 // LandmarksOf returns the landmarks of a chain whose blocks have blockSize bytes.
 func LandmarksOf(chain []uint64, blockSize int) Landmarks {
-	var hashes []byte
+	hashes := make([]byte, 0, MaxLandmarks*LandmarkBytes) // on the stack
 	for n := 1; n <= MaxLandmarks && prefixBytes(n) <= int64(len(chain)*blockSize); n++ {
 		block := (prefixBytes(n) - 1) / int64(blockSize)
 		hashes = binary.LittleEndian.AppendUint32(hashes, uint32(chain[block]))

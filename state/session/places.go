@@ -66,7 +66,7 @@ type placeEntry struct {
 	counted bool
 	// isStale says that it has not been recorded since MarkStale.
 	isStale     bool
-	expiryIndex int // while it is counted and paused
+	expiryIndex int // while it is counted, and pauses or waits
 }
 
 // isCountedLike reports whether p only repeats an open entry.
@@ -148,6 +148,7 @@ func (t *Places) learn(last *placeEntry, next *Place) {
 	m := t.models[next.Model]
 	if next.Turn > last.Turn {
 		m.learnPause(last, next.At)
+		m.growth.add(&last.Place, next)
 		last.lookup = Lookup{PreviousBegan: last.lookup.Began, PreviousEnded: last.At, Began: next.At}
 	}
 	if next.Stage == Running {
@@ -239,6 +240,7 @@ func (t *Places) count(e *placeEntry) {
 		t.open[e.node][e] = struct{}{}
 	}
 	if e.Stage == Waiting {
+		heap.Push(&t.models[e.Model].held, e)
 		return
 	}
 	b := t.placesOf(e.Cache)
@@ -262,6 +264,7 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 		delete(t.open, e.node)
 	}
 	if e.Stage == Waiting {
+		heap.Remove(&t.models[e.Model].held, e.expiryIndex)
 		return
 	}
 	b := t.placesOf(e.Cache)
@@ -311,18 +314,7 @@ func (t *Places) DropStale(node string, now time.Duration) {
 	}
 }
 
-// allOpen yields the open entries of all nodes.
-func (t *Places) allOpen(yield func(*placeEntry) bool) {
-	for _, entries := range t.open {
-		for e := range entries {
-			if !yield(e) {
-				return
-			}
-		}
-	}
-}
-
-// expiryHeap has the paused residents, the first to lose its place on top.
+// expiryHeap has paused residents, the first to lose its place on top. Or it has waiters, whose Keep is 0, so the oldest is on top.
 type expiryHeap []*placeEntry
 
 func (h expiryHeap) Len() int           { return len(h) }
@@ -455,18 +447,6 @@ func (t *Places) Open() (places []Place) {
 	}
 	slices.SortFunc(places, func(a, b Place) int { return cmp.Compare(a.ID, b.ID) })
 	return places
-}
-
-// LongestWait returns for how long the oldest waiter of a model has waited, on any node.
-func (t *Places) LongestWait(model Key, now time.Duration) (wait time.Duration) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for e := range t.allOpen {
-		if e.Model == model && e.Stage == Waiting {
-			wait = max(wait, now-e.At)
-		}
-	}
-	return wait
 }
 
 // Watch signals changed, without blocking, whenever a resident is recorded that has at least so many bytes of CBR of p's

@@ -99,7 +99,7 @@ func (s *Settings) queueOptions() []*Option {
 				s.Proxy.SessionHeaders = append(s.Proxy.SessionHeaders, name)
 				return nil
 			}).reloadable(),
-		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; auto: up to 4m, once the caches thrash, and only agents whose clients will wait; 0: none is held").
+		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; auto: up to 4m, once sessions outgrow the caches, and only agents whose clients will wait; 0: none is held").
 			anyCase().sessionWait(&s.Proxy.SessionWait).withDefault("auto").reloadable(),
 		newOption("client-timeout", "how long all clients, and the proxies before them, wait for a stream's first token; --session-wait auto holds agents for a part of that; a tenant's client_timeout overrides it").
 			duration(&s.Proxy.ClientTimeout, time.Second, tenant.MaxClientTimeout).defaultNote("by each request's headers").reloadable(),

@@ -243,7 +243,7 @@ func TestTurnThatIsOnlyJustTooLongGetsItsStatusAtOnce(t *testing.T) {
 }
 
 func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
-	for _, settings := range []string{"queue_wait: 2s", "queue_wait: 10m\nqueue_size: 4"} {
+	for _, settings := range []string{"queue_wait: 2s", "queue_wait: 10m\nqueue_size: 1"} {
 		inOperatedFleet(t, func(f *operatedFleet) {
 			n := f.startWithSmallCache("")
 			f.keepSending(patientAgents("", 16))

@@ -87,7 +87,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.owesRetryCount = !b.past.IsEmpty()
 	q := &b.candidates.Request
 	q.FirstTokenTimeout = b.firstTokenTimeout(w)
-	needs := waiting.Needs{Model: q.Model, Room: b.needsRoom(), Place: q.Place == nil, MayBeHeld: !w.hasAsked}
+	needs := waiting.Needs{Model: q.Model, Routing: q, Backends: b.candidates.Backends, Room: b.needsRoom(), Place: q.Place == nil, MayBeHeld: !w.hasAsked}
 	w.hasAsked = true
 
 	before := w.current.Waited()

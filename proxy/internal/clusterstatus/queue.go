@@ -229,7 +229,7 @@ type ModelSessions struct {
 	Running      int     `json:"running"`
 	Waiting      int     `json:"waiting"`
 	LongestWaitS float64 `json:"longest_wait_s"`
-	// TakingTurns says that --session-wait auto has found thrashing, and holds turns where the caches have no room. Gain then estimates
+	// TakingTurns says that --session-wait auto has found too many sessions, and holds turns where the caches have no room. Gain then estimates
 	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
 	TakingTurns bool    `json:"taking_turns,omitempty"`
 	Gain        float64 `json:"gain,omitempty"`

@@ -133,7 +133,7 @@ type Config struct {
 	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
 	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.
 	// Default 0: none is held. At most MaxSessionWait. router.AutoSessionWait, which is the default of `kvca serve`, holds only agents
-	// whose clients will wait, and only after their model has thrashed.
+	// whose clients will wait, and only once they outgrow the caches.
 	SessionWait time.Duration
 	// ClientTimeout stands for the tenant.Tenant.ClientTimeout of requests without one. Too long lets router.AutoSessionWait hold turns
 	// until their clients fail. Default 0: each request's headers tell it.

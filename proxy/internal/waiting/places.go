@@ -90,7 +90,7 @@ func (s *Service) PlaceCounts(model string) router.PlaceCounts {
 func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 	sessionWait := w.sessionWait()
 	byAuto := sessionWait == router.AutoSessionWait
-	if sessionWait == 0 || byAuto && !w.cfg.Router.TakesTurns(needs.Model) {
+	if sessionWait == 0 || byAuto && w.cfg.Router.SkipPlace(needs.Routing, needs.Backends, w.owner) {
 		return nil
 	}
 	h := hold{waiter: w, began: time.Now(), limit: LongestHold(sessionWait), byAuto: byAuto}
@@ -116,6 +116,11 @@ func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 	return ctx.Err()
 }
 
+func (w *waiter) owner() session.Owner {
+	described := w.request.Waiter()
+	return session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
+}
+
 // hold is one call of takePlace.
 type hold struct {
 	*waiter
@@ -138,9 +143,7 @@ func (h *hold) placePool() (Pool, *router.Request, []*router.Backend) {
 // ask asks for room in a cache, and reports whether the turn has to wait for it.
 func (h *hold) ask() (waits bool) {
 	pool, q, backends := h.placePool()
-	described := h.request.Waiter()
-	owner := session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
-	applicant := router.Applicant{Pool: pool.Name(), Owner: owner, Auto: h.byAuto}
+	applicant := router.Applicant{Pool: pool.Name(), Owner: h.owner(), Auto: h.byAuto}
 	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), applicant)
 	h.pool = pool
 	h.place = q.Place

@@ -49,6 +49,9 @@ type Request interface {
 type Needs struct {
 	// Model is that of the router's request.
 	Model string
+	// Routing and Backends are what Request.Candidates has last returned. Only a request that needs a place must have them.
+	Routing  *router.Request
+	Backends []*router.Backend
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
 	// Place is false once it has one. MayBeHeld is false once it has been let in, if only for another model.

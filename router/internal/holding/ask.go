@@ -26,6 +26,8 @@ const (
 	// shortPausesPerRefill of them, and no person reads an answer within maxShortPause.
 	shortPausesPerRefill = 8
 	maxShortPause        = 5 * time.Second
+	// rotationLead is about how long a resident takes to come back for its next turn, and so to give its place up.
+	rotationLead = 20 * time.Second
 	// questionShare is how much of the caches single questions may take ahead of the waiters.
 	questionShare = 0.25
 	// A miss in a cache that is fuller than evidenceUpToFill is due to turns that ran without room.
@@ -42,7 +44,11 @@ type Request struct {
 	Agent bool
 	// Unheld is as in session.Place.
 	Unheld bool
-	Owner  session.Owner
+	// Passes says that no turns are taken yet, so the place is only recorded.
+	Passes bool
+	// RotateWithin is the time within which residents make room for a waiter, 0 for none.
+	RotateWithin time.Duration
+	Owner        session.Owner
 	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
 	Chain     []uint64
 	BlockSize int
@@ -56,13 +62,10 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	}
 	t := &Turn{table: f.Table, cacheBytes: f.meanBytes}
 	p := &t.place
-	*p = session.Place{
-		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner, Unheld: req.Unheld,
-		Landmarks: session.LandmarksOf(req.Chain, req.BlockSize), PromptBytes: req.Bytes, At: f.Now, Since: f.Now,
-	}
+	*p = f.newPlace(req, session.LandmarksOf(req.Chain, req.BlockSize))
 	isLate := false
 	if last, known := f.Table.Previous(req.Conversation, req.Chain, req.Bytes); known {
-		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, shortPause(f.refill()))
+		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, shortPause(f.Refill()))
 		t.continueFrom(f, &last, req.BlockSize)
 	} else if req.Agent {
 		p.Opens = true
@@ -79,10 +82,51 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if t.home == nil {
 		t.moveTo(t.roomiest(f))
 	}
-	if req.Unheld || t.mayRun(f, isLate) {
+	if req.Passes {
+		t.ExpectNoHit()
+	}
+	if req.Unheld || req.Passes || t.mayRun(f, isLate, req.RotateWithin) {
 		p.Stage = session.Running
 	}
 	f.Table.Record(*p)
+	return t
+}
+
+func (f *Fleet) newPlace(req *Request, landmarks session.Landmarks) session.Place {
+	return session.Place{
+		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner, Unheld: req.Unheld,
+		Landmarks: landmarks, PromptBytes: req.Bytes, At: f.Now, Since: f.Now,
+	}
+}
+
+// Unasked is an agent's turn that runs without having asked for a place. It has no Chain, which may be reused before the turn ends.
+type Unasked struct {
+	Request
+	landmarks session.Landmarks
+	probe     session.Probe
+}
+
+// NewUnasked keeps of req what Adopt needs.
+func NewUnasked(req *Request) Unasked {
+	u := Unasked{*req, session.LandmarksOf(req.Chain, req.BlockSize), session.ProbeOf(req.Chain)}
+	u.Chain = nil
+	return u
+}
+
+// Adopt records such a turn as the first of its session, in the roomiest cache of f. Its result is as for Ask.
+func (f *Fleet) Adopt(u *Unasked) *Turn {
+	if isShort(u.Bytes, f.meanBytes) {
+		return nil
+	}
+	t := &Turn{table: f.Table, cacheBytes: f.meanBytes, place: f.newPlace(&u.Request, u.landmarks)}
+	p := &t.place
+	p.Stage = session.Running
+	p.Opens = true
+	p.Stay = f.firstStay(&u.Request)
+	p.Probe = u.probe
+	p.Bytes = max(u.Bytes-f.Table.SharedBytes(p, nil, f.Now), 0)
+	t.neededNoRoom = isShort(p.Bytes, f.meanBytes)
+	t.Settle(f)
 	return t
 }
 
@@ -136,21 +180,21 @@ func (f *Fleet) firstStay(req *Request) uint32 {
 			return kin.Stay + 1
 		}
 	}
-	if j, ok := f.Table.(Judge); ok && !j.OpeningsGoOn(f.Model, req.Owner.Tenant, f.refill()) {
+	if j, ok := f.Table.(Judge); ok && !j.OpeningsGoOn(f.Model, req.Owner.Tenant, f.Refill()) {
 		return 0
 	}
 	return 1
 }
 
 // mayRun reports whether the turn may begin at once. isLate says that it is back from a pause that did not pay.
-func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
+func (t *Turn) mayRun(f *Fleet, isLate bool, rotateWithin time.Duration) bool {
 	p := &t.place
 	othersWait := f.state.Waiters.Sessions > 0
 	switch {
 	case !f.Pays(), t.neededNoRoom, !f.canEverHold(p.PromptBytes):
 		return true
 	case t.home != nil:
-		return !t.yields(f)
+		return !t.yields(f, rotateWithin)
 	case isLate:
 		return !f.Table.OwesPlace(p)
 	case p.IsQuestion():
@@ -161,11 +205,11 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 }
 
 // yields reports whether a resident has to give up its place. While others wait, it does so at the end of its stay, which comes early if
-// its tenant has more than its share (OwesPlace). It also does if its cache is overfull, and it does not fit beside the residents that keep
-// their places in preference to it.
-func (t *Turn) yields(f *Fleet) bool {
+// its tenant has more than its share (OwesPlace) or the places rotate. It also does if its cache is overfull, and it does not fit beside the
+// residents that keep their places in preference to it.
+func (t *Turn) yields(f *Fleet, rotateWithin time.Duration) bool {
 	p := &t.place
-	if f.state.Waiters.Sessions > 0 && (p.Stay > maxStay || p.Stay > minStay && f.Table.OwesPlace(p)) {
+	if f.state.Waiters.Sessions > 0 && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f, rotateWithin))) {
 		p.Stay = 1
 		return true
 	}
@@ -175,4 +219,19 @@ func (t *Turn) yields(f *Fleet) bool {
 	}
 	ahead := f.Table.UsageAhead(p, f.Now)
 	return ahead.Sessions > 0 && home.fill(ahead.With(p.Bytes)) > 1
+}
+
+// rotates reports whether a resident makes room, so that the waiters have places within a time. Call it only while some wait.
+//
+// Say 30 agents of a burst wait, and their holds end together after four minutes. They would then evict all residents and each other. If
+// their prompts take 60 s to compute, the residents begin to leave 80 s earlier instead: one after the other, the longest stay first.
+func (t *Turn) rotates(f *Fleet, within time.Duration) bool {
+	p, s := &t.place, &f.state
+	lead := min(f.WaitersPrefill()+rotationLead, within/2)
+	if within == 0 || s.LongestWait <= within-lead || s.LongestWaitClass > p.Owner.Class {
+		return false
+	}
+	home := f.find(p.Cache)
+	isFull := home.excess(home.usage.Usage, s.Waiters.Bytes/int64(s.Waiters.Sessions)) > 0
+	return isFull && f.Table.UsageAhead(p, f.Now).Sessions >= home.usage.Sessions-1
 }

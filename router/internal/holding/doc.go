@@ -8,7 +8,7 @@
 //
 // A cache holds the prompts of its residents: turns that run, single questions among them, and sessions that
 // have paused and keep their place. A prefix that residents share counts once. A newcomer needs room for the
-// rest of its prompt, and must leave some for the residents' growth. Their share of a cache falls when they miss
+// rest of its prompt, and must leave some for the residents' growth, which is measured. Their share of a cache falls when they miss
 // it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
 //
 // Under --max-active auto, the queue's account says how much memory all running requests use, and paused sessions come on
@@ -39,9 +39,9 @@
 //   - Holding a single question saves nothing for itself either, but questions could take all the room. While
 //     others wait, they have questionShare of the caches, and beyond that wait too.
 //   - A resident runs on until it has to yield: the residents of its cache have outgrown that, its tenant has more
-//     than its share, or it has had its stay while others wait.
+//     than its share, or it has had its stay while others wait. A stay ends early where waiters near the end of their hold.
 //   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost. Questions
 //     that are not held leave each cache at least one session.
 //   - Under --session-wait auto, some turns can't be held. They take their places at once, and residents yield to them.
-//     Package place decides when auto asks for places at all.
+//     Package place decides when auto asks for places at all, and from when on turns wait for them.
 package holding

@@ -13,8 +13,10 @@ import (
 // against that time. CBR is the canonical byte representation of a prompt.
 
 const (
-	// entryFill is how far a newcomer may fill the residents' share of a cache. The rest is for their growth.
-	entryFill = 0.85
+	// A newcomer leaves the residents room to grow for growthTurns turns. Otherwise they would soon overfill the engine, and evict each other.
+	growthTurns = 3
+	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache.
+	minEntryFill, maxEntryFill = 0.6, 0.85
 	// maxNeed is the most that a waiter needs of a cache, as a share of it. Residents yield the rest once it runs.
 	// Otherwise it would hold up the line until a cache is empty.
 	maxNeed = 0.5
@@ -50,6 +52,8 @@ type Cache struct {
 	Name session.Cache
 	// Size is what it holds, as either sessions or bytes of CBR. Both are 0 if that is unknown.
 	Size session.Usage
+	// SizeDoubt is how much it may hold beyond Size, as a multiple of that. It is 0 if the size is known.
+	SizeDoubt float64
 	// Generation changes when the cache is emptied.
 	Generation uint64
 	// RunningLength is that of all running requests in bytes of CBR, by the account of package kvca/internal/room. It is 0 without one.
@@ -57,6 +61,8 @@ type Cache struct {
 
 	limit session.Usage // the residents' share of Size
 	usage session.CacheUsage
+	// entryFill is how far a newcomer may fill limit.
+	entryFill float64
 }
 
 // fill returns how much of the limit a usage takes. It is above 1 for one that does not fit.
@@ -73,7 +79,7 @@ func (c *Cache) fill(u session.Usage) float64 {
 // excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple
 // of its own size. Slots may all be filled, since sessions do not outgrow them.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
-	most := entryFill
+	most := c.entryFill
 	if c.limit.Sessions > 0 {
 		most = 1
 	}
@@ -105,7 +111,7 @@ type Fleet struct {
 // Read looks up what the residents take.
 func (f *Fleet) Read() {
 	f.meanBytes = meanBytes(f.Caches)
-	f.state = f.Table.Model(f.Model, f.refill(), f.Now)
+	f.state = f.Table.Model(f.Model, f.Refill(), f.Now)
 	f.names = f.names[:0]
 	for i := range f.Caches {
 		f.names = append(f.names, f.Caches[i].Name)
@@ -114,6 +120,7 @@ func (f *Fleet) Read() {
 	for i := range f.Caches {
 		c := &f.Caches[i]
 		c.usage = f.usages[i]
+		c.entryFill = min(max(1-growthTurns*f.state.Growth, minEntryFill), maxEntryFill)
 		c.limit.Sessions = int(math.Round(f.state.Share * float64(c.Size.Sessions)))
 		c.limit.Bytes = int64(f.state.Share * float64(c.Size.Bytes))
 		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
@@ -145,7 +152,8 @@ func Refill(size session.Usage, prefillRate float64) time.Duration {
 	return prefillTime(bytesOf(size), prefillRate)
 }
 
-func (f *Fleet) refill() time.Duration { return prefillTime(f.meanBytes, f.PrefillRate) }
+// Refill is the time in which an engine computes as much as a cache of the mean size holds.
+func (f *Fleet) Refill() time.Duration { return prefillTime(f.meanBytes, f.PrefillRate) }
 
 // Pays reports whether the pauses of the model's sessions are worth keeping a place for. They never are while the size
 // of a cache is unknown.
@@ -176,6 +184,45 @@ func (f *Fleet) EqualWaiter(req *Request) (first session.Place, found bool) {
 		return first, false
 	}
 	return f.Table.Waiting(req.Conversation, req.Session, req.Chain, req.Bytes)
+}
+
+// Bytes is the size of all caches together in bytes of CBR, 0 if that of any is unknown.
+func (f *Fleet) Bytes() float64 { return f.meanBytes * float64(len(f.Caches)) }
+
+// Fill is how much the residents take of all caches together, as a share of their Size.
+func (f *Fleet) Fill() float64 {
+	return f.FillBy(func(c *Cache) session.Usage { return c.usage.Usage })
+}
+
+// FillBy is Fill for another usage of each cache.
+func (f *Fleet) FillBy(usage func(*Cache) session.Usage) float64 {
+	taken := 0.0
+	for i := range f.Caches {
+		if c := &f.Caches[i]; c.Size.Sessions > 0 {
+			taken += float64(usage(c).Sessions) * slotBytes
+		} else {
+			taken += float64(usage(c).Bytes)
+		}
+	}
+	return taken / max(f.Bytes(), 1)
+}
+
+// HasSizeDoubt reports whether any cache has a SizeDoubt.
+func (f *Fleet) HasSizeDoubt() bool { return f.doubtfulBytes() > 0 }
+
+// ExceedsDoubt reports whether the residents take more than the caches hold at best.
+func (f *Fleet) ExceedsDoubt() bool { return (f.Fill()-1)*f.Bytes() > f.doubtfulBytes() }
+
+func (f *Fleet) doubtfulBytes() (bytes float64) {
+	for i := range f.Caches {
+		bytes += f.Caches[i].SizeDoubt * bytesOf(f.Caches[i].Size)
+	}
+	return bytes
+}
+
+// QuestionShare is how much of the residents' room belongs to single questions, 0 to 1.
+func (f *Fleet) QuestionShare() float64 {
+	return float64(f.state.Questions.Bytes) / float64(max(f.state.Residents.Bytes, 1))
 }
 
 // UnheldShare is how much of the residents' room belongs to turns that can't be held, 0 to 1.

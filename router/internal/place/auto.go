@@ -16,16 +16,20 @@ import (
 
 // This file decides when a model's agents take turns under --session-wait auto, and for how long one may be held.
 //
-// Say 40 agents need twice the cache that the engines have. At first no request asks for a place, which is its session's part of
-// a cache. Then one node measures that the engines thrash, and puts a note that all nodes find. From then on every request takes a place,
-// and agents wait for theirs. Each hold renews the note, so the agents take turns until an hour after the last one.
+// Say 40 agents begin, and need twice the cache that the engines have. At first no request asks for a place, which is its session's part
+// of a cache. When the first dozen have come, a node sees that the caches fill (see forecast), and puts a note that all nodes find. From
+// then on every request takes a place. The first agent that finds no room waits, and puts a second note: the agents take turns. Each hold
+// renews that note, so they do until an hour after the last one.
+//
+// That needs the caches' size. Where it is in doubt, agents wait only after the first evictions. Where the caches hold less than they
+// should, the turns begin once a node measures that the engines thrash.
 //
 // Two other notes stop that where it harms. Requests that can't be held may take the places, so that the agents only wait. Or held clients
 // may leave, such as behind a proxy with a short timeout. A note is a hash in the table of sessions, whose age all nodes know.
 
 const (
-	// settlesIn is how long it takes until the requests from before the turns have left the caches. They have no place, so a miss in that
-	// time does not show that the sessions with a place take too much.
+	// settlesIn is how long it takes until the requests from before a thrashing have left the caches, if none of them had a place. A miss in
+	// that time does not show that the sessions with a place take too much.
 	settlesIn = 4 * time.Minute
 
 	// reviewEvery is how often a node looks at a model's measurements and notes.
@@ -61,6 +65,10 @@ type noteKind struct {
 var (
 	// noteNeeded says that a model has thrashed, or that one of its turns was held.
 	noteNeeded = noteKind{session.NameKey("turns are needed"), time.Hour}
+	// noteFilling says that a model's sessions may soon outgrow its caches.
+	noteFilling = noteKind{session.NameKey("places are needed"), 2 * time.Minute}
+	// noteEvicts says that a model's sessions do not fit caches whose size is in doubt.
+	noteEvicts = noteKind{session.NameKey("sessions evict each other"), time.Hour}
 	// noteCrowded says that requests which can't be held have taken a model's places.
 	noteCrowded = noteKind{session.NameKey("turns are crowded out"), 10 * time.Minute}
 	// noteLeft says that held clients of a model have left, or that the client of a session has.
@@ -97,6 +105,10 @@ type Auto struct {
 
 	reviewAt atomic.Int64 // a time.Duration
 	isActive atomic.Bool
+	records  atomic.Bool
+
+	forecast forecast
+	deferred deferredTurns
 
 	mu sync.Mutex
 	// crowdedSince is when requests that can't be held began to keep agents waiting, if isCrowded.
@@ -108,6 +120,8 @@ type Auto struct {
 	// saved is the prefill that places have saved each engine since activeSince, in seconds.
 	saved       fading
 	activeSince time.Duration
+	// settledAt is from when on a miss says something of the residents' share.
+	settledAt time.Duration
 }
 
 // fading is a value that fades to 37 % in gainMemory. The zero value is 0.
@@ -129,14 +143,44 @@ func (a *Auto) IsActive() bool {
 	return a.isActive.Load()
 }
 
+// Records reports whether the model's requests ask for places. They do while it IsActive, and while its caches are nearly full.
+func (a *Auto) Records() bool { return a.IsActive() || a.records.Load() }
+
+// foreseesOverflow reports whether the places of f show that turns will be needed, and will help. The caller holds Service.placing.
+func (a *Auto) foreseesOverflow(f *holding.Fleet) bool {
+	isHoldable := 1-f.UnheldShare() >= minHoldable && 1-f.QuestionShare() >= minHoldable
+	return a.forecast.exactFill(a.tables, f) > 1 && f.Pays() && isHoldable && !a.mayAllFit(f) && !a.isStopped()
+}
+
+// mayAllFit reports whether the size of f's caches is in doubt, and nothing has shown on any node that they are too small.
+func (a *Auto) mayAllFit(f *holding.Fleet) bool {
+	if !f.HasSizeDoubt() {
+		return false
+	}
+	if f.HasWaiters() || f.ExceedsDoubt() || a.fleet.Model(a.model).EvictsSessions(f.Now) {
+		a.putNote(noteEvicts, a.key, f.Caches[0].Name.Slot)
+		return false
+	}
+	return !a.hasNote(noteEvicts, a.key)
+}
+
+func (a *Auto) isStopped() bool { return a.hasNote(noteCrowded, a.key) || a.hasLeft(a.key) }
+
 // review tells all nodes if this one measures thrashing, and follows their notes.
 func (a *Auto) review(now time.Duration) {
 	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable >= minHoldable {
 		a.putNote(noteNeeded, a.key, t.Backend)
 	}
 	isActive := a.isNeeded() && a.tables.AllTakePlaces()
+	records := isActive || a.hasNote(noteFilling, a.key) && !a.isStopped() && a.tables.AllTakePlaces()
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if !a.records.Swap(records) && records {
+		a.forecast.beginRecording(now)
+		if isActive && !a.hasNote(noteFilling, a.key) {
+			a.settledAt = now + settlesIn
+		}
+	}
 	if wasActive := a.isActive.Swap(isActive); isActive && !wasActive {
 		a.isCrowded = false
 		a.saved = fading{at: now}
@@ -187,19 +231,24 @@ func (a *Auto) Turns() Turns {
 }
 
 // hasLeft reports whether held clients of the model have lately left, or that of a session has.
-func (a *Auto) hasLeft(subject session.Key) bool {
-	age, found := a.tables.NoteAge(noteLeft.key(subject))
-	return found && age < noteLeft.lasts
+func (a *Auto) hasLeft(subject session.Key) bool { return a.hasNote(noteLeft, subject) }
+
+func (a *Auto) hasNote(kind noteKind, subject session.Key) bool {
+	age, found := a.tables.NoteAge(kind.key(subject))
+	return found && age < kind.lasts
 }
 
 // countTurn learns from a turn that has asked f for a place.
 func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
 	if t.Waits() {
 		a.putNote(noteNeeded, a.key, t.Cache().Slot)
+		if !a.isActive.Load() {
+			a.review(f.Now)
+		}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if f.Now-a.activeSince < settlesIn {
+	if f.Now < a.settledAt {
 		t.ExpectNoHit()
 	}
 	if saved := t.SavedPrefill(f).Seconds() * float64(a.tables.NodeCount()); saved > 0 {

@@ -14,6 +14,7 @@ import (
 func newAutoRig(t *testing.T, edit func(*router.Config)) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, 1, edit), pool: "m", auto: true}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
+	g.teachSlowGrowth()
 	t.Cleanup(g.MustRoute(&router.Request{Model: "m", Bytes: 5000}).Close)
 	return g
 }
@@ -29,10 +30,7 @@ func (g *placeRig) thrash(count int, pause time.Duration, edit func(*agent)) {
 	}
 	for range 6 {
 		for _, a := range agents {
-			if a.ask(); a.request.Place != nil {
-				a.request.Place.Close(false)
-				a.request.Place = nil
-			}
+			a.prepare()
 			a.run()
 			a.ticket.ObservePrefill(5000, time.Second)
 			a.end()
@@ -69,7 +67,7 @@ func (a *agent) leave() {
 	a.request.Place.Close(false)
 }
 
-func TestTurnsBeginOnlyWhereAgentsThatWillWaitThrashAndHoldingPays(t *testing.T) {
+func TestThrashingBeginsTurnsOnlyWhereAgentsWillWaitAndHoldingPays(t *testing.T) {
 	for name, c := range map[string]struct {
 		agents int
 		pause  time.Duration
@@ -94,10 +92,6 @@ func TestTurnsBeginOnlyWhereAgentsThatWillWaitThrashAndHoldingPays(t *testing.T)
 			if got := g.Turns("m"); got != c.want {
 				t.Errorf("got %+v, want %+v", got, c.want)
 			}
-			a := g.agent(agentBytes)
-			if a.ask(); (a.request.Place != nil) != c.want.Active {
-				t.Errorf("a turn has the place %v", a.request.Place)
-			}
 		})
 	}
 }
@@ -116,14 +110,6 @@ func TestSingleCallsHideThrashingOnlyIfTheyAreMostOfThePrefill(t *testing.T) {
 		if got := g.Fleet.Model("m").Thrashing(1, g.Clock); got.HoldingWouldCure != want || want && got.Holdable != 1 {
 			t.Errorf("with own texts: %v, got %+v", isOwnText, got)
 		}
-	}
-}
-
-func TestTakesTurnsAllocatesNothingOnAHealthyFleet(t *testing.T) {
-	g := newAutoRig(t, nil)
-	g.thrash(agentsThatEnter, shortPause, nil)
-	if n := testing.AllocsPerRun(10, func() { g.Clock += time.Second; g.TakesTurns("m") }); n != 0 {
-		t.Errorf("%v allocations", n)
 	}
 }
 

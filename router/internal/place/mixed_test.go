@@ -20,9 +20,9 @@ func (g *placeRig) question() *agent {
 func TestNewGatewayHoldsItsFirstBatch(t *testing.T) {
 	g := &placeRig{Rig: routertest.New(t, 1, nil)}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
-	residents := g.fill()
-	if !g.agent(agentBytes).ask() {
-		t.Fatal("a full cache takes another session")
+	residents := g.beginUntilOneWaits(tooManyAgents, nil)
+	if len(residents) != agentsThatEnter-1 {
+		t.Fatalf("%d sessions have entered, want room for their growth", len(residents))
 	}
 	for _, a := range residents {
 		a.end()

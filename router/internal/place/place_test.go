@@ -81,8 +81,15 @@ func (g *placeRig) fill() (running []*agent) {
 	return running
 }
 
-// ask asks for the next turn's place, and reports whether it has to wait.
-func (a *agent) ask() (waits bool) {
+// teachSlowGrowth lets the sessions of the rig's pool be known to grow slowly, so that agentsThatEnter do.
+func (g *placeRig) teachSlowGrowth() {
+	for turn := range uint32(20) {
+		g.Config.Places.Record(session.Place{ID: uint64(session.NameKey(g.pool)), Model: session.NameKey(g.pool), Turn: turn, Stage: session.Ended})
+	}
+}
+
+// prepare makes the next turn's request.
+func (a *agent) prepare() {
 	phase := cbr.FollowUp
 	if len(a.messages) == 1 {
 		phase = cbr.Bootstrap
@@ -90,8 +97,15 @@ func (a *agent) ask() (waits bool) {
 	a.request = routertest.Request(phase, a.messages...)
 	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100]+a.opening)
 	a.request.FirstTokenTimeout = a.timeout
-	a.request.Place = a.g.AskPlace(a.request, a.g.Members, router.Applicant{Pool: a.g.pool, Owner: a.owner, Auto: a.g.auto})
 	a.messages = append(a.messages, "a", "q")
+}
+
+// ask asks for the next turn's place, and reports whether it has to wait.
+func (a *agent) ask() (waits bool) {
+	a.prepare()
+	if !a.g.auto || !a.g.SkipPlace(a.request, a.g.Members, func() session.Owner { return a.owner }) {
+		a.request.Place = a.g.AskPlace(a.request, a.g.Members, router.Applicant{Pool: a.g.pool, Owner: a.owner, Auto: a.g.auto})
+	}
 	return a.request.Place != nil && a.request.Place.Waits()
 }
 
@@ -117,6 +131,13 @@ func (a *agent) turn() {
 	a.g.Helper()
 	a.begin()
 	a.end()
+}
+
+// addUntoldTier gives the first backend a CPU tier whose size it does not tell.
+func (g *placeRig) addUntoldTier() {
+	tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+	g.Members[0].Describe(router.Capacity{Kind: tiers, Tokens: router.Count(placeRigTokens, router.FromEngine), GPUTokens: placeRigTokens})
+	g.SetCache(g.Members[0], placeRigTokens, 0)
 }
 
 func (g *placeRig) hasPlace() bool { return g.HasPlace("m", g.Members, agentBytes) }
@@ -282,8 +303,7 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 func TestTierCountsAsSmallUnlessItsSizeIsTold(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	b := g.Members[0]
-	b.Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}, Tokens: router.Count(placeRigTokens, router.FromEngine), GPUTokens: placeRigTokens})
-	g.SetCache(b, placeRigTokens, 0)
+	g.addUntoldTier()
 	g.fill()
 	if !g.HasPlace("m", g.Members, 2*agentBytes) || g.HasPlace("m", g.Members, 4*agentBytes) {
 		t.Error("want room for one and a half times the GPU's cache")

@@ -89,6 +89,19 @@ func (t *Tables) NoteAge(key session.Key) (age time.Duration, found bool) {
 	return now - last.At, found
 }
 
+// ResidentsWithin is that of session.Table. Other Sessions choose their own fade.
+func (t *Tables) ResidentsWithin(scratch []session.Residents, except session.Key, fade, now time.Duration) []session.Residents {
+	if sessions, ok := t.Sessions.(residentCounter); ok {
+		return sessions.ResidentsWithin(scratch, except, fade, now)
+	}
+	return t.Sessions.Residents(scratch, except, now)
+}
+
+// residentCounter is implemented by Sessions that are built on session.Table.
+type residentCounter interface {
+	ResidentsWithin(scratch []session.Residents, except session.Key, fade, now time.Duration) []session.Residents
+}
+
 // NewID returns a random ID for a reservation.
 func (t *Tables) NewID() ledger.ID { return ledger.ID{t.Rand(), t.Rand()} }
 
@@ -281,7 +294,6 @@ type Places interface {
 	UsageAhead(p *session.Place, now time.Duration) session.Usage
 	OwesPlace(p *session.Place) bool
 	Model(model session.Key, refill, now time.Duration) session.ModelState
-	LongestWait(model session.Key, now time.Duration) time.Duration
 }
 
 // Ranks remembers which data-parallel ranks have computed a prefix: a session.Ranks, or one that also tells the peers.

@@ -251,8 +251,8 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 	return rounds, nil
 }
 
-// hasClearVerdict reports whether further rounds are needless. KVCA lets agents take turns only once it has measured their thrashing, so
-// its first round is much slower than the others. That round counts in the verdict, but is no reason to doubt the later ones.
+// hasClearVerdict reports whether further rounds are needless. Where a tier tells no size, agents take turns only after the first
+// evictions, so KVCA's first round is much slower. That round counts in the verdict, but is no reason to doubt the later ones.
 func (w *workload) hasClearVerdict(ratios []float64) bool {
 	return isClear(ratios) || w.takesTurns && len(ratios) > 0 && isClear(ratios[1:]) && math.Log1p(changeOf(ratios).High) < -leastChange
 }
