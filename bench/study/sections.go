@@ -41,6 +41,7 @@ var sections = []section{
 	{"auto", autoIntro, autoAlone},
 	{"session-wait", sessionWaitIntro, compare(sessionWaitElsewhere)},
 	{"turns", turnsIntro, turns},
+	{"turns-early", turnsEarlyIntro, turnsEarly},
 	{"turns-setups", turnsSetupsIntro, turnsSetups},
 	{"turns-random", turnsRandomIntro, turnsRandom},
 	{"turns-timeouts", turnsTimeoutsIntro, turnsTimeouts},

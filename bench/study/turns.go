@@ -212,12 +212,13 @@ func (r *runner) playUnhelped(f family, number, count uint64) (draws []unhelpedD
 	return draws, helped
 }
 
-func (r *runner) fitsCaches(d unhelpedDraw) bool {
-	larger := d.with(func(s *setup) {
+func (r *runner) fitsCaches(run setup) bool {
+	larger := run.with(func(s *setup) {
 		s.Profile.KVTokens *= 16
 		s.Slots = min(16*s.Slots, sim.MaxSlots)
 	})
-	return r.runSeed(larger, 1).HitRate < d.none.HitRate+0.01
+	seed := max(run.Seed, 1)
+	return r.runSeed(larger, seed).HitRate < r.runSeed(run, seed).HitRate+0.01
 }
 
 func turnsRandom(r *runner, out *report.Writer) {
@@ -233,7 +234,7 @@ func turnsRandom(r *runner, out *report.Writer) {
 				continue
 			}
 			held++
-			fits := r.fitsCaches(d)
+			fits := r.fitsCaches(d.setup)
 			if fits {
 				fitting++
 			}

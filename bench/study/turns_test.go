@@ -41,11 +41,22 @@ func TestStudyDefaultLeavesAloneWhatHoldingCannotHelp(t *testing.T) {
 	for _, f := range families {
 		draws, _ := r.playUnhelped(f, 1, 6)
 		for _, d := range draws {
-			if d.auto.Held > 0 && r.fitsCaches(d) || d.auto.AnswerS > 1.25*d.none.AnswerS {
+			if d.auto.Held > 0 && r.fitsCaches(d.setup) || d.auto.AnswerS > 1.25*d.none.AnswerS {
 				t.Errorf("%s, draw %d: %d turns are held, and answers take %.1f s against %.1f s", f.name, d.draw, d.auto.Held, d.auto.AnswerS, d.none.AnswerS)
 			}
 		}
 	}
+}
+
+func TestStudyTurnsBeginInTimeAndOnlyWhereNeeded(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	newTurnsRunner(t).eachBurstRow(func(name string, _ burstRow, goals []goal) {
+		for _, g := range goals {
+			if !(g.got <= g.most) { // also without a run
+				t.Errorf("%s: %.3f %s, want at most %.2f", name, g.got, g.what, g.most)
+			}
+		}
+	})
 }
 
 func TestStudyFewerClientsGiveUpByDefault(t *testing.T) {

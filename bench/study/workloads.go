@@ -39,6 +39,8 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return randomTrace(k), nil
 	case burstsWorkload:
 		return generateBursts(k), nil
+	case firstBurstWorkload:
+		return generateFirstBurst(k), nil
 	case longAgentsWorkload:
 		return longAgents(k), nil
 	case "burst":
