@@ -407,7 +407,7 @@ versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, v
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-leads
-versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes 55 minutes.
+versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes 65 minutes.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
 

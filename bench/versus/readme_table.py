@@ -130,6 +130,9 @@ LEADS = {
         title="the same, where KVCA is tuned too",
         routers=(KVCA_AGENTS, *LEADS_IN_OVERLOAD),
     ),
+    "overload-replicas": replace(
+        ROWS["overload-replicas"], routers=("kvca", *LEADS_IN_OVERLOAD)
+    ),
     "long": replace(
         LONG,
         routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3", "vllm-router-priority"),
