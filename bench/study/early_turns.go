@@ -104,7 +104,7 @@ func (r *runner) eachBurstRow(do func(name string, row burstRow, goals []goal)) 
 		for _, f := range families {
 			for _, nodes := range []int{1, 3} {
 				row := r.playBursts(k, k.runs(f, nodes))
-				do(fmt.Sprintf("%s, %s, %d nodes", k.name, f.name, nodes), row, row.goals(k))
+				do(fmt.Sprintf("%s, %s, nodes: %d", k.name, f.name, nodes), row, row.goals(k))
 			}
 		}
 	}

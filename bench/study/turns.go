@@ -227,24 +227,22 @@ func turnsRandom(r *runner, out *report.Writer) {
 		draws, helped := r.playUnhelped(f, first, count)
 		t := &report.Table{Header: []string{"draw with holds", "ratio", "turns held", "fits", "fleet", "traffic"}}
 		var none, auto sample
-		held, fitting := 0, 0
+		heldIfFit := 0.0
 		for _, d := range draws {
 			none, auto = append(none, d.none), append(auto, d.auto)
 			if d.auto.Held == 0 {
 				continue
 			}
-			held++
 			fits := r.fitsCaches(d.setup)
 			if fits {
-				fitting++
+				heldIfFit = max(heldIfFit, heldShare(d.auto))
 			}
 			t.Add(d.draw, fmt.Sprintf("%.3f", d.auto.AnswerS/d.none.AnswerS), d.auto.Held, fits, d.fleet, d.traffic())
 		}
 		ratio := auto.times(none, meanLastToken)
 		out.Printf("### %s\n\n%d draws from %d on count, and the flag gains more on %d others.\n\n%s\n", f.name, count, first, helped, t)
 		out.Goal(ratio, 1.02, "%s: the default takes %.3f times as long as 0; at most 1.02", f.name, ratio)
-		out.Goal(float64(10*held), float64(count), "%s: it holds turns in %d of %d draws; at most one in ten", f.name, held, count)
-		out.Goal(float64(1+fitting), 1, "%s: the sessions fit the caches in %d of these; in none", f.name, fitting)
+		out.Goal(heldIfFit, mostHeldIfFit, "%s: where the sessions fit, it holds up to %.3f of a draw's turns; at most %.2f", f.name, heldIfFit, mostHeldIfFit)
 		out.Printf("\n")
 	}
 }

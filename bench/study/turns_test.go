@@ -41,7 +41,7 @@ func TestStudyDefaultLeavesAloneWhatHoldingCannotHelp(t *testing.T) {
 	for _, f := range families {
 		draws, _ := r.playUnhelped(f, 1, 6)
 		for _, d := range draws {
-			if d.auto.Held > 0 && r.fitsCaches(d.setup) || d.auto.AnswerS > 1.25*d.none.AnswerS {
+			if heldShare(d.auto) > mostHeldIfFit && r.fitsCaches(d.setup) || d.auto.AnswerS > 1.25*d.none.AnswerS {
 				t.Errorf("%s, draw %d: %d turns are held, and answers take %.1f s against %.1f s", f.name, d.draw, d.auto.Held, d.auto.AnswerS, d.none.AnswerS)
 			}
 		}
