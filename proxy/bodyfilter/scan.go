@@ -1,8 +1,9 @@
 package bodyfilter
 
 import (
-	"bytes"
 	"fmt"
+
+	"kvca/proxy/internal/jsonwalk"
 )
 
 // This file walks over a JSON body without decoding it, to find where its top-level members begin and end.
@@ -150,28 +151,17 @@ func (s *scanner) key() (key, bool) {
 	return k, s.byte(':', "a colon")
 }
 
-// string moves from the opening quote past the closing one: the first that no odd
-// number of backslashes stands before.
+// string moves from the opening quote past the closing one.
 func (s *scanner) string() bool {
 	if s.class() != quote {
 		return s.fail(CodeInvalidJSON, "a quote")
 	}
-	start := s.pos + 1
-	for at := start; ; at++ {
-		found := bytes.IndexByte(s.body[at:], '"')
-		if found < 0 {
-			return s.fail(CodeInvalidJSON, "a string that ends")
-		}
-		at += found
-		slash := at
-		for slash > start && s.body[slash-1] == '\\' {
-			slash--
-		}
-		if (at-slash)%2 == 0 {
-			s.pos = at + 1
-			return true
-		}
+	length := jsonwalk.StringEnd(s.body[s.pos+1:])
+	if length < 0 {
+		return s.fail(CodeInvalidJSON, "a string that ends")
 	}
+	s.pos += length + len(`""`)
+	return true
 }
 
 // value moves past one value.
