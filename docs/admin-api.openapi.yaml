@@ -937,7 +937,7 @@ components:
       description: Some requests go to other backends, although this one is in service.
       required: [reason, detail]
       properties:
-        reason: { type: string, description: "client_failures, queue_full, key_refused, missing_path, short_context, skipped, refusing or model_failures." }
+        reason: { type: string, description: "client_failures, queue_full, key_refused, missing_path, short_context, skipped, refusing, model_failures or other_model." }
         detail: { type: string, description: Which requests were the latest to be affected. }
     Explanation:
       type: object

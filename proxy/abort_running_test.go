@@ -40,7 +40,10 @@ func TestAbortEndsTheRequestsThatTheEngineLeavesRunning(t *testing.T) {
 			e.route("/abort_requests", status(200))
 			stream := f.begin(chatPath, withBodyID("0", api.body("hi")))
 			time.Sleep(time.Second)
-			e.answer(runs)
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				runs(w, r)
+				chatAnswer(w, r)
+			})
 			whole, other := f.begin(chatPath, withBodyID("1", chat("hi"))), f.begin(chatPath, withBodyID("2", chat("hi")))
 			f.want(f.ask("/abort_requests", body), 200)
 			if n, want := running.Load(), strings.Count(ends, "n"); n != int64(want) {
@@ -130,8 +133,8 @@ func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
 
 func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
 	inVirtualFleet(t, "", func(f *virtualFleet) {
-		f.add("a", func(w http.ResponseWriter, r *http.Request) { answersJSON(r.Header.Get("X-Request-Id"))(w, r) })
-		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !strings.HasPrefix(r.text, r.header.Get("X-Request-Id")+"-") {
+		f.add("a", func(w http.ResponseWriter, r *http.Request) { answersJSON(saying(r.Header.Get("X-Request-Id")))(w, r) })
+		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !r.has(200, `"`+r.header.Get("X-Request-Id")+"-") {
 			f.Errorf("the engine got the id %q", r.text)
 		}
 	}, with(func(c *rigConfig) { c.Steering.Mode = bodyfilter.SteeringStrip }))

@@ -37,7 +37,7 @@ func TestPagesOfAllowedOriginsMayReadAnswers(t *testing.T) {
 		w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway's word counts
 		w.Header().Set("Access-Control-Allow-Credentials", "true")
 		w.Header().Set("Vary", "Accept")
-		io.WriteString(w, "fine")
+		io.WriteString(w, saying("fine"))
 	})
 	pre := g.do(http.MethodOptions, "/v1/chat/completions", "Origin", app, "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "authorization,content-type")
 	read(t, pre)

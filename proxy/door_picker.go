@@ -155,7 +155,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	if o.Cause == backend.NoSuchRank && t.Reservation.NamedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
-	a := answer.NewReader(o.Response, t.AnswerAPI(), nil)
+	a := answer.NewReader(o.Response, t.AnswerAPI())
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
 	t.Call.Record.Status, d.started = o.Status(), true

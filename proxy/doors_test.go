@@ -19,7 +19,7 @@ import (
 // repeatsRequest answers with the request's target, header and body.
 func repeatsRequest(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	fmt.Fprintf(w, "%s %v %.2000s %x", r.RequestURI, r.Header, body, sha256.Sum256(body))
+	io.WriteString(w, saying(fmt.Sprintf("%s %v %.2000s %x", r.RequestURI, r.Header, body, sha256.Sum256(body))))
 }
 
 var withTenants = with(func(c *rigConfig) {

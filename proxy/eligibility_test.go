@@ -404,7 +404,7 @@ func TestFallbackOnTheSameServer(t *testing.T) {
 		header     string
 		requests   int64
 	}{
-		"answers":                        {status(503), chatAnswer, 200, "small", 2},
+		"answers":                        {status(503), answersAs("small"), 200, "small", 2},
 		"refuses too":                    {status(503), status(429), 503, "", 2},
 		"gives no answer":                {status(503), breaks, 503, "", 2},
 		"may still work on the same one": {breaks, chatAnswer, 502, "", 1},

@@ -32,11 +32,11 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 		w.Header().Set("X-Engine", "yes")
 		w.Header().Set("Connection", "X-Hop")
 		w.Header().Set("X-Hop", "secret")
-		io.WriteString(w, "answer")
+		io.WriteString(w, saying("answer"))
 	})
 	resp := g.post("/v1/chat/completions?a=%2F&b=c", body, "X-Custom", "kept", "Traceparent", "00-1-2-01",
 		"Connection", "X-Drop", "X-Drop", "1", "X-Gateway-Priority", "0", "X-Forwarded-For", "6.6.6.6", "Authorization", "Bearer k", "X-Request-Id", "mine-1", "Cookie", "of=another")
-	if answer := read(t, resp); answer != "answer" {
+	if answer := read(t, resp); answer != saying("answer") {
 		t.Errorf("answer %q", answer)
 	}
 	if got != body {
@@ -477,17 +477,17 @@ func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
 	var active int64
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		active = g.ledger.Load(g.facts("e0").Slot).Active
-		io.WriteString(w, r.URL.Path)
+		io.WriteString(w, saying(r.URL.Path))
 	})
 	for path, body := range map[string]string{
 		"/v1/embeddings": `{"model":"m","input":"x"}`, "/tokenize": `{"prompt":"x"}`, "/detokenize": `{"tokens":[1]}`,
 		"/v1/rerank": `{"model":"m"}`, "/v1/score": `{"model":"m"}`, "/v1/messages/count_tokens": `{"model":"m"}`,
 	} {
-		if got := g.expect(200, path, body); got != path || active != 1 {
+		if got := g.expect(200, path, body); got != saying(path) || active != 1 {
 			t.Errorf("%s: answered by %q with %d active", path, got, active)
 		}
 	}
-	if got := g.expect(200, "/v1/audio/transcriptions", "--x\r\n", "Content-Type", "multipart/form-data; boundary=x"); got != "/v1/audio/transcriptions" {
+	if got := g.expect(200, "/v1/audio/transcriptions", "--x\r\n", "Content-Type", "multipart/form-data; boundary=x"); got != saying("/v1/audio/transcriptions") {
 		t.Errorf("pass-through answered %q", got)
 	}
 	if n := g.blocks.Stats().Locations; n != 0 {

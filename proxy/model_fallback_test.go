@@ -32,7 +32,7 @@ func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
 				io.WriteString(w, `{"id":"resp_1"}`)
 				return
 			}
-			io.WriteString(w, e.id)
+			io.WriteString(w, saying(e.id))
 		})
 	}
 	return g, body
@@ -40,7 +40,7 @@ func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
 
 func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
 	g, body := newFallbackRig(t)
-	if resp := g.post("/v1/chat/completions", chat("hi")); read(t, resp) != "e0" || resp.Header.Get("X-KVCA-Model") != "" {
+	if resp := g.post("/v1/chat/completions", chat("hi")); read(t, resp) != saying("e0") || resp.Header.Get("X-KVCA-Model") != "" {
 		t.Errorf("a model that is there was replaced by %s", resp.Header.Get("X-KVCA-Model"))
 	}
 	g.engines[0].CloseClientConnections()
@@ -49,7 +49,7 @@ func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
 	for i := range 3 {
 		for _, name := range []string{"m", "gpt"} {
 			resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model" : "`+name+`"`, 1))
-			if text := read(t, resp); resp.StatusCode != 200 || text != "spare" || resp.Header.Get("X-KVCA-Model") != "n" {
+			if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
 				t.Fatalf("request %d of %s: %d %s, model %q", i, name, resp.StatusCode, text, resp.Header.Get("X-KVCA-Model"))
 			}
 			if want := strings.Replace(chat("hi"), `"model":"m"`, `"model" : "n"`, 1); *body.Load() != want {
@@ -69,7 +69,7 @@ func TestABusyModelIsStoodInFor(t *testing.T) {
 	g, _ := newFallbackRig(t)
 	g.engines[0].answer(status(429))
 	resp := g.post("/v1/chat/completions", chat(long(1, 2000)))
-	if text := read(t, resp); resp.StatusCode != 200 || text != "spare" {
+	if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") {
 		t.Errorf("%d %s", resp.StatusCode, text)
 	}
 	g.engines[1].answer(status(503))
@@ -81,7 +81,7 @@ func TestABusyModelIsStoodInFor(t *testing.T) {
 func TestAModelThatWasTakenAwayIsStoodInFor(t *testing.T) {
 	g, _ := newFallbackRig(t)
 	resp := g.post("/v1/completions", `{"model":"gone","prompt":"x"}`)
-	if text := read(t, resp); resp.StatusCode != 200 || text != "spare" || resp.Header.Get("X-KVCA-Model") != "n" {
+	if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
 		t.Errorf("%d %s", resp.StatusCode, text)
 	}
 	if code := codeOf(t, g.expect(404, "/v1/completions", `{"model":"other","prompt":"x"}`)); code != "model_not_found" {

@@ -63,8 +63,8 @@ func TestAdapterIsServedAsSoonAsItIsLoaded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for path, body := range map[string]string{"/generate": `{"text":"hi","lora_path":"step-%d"}`, chatPath: `{"model":"m:step-%d"}`} {
 		inVirtualFleet(t, path, func(f *virtualFleet) {
-			f.addListing("without", sglangBase, answersJSON(`"base"`))
-			e := f.addListing("with", sglangBase, answersJSON(`"tuned"`))
+			f.addListing("without", sglangBase, answersJSON(saying("base")))
+			e := f.addListing("with", sglangBase, answersJSON(saying("tuned")))
 			for step := range 10 {
 				f.ask(chatPath, `{"model":"m:typo"}`)
 				cards := fmt.Sprintf(`{"data":[%s,{"id":"step-%d","parent":"m","owned_by":"sglang"}]}`, sglangBase, step)

@@ -81,15 +81,18 @@ func TestAFormGoesToItsModelAndPassesByteForByte(t *testing.T) {
 
 func TestSpeechAndTheLikeAreRoutedByModel(t *testing.T) {
 	g := newRig(t, 1)
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", "audio/mpeg")
-		io.WriteString(w, "ID3\x00\xff"+r.URL.Path)
-	})
+	answerAt := func(path string) string {
+		if path == "/v1/audio/speech" {
+			return "ID3\x00\xff"
+		}
+		return saying(path)
+	}
+	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, answerAt(r.URL.Path)) })
 	for _, path := range []string{
 		"/v1/audio/speech", "/v1/images/generations", "/pooling", "/classify", "/v1/classify", "/score", "/rerank", "/v2/rerank",
 		"/v1/tokenize", "/v1/detokenize",
 	} {
-		if got := g.expect(200, path, `{"model":"m","input":"x"}`); got != "ID3\x00\xff"+path {
+		if got := g.expect(200, path, `{"model":"m","input":"x"}`); got != answerAt(path) {
 			t.Errorf("%s: %q", path, got)
 		}
 		if code := codeOf(t, g.expect(404, path, `{"model":"x"}`)); code != "model_not_found" {

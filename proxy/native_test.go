@@ -147,11 +147,11 @@ func TestOllamasOtherPaths(t *testing.T) {
 	g.await("both models are known", func() bool { return len(g.pool.Models()) == 2 })
 	llama.answer(func(w http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
-		io.WriteString(w, r.URL.Path+" "+string(b))
+		io.WriteString(w, saying(r.URL.Path+" "+string(b)))
 	})
 	// A name without a tag has the default one.
 	for _, path := range []string{"/api/show", "/api/embed", "/api/embeddings"} {
-		if got := g.expect(200, path, `{"model":"llama3"}`); got != path+` {"model":"llama3:latest"}` {
+		if got := g.expect(200, path, `{"model":"llama3"}`); got != saying(path+` {"model":"llama3:latest"}`) {
 			t.Errorf("%s: %s", path, got)
 		}
 	}

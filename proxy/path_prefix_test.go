@@ -16,14 +16,14 @@ func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
 	})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		fmt.Fprintf(w, "%s %s %s", r.RequestURI, r.Header.Get("Accept-Encoding"), body)
+		io.WriteString(w, saying(fmt.Sprintf("%s %s %s", r.RequestURI, r.Header.Get("Accept-Encoding"), body)))
 	})
 	for path, want := range map[string]string{
 		"/llm/v1/chat/completions":                       "/v1/chat/completions",
 		"/openai/deployments/m/embeddings?api-version=1": "/v1/embeddings?api-version=1",
 		"/v1/chat/completions/batch":                     "", "/v1/decisions": "", "/v1/systemone": "", "/v2/embed": "",
 	} {
-		want = cmp.Or(want, path) + " identity " + chat("hi")
+		want = saying(cmp.Or(want, path) + " identity " + chat("hi"))
 		if got := g.expect(200, path, "\ufeff"+chat("hi")); got != want {
 			t.Errorf("%s: the engine got %q, want %q", path, got, want)
 		}

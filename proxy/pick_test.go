@@ -88,7 +88,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 	buffered.ProtocolConfig = &extproc.ProtocolConfiguration{RequestBodyMode: filter.ProcessingMode_BUFFERED}
 	post.Set("Content-Length", "13")
 	sized, short := simenvoy.RequestHeaders(post, false), simenvoy.RequestPiece(`{"model":"m"}`, false)
-	large := simenvoy.ResponsePiece(strings.Repeat("x", 2<<20), false)
+	large := simenvoy.ResponsePiece(saying(strings.Repeat("x", 2<<20)), false)
 	for name, c := range map[string]struct {
 		sent   script
 		code   codes.Code

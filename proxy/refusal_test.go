@@ -196,7 +196,7 @@ func TestLongPromptMovesToALongerContext(t *testing.T) {
 				if failed > 0 || e.served.Load() > 2 {
 					f.Errorf("%d failed, and %s got %d long prompts", failed, e.id, e.served.Load())
 				}
-				e.answer(answers(200, "application/json", `"short"`))
+				e.answer(answers(200, "application/json", saying("short")))
 			}
 			if f.flood(2, 0, "short", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(100+i, 900))) }) == 2 {
 				f.Error("short prompts avoid the short contexts too")

@@ -17,7 +17,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 		for path, e := range f.proxy.config().Endpoints {
 			if e.Local == setup.NotLocal && e.Methods[0] == http.MethodPost {
 				r := f.ask(routePrefix+path+"?q=1", `{"model":"m","messages":[],"prompt":"hi","input":"hi","inputs":"hi","token_ids":[1]}`)
-				if !r.has(200) || r.text[:len(path)+5] != path+"?q=1 " {
+				if !r.has(200, `"`+path+"?q=1 ") {
 					f.Errorf("%s: %v", path, r)
 				}
 			}
@@ -31,7 +31,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 	})
 	behindDataPlane(t, "--path-prefix is removed by the picker", func(f *virtualFleet, _ *dataPlane) {
 		f.add("a", repeatsRequest)
-		if r := f.ask("/llm"+chatPath, chat("hi")); !r.has(200) || r.text[:len(chatPath)] != chatPath {
+		if r := f.ask("/llm"+chatPath, chat("hi")); !r.has(200, `"`+chatPath+" ") {
 			f.Error(r)
 		}
 	}, with(func(c *rigConfig) { c.PathPrefixes = []string{"/llm"} }))

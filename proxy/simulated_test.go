@@ -100,7 +100,11 @@ func (g *simulated) cached(path, body string, header ...string) (predicted, repo
 		g.Fatalf("status %d, header %v: %s", resp.StatusCode, resp.Header, text)
 	}
 	g.awaitEvents()
-	return predicted, answer.ParseUsage([]byte(text)).Cached
+	scanner := answer.NewScanner(resp, g.proxy.current.Load().EndpointOf(path).API())
+	scanner.Feed([]byte(text))
+	scanner.End()
+	usage, _ := scanner.Usage()
+	return predicted, usage.Cached
 }
 
 func (g *simulated) wantHit(path, body string) {
@@ -140,10 +144,12 @@ func TestARankIsNotSentToTheNextBackend(t *testing.T) {
 	g := newSimulated(t, engine.ServerConfig{Ranks: 2})
 	body := chat(long(1, 2000))
 	g.cached("/v1/chat/completions", body)
-	g.addEngine("plain", "m").answer(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "rank", r.Header["X-Data-Parallel-Rank"]) })
+	g.addEngine("plain", "m").answer(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, saying(fmt.Sprint("rank", r.Header["X-Data-Parallel-Rank"])))
+	})
 	g.waitReady()
 	g.engine.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/sim/fail", strings.NewReader(`{"mode":"503"}`)))
-	if got := g.expect(200, "/v1/chat/completions", body); got != "rank[]" || g.metric("kvca_retries_total") != 1 {
+	if got := g.expect(200, "/v1/chat/completions", body); got != saying("rank[]") || g.metric("kvca_retries_total") != 1 {
 		t.Errorf("got %q, want one retry without a rank", got)
 	}
 }

@@ -123,7 +123,7 @@ func TestStreamTimeouts(t *testing.T) {
 func TestRefusalWithAStalledBodyEnds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, scheme := range schemes {
-		for code, want := range map[int]int{400: 400, 404: 404, 500: 200, 429: 200, 502: 200, 503: 200} {
+		for code, want := range map[int]int{400: 400, 404: 200, 500: 200, 429: 200, 502: 200, 503: 200} {
 			inVirtualFleet(t, scheme+" "+http.StatusText(code), func(f *virtualFleet) {
 				f.scheme = scheme
 				f.add("a", func(w http.ResponseWriter, r *http.Request) {

@@ -141,7 +141,7 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 			body := io.MultiReader(strings.NewReader(fmt.Sprintf(counted, c.reason)), iotest.ErrReader(c.end))
 			o := &x.try.Outcome
 			*o = attempt.Outcome{Source: f.pool.Get("a"), Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}}
-			o.Answer = answer.NewReader(o.Response, x.call.Client.Endpoint.API(), nil)
+			o.Answer = answer.NewReader(o.Response, x.call.Client.Endpoint.API())
 			x.try.Feedback.NoteHeaders(&o.Answer.Scanner)
 			for o.Answer.Err == nil {
 				o.Answer.Next()

@@ -195,10 +195,13 @@ const (
 	avoidSkipped
 	avoidRefusing
 	avoidModelFailures
+	avoidOtherModel
 	avoidReasons
 )
 
-var avoidReasonNames = [avoidReasons]string{"client_failures", "queue_full", "key_refused", "missing_path", "short_context", "skipped", "refusing", "model_failures"}
+var avoidReasonNames = [avoidReasons]string{
+	"client_failures", "queue_full", "key_refused", "missing_path", "short_context", "skipped", "refusing", "model_failures", "other_model",
+}
 
 // String is the name used in status, logs and metrics.
 func (r avoidReason) String() string { return avoidReasonNames[r] }
@@ -235,6 +238,8 @@ func (r avoidReason) describe(s Scope) string {
 		return fmt.Sprintf("it keeps refusing %s, which other engines serve", s.Kind)
 	case avoidModelFailures:
 		return fmt.Sprintf("it can't load or run the model %s", s.Model)
+	case avoidOtherModel:
+		return fmt.Sprintf("it answers requests for %s from another model", s.Model)
 	case avoidMissingPath:
 		return fmt.Sprintf("it has no path %s", s.Path)
 	}
@@ -243,7 +248,7 @@ func (r avoidReason) describe(s Scope) string {
 
 // Avoidance says that some requests go to other backends, although this one is in service.
 type Avoidance struct {
-	// Reason is client_failures, queue_full, key_refused, missing_path, short_context, skipped, refusing or model_failures.
+	// Reason is client_failures, queue_full, key_refused, missing_path, short_context, skipped, refusing, model_failures or other_model.
 	Reason string `json:"reason"`
 	// Detail says for people which requests were the latest to be affected.
 	Detail string `json:"detail"`

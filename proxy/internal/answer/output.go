@@ -1,10 +1,8 @@
 package answer
 
 import (
-	"bytes"
 	"net/http"
 	"strings"
-	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
@@ -12,58 +10,31 @@ import (
 	"kvca/proxy/internal/headers"
 )
 
-// This file says what an answer has put out so far: whether it has begun, and how many tokens it has. Where the engine reports no count,
-// the tokens are estimated from the text. A Scanner inspects the answer as it passes.
-//
-// w.Events says that the answer is a stream. A stream has "opened" with its first event that is no mere prelude such as response.created,
-// and has "begun" with the first one that has output. It has Failed after an error event, and is Aborted if the engine has ended it early
-// without one. w.output measures the text of a stream, and w.body that of any other answer. Signs are the habits of an engine:
-// RoleEndsPrefill says that it sends a chat's role with the first token.
-
 const (
 	// bytesPerToken is that of English text in the large vocabularies.
 	bytesPerToken = 4
-	// An event is read again after remeasureAfter events, or if its length differs by more than
-	// maxLengthChange bytes from that of the last one read.
-	remeasureAfter  = 32
-	maxLengthChange = 16
 	// An event with more text than maxShortBytes has many tokens, such as a tool call that a parser has held back.
 	maxShortBytes = 32
 	// minShortEvents is how many short events tell their mean number of tokens.
 	minShortEvents = 8
-	// textSearchBytes is the step in which an answer is searched for its first text.
-	textSearchBytes = 64
 )
 
-// outputEstimate estimates the tokens of a stream whose engine may not count them. Events of one
-// stream differ in little but their text, so most are measured by their length alone.
-type outputEstimate struct {
+// outputSize measures the text of a stream, for the estimate of its tokens where the engine does not count them.
+type outputSize struct {
 	events, textBytes     int64 // of the events with text
 	counted               int64 // those events up to the engine's latest usage
 	longEvents, longBytes int64 // of those with more than maxShortBytes
-
-	length, text int // of the last event that was read
-	unread       int // events since
 }
 
-// add takes the data of one event. If the last event that was parsed had 200 bytes with 5 of text, one of 203 bytes is taken to have 8.
-func (o *outputEstimate) add(data []byte, style apierror.Style) {
-	change := len(data) - o.length
-	text := o.text + change
-	o.unread++
-	if o.text == 0 || text <= 0 || max(change, -change) > maxLengthChange || o.unread > remeasureAfter {
-		walker := textWalker{inStream: true, deltasOnly: style == apierror.Responses}
-		walker.feed(data)
-		text = int(walker.textBytes)
-		o.length, o.text, o.unread = len(data), text, 0
-	}
+// add takes the bytes of text in one event.
+func (o *outputSize) add(text int64) {
 	if text > 0 {
 		o.events++
-		o.textBytes += int64(text)
+		o.textBytes += text
 	}
 	if text > maxShortBytes {
 		o.longEvents++
-		o.longBytes += int64(text)
+		o.longBytes += text
 	}
 }
 
@@ -88,7 +59,7 @@ func (w *Scanner) StreamedText() int64 { return w.output.textBytes }
 
 // TokensByText estimates an answer's tokens from its text, over all its choices, with at least a token for each event.
 func (w *Scanner) TokensByText() int64 {
-	return max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
+	return max(w.output.events, divideUp(w.textBytes(), bytesPerToken))
 }
 
 // ShowsFirstToken reports whether a stream has had an event that its engine sends with the first token, even if that token is hidden.
@@ -120,52 +91,18 @@ func divideUp(a, b int64) int64 { return (a + b - 1) / b }
 // LacksText reports whether an answer that has ended has no generated text, as far as that can be told. An
 // engine's own API may answer in token ids.
 func (w *Scanner) LacksText() bool {
-	if !w.hasText || w.compressed || w.output.textBytes+w.body.textBytes > 0 {
+	if !w.hasText || w.compressed || w.textBytes() > 0 {
 		return false
 	}
 	return !w.Native || w.ReportedOutputTokens() <= 1
 }
 
-// walkBody takes the next piece of an unstreamed answer. If its counts make an estimate needless, it reads
-// only up to the first text.
-func (w *Scanner) walkBody(b []byte) {
-	counted := w.scan.found || w.scan.seen.Prompt > 0 || w.nativeUsage.seen[outputField]
-	switch {
-	case !w.Success:
-	case w.WantsStatus || w.hasText && !counted:
-		w.body.feed(b)
-	case w.hasText:
-		for len(b) > 0 && w.body.textBytes == 0 {
-			n := min(len(b), textSearchBytes)
-			w.body.feed(b[:n])
-			b = b[n:]
-		}
+// textBytes is the length of the generated text so far.
+func (w *Scanner) textBytes() int64 {
+	if w.Events || !w.hasText || !w.Success {
+		return w.output.textBytes
 	}
-}
-
-// hasOnlyRole reports whether the chunk of a chat names the role, has no output, and does not end its choice.
-func hasOnlyRole(data []byte) bool {
-	delta, isObject := bytes.CutPrefix(valueOf(data, `"delta"`), []byte("{"))
-	members, _, _ := bytes.Cut(delta, []byte("}"))
-	if !isObject || !bytes.Contains(members, []byte(`"role"`)) {
-		return false
-	}
-	for member := range bytes.SplitSeq(members, []byte(",")) {
-		name, value, _ := bytes.Cut(member, []byte(":"))
-		if string(bytes.TrimSpace(name)) != `"role"` && !isEmptyValue(value) {
-			return false
-		}
-	}
-	reason := valueOf(data, `"finish_reason"`)
-	return len(reason) < 2 || reason[0] != '"' || reason[1] == '"'
-}
-
-func isEmptyValue(value []byte) bool {
-	switch string(bytes.TrimSpace(value)) {
-	case `""`, "null", "[]":
-		return true
-	}
-	return false
+	return w.facts.textBytes
 }
 
 // API is what is known of a path's answers before one comes.
@@ -179,8 +116,13 @@ type API struct {
 	Resumes bool
 	// HasText says that answers are generated text, whose length in tokens can be estimated.
 	HasText bool
-	// PromptOnly says that answers are one JSON value computed from the prompt, such as embeddings.
-	PromptOnly bool
+	// OneValue says that answers are one JSON value without generated text, such as embeddings or a count of tokens.
+	OneValue bool
+	// Background says that the request asks for a response that the engine goes on with after it has answered.
+	Background bool
+	// Model is the model that was asked for, and Engine judges an answer that names another. Either may be zero.
+	Model  string
+	Engine Engine
 	// HidesUsage says that the gateway has asked for a stream's usage, so a Reader keeps that event from the client.
 	HidesUsage bool
 	// Signs are those of the engine that answers.
@@ -191,6 +133,7 @@ type API struct {
 func (api API) At(b *backend.Backend) API {
 	if b != nil {
 		api.Signs = b.Signs()
+		api.Engine = b
 	}
 	return api
 }
@@ -208,7 +151,14 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
 	w.compressed = coding != "" && coding != "identity"
 	// guarded says that the scanner understands the answer well enough to withhold an error or an abort from the client.
-	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.PromptOnly))
+	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.OneValue))
+	isBinary := api.OneValue && strings.HasPrefix(kind, "application/") && !strings.Contains(kind, "json") // as vLLM's embeddings may be
+	w.body.wantsJSON = w.guarded && !isBinary
+	if w.guarded && api.Engine != nil && resp.Header["X-Kvca-Model"] == nil { // a further gateway names its fallback model so
+		w.engine, w.askedModel = api.Engine, api.Model
+	}
+	w.shape = shapeOf(api)
+	w.beginJSON()
 	return w
 }
 
@@ -236,9 +186,6 @@ func (w *Scanner) StoppedShort() bool {
 // TakesComments reports whether the answer is a stream of server-sent events that comments can be
 // added to.
 func (w *Scanner) TakesComments() bool { return w.Success && w.Events && !w.jsonLines && !w.compressed }
-
-// Prefill returns how many tokens the engine says it computed, and in what time.
-func (w *Scanner) Prefill() (tokens int64, took time.Duration) { return w.nativeUsage.prefill() }
 
 // ErrorEvent returns the event that ends a broken stream, on lines of its own even if the backend was
 // lost inside an event. It returns nil for an answer that can't take one.

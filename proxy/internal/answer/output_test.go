@@ -45,17 +45,17 @@ func TestOutputTokensAreReportedOrEstimated(t *testing.T) {
 		kind, body    string
 		choices, want int64
 	}{
-		"usage":                 {chatAPI, "", `{"content":"` + text + `",` + usage + `}`, 0, 90},
+		"usage":                 {chatAPI, "", `{"choices":[{"text":"` + text + `"}],` + usage + `}`, 0, 90},
 		"usage of three":        {chatAPI, eventStream, chatStream(5, "a") + `data: {"choices":[],` + usage + "}\n\n", 3, 30},
 		"a token a chunk":       {chatAPI, eventStream, chatStream(100, "a", " the", " of"), 0, 100},
 		"chunks of two":         {chatAPI, eventStream, chatStream(100, "a"), 2, 50},
 		"many tokens a chunk":   {chatAPI, eventStream, chatStream(100, strings.Repeat("x", 36), strings.Repeat("x", 44)), 0, 1000},
 		"one long tool call":    {chatAPI, eventStream, chatStream(1, "Call") + chatChunk(`{"tool_calls":[{"function":{"arguments":"`+text+`"}}]}`), 0, 101},
 		"a body":                {chatAPI, "", `{"choices":[{"message":{"content":"` + text + `"},"logprobs":{"content":[{"token":"abcdefgh"}]}}]}`, 0, 100},
-		"escaped characters":    {chatAPI, "", `{"text":"` + strings.Repeat(`\u4e16`, 40) + `"}`, 0, 30},
+		"escaped characters":    {chatAPI, "", `{"choices":[{"text":"` + strings.Repeat(`\u4e16`, 40) + `"}]}`, 0, 30},
 		"a body without text":   {API{}, "", `{"text":"` + text + `"}`, 0, 0},
 		"repeated text":         {responses, eventStream, `data: {"delta":"` + text + "\"}\n\n" + `data: {"type":"response.output_text.done","text":"` + text + "\"}\n\n", 0, 100},
-		"a count for each":      {native, "", `[{"completion_tokens":70},{"completion_tokens":70}]`, 2, 70},
+		"a count for each":      {native, "", `[{"meta_info":{"completion_tokens":70}},{"meta_info":{"completion_tokens":70}}]`, 2, 70},
 		"no count of the input": {native, "application/x-ndjson", `{"response":"","done":true,"eval_count":12}` + "\n", 0, 12},
 		"TGI":                   {native, "", `{"generated_text":"` + text + `"}`, 0, 100},
 		"TGI's stream":          {native, eventStream, `data:{"token":{"text":"a"},"generated_text":"` + text + "\"}\n\n", 0, 1},
@@ -94,33 +94,6 @@ func TestChunkWithOnlyTheRoleOpensAnAnswerAndDoesNotBeginIt(t *testing.T) {
 		if !w.Opened() || w.Began() != began {
 			t.Errorf("opened %v, began %v after %s", w.Opened(), w.Began(), stream)
 		}
-	}
-}
-
-func FuzzTextWalkerIgnoresHowTheTextIsCut(f *testing.F) {
-	f.Add([]byte(`{"output":[{"status":"completed","text":"a\"\u4e16"}],"status":"queued"}`), uint8(3))
-	f.Fuzz(func(t *testing.T, text []byte, size uint8) {
-		var whole, cut textWalker
-		whole.feed(text)
-		for piece := range slices.Chunk(text, int(size)+1) {
-			cut.feed(piece)
-		}
-		if whole != cut {
-			t.Errorf("whole %+v, in pieces %+v", whole, cut)
-		}
-	})
-}
-
-func BenchmarkFeedChunk(b *testing.B) {
-	chunks := [][]byte{[]byte(chatChunk(`{"content":" harbour"}`)), []byte(chatChunk(`{"content":" of"}`))}
-	for name, api := range map[string]API{"estimating": chatAPI, "plain": {KnownEvents: true}} {
-		b.Run(name, func(b *testing.B) {
-			w := newScannerOf(eventStream, api)
-			b.ReportAllocs()
-			for i := 0; b.Loop(); i++ {
-				w.Feed(chunks[i%2])
-			}
-		})
 	}
 }
 

@@ -1,13 +1,11 @@
 package answer
 
 import (
-	"bytes"
 	"io"
 	"net/http"
 	"sync"
 	"time"
 
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/upstream"
 )
 
@@ -47,13 +45,13 @@ type Reader struct {
 	length   int64 // bytes so far
 }
 
-// NewReader prepares the reading of the response to a request with this body. Call Release at the end.
-func NewReader(resp *http.Response, api API, body []byte) *Reader {
+// NewReader prepares the reading of a response. Call Release at the end.
+func NewReader(resp *http.Response, api API) *Reader {
 	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, body: resp.Body, pooled: chunkBuffers.Get().(*[chunkBytes]byte)}
 	a.buf = a.pooled[:0]
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
-	a.heldBack = a.guarded && !(api.Style == apierror.Responses && inBackground(body))
+	a.heldBack = a.guarded && !api.Background
 	return a
 }
 
@@ -86,13 +84,10 @@ func (a *Reader) Next() {
 	} else if afterError && err != nil {
 		a.Err = io.EOF // the client has its error, and needs no second one
 	}
-	switch {
-	case a.Events && a.Err == io.EOF:
-		a.endStream()
-	case !a.Events && a.guarded:
-		a.scanBody(a.buf[max(start-bodyTailBytes, 0):], a.Err == io.EOF)
+	if a.Err == io.EOF {
+		a.End()
 	}
-	if a.Failed || a.Aborted {
+	if a.Failed || a.Aborted || a.Defect != NoDefect {
 		upstream.MarkError(a.body)
 	}
 }
@@ -186,16 +181,4 @@ func (a *Reader) holdsOn() bool {
 // LostEarly reports whether the response was cut off before there was anything to send.
 func (a *Reader) LostEarly() bool {
 	return a.CutOff() && !a.suspended && (a.CanMove() || a.length == 0)
-}
-
-// inBackground reports whether a body asks for a response that is made in the background. Quotes
-// inside strings are escaped, so the name is a member's.
-func inBackground(body []byte) bool {
-	for found := true; found; {
-		_, body, found = bytes.Cut(body, []byte(`"background"`))
-		if bytes.HasPrefix(bytes.TrimLeft(body, ": \t\r\n"), []byte("true")) {
-			return true
-		}
-	}
-	return false
 }

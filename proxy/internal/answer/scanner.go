@@ -1,24 +1,27 @@
 // Package answer reads an engine's answer as it passes: its first output, its errors, its end and its
 // token counts. A Scanner is fed the pieces; a Reader pulls them from a response.
+//
+// An engine repeats parts of the request, such as its metadata and tools, and a client may put any JSON there. So an answer is read only
+// by its structure: shapes.go says where each API has its own members, and those become the facts of one event or one whole answer.
+// All else follows from the facts.
 package answer
 
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"net/http"
-	"slices"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/jsonwalk"
 )
 
-// maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage and an abort.
+// maxLine bounds the bytes that the scanner keeps. A longer line of a stream is passed on while it is read.
 const maxLine = 256 << 10
 
 // maxErrorText bounds the bytes that the scanner keeps of an error event.
-const maxErrorText = 4 << 10
+const maxErrorText = jsonwalk.MaxText
 
 // Scanner inspects an answer as it passes, without changing it. It finds error events, aborts, the first output, the end, the token counts,
 // and the id of a stored response.
@@ -43,7 +46,9 @@ type Scanner struct {
 	hasText     bool // see API.HasText
 	hidesUsage  bool // see API.HidesUsage
 	filter      usageFilter
-	// WantsStatus makes it read the status of a response that is not streamed.
+	engine      Engine
+	askedModel  string // "" once the answer has named its model, or if none is to be compared
+	// WantsStatus says that the client asks how far a response is, so a cancelled one is no abort.
 	WantsStatus bool
 	// OnResponseID is called with the id of a stored response; may be nil.
 	OnResponseID func(id string)
@@ -61,26 +66,28 @@ type Scanner struct {
 	Aborted     bool          // the engine has ended the answer early, in good form
 	sawLast     bool          // the last event of a stream went by
 	cutInEvent  bool          // the stream has ended inside an event
-	Chunks      int64         // pieces of a stream so far
+	Defect      Defect
+	Chunks      int64 // pieces of a stream so far
 
-	isMessage, hasStopReason bool // see scanBody
+	midEvent    bool      // the whole lines so far end inside an event
+	partialLine []byte    // an event line whose end has not come yet
+	overlong    bool      // the line exceeds maxLine
+	longData    bool      // and it has an event's data
+	named       bool      // the event that is being read has a name
+	nameKind    eventKind // what that name says
+	awaitsData  bool      // the name is its last line so far
+	ending      bool      // the event that is being read is the last one
+	ended       bool      // End or Abandon has run
 
-	midEvent    bool   // the whole lines so far end inside an event
-	partialLine []byte // an event line whose end has not come yet
-	overlong    bool   // the line exceeds maxLine: scan it to its end
-	lineTail    []byte // the last bytes of such a line
-	prelude     bool   // the event that is being read carries no output
-	named       bool   // the event that is being read has a name
-	awaitsData  bool   // and that name is its last line so far
-	tellsReason bool   // the event that is being read has a message's stop_reason
-	ending      bool   // the event that is being read is the last one
-	scan        usageScanner
-	nativeUsage nativeUsage
-	choices     ChoiceUsage
-	output      outputEstimate // of a stream
-	body        textWalker     // of an answer that is not streamed
-	usageText   []byte         // what usage is read from
-	reported    Usage          // what was read already
+	shape    *shape
+	walker   jsonwalk.Walker
+	facts    facts // of the latest event, or of an unstreamed answer so far
+	reported Usage // by usage objects
+	batch    batchUsage
+	choices  ChoiceUsage
+	output   outputSize // of a stream
+	body     wholeBody
+	pattern  eventPattern
 }
 
 // Feed takes the next bytes of the answer. They are not kept.
@@ -94,14 +101,8 @@ func (w *Scanner) Feed(b []byte) {
 }
 
 func (w *Scanner) feedText(b []byte) {
-	if w.style == apierror.Responses && w.ResponseID == "" {
-		if w.ResponseID = findResponseID(b); w.ResponseID != "" && w.OnResponseID != nil {
-			w.OnResponseID(w.ResponseID)
-		}
-	}
 	if !w.Events {
-		w.feedUsage(b)
-		w.walkBody(b)
+		w.feedBody(b)
 		return
 	}
 	for len(b) > 0 {
@@ -124,7 +125,7 @@ func (w *Scanner) markOutput() {
 	}
 }
 
-// endStream takes the last line, which may lack its line feed. A broken one stays withheld. A second call does nothing.
+// endStream takes the last line, which may lack its line feed. A broken one stays withheld.
 func (w *Scanner) endStream() {
 	line := w.partialLine
 	w.partialLine = nil
@@ -139,27 +140,50 @@ func (w *Scanner) endStream() {
 	}
 }
 
-// End takes the end of the answer.
+// End takes the regular end of the answer. It does nothing after another End, or after Abandon.
 func (w *Scanner) End() {
-	w.endStream()
-	if u := w.scan.end(); u.Prompt > 0 {
-		w.mergeUsage(u)
+	if !w.ended && !w.Events {
+		w.endBody()
+		w.ended = true
 	}
+	w.Abandon()
+}
+
+// Abandon takes the counts of an answer of which no more is read, and does not judge its body. It does nothing after End.
+func (w *Scanner) Abandon() {
+	switch {
+	case w.ended:
+	case w.Events:
+		w.endStream()
+	default:
+		w.takeCounts()
+	}
+	w.ended = true
 }
 
 func (w *Scanner) bufferLine(b []byte) {
-	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
-		w.feedOverlong(w.partialLine)
-		w.feedOverlong(b)
-		w.partialLine = nil
-		w.midEvent, w.awaitsData = true, false
-		if !w.prelude {
-			w.markOutput()
+	if !w.overlong {
+		w.partialLine = append(w.partialLine, b...)
+		if len(w.partialLine) <= maxLine {
+			return
 		}
-		w.passLines()
-		return
+		w.overlong = true
+		b, w.longData = w.dataOf(w.partialLine)
+		w.partialLine = nil
+		w.pattern = eventPattern{}
+		w.beginJSON()
 	}
-	w.partialLine = append(w.partialLine, b...)
+	if w.longData { // vLLM joins the tokens of a slow reader into one event
+		w.readJSON(b)
+	}
+	if w.facts.showsAbort {
+		w.markAborted()
+	}
+	w.midEvent, w.awaitsData = true, false
+	if w.eventKind() != preludeKind {
+		w.markOutput()
+	}
+	w.passLines()
 }
 
 func (w *Scanner) endLine(b []byte) {
@@ -167,10 +191,10 @@ func (w *Scanner) endLine(b []byte) {
 		w.bufferLine(b)
 		b = w.partialLine
 	}
-	if w.overlong { // unread, so it may be the last unless its name or its API says otherwise
-		w.complete = w.complete || w.ending || !w.named && (w.Native || w.style != apierror.OpenAI)
-	} else {
+	if !w.overlong {
 		w.scanLine(b)
+	} else if w.longData {
+		w.takeEvent(nil)
 	}
 	w.midEvent = !w.jsonLines && (w.overlong || len(bytes.TrimSpace(b)) > 0)
 	w.partialLine, w.overlong = w.partialLine[:0], false
@@ -179,61 +203,42 @@ func (w *Scanner) endLine(b []byte) {
 	}
 }
 
+// dataOf returns an event's data, if the line has that.
+func (w *Scanner) dataOf(line []byte) (data []byte, ok bool) {
+	if w.jsonLines {
+		return line, true
+	}
+	return bytes.CutPrefix(line, []byte("data:"))
+}
+
 // scanLine reads one line of a stream of events.
 func (w *Scanner) scanLine(b []byte) {
 	w.awaitsData = false
-	if w.jsonLines {
-		w.scanData(bytes.TrimSpace(b))
-	} else if data, ok := bytes.CutPrefix(b, []byte("data:")); ok {
+	if data, ok := w.dataOf(b); ok {
 		w.scanData(bytes.TrimSpace(data))
 	} else if name, ok := bytes.CutPrefix(b, []byte("event:")); ok {
-		w.scanEventName(string(bytes.TrimSpace(name)))
-	} else if bytes.HasPrefix(b, []byte("error:")) { // llama.cpp's
-		w.scanError(b)
+		w.scanEventName(bytes.TrimSpace(name))
+	} else if text, ok := bytes.CutPrefix(b, []byte("error:")); ok { // llama.cpp's
+		w.takeError(bytes.TrimSpace(text))
 	} else if len(b) < 2 { // the empty line behind an event
-		w.prelude, w.named, w.tellsReason = false, false, false
+		w.named = false
 		w.sawLast = w.sawLast || w.ending
 	}
 }
 
-func (w *Scanner) scanEventName(name string) {
+func (w *Scanner) scanEventName(name []byte) {
 	w.named, w.awaitsData = true, true
-	switch name {
-	case "error", "response.failed": // its data says whether the request can move on
-		w.Failed, w.ending = true, true
-	case "ping", "message_start", "response.created", "response.in_progress", "response.queued":
-		w.prelude = true
-	case "message_delta":
-		w.tellsReason = true
-	default:
-		w.ending = w.ending || slices.Contains(lastEvents, name)
+	w.nameKind = kindOf(name)
+	w.Failed = w.Failed || w.nameKind == errorKind // its data says whether the request can move on
+	w.ending = w.ending || w.nameKind == errorKind || w.nameKind == lastKind
+}
+
+// eventKind is that of the current event. Most engines name it on a line before its data.
+func (w *Scanner) eventKind() eventKind {
+	if w.named && w.nameKind != otherKind {
+		return w.nameKind
 	}
-}
-
-// preludes are how events that carry no output name themselves in their data. Engines send
-// them before they have computed anything.
-var preludes = [][]byte{
-	[]byte(`"type":"response.created"`), []byte(`"type":"response.in_progress"`), []byte(`"type":"response.queued"`),
-	[]byte(`"type": "response.created"`), []byte(`"type": "response.in_progress"`), []byte(`"type": "response.queued"`),
-}
-
-// isPrelude reports whether the data of an event is no output. Most engines name the event on a
-// line before.
-func (w *Scanner) isPrelude(b []byte) bool {
-	if w.prelude || w.style != apierror.Responses {
-		return w.prelude
-	}
-	return slices.ContainsFunc(preludes, func(p []byte) bool { return bytes.Contains(b, p) })
-}
-
-// nativeEndMarkers identify the last event of engines' own streams: Ollama's, llama.cpp's, TGI's.
-var nativeEndMarkers = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
-
-// Engines begin an error event's data in one of these ways; the answer's own
-// chunks begin with their id, or with their type.
-var errorPrefixes = [][]byte{
-	[]byte(`{"error"`), []byte(`{"object":"error"`), []byte(`{"object": "error"`),
-	[]byte(`{"type":"error"`), []byte(`{"type": "error"`),
+	return w.facts.kind
 }
 
 func (w *Scanner) scanData(b []byte) {
@@ -244,83 +249,94 @@ func (w *Scanner) scanData(b []byte) {
 		}
 		return
 	}
+	if text := w.pattern.match(b); text != nil {
+		w.facts.textBytes = int64(jsonwalk.TextSize(text))
+	} else {
+		w.beginJSON()
+		w.readJSON(b)
+		w.pattern.set(b, &w.facts)
+	}
+	w.takeEvent(b)
+}
+
+// takeEvent takes the facts of an event. data is nil if the event was too long to keep.
+func (w *Scanner) takeEvent(data []byte) {
+	f := &w.facts
 	w.Chunks++
 	if w.hasText {
-		w.output.add(b, w.style)
+		w.output.add(f.textBytes)
 	}
-	if w.Failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
-		w.scanError(b)
-		if w.style == apierror.Responses { // response.failed may have usage
-			w.scanUsage(b)
-		}
+	w.takeCounts()
+	if w.Failed && w.named || f.isError {
+		w.takeError(w.errorTextOf(data))
 		return
 	}
-	w.scanForEnd(b)
+	w.takeEnd()
 	if w.Native {
-		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
-		w.scanNativeAbort(b)
+		w.sawLast = f.isLast
+		w.takeNativeAbort(data)
 	}
 	if w.style == apierror.Responses {
-		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
+		w.NextSequence = max(w.NextSequence, f.sequence) + 1
 	}
 	if !w.begun {
-		w.scanOpening(b)
+		w.takeOpening()
 	}
-	w.scanUsage(b)
 }
 
-// scanOpening reads an event that may be the first output. vLLM sends a chat's role also if the request has been
+// takeOpening takes an event that may be the first output. vLLM sends a chat's role also if the request has been
 // aborted or its transfer has failed, and other engines before they have computed the prompt.
-func (w *Scanner) scanOpening(b []byte) {
-	if member := w.signs.ProgressMember; member != "" && hasMember(b, member, "{") {
-		w.hadProgress = true
-	}
+func (w *Scanner) takeOpening() {
+	f := &w.facts
+	w.hadProgress = w.hadProgress || w.signs.ReportsProgress && f.hasProgress
 	switch {
-	case w.isPrelude(b):
+	case w.eventKind() == preludeKind:
 	case w.style != apierror.OpenAI:
 		w.markOutput()
-	case hasOnlyRole(b):
+	case f.hasOnlyRole():
 		w.opened = true
-	case !hasMember(b, `"choices"`, "[]"):
+	case !f.hasNoChoice():
 		w.markOutput()
 	}
 }
 
-// scanNativeAbort notices an abort at an engine's own API. One that has a status is an error.
-func (w *Scanner) scanNativeAbort(b []byte) {
-	if !w.complete || w.Failed || !w.showsAbort(b) {
+// takeNativeAbort notices an abort at an engine's own API. One that has a status is an error.
+func (w *Scanner) takeNativeAbort(data []byte) {
+	if !w.complete || w.Failed || !w.facts.showsAbort {
 		return
 	}
-	cause, message, failed := dialect.ParseAbort(b)
+	cause, message, failed := dialect.ParseAbort(data)
 	if !failed {
 		w.markAborted()
 		return
 	}
 	w.Failed, w.Cause = true, cause
 	w.ErrorText = message[:min(len(message), maxErrorText)]
-	w.batchGoesOn = valueOf(b, `"index"`) != nil
+	w.batchGoesOn = w.facts.hasIndex
 	if !w.batchGoesOn || !w.begun {
 		w.suspend()
 	}
 }
 
-// scanForEnd notes whether the stream may end behind an event with this data, and whether that is an abort.
-func (w *Scanner) scanForEnd(b []byte) {
-	var aborted bool
+// takeEnd notes whether the stream may end behind the current event, and whether that is an abort.
+func (w *Scanner) takeEnd() {
+	f, aborted := &w.facts, false
 	switch {
 	case w.ending, w.Failed:
 		w.complete = true
-		aborted = w.style == apierror.Responses && !w.begun && !w.Failed && ParseUsage(b).Completion == 0
-	case w.Native:
-		w.scanNative(b)
+		aborted = w.style == apierror.Responses && !w.begun && !w.Failed && f.counts.get(outputTokens, 0) == 0
+	case w.Native: // an unknown event may be the last
+		w.complete = !f.goesOn
 	case w.style != apierror.OpenAI && w.named:
 		w.complete = false
-		aborted = w.tellsReason && (hasMember(b, `"stop_reason"`, "null") || !w.begun && hasMember(b, `"output_tokens"`, "0"))
+		aborted = w.nameKind == reasonKind && (f.hasNullStopReason || !w.begun && f.counts.get(outputTokens, -1) == 0)
 	case w.style != apierror.OpenAI:
-		w.scanUnnamed(b)
+		w.complete = w.complete || f.kind == lastKind
 	case w.knownEvents:
-		if reason := w.scanChoice(b); reason != nil {
-			w.scanFinishReason(reason)
+		w.takeChoices(f)
+		aborted = f.showsAbort
+		if f.hasFailureReason {
+			w.takeFailureReason()
 		}
 	}
 	if aborted {
@@ -328,48 +344,36 @@ func (w *Scanner) scanForEnd(b []byte) {
 	}
 }
 
-// scanError reads the data of an error event, or of one behind it. It looks at the error object only,
-// since response.failed repeats the request's instructions.
-func (w *Scanner) scanError(b []byte) {
+// errorTextOf returns the part of an error's JSON that is the engine's own. response.failed repeats the request beside its error object.
+func (w *Scanner) errorTextOf(data []byte) []byte {
+	if f := &w.facts; f.errorObject != nil || f.hasResponse {
+		return f.errorObject
+	}
+	return data
+}
+
+// takeError takes the text of an error event, or of one behind it.
+func (w *Scanner) takeError(text []byte) {
 	w.Failed, w.complete = true, true
-	w.suspend()
-	if value := valueOf(b, `"error"`); len(value) > 0 && value[0] == '{' {
-		var object json.RawMessage
-		_ = json.NewDecoder(bytes.NewReader(value)).Decode(&object) // a malformed one tells no cause
-		b = object
+	if !w.overlong { // the client has most of such an event
+		w.suspend()
 	}
 	if w.ErrorText == nil {
-		w.ErrorText = bytes.Clone(b[:min(len(b), maxErrorText)])
+		w.ErrorText = bytes.Clone(text[:min(len(text), maxErrorText)])
 	}
-	status := int(numberAfter(b, []byte(`"code"`), 0))
+	w.Cause = cmp.Or(w.Cause, causeOf(text))
+}
+
+// causeOf returns the cause of an error that has come under the status 200.
+func causeOf(text []byte) backend.Cause {
+	var status int
+	var walker jsonwalk.Walker
+	walker.Reset(errorShape)
+	walker.Feed(text, func(code jsonwalk.Value) { status = int(wholeNumber(code)) })
 	if status/100 == 4 && status != http.StatusTooManyRequests {
 		status = http.StatusBadRequest // the engine has accepted the path, the key and the model
 	}
-	w.Cause = cmp.Or(w.Cause, dialect.ParseEventCause(status, b))
-}
-
-// mergeUsage takes what one of several reports says.
-func (w *Scanner) mergeUsage(u Usage) {
-	if w.reported == (Usage{}) {
-		w.reported = u
-		return
-	}
-	w.reported.merge(u)
-}
-
-// findResponseID finds the id of a stored response in the beginning of an answer.
-func findResponseID(b []byte) string {
-	for _, key := range [][]byte{[]byte(`"id":"resp_`), []byte(`"id": "resp_`)} {
-		at := bytes.Index(b, key)
-		if at < 0 {
-			continue
-		}
-		id := b[at+len(key)-len("resp_"):]
-		if end := bytes.IndexByte(id, '"'); end > 0 && end <= 128 {
-			return string(id[:end])
-		}
-	}
-	return ""
+	return dialect.ParseEventCause(status, text)
 }
 
 // vLLM and SGLang end an aborted answer in good form, whether the abort was asked for or the engine stops:
@@ -380,9 +384,6 @@ func findResponseID(b []byte) string {
 //   - SGLang's /generate: the finish_reason has the type "abort"
 //   - any of them, if it still waited in the engine: it ends without a single token
 
-// bodyTailBytes is how much of an unstreamed answer waits for its end. A member that shows an abort is shorter.
-const bodyTailBytes = 64
-
 // markAborted takes the first sign of an abort. Further ones have the same cause.
 func (w *Scanner) markAborted() {
 	if !w.Aborted && w.guarded && !w.signs.NeverAborts {
@@ -391,79 +392,15 @@ func (w *Scanner) markAborted() {
 	}
 }
 
-// scanFinishReason takes the text from a chunk's finish_reason on. An engine that fails a request before its first
+// takeFailureReason takes a finish_reason that stands for an error. An engine that fails a request before its first
 // token, and does not say why, has as a rule had no room for it.
-func (w *Scanner) scanFinishReason(reason []byte) {
-	switch failure := w.signs.FailureReason; {
-	case bytes.HasPrefix(reason, []byte(`"abort"`)):
-		w.markAborted()
-	case failure != "" && bytes.HasPrefix(reason, []byte(failure)):
-		w.Failed, w.complete = true, true
-		w.ErrorText = []byte("The finish_reason is " + failure + ".")
-		if !w.opened {
-			w.Cause = backend.QueueFull
-		}
-		w.suspend()
+func (w *Scanner) takeFailureReason() {
+	w.Failed, w.complete = true, true
+	w.ErrorText = []byte(`The finish_reason is "` + w.signs.FailureReason + `".`)
+	if !w.opened {
+		w.Cause = backend.QueueFull
 	}
-}
-
-// scanBody takes the latest bytes of an unstreamed answer, behind up to bodyTailBytes of those before. last says
-// that the answer ends with them.
-func (w *Scanner) scanBody(b []byte, last bool) {
-	switch {
-	case w.style == apierror.Anthropic:
-		w.isMessage = w.isMessage || hasMember(b, `"type"`, `"message"`)
-		w.hasStopReason = w.hasStopReason || hasMember(b, `"stop_reason"`, `"`)
-		if last && w.isMessage && !w.hasStopReason {
-			w.markAborted()
-		}
-	case w.style == apierror.Responses:
-		if !w.WantsStatus && (hasMember(b, `"status"`, `"cancelled"`) || hasMember(b, `"output_tokens"`, "0")) {
-			w.markAborted()
-		}
-	case w.showsAbort(b), w.signs.FailureReason != "" && hasMember(b, `"finish_reason"`, w.signs.FailureReason): // a failure would have a status
-		w.markAborted()
-	}
-	switch {
-	case w.suspended:
-		w.withheld = len(b)
-	case last:
-		w.withheld = 0
-	default:
-		w.withheld = min(len(bytes.TrimLeft(b, " \t\r\n")), bodyTailBytes)
-	}
-}
-
-// feedOverlong takes the next piece of a line that is too long to keep. vLLM joins the tokens of a slow reader into one event.
-func (w *Scanner) feedOverlong(b []byte) {
-	w.feedUsage(b)
-	w.lineTail = append(w.lineTail, b[:min(len(b), bodyTailBytes)]...)
-	if (w.style == apierror.OpenAI || w.Native) && (w.showsAbort(w.lineTail) || w.showsAbort(b)) {
-		w.markAborted()
-	}
-	if len(b) <= bodyTailBytes {
-		b = w.lineTail
-	}
-	w.lineTail = append(w.lineTail[:0], b[max(len(b)-bodyTailBytes, 0):]...)
-}
-
-// showsAbort reports whether a text has an abort as its finish_reason.
-func (w *Scanner) showsAbort(b []byte) bool {
-	if !bytes.Contains(b, []byte(`bort"`)) { // from a rare byte on
-		return false
-	}
-	return hasMember(b, `"finish_reason"`, `"abort"`) || w.Native && hasMember(b, `"type"`, `"abort"`)
-}
-
-// hasMember reports whether a JSON text has a member of that name, at any depth, whose value begins so. name
-// includes its quotes.
-func hasMember(b []byte, name, value string) bool {
-	for b = valueOf(b, name); b != nil; b = valueOf(b, name) {
-		if bytes.HasPrefix(b, []byte(value)) {
-			return true
-		}
-	}
-	return false
+	w.suspend()
 }
 
 // ResponseStatus is how far an engine is with a response of /v1/responses.
@@ -471,7 +408,7 @@ type ResponseStatus uint8
 
 // The states of a response.
 const (
-	// NoStatus says that the answer is no response, or that Scanner.WantsStatus was not set.
+	// NoStatus says that the answer is no response.
 	NoStatus ResponseStatus = iota
 	// Running is queued or in progress.
 	Running
@@ -488,7 +425,7 @@ func (w *Scanner) ResponseStatus() ResponseStatus {
 	case !w.Success || w.compressed:
 		return NoStatus
 	case !w.Events:
-		return statusByName[string(w.body.status.text())]
+		return w.facts.status
 	case w.Failed:
 		return Aborted
 	case w.sawLast, w.complete && (w.ending || w.knownEvents):
@@ -522,7 +459,7 @@ type withholding struct {
 	passedMidEvent bool
 }
 
-// Suspended reports whether an error event or an abort waits to be judged. The client gets nothing from there on,
+// Suspended reports whether an error event, an abort or a defect waits to be judged. The client gets nothing from there on,
 // unless Resume is called.
 func (w *Scanner) Suspended() bool { return w.suspended }
 

@@ -39,7 +39,7 @@ func TestClientGetsAllBeforeAnAbortAndNothingOfItHoweverItIsCut(t *testing.T) {
 		c := rapid.SampledFrom(cases).Draw(t, "case")
 		before := strings.Repeat(c.event, rapid.IntRange(1, 4).Draw(t, "events"))
 		body := &pieces{Reader: strings.NewReader(before + c.last), sizes: rapid.SliceOfN(rapid.IntRange(1, 50_000), 1, 5).Draw(t, "sizes")}
-		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, c.api, nil)
+		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, c.api)
 		defer a.Release()
 		var got []byte
 		readOn := func() {
@@ -61,7 +61,7 @@ func TestAbortInAnOverlongEventIsWithheld(t *testing.T) {
 	stream := `data: {"choices":[{"text":"` + strings.Repeat("a", 3*maxLine) + `","finish_reason":"abort"}]}` + "\n\ndata: [DONE]\n\n"
 	for cut := len(stream) - 60; cut < len(stream); cut++ {
 		body := io.MultiReader(strings.NewReader(stream[:cut]), strings.NewReader(stream[cut:]))
-		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, chatAPI, nil)
+		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, chatAPI)
 		var got []byte
 		for a.Err == nil && !a.Suspended() {
 			a.Next()

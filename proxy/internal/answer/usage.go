@@ -2,15 +2,11 @@ package answer
 
 import (
 	"bytes"
+	"time"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/jsonwalk"
 )
-
-// This file finds the engine's token counts in the usage object of an answer, without parsing the rest. It also removes a stream's usage
-// event if only the gateway has asked for it. A Scanner inspects the answer as it passes.
-//
-// The Scanner's Events says that the answer is a stream, and style which API it has. Native says that the counts stand under an engine's
-// own names, which nativeUsage reads. hidesUsage says that only the gateway has asked for them.
 
 // Usage is what an engine reports of a prompt, in tokens.
 type Usage struct {
@@ -33,49 +29,95 @@ func (u *Usage) merge(v Usage) {
 	}
 }
 
-// scanUsage reads the counts in the data of one event.
-func (w *Scanner) scanUsage(b []byte) {
-	if w.Native {
-		w.nativeUsage.readEvent(b, w.complete)
-		return
+// counts has the numbers of an event or an answer, by their fields.
+type counts struct {
+	values [endOfCounts]float64
+	seen   uint16 // a bit for each field
+}
+
+func (c *counts) set(v jsonwalk.Value) {
+	if n, ok := number(v); ok {
+		c.values[v.Field] = n
+		c.seen |= 1 << v.Field
 	}
-	w.readTimings(b)
-	if !hasTokenCounts(b) {
+}
+
+func (c *counts) has(f jsonwalk.Field) bool { return c.seen&(1<<f) != 0 }
+
+// get returns a number, or absent.
+func (c *counts) get(f jsonwalk.Field, absent int64) int64 {
+	if !c.has(f) {
+		return absent
+	}
+	return int64(c.values[f])
+}
+
+// update takes the numbers that a later event has.
+func (c *counts) update(later *counts) {
+	for f := range endOfCounts {
+		if later.has(f) {
+			c.values[f] = later.values[f]
+		}
+	}
+	c.seen |= later.seen
+}
+
+// usage returns what a usage object says. Anthropic's prompt leaves out what was read from the cache or written to it, and OpenAI's
+// includes that.
+func (c *counts) usage() Usage {
+	u := Usage{Prompt: c.get(promptTokens, 0), Cached: c.get(cachedTokens, c.get(cacheReadTokens, -1)), Completion: c.get(outputTokens, 0)}
+	if c.has(cacheReadTokens) {
+		u.Prompt += c.get(cacheReadTokens, 0) + c.get(cacheWriteTokens, 0)
+	}
+	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
+		u.Prompt = c.get(totalTokens, 0)
+	}
+	u.Cached = min(u.Cached, u.Prompt)
+	return u
+}
+
+// nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what those leave out.
+func (c *counts) nativeUsage() Usage {
+	cached := c.get(cachedTokens, c.get(timedCachedTokens, -1))
+	prompt := c.get(promptTokens, 0)
+	if !c.has(promptTokens) && c.has(timedPromptTokens) {
+		prompt = c.get(timedPromptTokens, 0) + max(cached, 0)
+	}
+	return Usage{Prompt: prompt, Cached: min(cached, prompt), Completion: c.get(outputTokens, c.get(timedOutputTokens, 0))}
+}
+
+// timings returns only llama.cpp's timings.
+func (c counts) timings() counts {
+	c.seen &^= 1<<timedCachedTokens - 1
+	return c
+}
+
+// takeCounts takes those of an event or of an unstreamed answer that has ended.
+func (w *Scanner) takeCounts() {
+	f := &w.facts
+	switch {
+	case f.counts.seen == 0:
+		return
+	case w.Native:
+		w.batch.add(f.index, f.counts)
+		return
+	case f.counts.has(timedCachedTokens): // llama.cpp adds them to the answers of OpenAI's API
+		w.batch.add(0, f.counts.timings())
+		if !w.Events || f.open == 0 { // a client may ask for the timings of each token
+			w.choices.add(w.batch.current.nativeUsage())
+		}
+	}
+	u := f.counts.usage()
+	if u.Prompt == 0 && !f.counts.has(outputTokens) {
 		return
 	}
 	w.output.counted = w.output.events
-	if w.style != apierror.OpenAI {
-		w.mergeUsage(ParseUsage(b))
-		return
+	if w.style == apierror.OpenAI || w.reported == (Usage{}) { // the last one says most
+		w.reported = u
+	} else {
+		w.reported.merge(u)
 	}
-	w.usageText = append(w.usageText[:0], b...)       // the last one says most
-	if w.hidesUsage && (w.hadNoChoices || w.Failed) { // behind an error, choices are not scanned
-		w.filter.active = true
-	}
-}
-
-// feedUsage reads the counts in the next piece of an unstreamed answer or of an overlong event.
-func (w *Scanner) feedUsage(b []byte) {
-	switch {
-	case !w.Native:
-		w.scan.feed(b)
-		w.readTimings(b)
-	case w.Events:
-		w.nativeUsage.feed(b)
-	default:
-		w.nativeUsage.feedBody(b)
-	}
-}
-
-// readTimings reads llama.cpp's timings where only the engine can have written them. Answers of the other APIs repeat a
-// client's tools, or have a tool's arguments as JSON.
-func (w *Scanner) readTimings(b []byte) {
-	if w.style != apierror.OpenAI || !w.nativeUsage.readTimings(b) {
-		return
-	}
-	if !w.Events || !hasMember(b, `"finish_reason"`, "null") { // a client may ask for the timings of each token
-		w.choices.add(w.nativeUsage.current())
-	}
+	w.filter.active = w.filter.active || w.hidesUsage && w.Events && f.hasNoChoice()
 }
 
 // ChoiceUsage adds up the counts of an engine that reports each choice apart, as llama.cpp does.
@@ -98,147 +140,59 @@ func (w *Scanner) ChoiceUsage() ChoiceUsage { return w.choices }
 
 // Usage is what the answer said, once it has gone by.
 func (w *Scanner) Usage() (Usage, bool) {
-	if len(w.usageText) > 0 {
-		w.reported = ParseUsage(w.usageText)
-		w.usageText = w.usageText[:0]
-	}
 	u := w.reported
 	if u.Prompt == 0 {
-		u = w.nativeUsage.usage()
+		u = w.batch.usage()
 	}
 	return u, u.Prompt > 0
 }
 
-// Quoted names can't occur inside a JSON string, where quotes are escaped, so the
-// usage object is found by its name and its members by theirs, without reading
-// the answer around it.
-var (
-	usageKey = []byte(`"usage"`)
-	// The prompt's length, as OpenAI's chat and completions call it, and as its
-	// responses and Anthropic's messages do.
-	promptKeys = [][]byte{[]byte(`"prompt_tokens"`), []byte(`"input_tokens"`)}
-	cachedKeys = [][]byte{[]byte(`"cached_tokens"`), []byte(`"cache_read_input_tokens"`)}
-	outputKeys = [][]byte{[]byte(`"completion_tokens"`), []byte(`"output_tokens"`)}
-	totalKey   = []byte(`"total_tokens"`)
-	// Anthropic's prompt length leaves out what was read from or written to the
-	// cache; OpenAI's includes it.
-	anthropicRead  = []byte(`"cache_read_input_tokens"`)
-	anthropicWrite = []byte(`"cache_creation_input_tokens"`)
-)
-
-// hasTokenCounts is asked of every event of a stream. Quotes are frequent there, so a rarer byte
-// comes first.
-func hasTokenCounts(b []byte) bool {
-	return bytes.Contains(b, []byte(`_tokens"`)) && (bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1]) || bytes.Contains(b, outputKeys[1]))
+// Prefill returns how many tokens the engine says it computed, or -1, and in what time, or 0.
+func (w *Scanner) Prefill() (tokens int64, took time.Duration) {
+	c := &w.batch.current
+	return c.get(timedPromptTokens, -1), time.Duration(c.values[prefillMillis]*float64(time.Millisecond) + c.values[prefillNanos])
 }
 
-// ParseUsage reads the last usage object of b.
-func ParseUsage(b []byte) Usage {
-	at := bytes.LastIndex(b, usageKey)
-	if at < 0 {
-		return Usage{Cached: -1}
-	}
-	b = b[at:]
-	u := Usage{Prompt: firstNumber(b, promptKeys, 0), Cached: firstNumber(b, cachedKeys, -1), Completion: firstNumber(b, outputKeys, 0)}
-	if read := numberAfter(b, anthropicRead, -1); read >= 0 {
-		u.Prompt += read + numberAfter(b, anthropicWrite, 0)
-	}
-	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
-		u.Prompt = numberAfter(b, totalKey, 0)
-	}
-	u.Cached = min(u.Cached, u.Prompt)
-	return u
+// Answers returns how many answers with counts of their own the usage is the sum of; 1 for all but a batch.
+func (w *Scanner) Answers() int64 { return int64(len(w.batch.others)) + 1 }
+
+// maxBatch bounds the answers of one request whose counts are kept apart. Further ones count as one.
+const maxBatch = 1 << 16
+
+// batchUsage has the counts under an engine's own names. Each answer of a batch has its own. They come as the elements of a list, or as
+// events with an index.
+type batchUsage struct {
+	current counts
+	index   int64           // of the answer with those counts
+	others  map[int64]Usage // nil for a single answer
+	listed  int64           // elements so far
 }
 
-// firstNumber is numberAfter of the first key that b has.
-func firstNumber(b []byte, keys [][]byte, absent int64) int64 {
-	for _, key := range keys {
-		if n := numberAfter(b, key, absent); n != absent {
-			return n
+// add takes a report of one answer, which covers all of that answer so far.
+func (b *batchUsage) add(index int64, c counts) {
+	if index = min(index, maxBatch); index != b.index {
+		if b.others == nil {
+			b.others = make(map[int64]Usage)
+		}
+		b.others[b.index] = b.current.nativeUsage()
+		delete(b.others, index)
+		b.index = index
+		b.current = counts{}
+	}
+	b.current.update(&c)
+}
+
+// usage returns the sum over all answers; the prompt is 0 where there was none.
+func (b *batchUsage) usage() Usage {
+	sum := b.current.nativeUsage()
+	for _, u := range b.others {
+		sum.Prompt += u.Prompt
+		sum.Completion += u.Completion
+		if u.Cached >= 0 {
+			sum.Cached = max(sum.Cached, 0) + u.Cached
 		}
 	}
-	return absent
-}
-
-// numberAfter is the whole number that follows a quoted name, absent where there is
-// none. Twelve digits are more tokens than any prompt has.
-func numberAfter(b, key []byte, absent int64) int64 {
-	_, b, _ = bytes.Cut(b, key)
-	b = bytes.TrimLeft(b, ": \t\r\n")
-	n, digits := int64(0), 0
-	for digits < len(b) && digits < 12 && b[digits] >= '0' && b[digits] <= '9' {
-		n = n*10 + int64(b[digits]-'0')
-		digits++
-	}
-	if digits == 0 {
-		return absent
-	}
-	return n
-}
-
-// maxUsageObject bounds what is kept of a text behind the name "usage", in bytes. The
-// object has under 600 in all engines.
-const maxUsageObject = 2 << 10
-
-// usageScanner finds what an engine reports of a prompt in a JSON text that comes in
-// pieces, wherever it stands, and keeps little of the text. The last report counts.
-type usageScanner struct {
-	kept  []byte // the last bytes, which may begin the name; or all from the name on
-	found bool   // kept begins with the name
-	seen  Usage
-}
-
-// feed takes the next piece. It is not kept.
-func (s *usageScanner) feed(b []byte) {
-	for len(b) > 0 {
-		if s.found {
-			n := min(len(b), maxUsageObject-len(s.kept))
-			s.kept, b = append(s.kept, b[:n]...), b[n:]
-			if len(s.kept) == maxUsageObject {
-				s.parseKept()
-			}
-			continue
-		}
-		if edge := min(len(b), len(usageKey)-1); len(s.kept) > 0 { // the name may lie across two pieces
-			both := append(s.kept, b[:edge]...)
-			if at := bytes.Index(both, usageKey); at >= 0 {
-				s.kept, s.found = append(s.kept[:0], both[at:]...), true
-				b = b[edge:]
-				continue
-			}
-		}
-		at := bytes.Index(b, usageKey)
-		if at < 0 {
-			s.keepEnd(b)
-			return
-		}
-		s.kept, s.found = append(s.kept[:0], usageKey...), true
-		b = b[at+len(usageKey):]
-	}
-}
-
-// keepEnd keeps as much of the text's end as may begin the name.
-func (s *usageScanner) keepEnd(b []byte) {
-	const most = len(`"usage"`) - 1
-	if len(b) < most {
-		b = append(s.kept, b...)
-	}
-	s.kept = append(s.kept[:0], b[max(0, len(b)-most):]...)
-}
-
-// parseKept reads what was kept. A name without numbers behind it changes nothing, such as
-// that of a null.
-func (s *usageScanner) parseKept() {
-	if u := ParseUsage(s.kept); s.found && u.Prompt > 0 {
-		s.seen = u
-	}
-	s.kept, s.found = s.kept[:0], false
-}
-
-// end returns what was reported, once the text has gone by; its prompt is 0 where nothing was.
-func (s *usageScanner) end() Usage {
-	s.parseKept()
-	return s.seen
+	return sum
 }
 
 // usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a client may read
@@ -248,9 +202,16 @@ type usageFilter struct {
 	inEvent bool // its empty line is still to come
 }
 
-// isUsageEvent reports whether an event's data has token counts and no choice.
-func isUsageEvent(data []byte) bool {
-	return bytes.HasPrefix(valueOf(data, `hoices"`), []byte("[]")) && hasMember(data, `"usage"`, "{")
+// isUsageEvent reports whether a line is a chunk with token counts and no choice.
+func isUsageEvent(line []byte) bool {
+	data, isData := bytes.CutPrefix(line, []byte("data:"))
+	if !isData || !bytes.Contains(data, []byte(`_tokens"`)) { // which spares most lines a second reading
+		return false
+	}
+	w := Scanner{shape: openAIShape}
+	w.beginJSON()
+	w.readJSON(data)
+	return w.facts.hasNoChoice() && w.facts.counts.seen != 0
 }
 
 // apply removes the event from a piece, in place. The piece has whole lines, since a line is withheld until its end.
@@ -258,7 +219,7 @@ func (f *usageFilter) apply(piece []byte) []byte {
 	kept := piece[:0]
 	for line := range bytes.Lines(piece) {
 		endsEvent := f.inEvent && len(bytes.TrimSpace(line)) == 0
-		f.inEvent = bytes.HasPrefix(line, []byte("data:")) && isUsageEvent(line)
+		f.inEvent = isUsageEvent(line)
 		if !f.inEvent && !endsEvent {
 			kept = append(kept, line...)
 		}

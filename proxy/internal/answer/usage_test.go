@@ -67,7 +67,7 @@ func TestOnlyTheUsageEventIsHiddenHoweverTheStreamIsCut(t *testing.T) {
 		after := rapid.SampledFrom([]string{"", "data: [DONE]\n\n"}).Draw(t, "after")
 		lines := strings.NewReplacer("\n", rapid.SampledFrom([]string{"\n", "\r\n"}).Draw(t, "line feed"))
 		body := &pieces{Reader: strings.NewReader(lines.Replace(before + usage + after)), sizes: rapid.SliceOfN(rapid.IntRange(1, 2000), 1, 5).Draw(t, "sizes")}
-		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, api, nil)
+		a := NewReader(&http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {eventStream}}, Body: io.NopCloser(body)}, api)
 		defer a.Release()
 		var got []byte
 		for a.Err == nil {
@@ -96,14 +96,15 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
-				var s usageScanner
+				s := newScannerOf("", chatAPI)
 				for rest := []byte(text); len(rest) > 0; {
 					n := min(len(rest), rapid.SampledFrom([]int{1, 2, 5, 6, 7, 8, 100, 5000, 40000}).Draw(t, "piece"))
-					s.feed(rest[:n])
+					s.Feed(rest[:n])
 					rest = rest[n:]
 				}
-				if got, want := s.end(), (Usage{700, 512, 3}); got != want {
-					t.Errorf("found %+v, want %+v", got, want)
+				s.End()
+				if got, _ := s.Usage(); got != (Usage{700, 512, 3}) {
+					t.Errorf("found %+v", got)
 				}
 			})
 		})
@@ -111,8 +112,7 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 }
 
 func TestUsageInALongEventIsCounted(t *testing.T) {
-	w := &Scanner{style: apierror.Responses, Events: true}
-	w.knownEvents = true
+	w := newScannerOf(eventStream, API{Style: apierror.Responses, KnownEvents: true})
 	text := "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
 	for rest := text; rest != ""; {
 		n := min(len(rest), chunkBytes)

@@ -18,12 +18,12 @@
 //   - Another 502, 503 or 504. The request moves on, and the breaker counts it. One that comes late may be a proxy's
 //     word for lost work (outcome.go). The request then moves on only once, as after a 500.
 //   - 500. The request moves on only once, and only to an eligible backend of its model. The breaker counts it. One
-//     whose text names a client's mistake counts as a 4xx. A failure that SGLang, TGI or TensorRT-LLM reports as a 4xx gets its true status.
+//     whose text names a client's mistake counts as a 4xx. A failure that SGLang, TGI, TensorRT-LLM or LM Studio reports as a 4xx gets its true status.
 //   - It can't load the model. The request moves on, and that model avoids the backend for a minute. No breaker counts it.
 //   - It loads models on demand, and answers 502 at once. If another backend would have to load the model, the request is
 //     first sent to this one again.
-//   - The prompt is too long. It moves on to a backend that lists a longer context. Prompts that clearly
-//     exceed this one's avoid it for 10 minutes.
+//   - The prompt is too long. It moves on to a backend whose context is longer or unknown. Prompts that clearly
+//     exceed this one's, or are as long as the refused one, avoid it for 10 minutes.
 //   - 401, or 403 before its first success. The request moves on, and that key and path avoid the backend
 //     for 10 s. If the key was the client's own, the client gets the 401; a request without any key moves
 //     on only to a backend that is known to need none.
@@ -34,6 +34,9 @@
 //     backends are serving while this one has refused the last request of that kind too (backend.RequestKind), or has never
 //     served, it is sent again without them, and then moves on once. After eight refusals that no other backend has
 //     repeated, that kind avoids the backend for 10 s. No breaker counts them.
+//   - It answers 200 with a body that is no answer, such as an error, a web page or cut JSON. The request moves on, and the
+//     breaker counts it. An error with a known cause counts like that cause.
+//   - It answers from another of the fleet's models. The request moves on, and its model avoids the backend for a minute.
 //   - It refuses the connection. The request moves on, and the backend is unhealthy at once.
 //   - It breaks the connection or stops, before any output or within an unstreamed answer. The request moves on only
 //     once, since it may be what kills engines. The breaker counts it.

@@ -38,6 +38,7 @@ type Outcome struct {
 	Failure   backend.Failure
 	Cause     backend.Cause // of an error status, or of an error event before any output
 	Unfit     bool          // the engine lacks the model or the path, or refuses the gateway's key
+	Defect    answer.Defect // see Reject
 	DecodeLeg bool          // it belongs to a split request
 	Spent     bool          // an engine may have used the client's own transfer parameters
 	// Took is for how long the backend had the request before its error status, or its error event before any output.
@@ -118,7 +119,7 @@ func (o *Outcome) Retryable() bool {
 	case backend.QueueFull, backend.Paused, backend.Unavailable, backend.LoadFailed:
 		return true
 	}
-	return o.Unfit || o.Err == ErrNoFirstOutput || o.EngineLost()
+	return o.Unfit || o.Err == ErrNoFirstOutput || o.EngineLost() || o.Defect != answer.NoDefect && !o.BlamesRequest()
 }
 
 // EngineLost reports whether there was no engine to answer: the connection failed, or it led back
@@ -200,7 +201,7 @@ func (o *Outcome) Began() bool {
 func (o *Outcome) Why() error {
 	switch {
 	case o.Err != nil:
-		return o.Err
+		return o.FailureCause()
 	case o.Status()/100 == 2:
 		return errors.New("the stream reports an error")
 	}
@@ -261,6 +262,8 @@ func (o *Outcome) shownEnd() End {
 		return Refused
 	case a == nil:
 		return Open
+	case a.Defect != answer.NoDefect:
+		return Broken
 	case a.Failed && (!a.HadOutput() || blamesRequest(a.Cause)):
 		return Refused
 	case a.Failed, a.Aborted, a.CutOff():
@@ -289,7 +292,7 @@ func (o *Outcome) EngineFailure() backend.Failure {
 		return backend.NoFailure
 	case o.Err != nil, o.Status() >= 300:
 		return o.Failure
-	case a.Failed && a.Cause != backend.UnknownCause && a.Cause != backend.Unavailable:
+	case a.Defect == answer.OtherModel, hasKnownCause(a.Cause):
 		return backend.NoFailure
 	case end == Refused:
 		return backend.BadStatus
@@ -300,6 +303,8 @@ func (o *Outcome) EngineFailure() backend.Failure {
 // FailureCause says for the log how a failed attempt has ended. It leaves out the engine's own words, which may quote the prompt.
 func (o *Outcome) FailureCause() error {
 	switch a := o.Answer; {
+	case o.FoundDefect() != answer.NoDefect:
+		return fmt.Errorf("the engine sent %s", o.FoundDefect())
 	case o.Err != nil:
 		return o.Err
 	case o.Status() >= 300 || a == nil:
@@ -312,6 +317,11 @@ func (o *Outcome) FailureCause() error {
 		return fmt.Errorf("read the engine's answer: %w", a.Err)
 	}
 	return errors.New("the engine's answer ended early")
+}
+
+// hasKnownCause reports whether an error shows that its engine is well.
+func hasKnownCause(c backend.Cause) bool {
+	return c != backend.UnknownCause && c != backend.Unavailable
 }
 
 func blamesRequest(c backend.Cause) bool {
@@ -370,7 +380,7 @@ func (o *Outcome) CutAfter() time.Duration {
 	switch {
 	case o.Status() == http.StatusGatewayTimeout && o.FailedLate():
 		return o.Took
-	case o.Err == ErrNoFirstOutput, a == nil, a.Failed, a.Aborted, a.Err == backend.ErrLost, a.Err == backend.ErrPaused, o.End() != Broken:
+	case o.Err == ErrNoFirstOutput, a == nil, a.Failed, a.Aborted, a.Defect != answer.NoDefect, a.Err == backend.ErrLost, a.Err == backend.ErrPaused, o.End() != Broken:
 		return 0
 	}
 	return upstream.TimeAtBackend(o.RawBody)

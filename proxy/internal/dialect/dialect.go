@@ -130,6 +130,8 @@ type Dialect struct {
 	nameKey func(name string) string
 	// DefaultModel is the name that its clients send for the engine's base model.
 	DefaultModel string
+	// ChoosesByName says that it runs the model that a request names, whatever name the answer has.
+	ChoosesByName bool
 	// AssumesModel says that it serves a request without a model.
 	AssumesModel bool
 	// TakesNumCtx says that it loads a model with the context that a request names in options.num_ctx.
@@ -277,7 +279,7 @@ var Generic = &Dialect{
 	metricPrefixes: []string{"process_"},
 	metrics:        map[string]sampleReader{"process_start_time_seconds": (*scraper).readStart},
 
-	signs: Signs{ProgressMember: llamaProgress, FailureReason: sglangInterrupted}, // a proxy may hide these engines
+	signs: Signs{ReportsProgress: true, FailureReason: sglangInterrupted}, // a proxy may hide these engines
 	errors: errorWords{
 		fullQueue:  []string{"overload", "too many requests", "at capacity"},
 		tooLong:    []string{"context length", "context_length_exceeded"},
@@ -377,9 +379,9 @@ type Signs struct {
 	// RoleEndsPrefill says that a chat's role comes with the first token. A parser may keep that token and many more from
 	// the client, as in a tool call or in hidden reasoning.
 	RoleEndsPrefill bool
-	// ProgressMember is the quoted name of the member by which events report the progress of a prefill; "" for none.
-	ProgressMember string
-	// FailureReason is a quoted finish_reason that a stream has in place of an error event; "" for none.
+	// ReportsProgress says that events may report the progress of a prefill, as llama.cpp's do under return_progress.
+	ReportsProgress bool
+	// FailureReason is a finish_reason that a stream has in place of an error event; "" for none.
 	FailureReason string
 }
 

@@ -82,7 +82,7 @@ func ParseEventCause(status int, text []byte) Cause {
 func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Cause) {
 	if d.unwrapError != nil {
 		if inner, text := d.unwrapError(status, body); inner != 0 {
-			return inner, ParseCause(inner, text)
+			status, body = inner, text
 		}
 	}
 	if status >= http.StatusInternalServerError && mentions(body, d.errors.loadFailed) {
@@ -160,21 +160,31 @@ type refusal struct {
 	Error   json.RawMessage `json:"error"`
 }
 
+// readRefusal returns the zero value for a body that is no such error.
+func readRefusal(body []byte) refusal {
+	var outer, inner refusal
+	if json.Unmarshal(body, &outer) != nil {
+		return refusal{}
+	}
+	if len(outer.Error) == 0 {
+		return outer
+	}
+	if json.Unmarshal(outer.Error, &inner) != nil && json.Unmarshal(outer.Error, &inner.Message) != nil { // Ollama's is a string
+		return refusal{}
+	}
+	return inner
+}
+
+// beginsWith reports whether an error's message begins in one of these ways. Further on, it may quote what a client has sent.
+func beginsWith(message string, beginnings ...string) bool {
+	return slices.ContainsFunc(beginnings, func(b string) bool { return strings.HasPrefix(message, b) })
+}
+
 // SaysNoModel reports whether an error's body says that there is no such model. The
 // name must stand in quotes in the message, or the code must say so: other things
 // are not found too, a stored response for one.
 func SaysNoModel(body []byte, model string) bool {
-	var outer, inner refusal
-	if json.Unmarshal(body, &outer) != nil {
-		return false
-	}
-	r := &outer
-	if len(outer.Error) > 0 {
-		if json.Unmarshal(outer.Error, &inner) != nil && json.Unmarshal(outer.Error, &inner.Message) != nil { // Ollama's is a string
-			return false
-		}
-		r = &inner
-	}
+	r := readRefusal(body)
 	if string(r.Code) == `"model_not_found"` {
 		return true
 	}

@@ -21,7 +21,8 @@ var llamaSwap = &Dialect{
 
 	readProperties: readLlamaSwapProperties,
 
-	fixCard: setLlamaSwapRoot,
+	fixCard:       setLlamaSwapRoot,
+	ChoosesByName: true,
 
 	signs: Generic.signs,
 	errors: errorWords{

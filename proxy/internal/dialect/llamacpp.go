@@ -16,9 +16,6 @@ import (
 // by default.
 const llamaDefaultSlots = 4
 
-// llamaProgress is in the events that a client asks for with return_progress.
-const llamaProgress = `"prompt_progress"`
-
 // llamaCpp is llama-server, with one model or in its router mode.
 var llamaCpp = &Dialect{
 	Name:  "llama.cpp",
@@ -47,7 +44,7 @@ var llamaCpp = &Dialect{
 
 	AssumesModel: true,
 
-	signs: Signs{NeverAborts: true, ProgressMember: llamaProgress},
+	signs: Signs{NeverAborts: true, ReportsProgress: true},
 	errors: errorWords{
 		tooLong: []string{"exceed_context_size_error", "exceeds the available context size"},
 		badRequest: []string{ // it answers 500 to most requests that it can't parse or render

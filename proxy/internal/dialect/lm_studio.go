@@ -1,6 +1,9 @@
 package dialect
 
-import "slices"
+import (
+	"net/http"
+	"slices"
+)
 
 // lmStudio lists all downloaded models, and loads one at its first request. It has no metrics.
 var lmStudio = &Dialect{
@@ -12,6 +15,26 @@ var lmStudio = &Dialect{
 	IgnoresCacheSalt: true,
 
 	readProperties: readLMStudioProperties,
+
+	errors: errorWords{
+		fullQueue:  []string{"model unloaded", "model is unloaded"}, // it has made room for another request's model
+		loadFailed: []string{"failed to load model"},
+		noPath:     []string{`"Unexpectedendpointormethod.`}, // under the status 200
+	},
+	unwrapError: unwrapLMStudioError,
+}
+
+// unwrapLMStudioError reads the 400 for a model that can't be loaded, has crashed, or was evicted under the request.
+func unwrapLMStudioError(status int, body []byte) (trueStatus int, text []byte) {
+	message := readRefusal(body).Message
+	switch {
+	case status != http.StatusBadRequest:
+	case beginsWith(message, "Failed to load model", "The model has crashed", "Model has unloaded or crashed"):
+		return http.StatusInternalServerError, []byte(message)
+	case beginsWith(message, "Model unloaded", "Model is unloaded"):
+		return http.StatusServiceUnavailable, []byte(message)
+	}
+	return 0, nil
 }
 
 // readLMStudioProperties reads which models are loaded. A request may name a model by its key, or by the id of an instance. LM Studio

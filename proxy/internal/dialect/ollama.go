@@ -33,7 +33,8 @@ var Ollama = &Dialect{
 
 	readProperties: readOllamaProperties,
 
-	nameKey: ollamaNameKey,
+	nameKey:       ollamaNameKey,
+	ChoosesByName: true,
 
 	usagePaths: []string{"/v1/chat/completions"},
 

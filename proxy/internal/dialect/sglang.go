@@ -1,7 +1,6 @@
 package dialect
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -19,7 +18,7 @@ const (
 	// sglangLoadsPath answers also without --enable-metrics.
 	sglangLoadsPath = "/v1/loads"
 	// sglangInterrupted ends a chat of Kimi K3 at a full queue, a failure or an abort. Its streams have no error events.
-	sglangInterrupted = `"server_interrupted"`
+	sglangInterrupted = "server_interrupted"
 )
 
 var sglang = &Dialect{
@@ -171,7 +170,7 @@ func readSGLangAbort(event []byte) (status int, text []byte) {
 			} `json:"finish_reason"`
 		} `json:"meta_info"`
 	}
-	if !bytes.Contains(event, []byte(`"abort"`)) || json.Unmarshal(event, &answer) != nil {
+	if json.Unmarshal(event, &answer) != nil {
 		return 0, nil
 	}
 	reason := answer.Meta.Reason

@@ -1,10 +1,6 @@
 package dialect
 
-import (
-	"encoding/json"
-	"net/http"
-	"strings"
-)
+import "net/http"
 
 // tensorRT is TensorRT-LLM's trtllm-serve. It has these metrics with the options return_perf_metrics and
 // enable_iter_perf_stats. Its /metrics is JSON, and may wait two seconds for a step. It spreads requests
@@ -42,9 +38,9 @@ var tensorRT = &Dialect{
 // unwrapTensorRTError reads the 400 that all requests get once a worker process has died. The API server answers 400 for
 // nearly any exception, and calls it a BadRequestError.
 func unwrapTensorRTError(status int, body []byte) (trueStatus int, text []byte) {
-	var answer struct{ Message string }
-	if status != http.StatusBadRequest || json.Unmarshal(body, &answer) != nil || !strings.HasPrefix(answer.Message, "Engine has died") {
+	message := readRefusal(body).Message
+	if status != http.StatusBadRequest || !beginsWith(message, "Engine has died") {
 		return 0, nil
 	}
-	return http.StatusInternalServerError, []byte(answer.Message)
+	return http.StatusInternalServerError, []byte(message)
 }

@@ -236,6 +236,7 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 // NoteFailure tells the backend's breaker of an attempt that has failed, once. What the gateway's own shutdown has
 // ended is no failure.
 func (f *Reporter) NoteFailure(o *attempt.Outcome) {
+	f.noteDefect(o)
 	failure := o.EngineFailure()
 	if failure == backend.NoFailure || o.Reported || o.Source == nil || f.Call.Client.IsCutOff() {
 		return
@@ -249,6 +250,19 @@ func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 		return
 	}
 	o.Source.ReportEndWithCause(failure, f.Prompt.Origin(), o.FailureCause())
+}
+
+// noteDefect keeps requests from a backend that has answered from another model, or has said under a status of success that it lacks the path.
+func (f *Reporter) noteDefect(o *attempt.Outcome) {
+	switch defect := o.FoundDefect(); {
+	case o.Source == nil, o.Reported:
+	case defect == answer.OtherModel:
+		o.Source.ReportOtherModel(f.Prompt.Request.Model)
+		o.Reported = true
+	case defect == answer.OnlyError && o.Unfit:
+		f.Call.Env.Pool.ReportMissingPath(o.Source.Facts(), f.Call.Client.Endpoint.Path)
+		o.Reported = true
+	}
 }
 
 // NoteJobStatus passes on what an answer that has ended shows of a background response.
@@ -312,7 +326,8 @@ const (
 // NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It sets o.Unfit if
 // that is a reason to try another backend.
 func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
-	o.Unfit = o.Response != nil && f.reportUnfit(o.Source, o.Response)
+	o.Unfit = o.Unfit || o.Response != nil && f.reportUnfit(o.Source, o.Response)
+	f.noteDefect(o)
 }
 
 func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {

@@ -227,6 +227,7 @@ var avoidAdvice = map[string]string{
 	"key_refused":     "Correct the backend's api_key_file, or give all engines of the model the same API key.",
 	"missing_path":    "Run the same engine and version on all backends of the model.",
 	"model_failures":  "Read the server's log: the model's files or its command may be wrong, or it may not fit into memory.",
+	"other_model":     "Load that model there, or correct the backend's models. If both names are one model, list both in its models.",
 	"skipped":         "Check that the proxy in front lists this backend and finds it healthy.",
 }
 

@@ -226,7 +226,7 @@ func (t *Try) wasAbortAsked() bool {
 		return t.Prompt.IsAborted()
 	case t.Call.Env.Enforcer.IsActive() && t.Prompt.IsAborted(): // one that the engines have refused ends nothing later
 		return true
-	case a.Failed, !a.Aborted:
+	case a.Failed, !a.Aborted, a.Defect != answer.NoDefect:
 		return false
 	}
 	o.Stopping = o.Source != nil && o.Source.IsStopping(t.Call.Client.Request.Context(), t.sentAt)
@@ -273,7 +273,7 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	a := o.Answer
 	t.noteClientLeft(writeErr)
 	t.NoteEnd()
-	a.End()
+	a.Abandon()
 	t.Call.Record.Chunks = a.Chunks
 	if !t.Call.Record.Abandoned {
 		t.Feedback.NoteJobStatus(&a.Scanner)
@@ -371,6 +371,8 @@ func (t *Try) endError(a *answer.Reader) *apierror.Error {
 		return intake.ShuttingDown()
 	case t.End == attempt.Aborted:
 		return prompt.ErrAborted
+	case a.Defect != answer.NoDefect:
+		return attempt.DefectError(&a.Scanner)
 	}
 	message := cmp.Or(stallReason(a.Err), "The backend's stream ended before it was complete.")
 	if a.Suspended() && a.Failed {

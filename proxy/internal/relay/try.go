@@ -219,7 +219,7 @@ func (t *Try) awaitOutput() {
 	if o.Err != nil || o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
 		return
 	}
-	a := answer.NewReader(o.Response, t.AnswerAPI(), t.Call.Body.Data)
+	a := answer.NewReader(o.Response, t.AnswerAPI())
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
 	inTime := a.ReadOpening(t.Call.Config.FirstOutputTimeout)
@@ -228,6 +228,8 @@ func (t *Try) awaitOutput() {
 	switch {
 	case !inTime:
 		o.Failure, o.Err = backend.StreamFailure, attempt.ErrNoFirstOutput
+	case a.Defect != answer.NoDefect:
+		o.Reject(&a.Scanner)
 	case a.LostEarly():
 		t.noteLostEarly()
 	case a.CanMove() && a.Failed: // SGLang refuses inside a stream of status 200
@@ -249,7 +251,6 @@ func (t *Try) withholdCutAnswer() {
 	o := &t.Outcome
 	var counted int64
 	if a := o.Answer; !a.Events && a.Err == io.EOF {
-		a.End()
 		usage, _ := a.Usage()
 		counted = usage.Prompt
 	}
@@ -279,7 +280,7 @@ func (t *Try) noteLostEarly() {
 func newSplitter(splits *split.Service, t *Try) *split.Splitter {
 	c, e := t.Call, t.Call.Client.Endpoint
 	return splits.New(c.Client.Request.Context(), split.Request{
-		ID: c.Client.ID, Path: e.Path, Target: t.Prompt.Target(), API: e.API(), Stream: t.Prompt.Parsed.Stream, Origin: t.Prompt.Origin(),
+		ID: c.Client.ID, Path: e.Path, Target: t.Prompt.Target(), API: t.AnswerAPI(), Stream: t.Prompt.Parsed.Stream, Origin: t.Prompt.Origin(),
 		Lease: c.Config.KVLease, Attempts: c.Config.Attempts, NamedID: t.namedID,
 		Routing: t.Reservation.Routing, Record: &c.Record.Record, Query: t.Reservation.Query, Span: c.Span,
 	})
@@ -506,5 +507,7 @@ func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 func (t *Try) AnswerAPI() answer.API {
 	api := t.Call.Client.Endpoint.API().At(t.Outcome.Source)
 	api.HidesUsage = t.askedUsage
+	api.Background = t.Prompt.Parsed.Background
+	api.Model = t.Prompt.Parsed.Model
 	return api
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/intake"
 	"kvca/proxy/internal/prompt"
@@ -264,7 +265,7 @@ func (d *decision) markTried(suspected suspect) {
 		d.failure.tried = append(d.failure.tried, d.call.Env.Pool.Avoided(backend.Scope{Model: d.Prompt.Request.Model})...)
 	}
 	d.failure.verdict = backendLost
-	if o.Err == nil && !o.EngineLost() {
+	if o.Err == nil && !o.EngineLost() || o.Defect != answer.NoDefect {
 		d.failure.verdict = backendRefused
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"kvca/proxy/internal/prompt"
 	"kvca/proxy/internal/waiting"
 	"kvca/router"
+	"kvca/state/cbr"
 )
 
 // A refusal without a known cause may be the fault of the request, of the engine, or of the rank and the id that the
@@ -86,12 +87,21 @@ func (d *decision) noteUnexplained() suspect {
 		return suspectEngine
 	case d.past.HasMovedOn():
 		return suspectRequest
+	case d.deniesOwnModel():
+		return suspectEngine
 	case !d.past.SendsBare() && !refusal.AlsoBare && (d.HadRank || suspectsID):
 		return suspectAdditions
 	case doubted:
 		return suspectEngine
 	}
 	return suspectRequest
+}
+
+// deniesOwnModel reports whether an engine has answered 404 to a chat or completion, which names nothing that could be missing but its
+// model. mlx-lm does so for any exception before the first token.
+func (d *decision) deniesOwnModel() bool {
+	api := d.call.Client.Endpoint.CBR
+	return d.Outcome.Status() == http.StatusNotFound && (api == cbr.Chat || api == cbr.Completions)
 }
 
 // othersNotRefusing lists the eligible backends of b's role, beside b, that have not refused the last request of this kind.

@@ -276,7 +276,7 @@ func (e *Endpoint) KnownEvents() bool { return e.CBR != cbr.Other && !e.Native }
 func (e *Endpoint) API() answer.API {
 	return answer.API{
 		Style: e.Style, Native: e.Native, KnownEvents: e.KnownEvents(), Resumes: e.HasResponseID,
-		HasText: e.CBR != cbr.Other && e.Computes, PromptOnly: e.PromptOnly,
+		HasText: e.CBR != cbr.Other && e.Computes, OneValue: e.PromptOnly || e.Tokenizes || e.NeedsModel && !e.Computes,
 	}
 }
 

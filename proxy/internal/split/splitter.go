@@ -193,7 +193,7 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	defer l.ticket.Close()
 	began, limit := time.Now(), int64(len(l.Body))+maxPrefillAnswer
 	if r.Outcome = l.post(ctx); r.Response != nil {
-		r.read(l.api, limit)
+		r.read(l.api.At(l.backend), limit)
 	}
 	r.duration = time.Since(began)
 	if l.endSpan != nil {
@@ -232,7 +232,10 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 	r.usage, _ = a.Usage()
 	r.Cause = cmp.Or(r.Cause, a.Cause)
 	r.errorText = a.ErrorText
-	r.ok = a.Success && !a.Failed
+	if a.Defect != answer.NoDefect {
+		r.Reject(&a)
+	}
+	r.ok = a.Success && !a.Failed && r.Err == nil
 }
 
 // notePrefill passes a finished prefill leg to the KV index, metrics and the request's record.
