@@ -8,7 +8,6 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/feedback"
 )
 
 func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
@@ -47,7 +46,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 			if c := f.explain("?tenant=main", turn(9)).Candidates[0]; c.Eligible || c.Why != "avoided" || c.Reason != reason {
 				f.Errorf("explained as %+v", c)
 			}
-			time.Sleep(feedback.ShortContextTime)
+			time.Sleep(backend.ShortContextTime)
 			if s := f.pool.Get("a").Status(); len(s.Avoided) > 0 {
 				f.Errorf("still avoided for %+v", s.Avoided)
 			}

@@ -111,7 +111,7 @@ func TestTGIServesItsOwnNameBeforeItHasMetrics(t *testing.T) {
 
 func TestTGIsErrorEventsBlameTheRequestByTheirWords(t *testing.T) {
 	for message, wantSent := range map[string]int64{
-		"Input validation error: `inputs` must have less than 4096 tokens. Given: 6000": 6,
+		"Input validation error: `inputs` must have less than 4096 tokens. Given: 6000": 24, // TGI lists no context, so each may have a longer one
 		"Input validation error: `temperature` must be strictly positive":               6,
 		"Template error: syntax error: Conversation roles must alternate":               6,
 		"Tool error: Tool with name weather not found":                                  6,
@@ -130,7 +130,7 @@ func TestTGIsErrorEventsBlameTheRequestByTheirWords(t *testing.T) {
 				f.ask(chatPath, streamAPIs["chat"].body(long(i, 100)))
 			}
 			isBlamed := f.breakerOpened() || strings.Contains(f.log.String(), "may crash engines")
-			if sent.Load() != wantSent || isBlamed != (wantSent > 6) {
+			if sent.Load() != wantSent || isBlamed != (wantSent == 12) {
 				f.Errorf("sent %d times, want %d:\n%s", sent.Load(), wantSent, f.log)
 			}
 		})

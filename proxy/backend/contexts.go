@@ -2,6 +2,7 @@ package backend
 
 import (
 	"cmp"
+	"maps"
 	"sync/atomic"
 	"time"
 
@@ -166,6 +167,7 @@ func (b *Backend) setContexts(p *dialect.Properties, at time.Time) {
 	}
 	b.engine.contexts = contexts
 	b.engine.cutsPrompts = p.CutsPrompts
+	b.engine.maxTokens = p.MaxTokens
 }
 
 // contextOf returns nil unless the engine tells the contexts of its loaded models. A configured name may lack Ollama's tag. b.mu is held.
@@ -230,4 +232,58 @@ func (b *Backend) ReportContextLoaded(model string, numCtx int64) {
 func (b *Backend) ReadLoadedContext(model string) {
 	b.ReportContextLoaded(model, 0)
 	ReadModels([]*Backend{b})
+}
+
+// ContextLength returns how many tokens of prompt and answer the engine takes for a model, or 0 if it tells no length. An adapter has
+// that of its base.
+func (b *Backend) ContextLength(model string) int64 {
+	b.mu.Lock()
+	cards, most := b.engine.cards, b.engine.maxTokens
+	b.mu.Unlock()
+	listed := listedContext(cards, model)
+	if most > 0 && (listed == 0 || most+1 < listed) { // older versions of SGLang leave one token of the context unused
+		return most
+	}
+	return listed
+}
+
+func listedContext(cards []ModelCard, model string) int64 {
+	if len(cards) == 1 { // a configured name may differ from the engine's own
+		return cards[0].ContextLength()
+	}
+	card := findCard(cards, model)
+	return cmp.Or(card.ContextLength(), findCard(cards, card.Parent).ContextLength())
+}
+
+// ShortContextTime is how long a refusal for length is remembered. The engine may restart with a longer context.
+const ShortContextTime = 10 * time.Minute
+
+// refusedLength is the shortest request that an engine has lately refused for its length.
+type refusedLength struct {
+	bytes int64
+	at    time.Time
+}
+
+// ReportRefusedLength takes a refusal for length of a request that has so many bytes. It stands in for a context that the engine
+// does not tell.
+func (b *Backend) ReportRefusedLength(model string, bytes int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	refused := b.engine.refusedLengths
+	maps.DeleteFunc(refused, func(_ string, r refusedLength) bool { return time.Since(r.at) >= ShortContextTime })
+	if refused == nil {
+		refused = make(map[string]refusedLength)
+		b.engine.refusedLengths = refused
+	}
+	if before, isKnown := refused[model]; isKnown && bytes <= before.bytes || !isKnown && len(refused) < maxModels {
+		refused[model] = refusedLength{bytes, time.Now()}
+	}
+}
+
+// HasRefusedLength reports whether the engine has lately refused a request for its length that had at most so many bytes.
+func (b *Backend) HasRefusedLength(model string, bytes int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	r, isKnown := b.engine.refusedLengths[model]
+	return isKnown && r.bytes <= bytes && time.Since(r.at) < ShortContextTime
 }

@@ -183,6 +183,8 @@ type Properties struct {
 	CheckpointPool CheckpointPool
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
+	// MaxTokens bounds the prompt and answer of a request, whatever context its cards list; 0 if it does not say.
+	MaxTokens int64
 	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.
 	CutsPrompts bool
 	// Contexts has its models by name, loaded or not, if it sets a context at each load. It has up to 2*MaxModels entries.

@@ -115,6 +115,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Replicas      uint16 `json:"dp_size"`
 		Groups        uint16 `json:"attn_dp_size"`
 		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
+		MaxTokens     uint32 `json:"max_req_len"` // the smaller of its context and its KV pool
 		CutsPrompts   bool   `json:"allow_auto_truncate"`
 		HasTiers      bool   `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
 		HasLMCache    bool   `json:"enable_lmcache"`
@@ -139,6 +140,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Capacity:       router.Capacity{Slots: router.Count(slots, router.FromEngine)},
 		Ranks:          ranks,
 		BootstrapPort:  int(info.BootstrapPort),
+		MaxTokens:      int64(info.MaxTokens),
 		CutsPrompts:    info.CutsPrompts,
 		HasStorage:     info.HasTiers || info.HasLMCache,
 		Fixed:          info.Replicas > 0 || info.BootstrapPort > 0,

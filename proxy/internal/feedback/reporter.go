@@ -224,6 +224,9 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 			prefill.ReportServed(f.Prompt.Kind())
 		}
 	}
+	for _, short := range f.Past.TooShortFor(f.Prompt) {
+		f.avoidShortContext(short)
+	}
 	switch refuser, hadRank := f.Past.AdditionsRefusedBy(); {
 	case refuser != b:
 	case hadRank:
@@ -316,12 +319,8 @@ func jobNote(key chain.Key, state, id string) uint64 {
 	return uint64(prompt.ResponseKey(key, state+" "+id))
 }
 
-const (
-	// RefusedKeyTime is how long requests avoid a backend that has refused their credentials.
-	RefusedKeyTime = 10 * time.Second
-	// ShortContextTime is how long after a refusal for length prompts are compared with that context.
-	ShortContextTime = 10 * time.Minute
-)
+// RefusedKeyTime is how long requests avoid a backend that has refused their credentials.
+const RefusedKeyTime = 10 * time.Second
 
 // NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It sets o.Unfit if
 // that is a reason to try another backend.
@@ -361,7 +360,7 @@ func (f *Reporter) NoteCause(o *attempt.Outcome) {
 	case o.Cause == backend.LoadFailed:
 		o.Source.ReportFailingModel(f.Prompt.Request.Model)
 	case o.Cause == backend.TooLong:
-		f.avoidShortContext(o.Source.Facts())
+		f.noteTooLong(o.Source)
 	}
 }
 
@@ -387,13 +386,21 @@ func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 	})
 }
 
-// avoidShortContext keeps prompts that are clearly too long from a backend that has refused one, if
-// another has a longer context.
-func (f *Reporter) avoidShortContext(refusing *router.Backend) {
-	length := f.Prompt.ContextLength(refusing)
-	if length > 0 && slices.ContainsFunc(f.Prompt.CurrentBackends(), func(b *router.Backend) bool { return f.Prompt.ContextLength(b) > length }) {
-		f.Call.Env.Pool.Avoid(refusing, backend.Scope{LongPrompts: f.Prompt.Request.Model}, ShortContextTime)
+// noteTooLong takes a refusal for length. Prompts that are clearly too long avoid the backend if another has a longer context. Where
+// either length is unknown, only an answer from another backend shows that: see noteServed.
+func (f *Reporter) noteTooLong(refusing *backend.Backend) {
+	length := f.Prompt.ContextLength(refusing.Facts())
+	isLonger := func(b *router.Backend) bool { return f.Prompt.ContextLength(b) > length }
+	if length > 0 && slices.ContainsFunc(f.Prompt.CurrentBackends(), isLonger) {
+		f.avoidShortContext(refusing)
 	}
+	if size := f.Prompt.AskedBytes(); length == 0 && size > 0 {
+		refusing.ReportRefusedLength(f.Prompt.Request.Model, size)
+	}
+}
+
+func (f *Reporter) avoidShortContext(b *backend.Backend) {
+	f.Call.Env.Pool.Avoid(b.Facts(), backend.Scope{LongPrompts: f.Prompt.Request.Model}, backend.ShortContextTime)
 }
 
 // NoteChunk counts a stream's tokens, for pacing and for its time per token.

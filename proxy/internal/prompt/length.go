@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"math"
 	"unicode/utf8"
 
 	"kvca/proxy/backend"
@@ -153,6 +154,22 @@ func (p *Prompt) ContextAt(b *router.Backend) backend.Context {
 
 // ContextLength is that of the request at a backend, in tokens; 0 if unknown.
 func (p *Prompt) ContextLength(b *router.Backend) int64 { return p.ContextAt(b).Tokens }
+
+// AskedBytes is the size of the prompt and the longest answer that it allows, in bytes of CBR. It is 0 if that says too little of its tokens.
+func (p *Prompt) AskedBytes() int64 {
+	const bytesPerToken = 4 // fixed, so that sizes stay comparable while the model's own rate is learned
+	l := p.models.needs.length
+	if l.bytes == 0 || l.hasMedia {
+		return 0
+	}
+	return l.bytes + bytesPerToken*min(p.Parsed.MaxOutputTokens, math.MaxInt32)
+}
+
+// WasRefusedAt reports whether a backend that tells no context has lately refused a request for its length that was no longer than this one.
+func (p *Prompt) WasRefusedAt(facts *router.Backend) bool {
+	b := p.models.pool.Of(facts)
+	return b != nil && b.HasRefusedLength(p.Request.Model, p.AskedBytes())
+}
 
 // NumCtx is the context that the request asks Ollama for, in tokens; 0 for none.
 func (p *Prompt) NumCtx() int64 { return p.models.needs.numCtx }

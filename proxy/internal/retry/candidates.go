@@ -79,6 +79,7 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 		c.applyContexts() // first, since the other reasons cost only time
 	}
 	c.excludeAvoided()
+	c.excludeAsShort()
 	c.keepAtRefuser()
 	c.excludeRefusing()
 	c.excludeFailed()
@@ -204,7 +205,19 @@ func (c *Candidates) excludeAvoided() {
 // exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
 func (c *Candidates) exceedsContext(b *router.Backend) bool {
 	length := c.prompt.ContextLength(b)
-	return len(c.Request.Chain) > 0 && length > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
+	if length == 0 {
+		return c.prompt.WasRefusedAt(b)
+	}
+	return len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
+}
+
+// excludeAsShort lets a prompt that was refused for its length pass over the backends that have refused such a prompt before.
+func (c *Candidates) excludeAsShort() {
+	if len(c.past.TooShortFor(c.prompt)) == 0 {
+		return
+	}
+	short := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !c.isEligible(b) || !c.prompt.WasRefusedAt(b) })
+	c.exclude(c.replaceable(short...), excludedTooShort)
 }
 
 // avoidance is the exclusion of a backend that one of the scopes avoids.

@@ -152,6 +152,16 @@ func (h *History) AdditionsRefusedBy() (b *backend.Backend, hadRank bool) {
 	return nil, false
 }
 
+// TooShortFor returns the backends that have refused the prompt for its length, after which it has moved on.
+func (h *History) TooShortFor(p *prompt.Prompt) (list []*backend.Backend) {
+	for i := range h.failures {
+		if f := &h.failures[i]; f.prompt == p && f.tooShort != nil {
+			list = append(list, f.source)
+		}
+	}
+	return list
+}
+
 // HasMovedOn reports whether the request has left an engine after a refusal without a known cause. A request does that once.
 func (h *History) HasMovedOn() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.movedOn }) != nil

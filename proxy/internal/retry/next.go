@@ -215,18 +215,28 @@ func (d *decision) sendBare() Step {
 	return SameModel
 }
 
-// moveToLongerContext leaves only the backends whose context is longer than that of the refusing one, if there are any. That
-// needs no budget: the refusal cost no prefill, and each move is to a longer context.
+// maxLengthRefusals is after how many refusals for length a prompt moves only to a context that is known to be longer. It bounds the
+// attempts of a prompt that fits nowhere.
+const maxLengthRefusals = 8
+
+// moveToLongerContext leaves only the backends whose context may be longer than that of the refusing one, if there are any. That
+// needs no budget: the refusal cost no prefill, and the moves are bounded.
 func (d *decision) moveToLongerContext() Step {
 	refusing := d.Outcome.Source.Facts()
 	length := d.Prompt.ContextLength(refusing)
-	if length == 0 {
-		return GiveUp
-	}
+	mayGuess := len(d.past.TooShortFor(d.Prompt))+1 < maxLengthRefusals
 	d.fleet.ReadFleet()
 	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool {
-		other := d.Prompt.ContextAt(b)
-		return other.Tokens > length && !d.Prompt.IsLikelyCut(other) // the refusal is better than a cut
+		switch other := d.Prompt.ContextAt(b); {
+		case b == refusing:
+			return false
+		case other.Tokens == 0:
+			return mayGuess && !other.Cuts // the refusal is better than a cut
+		case length == 0:
+			return !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.MayBeCut(other)
+		default:
+			return other.Tokens > length && !d.Prompt.IsLikelyCut(other)
+		}
 	})
 	short = d.fleet.replaceable(short...)
 	if !slices.Contains(short, refusing) {
