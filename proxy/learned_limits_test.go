@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -98,4 +99,33 @@ func TestSGLangsContextIsItsPool(t *testing.T) {
 			f.want(f.ask(chatPath, chat(long(0, 160_000))), map[bool]int{true: 400, false: 200}[want == 16_000])
 		})
 	}
+}
+
+func TestModelStaysWhereItHasLastRunUnlessThatIsBusy(t *testing.T) {
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		var loads atomic.Int64
+		var hosts []*virtualEngine
+		for _, id := range []string{"a", "b"} {
+			var loaded atomic.Value
+			hosts = append(hosts, f.addListing(id, `{"id":"coder"},{"id":"writer"}`, func(w http.ResponseWriter, r *http.Request) {
+				var request struct{ Model string }
+				_ = json.NewDecoder(r.Body).Decode(&request)
+				if loaded.Swap(request.Model) != request.Model {
+					loads.Add(1)
+				}
+				delayed(time.Second, answersJSON(saying("fine")))(w, r)
+			}))
+		}
+		for i := range 60 {
+			f.want(f.ask(chatPath, chatFor([]string{"coder", "writer", "writer"}[i%3], i)), 200)
+		}
+		if loads.Load() != 2 {
+			f.Errorf("%d loads, want one for each model", loads.Load())
+		}
+		before := hosts[0].served.Load()
+		f.flood(20, 0, "fine", func(i int) <-chan reply { return f.begin(chatPath, chatFor("coder", 100+i)) })
+		if share := hosts[0].served.Load() - before; share < 7 || share > 13 {
+			f.Errorf("one host got %d of a burst of 20", share)
+		}
+	})
 }

@@ -266,9 +266,11 @@ func (p *Pool) publishModels(b *Backend) {
 		p.directory.setModels(b, b.published, roles)
 		changed := !maps.Equal(b.published, roles)
 		b.published = roles
-		if countBaseModels(roles) > 1 {
+		hasSeveralNames := countBaseModels(roles) > 1
+		if hasSeveralNames {
 			p.hadSeveralNames.Store(true)
 		}
+		b.facts.SetSeveralModels(hasSeveralNames && listsSeveralWeights(b.cards()))
 		p.forgetSpellings()
 		if changed {
 			p.reportChoices()
@@ -390,6 +392,12 @@ func countBaseModels(roles map[string]modelRole) (n int) {
 		}
 	}
 	return n
+}
+
+// listsSeveralWeights reports whether an engine's base models are more than names for one.
+func listsSeveralWeights(cards []ModelCard) bool {
+	bases := slices.DeleteFunc(slices.Clone(cards), isAdapter)
+	return slices.ContainsFunc(bases, func(c ModelCard) bool { return c.ID != bases[0].ID && !namesOneModel(c, bases[0]) })
 }
 
 // BaseModels is Models without adapters, unless only adapters are served.
