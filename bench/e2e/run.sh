@@ -24,8 +24,9 @@
 #   part R  engines with TLS: a burst at two busy uvicorn servers, and real vLLM that requires a client certificate (needs openssl)
 #   part S  two tenants with nothing but keys, on the newest vLLM and on SGLang: neither finds the other's prompts cached, on any API
 #   part T  SDKs, LangChain and LiteLLM, directly and behind nginx, at a node whose agents take turns (needs micromamba)
+#   part U  good answers of llama.cpp, Ollama, the newest vLLM and SGLang pass as whole: each API, under aliases and renamed (needs micromamba)
 #
-# Parts B to D, F, I, J, L and O to S are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F, I, J, L, O to S and U are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 #
@@ -38,7 +39,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghijklmnopqrst}
+parts=${E2E_PARTS:-abcdefghijklmnopqrstu}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 newest_vllm_version=0.36.0
@@ -473,7 +474,7 @@ fi
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j k l m n o p q r s t; do
+for part in a b c d e f g h i j k l m n o p q r s t u; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -592,6 +593,11 @@ if wanted t; then
   part_t
 fi
 
+if wanted u; then
+  reason[u]=$(no_newest_vllm)
+  [[ -n ${reason[u]} ]] || limit=2400 on_testbed u good_answers.py llama small-models ollama model sglang
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -615,6 +621,7 @@ declare -A title=(
   [r]="engines with TLS: two busy uvicorn servers, and vLLM $vllm_version that requires a client certificate"
   [s]="two tenants behind two nodes, on vLLM $newest_vllm_version with scripted answers and on SGLang 1.0.1"
   [t]="SDKs, langchain-openai $langchain_version and LiteLLM $litellm_version at a node whose agents take turns"
+  [u]="good answers of llama.cpp b9222, Ollama, vLLM $newest_vllm_version with scripted answers and SGLang 1.0.1, under each of a model's names"
 )
 
 report() {
@@ -628,7 +635,7 @@ report() {
   [[ $parts == *[mt]* ]] && echo "SDKs for Node: ${sdks[*]}"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h i j k l m n o p q r s t; do
+  for part in a b c d e f g h i j k l m n o p q r s t u; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"
