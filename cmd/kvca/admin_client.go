@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -11,6 +12,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"syscall"
 	"time"
@@ -24,7 +26,13 @@ import (
 )
 
 // adminClient is a client of a node's admin API. It rereads its token and CA files for each call.
-type adminClient struct{ base, tokenFile, caFile string }
+type adminClient struct {
+	base, tokenFile, caFile string
+	// certFile is the node's own certificate, from its configuration file. caFile overrides it.
+	certFile string
+	// configErr says why that file can't be used. Each call fails with it.
+	configErr error
+}
 
 // Bounds on one call of the admin API.
 const (
@@ -34,6 +42,7 @@ const (
 
 func adminFlags() []cli.Flag {
 	return []cli.Flag{
+		&cli.StringFlag{Name: "config", Usage: "the node's configuration `FILE`, which has its address, token and certificate; the three flags below override it [$KVCA_CONFIG]"},
 		&cli.StringFlag{Name: "admin", Value: "http://127.0.0.1:8081", Usage: "`URL` or HOST[:PORT] of a node's admin API", EnvVars: []string{"KVCA_ADMIN"}},
 		&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the admin API's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with CA certificates to verify the node, instead of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
@@ -43,11 +52,45 @@ func adminFlags() []cli.Flag {
 
 // newAdminClient returns the client that the flags describe.
 func newAdminClient(c *cli.Context) adminClient {
-	return adminClient{c.String("admin"), c.String("token-file"), c.String("ca-file")}
+	a := adminClient{base: c.String("admin"), tokenFile: c.String("token-file"), caFile: c.String("ca-file")}
+	file := configFile(c)
+	if file == "" || c.IsSet("admin") && !c.IsSet("config") { // KVCA_CONFIG alone sends no token to another node
+		return a
+	}
+	node, err := config.ReadAdminAccess(config.Sources{File: file, Env: lookupNodeVariable})
+	if err != nil {
+		a.configErr = fmt.Errorf("--config: %w", err)
+		return a
+	}
+	a.tokenFile = cmp.Or(a.tokenFile, node.TokenFile)
+	a.certFile = node.CertFile
+	if !c.IsSet("admin") {
+		a.base = loopbackForWildcard(node.Address)
+	}
+	return a
+}
+
+// lookupNodeVariable hides KVCA_ADMIN, which is the variable of a command's --admin too, and may then be a URL.
+func lookupNodeVariable(name string) (string, bool) {
+	if name == "KVCA_ADMIN" {
+		return "", false
+	}
+	return os.LookupEnv(name)
+}
+
+// loopbackForWildcard returns where a node's own host reaches the address that the node binds.
+func loopbackForWildcard(address string) string {
+	if _, port, err := net.SplitHostPort(address); err == nil && config.IsUnspecified(address) {
+		return net.JoinHostPort("127.0.0.1", port)
+	}
+	return address
 }
 
 // call sends a request and returns the answer's body.
 func (a adminClient) call(ctx context.Context, method, path string, body io.Reader) ([]byte, error) {
+	if a.configErr != nil {
+		return nil, a.configErr
+	}
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
 	request, err := a.request(ctx, method, path, body)
@@ -55,28 +98,51 @@ func (a adminClient) call(ctx context.Context, method, path string, body io.Read
 		return nil, err
 	}
 	transport := &http.Transport{DisableKeepAlives: true}
-	if transport.TLSClientConfig, err = a.tls(); err != nil {
+	if transport.TLSClientConfig, err = a.tls(request.URL.Hostname()); err != nil {
 		return nil, err
 	}
 	answer, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
-		if errors.Is(err, syscall.ECONNREFUSED) {
-			return nil, fmt.Errorf("ask the node: nothing answers at %s: is a node running there? --admin HOST:PORT names another one's admin API (%w)", request.URL.Host, errors.Unwrap(err))
-		}
-		return nil, fmt.Errorf("ask the node: %w", err)
+		return nil, explainNoAnswer(err, request.URL.Host)
 	}
 	defer answer.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(answer.Body, maxAdminAnswer))
 	if err != nil {
 		return nil, fmt.Errorf("read the node's answer: %w", err)
 	}
-	if answer.StatusCode == http.StatusUnauthorized {
-		return nil, fmt.Errorf("the node answered %s: %s Want --token-file FILE, or KVCA_TOKEN_FILE", printable.Line(answer.Status), messageOf(text))
-	}
 	if answer.StatusCode/100 != 2 {
-		return nil, fmt.Errorf("the node answered %s: %s", printable.Line(answer.Status), messageOf(text))
+		return nil, fmt.Errorf("the node answered %s: %s%s", printable.Line(answer.Status), messageOf(text), adviceFor(answer.StatusCode, text))
 	}
 	return text, nil
+}
+
+// wantConfig is the remedy for each missing connection flag.
+const wantConfig = "--config FILE with the node's configuration"
+
+// explainNoAnswer adds the flag that may be missing to the error of a request to address.
+func explainNoAnswer(err error, address string) error {
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return fmt.Errorf("ask the node: nothing answers at %s: is a node running there? Want %s, or --admin HOST:PORT (%w)", address, wantConfig, errors.Unwrap(err))
+	case errors.As(err, new(x509.HostnameError)):
+		return fmt.Errorf("ask the node: %w: want --admin with a name of that certificate, or %s", err, wantConfig)
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return fmt.Errorf("ask the node: %w: want --ca-file FILE with that authority, or %s", err, wantConfig)
+	case errors.Is(err, http.ErrSchemeMismatch):
+		return fmt.Errorf("ask the node: %s has no TLS: want --admin http://%[1]s", address)
+	}
+	return fmt.Errorf("ask the node: %w", err)
+}
+
+// adviceFor returns a sentence with the flag that a refused request may lack, or "".
+func adviceFor(status int, body []byte) string {
+	switch {
+	case status == http.StatusUnauthorized:
+		return " Want " + wantConfig + ", or --token-file FILE, or KVCA_TOKEN_FILE"
+	case status == http.StatusBadRequest && bytes.HasPrefix(body, []byte("Client sent an HTTP request to an HTTPS server")):
+		return " Want " + wantConfig + ", or --admin https://HOST:PORT, with --ca-file FILE for an authority of your own"
+	}
+	return ""
 }
 
 func (a adminClient) request(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
@@ -93,7 +159,7 @@ func (a adminClient) request(ctx context.Context, method, path string, body io.R
 		}
 		bearer, err := readToken(a.tokenFile)
 		if err != nil {
-			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
+			return nil, fmt.Errorf("the token's file %s %w: want a user who may read it, or another --token-file", a.tokenFile, err)
 		}
 		request.Header.Set("Authorization", "Bearer "+bearer)
 	}
@@ -116,25 +182,45 @@ func (a adminClient) url() string {
 	if _, _, err := net.SplitHostPort(base); err != nil {
 		base = net.JoinHostPort(strings.Trim(base, "[]"), config.AdminPort)
 	}
-	if a.caFile != "" {
+	if a.caFile != "" || a.certFile != "" {
 		return "https://" + base
 	}
 	return "http://" + base
 }
 
-func (a adminClient) tls() (*tls.Config, error) {
-	if a.caFile == "" {
-		return nil, nil
+// tls returns how the node at host is verified: nil for the system's authorities.
+func (a adminClient) tls(host string) (*tls.Config, error) {
+	switch {
+	case a.caFile != "":
+		authorities, err := readCertificates(a.caFile)
+		if err != nil {
+			return nil, fmt.Errorf("--ca-file: %w", err)
+		}
+		return &tls.Config{RootCAs: poolOf(authorities)}, nil
+	case a.certFile != "":
+		own, err := readCertificates(a.certFile)
+		if err != nil {
+			return nil, fmt.Errorf("--config: admin_tls_cert: %w: want a user who may read it, or --ca-file FILE", err)
+		}
+		return trustCertificate(own[0], host), nil
 	}
-	text, err := filewatch.ReadSetting(a.caFile, config.MaxKeyBytes)
-	if err != nil {
-		return nil, fmt.Errorf("--ca-file: %s %w", a.caFile, err)
+	return nil, nil
+}
+
+// trustCertificate accepts a node that has the key of this very certificate, whatever its names and dates: the address that a node binds
+// is seldom among those names. Any other certificate must be valid for host.
+func trustCertificate(own *x509.Certificate, host string) *tls.Config {
+	verify := func(s tls.ConnectionState) error {
+		shown := s.PeerCertificates
+		if shown[0].Equal(own) {
+			return nil
+		}
+		if _, err := shown[0].Verify(x509.VerifyOptions{DNSName: host, Intermediates: poolOf(shown[1:])}); err != nil {
+			return fmt.Errorf("the node's certificate is not that of admin_tls_cert: %w", err)
+		}
+		return nil
 	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("--ca-file: %s holds no PEM certificate", a.caFile)
-	}
-	return &tls.Config{RootCAs: roots}, nil
+	return &tls.Config{InsecureSkipVerify: true, VerifyConnection: verify} //nolint:gosec // verify takes the place of the usual check
 }
 
 // messageOf returns the escaped message of an error response, or the start of its body.

@@ -18,7 +18,7 @@ var sharedFlags = []struct {
 	title, command string
 	names          []string
 }{
-	{"Connection flags", "kvca status", []string{"admin", "token-file", "ca-file"}},
+	{"Connection flags", "kvca status", []string{"config", "admin", "token-file", "ca-file"}},
 	{"Trace flags", "kvca plan", []string{"from", "to", "time-unit", "hash-id-tokens"}},
 	{"Simulation flags", "kvca plan", []string{"cache-tokens", "prefill-speed", "decode-speed", "batch-speeds", "max-num-seqs", "model", "sessions", "max-think"}},
 }
