@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -83,13 +84,27 @@ func bodies() map[string][]byte {
 		"tools-400kB":   toolChat(400_000),
 		"escapes-400kB": []byte(`{"model":"m","messages":[{"role":"user","content":"` + strings.Repeat(`\n\"\u00e9\ud83d\ude00`, 400_000/22) + `"}]}`),
 		"photo-3MB":     []byte(withMessages(userSays(`[{"type":"text","text":"what is it"},{"type":"image_url","image_url":{"url":"` + photo(3_000_000, "Ab/d") + `"}}]`))),
-		"ids-400kB":     []byte(`{"model":"m","prompt":[1` + strings.Repeat(`, 12345`, 400_000/7) + `]}`),
+		"ids-400kB":     []byte(`{"model":"m","prompt":` + randomIDs(400_000) + `}`),
+		"embed-400kB":   []byte(`{"model":"m","input":[` + randomIDs(200_000) + "," + randomIDs(200_000) + `]}`),
 	}
+}
+
+// randomIDs is a list of about size bytes. Its ids differ in length, as real ones do.
+func randomIDs(size int) string {
+	random := rand.New(rand.NewPCG(1, 2))
+	list := []byte("[1")
+	for len(list) < size {
+		list = fmt.Appendf(list, ",%d", random.IntN(150_000>>random.IntN(10)))
+	}
+	return string(list) + "]"
 }
 
 func endpointOfBench(name string) Endpoint {
 	if strings.HasPrefix(name, "ids") {
 		return Completions
+	}
+	if strings.HasPrefix(name, "embed") {
+		return Other
 	}
 	return Chat
 }

@@ -113,7 +113,8 @@
 // step, without building a tree. An object's members go to the output in the order they come; only
 // where that is not the canonical order, or a key repeats, are the bytes just written put in order.
 // The members of the top level stay where they are and are written to the destination in order.
-// After the JSON syntax, the model is the first thing to be validated.
+// After the JSON syntax, the model is the first thing to be validated. The same pass notes where the
+// long top-level values lie in the body (LongValues), so that no later reader walks through them again.
 //
 // # Bounds
 //

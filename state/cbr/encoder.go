@@ -34,20 +34,22 @@ type Encoder struct {
 
 	endpoint   Endpoint
 	modelSpan  [2]int
-	hasOptions bool              // the body has stream_options; members lacks one that is null
-	lastModel  string            // of the request before, which often has the same
-	cutsPrompt bool              // the engine cuts the prompt to leave room for the answer
-	ends       ends              // of the last prompt read
-	firstEnds  [maxFirstEnds]int // the memory of ends.first
-	outline    Outline           // of the last request, until it is taken
-	followUp   bool              // of the last prompt read
-	turn       turnState         // likewise
-	toolResult bool              // the last content read has a tool's result
-	systemText bool              // the last message read is system text
-	userText   bool              // the last message read is one that the user has written
-	media      bool              // something stands as a digest in out
-	references bool              // the last prompt read names a stored item
-	prompts    int64             // how many the last prompt read lists; 0 if it is no list of prompts
+	long       LongValues
+	inputs     [len(inputLists)]int64 // the lengths of those lists
+	hasOptions bool                   // the body has stream_options; members lacks one that is null
+	lastModel  string                 // of the request before, which often has the same
+	cutsPrompt bool                   // the engine cuts the prompt to leave room for the answer
+	ends       ends                   // of the last prompt read
+	firstEnds  [maxFirstEnds]int      // the memory of ends.first
+	outline    Outline                // of the last request, until it is taken
+	followUp   bool                   // of the last prompt read
+	turn       turnState              // likewise
+	toolResult bool                   // the last content read has a tool's result
+	systemText bool                   // the last message read is system text
+	userText   bool                   // the last message read is one that the user has written
+	media      bool                   // something stands as a digest in out
+	references bool                   // the last prompt read names a stored item
+	prompts    int64                  // how many the last prompt read lists; 0 if it is no list of prompts
 }
 
 // MaxBody is the longest body that is read, in bytes. Memory is bounded by the body, so the proxy's
@@ -119,6 +121,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
 	e.hasOptions = false
+	e.long = LongValues{}
 	e.turn = turnState{}
 	e.references, e.prompts = false, 0
 	if !e.fits(len(body)) {
@@ -166,7 +169,7 @@ func (e *Encoder) topLevel() (f schemaObject, ok bool) {
 	if e.peek() != '{' {
 		return f, e.failNotObject()
 	}
-	f, ok = e.readMembers(topLevel, (*Encoder).topLevelValue)
+	f, ok = e.readMembers(topLevel, (*Encoder).notedValue)
 	if !ok {
 		return f, false
 	}
@@ -195,19 +198,27 @@ func (e *Encoder) failNotObject() bool {
 	return e.fail(CodeNotAnObject, e.pos, "the request body should be a JSON object, but starts as %s; send the request's fields in { }", what)
 }
 
+// notedValue is topLevelValue, and notes where the value lies.
+func (e *Encoder) notedValue(name []byte) bool {
+	start, isModel := e.pos, string(name) == "model"
+	if !e.topLevelValue(name) {
+		return false
+	}
+	e.long.Add(Span{start, e.pos})
+	if isModel {
+		e.modelSpan = [2]int{start, e.pos}
+	}
+	return true
+}
+
 // topLevelValue reads the value of the member of that name.
 func (e *Encoder) topLevelValue(name []byte) bool {
 	switch {
-	case string(name) == "model":
-		start := e.pos
-		ok := e.fixedValue()
-		e.modelSpan = [2]int{start, e.pos}
-		return ok
 	case string(name) == "stream_options":
 		e.hasOptions = true
 		return e.fixedValue()
 	case e.endpoint == Other:
-		return e.fixedValue()
+		return e.otherValue(name)
 	case string(name) == endpoints[e.endpoint].prompt:
 		return e.prompt()
 	case e.endpoint == Messages && string(name) == "system":

@@ -166,6 +166,10 @@ func (e *Encoder) measureMedia(req *Request, f *schemaObject) {
 
 // splitMedia returns the length of an encoded member without its media, and the tokens of those.
 func splitMedia(p []byte) (textBytes, tokens int64) {
+	hasOnlyNumbers := bytes.IndexByte(p, tagString) < 0 && bytes.IndexByte(p, tagObject) < 0
+	if hasOnlyNumbers && kindOfMember(p[:keyLen(p)]) == 0 {
+		return int64(len(p)), 0
+	}
 	for len(p) > 0 {
 		size, found := nextItem(p)
 		if found == 0 {

@@ -290,7 +290,7 @@ func (e *Encoder) completionPrompt() bool {
 	case '[':
 		e.out = append(e.out, tagPrompt)
 		if e.startsWithNumber() {
-			return e.list((*Encoder).fixedValue)
+			return e.promptIDs()
 		}
 		return e.elements((*Encoder).listedPrompt)
 	case '{':
@@ -299,18 +299,11 @@ func (e *Encoder) completionPrompt() bool {
 	return e.fixedValue()
 }
 
-// startsWithNumber reports whether the array at hand is one prompt of token IDs,
-// rather than a list of prompts.
-func (e *Encoder) startsWithNumber() bool {
-	rest := bytes.TrimLeft(e.body[e.pos+1:], " \t\r\n")
-	return len(rest) > 0 && (rest[0] == '-' || rest[0]-'0' <= 9)
-}
-
 func (e *Encoder) listedPrompt() bool {
 	e.prompts++
 	switch e.peek() {
 	case '[':
-		return e.list((*Encoder).fixedValue)
+		return e.promptIDs()
 	case '{':
 		return e.promptWithMedia()
 	}
@@ -358,15 +351,41 @@ func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 		if e.prompts > 1 {
 			req.Prompts = e.prompts
 		}
-	case "input", "documents", "text_2":
-		if e.endpoint == Other && value[0] == tagArray && value[1] != tagNumber { // numbers are the tokens of one text
-			req.Inputs = countElements(value)
-		}
 	case "messages":
 		if value[0] == tagArray && value[1] == tagArray { // a batch of conversations
 			req.multiplyChoices(countElements(value))
 		}
+	default:
+		if count := e.inputCount(name); count != nil && value[0] == tagArray && value[1] != tagNumber {
+			req.Inputs = *count
+		}
 	}
+}
+
+// inputLists are the members that list the texts of a request to Other.
+var inputLists = [...]string{"input", "documents", "text_2"}
+
+// inputCount returns where the length of such a list is kept, or nil for another member.
+func (e *Encoder) inputCount(name []byte) *int64 {
+	for i, list := range inputLists {
+		if e.endpoint == Other && list == string(name) {
+			return &e.inputs[i]
+		}
+	}
+	return nil
+}
+
+// otherValue reads a top-level value of a request to Other, and counts its texts.
+func (e *Encoder) otherValue(name []byte) bool {
+	count := e.inputCount(name)
+	if count == nil || e.peek() != '[' || e.startsWithNumber() { // numbers are the tokens of one text
+		return e.fixedValue()
+	}
+	*count = 0
+	return e.list(func(e *Encoder) bool {
+		*count++
+		return e.value()
+	})
 }
 
 // limitOutput takes an encoded limit. Engines differ in which of several counts, so the greatest does.

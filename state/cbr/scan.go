@@ -45,7 +45,7 @@ func (e *Encoder) value() bool {
 	case '{':
 		return e.object()
 	case '[':
-		return e.list((*Encoder).value)
+		return e.list((*Encoder).element)
 	case 't':
 		return e.literal("true", tagTrue)
 	case 'f':
