@@ -51,7 +51,7 @@ func beginsEvent(b []byte) bool {
 
 // hasAnswer reports whether a body has any member that an error would lack.
 func (f *facts) hasAnswer() bool {
-	return f.hasResult || f.choices > 0 || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
+	return f.hasResult || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
 }
 
 // endBody takes the end of an unstreamed answer.

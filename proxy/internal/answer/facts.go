@@ -11,8 +11,6 @@ import (
 type facts struct {
 	counts    counts
 	textBytes int64
-	// texts counts the values with text. The last string among them stands between textStart and textEnd, if the event came in one piece.
-	texts, textStart, textEnd int
 
 	kind     eventKind // by its type
 	status   ResponseStatus
@@ -75,6 +73,7 @@ const maxResponseID = 128
 // beginJSON forgets the facts of the last event.
 func (w *Scanner) beginJSON() {
 	w.facts = facts{}
+	w.pattern.reset()
 	w.walker.Reset(w.shape)
 }
 
@@ -92,19 +91,22 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 	isString := v.Kind == jsonwalk.String
 	switch v.Field {
 	default:
-		f.counts.set(v)
+		if n, ok := number(v); ok {
+			f.counts.set(v.Field, n)
+			w.pattern.addGap(v)
+		}
 	case textField:
 		if isString {
-			f.addText(v)
+			w.addText(v)
 		}
 	case argumentsField:
 		if v.Kind != jsonwalk.Literal {
-			f.addText(v)
+			w.addText(v)
 		}
 	case wholeTextField:
 		f.isLast, f.goesOn = isString, !isString
 		if isString && !w.Events {
-			f.addText(v)
+			w.addText(v)
 		}
 	case modelField:
 		if isString {
@@ -133,6 +135,7 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 	case choicesField:
 		f.hasChoices = v.Kind == jsonwalk.Closing
 	case choiceField:
+		f.hasResult = f.hasResult || v.Kind == jsonwalk.Opening
 		if v.Kind == jsonwalk.Closing {
 			f.endChoice()
 		}
@@ -159,12 +162,16 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 		f.showsAbort = string(v.Text) == "cancelled"
 	case sequenceField:
 		f.sequence = wholeNumber(v)
+		if v.Kind == jsonwalk.Literal {
+			w.pattern.addGap(v)
+		}
 	case batchAnswerField:
 		if v.Kind == jsonwalk.Closing {
 			w.batch.add(w.batch.listed, f.counts)
 			w.batch.listed++
 			f.counts = counts{}
 			f.hasResult = true
+			w.pattern.discard()
 		}
 	case doneField:
 		f.isLast, f.goesOn = string(v.Text) == "true", string(v.Text) == "false"
@@ -174,14 +181,10 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 	}
 }
 
-func (f *facts) addText(v jsonwalk.Value) {
-	if v.Size == 0 {
-		return
-	}
-	f.textBytes += int64(v.Size)
-	f.texts++
-	if v.Kind == jsonwalk.String {
-		f.textStart, f.textEnd = v.Start, v.End
+func (w *Scanner) addText(v jsonwalk.Value) {
+	if v.Size > 0 {
+		w.facts.textBytes += int64(v.Size)
+		w.pattern.addGap(v)
 	}
 }
 
@@ -222,8 +225,8 @@ func number(v jsonwalk.Value) (n float64, ok bool) {
 	if v.Kind != jsonwalk.Literal || v.Text[0] < '0' || v.Text[0] > '9' {
 		return 0, false
 	}
-	if len(v.Text) == 1 { // as the index of nearly every event
-		return float64(v.Text[0] - '0'), true
+	if whole, length := leadingDigits(v.Text); length == len(v.Text) {
+		return float64(whole), true
 	}
 	n, err := strconv.ParseFloat(string(v.Text), 64)
 	if err != nil || n >= maxNumber {
@@ -232,39 +235,17 @@ func number(v jsonwalk.Value) (n float64, ok bool) {
 	return n, true
 }
 
+// leadingDigits reads the digits with which b begins, as far as they stay below maxNumber.
+func leadingDigits(b []byte) (n int64, length int) {
+	for length < len(b) && b[length] >= '0' && b[length] <= '9' && n < maxNumber/10 {
+		n = 10*n + int64(b[length]-'0')
+		length++
+	}
+	return n, length
+}
+
 // wholeNumber is 0 for a value that is no count.
 func wholeNumber(v jsonwalk.Value) int64 {
 	n, _ := number(v)
 	return int64(n)
-}
-
-// maxPattern bounds an eventPattern, in bytes. A chunk of a chat has about 250 around its text.
-const maxPattern = 448
-
-// eventPattern is the last event without its text. Nearly all events of a stream differ only in that one string, so two comparisons show
-// that an event has the facts of the last one.
-type eventPattern struct {
-	bytes         [maxPattern]byte
-	before, after int // lengths of the parts around the text; 0 for no pattern
-}
-
-// set takes an event that has just been read.
-func (p *eventPattern) set(data []byte, f *facts) {
-	p.before, p.after = 0, 0
-	if f.texts == 1 && f.textEnd > 0 && len(data)-(f.textEnd-f.textStart) <= maxPattern {
-		p.before = copy(p.bytes[:], data[:f.textStart])
-		p.after = copy(p.bytes[p.before:], data[f.textEnd:])
-	}
-}
-
-// match returns the text of an event that has the pattern, or nil.
-func (p *eventPattern) match(data []byte) []byte {
-	end := len(data) - p.after
-	if p.before == 0 || end <= p.before || !bytes.HasPrefix(data, p.bytes[:p.before]) || !bytes.HasSuffix(data, p.bytes[p.before:p.before+p.after]) {
-		return nil
-	}
-	if p.before+jsonwalk.StringEnd(data[p.before:]) != end {
-		return nil
-	}
-	return data[p.before:end]
 }

@@ -9,17 +9,6 @@ import (
 	"kvca/proxy/internal/upstream"
 )
 
-// This file reads a backend's response in chunks. It holds the beginning back from the client, so that a request which fails early can
-// still move: be retried at another backend.
-//
-// The embedded Scanner inspects each chunk. An answer is guarded if it is a success of a known API, and only then is anything kept from the
-// client. It has begun at a stream's first output. It is suspended at an error event or an abort, until the caller has judged that.
-// withheld counts the last bytes that the client may not have yet, such as an incomplete line.
-//
-// Events says that the answer is a stream. It has Opened at its first event that is no prelude, such as response.created, even if that
-// event has no output. Failed means an error event, and Aborted that the engine has ended the answer early without one. sawLast is set by a
-// stream's last event, and hadProgress by an event that reports the progress of the prefill.
-
 // chunkBytes is how much of an answer is read at a time.
 const chunkBytes = 32 << 10
 
@@ -30,6 +19,9 @@ var OnRelease = func([]byte) {}
 
 // Reader reads and scans a backend's response. Next reads, and Take returns what the client may have.
 // Do not call Next while the answer is Suspended.
+//
+// It holds the beginning of a guarded answer back from the client, so that a request which fails early can still move: be retried at
+// another backend.
 type Reader struct {
 	Scanner
 	Response *http.Response
@@ -99,11 +91,19 @@ func (a *Reader) makeRoom() {
 	case len(rest) <= chunkBytes/2:
 		a.buf = append(a.pooled[:0], rest...)
 	case cap(a.buf)-len(rest) < chunkBytes/2:
-		a.buf = append(make([]byte, 0, 2*cap(a.buf)), rest...)
+		a.buf = append(make([]byte, 0, a.grownSize(len(rest))), rest...)
 	case a.taken > 0:
 		a.buf = append(a.buf[:0], rest...)
 	}
 	a.taken = 0
+}
+
+// grownSize is the size of the next buffer, for so many bytes that must be kept. A response of a known length needs only one.
+func (a *Reader) grownSize(kept int) int {
+	if toCome := a.Response.ContentLength - a.length; toCome >= 0 {
+		return kept + int(min(toCome, MaxHeldBytes)) + chunkBytes/2
+	}
+	return 2 * cap(a.buf)
 }
 
 // Take returns what has been read and may go to the client, once. It is valid until Next or Release.

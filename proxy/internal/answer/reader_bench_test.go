@@ -10,6 +10,11 @@ import (
 	"kvca/proxy/internal/apierror"
 )
 
+const (
+	sentence = `The ships lay in the harbour, and \"nobody\" knew when they would sail again.\n`
+	tool     = `{"name":"find","description":"` + sentence + `","parameters":{"type":"object","properties":{"path":{"type":"string"}}}},`
+)
+
 // events is a body that gives one event for each read, as an engine's stream does.
 type events []string
 
@@ -18,12 +23,19 @@ func (e *events) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(b, (*e)[0])
-	*e = (*e)[1:]
+	if n < len((*e)[0]) {
+		*e = append(events{(*e)[0][n:]}, (*e)[1:]...)
+	} else {
+		*e = (*e)[1:]
+	}
 	return n, nil
 }
 
-func passAnswer(b *testing.B, kind http.Header, api API, body io.Reader) {
-	a := NewReader(&http.Response{StatusCode: 200, Header: kind, Body: io.NopCloser(body)}, api)
+func passAnswer(b *testing.B, kind http.Header, api API, body io.Reader, length int) {
+	a := NewReader(&http.Response{StatusCode: 200, Header: kind, ContentLength: int64(length), Body: io.NopCloser(body)}, api)
+	a.ReadOpening(0)
+	a.ReadHeld()
+	a.Take()
 	for a.Err == nil {
 		a.Next()
 		a.Take()
@@ -61,6 +73,13 @@ func BenchmarkPassStream(b *testing.B) {
 			"event: response.completed\n" + `data: {"response":{"id":"resp_1","usage":{"input_tokens":900,"output_tokens":200}}}` + "\n\n",
 		},
 		{
+			"responses with tools", eventStream,
+			API{Style: apierror.Responses, KnownEvents: true, HasText: true},
+			"event: response.output_text.delta\n" + `data: {"delta":"WORD","sequence_number":COUNT,"type":"response.output_text.delta"}` + "\n\n",
+			"event: response.completed\n" + `data: {"response":{"id":"resp_1","tools":[` + strings.Repeat(tool, 300) +
+				`{}],"usage":{"input_tokens":900,"output_tokens":200}}}` + "\n\n",
+		},
+		{
 			"Ollama", "application/x-ndjson",
 			API{Style: apierror.Ollama, Native: true, HasText: true},
 			`{"model":"qwen3:32b","created_at":"2026-08-04T19:22:45.499COUNTZ","message":{"role":"assistant","content":"WORD"},"done":false}` + "\n",
@@ -77,7 +96,7 @@ func BenchmarkPassStream(b *testing.B) {
 			kind := http.Header{"Content-Type": {c.kind}}
 			b.ReportAllocs()
 			for b.Loop() {
-				passAnswer(b, kind, c.api, new(stream))
+				passAnswer(b, kind, c.api, new(stream), -1)
 			}
 		})
 	}
@@ -94,7 +113,6 @@ func BenchmarkPassBody(b *testing.B) {
 	embeddings := func(vector string) string {
 		return `{"object":"list","model":"m","data":[` + fill(`{"index":0,"object":"embedding","embedding":`+vector+`},`) + `{}],` + usage + `}`
 	}
-	const sentence = `The ships lay in the harbour, and \"nobody\" knew when they would sail again.\n`
 	for _, c := range []struct {
 		name string
 		api  API
@@ -109,7 +127,7 @@ func BenchmarkPassBody(b *testing.B) {
 			"tools",
 			API{Style: apierror.Responses, KnownEvents: true, HasText: true},
 			`{"id":"resp_1","output":[{"content":[{"text":"a"}]}],"status":"completed","tools":[` +
-				fill(`{"name":"find","description":"`+sentence+`","parameters":{"type":"object","properties":{"path":{"type":"string"}}}},`) +
+				fill(tool) +
 				`{}],"usage":{"input_tokens":900,"output_tokens":200}}`,
 		},
 	} {
@@ -117,7 +135,7 @@ func BenchmarkPassBody(b *testing.B) {
 			kind := http.Header{"Content-Type": {"application/json"}}
 			b.ReportAllocs()
 			for b.Loop() {
-				passAnswer(b, kind, c.api, strings.NewReader(c.body))
+				passAnswer(b, kind, c.api, strings.NewReader(c.body), len(c.body))
 			}
 		})
 	}

@@ -170,7 +170,6 @@ func (w *Scanner) bufferLine(b []byte) {
 		w.overlong = true
 		b, w.longData = w.dataOf(w.partialLine)
 		w.partialLine = nil
-		w.pattern = eventPattern{}
 		w.beginJSON()
 	}
 	if w.longData { // vLLM joins the tokens of a slow reader into one event
@@ -249,12 +248,10 @@ func (w *Scanner) scanData(b []byte) {
 		}
 		return
 	}
-	if text := w.pattern.match(b); text != nil {
-		w.facts.textBytes = int64(jsonwalk.TextSize(text))
-	} else {
+	if !w.pattern.match(b, &w.facts) {
 		w.beginJSON()
 		w.readJSON(b)
-		w.pattern.set(b, &w.facts)
+		w.pattern.set(b)
 	}
 	w.takeEvent(b)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -238,6 +239,42 @@ func TestEventThatOnlyLooksLikeTheLastOneIsReadAnew(t *testing.T) {
 	got, text, _ := read(chatAPI, eventStream, []byte(event("a")+event(`b\"`)+event(`c","finish_reason":"abort`)), []int{1000})
 	if !got.aborted || text != 4 {
 		t.Errorf("got %+v, with %d bytes of text", got, text)
+	}
+}
+
+// factsBehind returns the facts of an event that follows others.
+func factsBehind(api API, events ...string) facts {
+	w := newScannerOf(eventStream, api)
+	for _, data := range events {
+		w.scanData([]byte(data))
+	}
+	return w.facts
+}
+
+func FuzzFactsOfAnEventIgnoreTheOneBefore(f *testing.F) {
+	const counted = `{"choices":[{"text":"%s"}],"usage":{"prompt_tokens":9,"completion_tokens":%s}}`
+	for _, later := range [][2]string{{`b\n`, "12"}, {"", "2"}, {"b", "2.5"}, {"b", "null"}, {"b", "1000000000000"}, {"b", `2,"cached_tokens":1`}} {
+		f.Add(fmt.Sprintf(counted, "a", "1"), fmt.Sprintf(counted, later[0], later[1]), uint8(0))
+	}
+	f.Add(`{"delta":"a","sequence_number":9}`, `{"delta":"bc","sequence_number":10}`, uint8(2))
+	f.Add(`{"message":{"content":"a","tool_calls":[{"function":{"arguments":{}}}]}}`, `{"message":{"content":"b","tool_calls":[{"function":{"arguments":7}}]}}`, uint8(7))
+	f.Add(`[{"content":"a","tokens_evaluated":1}]`, `[{"content":"b","tokens_evaluated":2}]`, uint8(7))
+	f.Fuzz(func(t *testing.T, before, event string, which uint8) {
+		api := templates[int(which)%len(templates)].api
+		if alone, behind := factsBehind(api, event), factsBehind(api, before, event); event != "[DONE]" && !reflect.DeepEqual(alone, behind) {
+			t.Errorf("alone %+v, behind the other %+v", alone, behind)
+		}
+	})
+}
+
+func TestHeldAnswerOfAKnownLengthGrowsItsBufferOnce(t *testing.T) {
+	text := `{"choices":[{"text":"` + strings.Repeat("a", 300_000) + `"}]}`
+	a := NewReader(&http.Response{StatusCode: 200, ContentLength: int64(len(text)), Body: io.NopCloser(strings.NewReader(text))}, chatAPI)
+	defer a.Release()
+	a.ReadOpening(0)
+	a.ReadHeld()
+	if !a.CanMove() || cap(a.buf) > len(text)+chunkBytes || string(a.Take()) != text {
+		t.Errorf("held back: %t, in a buffer of %d bytes", a.CanMove(), cap(a.buf))
 	}
 }
 

@@ -35,11 +35,9 @@ type counts struct {
 	seen   uint16 // a bit for each field
 }
 
-func (c *counts) set(v jsonwalk.Value) {
-	if n, ok := number(v); ok {
-		c.values[v.Field] = n
-		c.seen |= 1 << v.Field
-	}
+func (c *counts) set(f jsonwalk.Field, n float64) {
+	c.values[f] = n
+	c.seen |= 1 << f
 }
 
 func (c *counts) has(f jsonwalk.Field) bool { return c.seen&(1<<f) != 0 }
