@@ -142,17 +142,19 @@ paths:
           content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
   /requests:
     get:
-      summary: Recent finished requests of all nodes
-      description: A request must meet all conditions.
+      summary: Recent requests of all nodes
+      description: A request must meet all conditions. Unfinished ones are listed with id, search, stage, or the result unfinished.
       parameters:
         - { name: id, in: query, schema: { type: string }, description: The X-Request-Id. }
         - { name: model, in: query, schema: { type: string }, description: A model or an alias. }
         - { name: tenant, in: query, schema: { type: string } }
+        - { name: key, in: query, schema: { type: string }, description: An API key's fingerprint. }
+        - { name: stage, in: query, schema: { type: string }, description: "held, queued or running." }
         - { name: user, in: query, schema: { type: string }, description: Needs --access-log-user. }
         - { name: node, in: query, schema: { type: string } }
         - { name: backend, in: query, schema: { type: string }, description: Also that of a failed attempt. }
         - { name: search, in: query, schema: { type: string }, description: "A part of one of the above, or of the trace, endpoint or code." }
-        - { name: result, in: query, schema: { type: string }, description: "A result, or unanswered for all but answered." }
+        - { name: result, in: query, schema: { type: string }, description: "A result, or unanswered for all finished ones but answered." }
         - { name: status, in: query, schema: { type: integer } }
         - { name: main_delay, in: query, schema: { type: string } }
         - { name: miss_cause, in: query, schema: { type: string } }
@@ -173,6 +175,13 @@ paths:
         - { name: changed, in: query, schema: { type: boolean }, description: Leave out the default settings. }
       responses:
         "200": { description: "Whatever its files say now.", content: { application/json: { schema: { $ref: "#/components/schemas/InForce" } } } }
+  /keys:
+    get:
+      summary: The API keys in force on this node, and their last use on any node; not for a token that may only read
+      parameters:
+        - { name: tenant, in: query, schema: { type: string } }
+      responses:
+        "200": { description: By tenant and line., content: { application/json: { schema: { $ref: "#/components/schemas/KeyList" } } } }
   /record:
     post:
       summary: For kvca record only; its members may change
@@ -1243,12 +1252,33 @@ components:
         newest: { type: integer }
         kept: { type: integer }
         decisions: { type: array, items: { $ref: "#/components/schemas/RecentDecision" } }
+    KeyList:
+      type: object
+      required: [keys, known_since]
+      properties:
+        keys:
+          type: array
+          items:
+            type: object
+            required: [tenant, fingerprint]
+            properties:
+              tenant: { type: string }
+              fingerprint: { type: string }
+              note: { type: string }
+              expires: { type: string }
+              line: { type: integer, description: In this node's keys file. }
+              last_used: { type: string, description: When its last request came. }
+        known_since: { type: string, description: When the youngest node has started. An earlier use may have been forgotten. }
+        missing_nodes: { type: array, items: { type: string } }
     RequestList:
       type: object
-      required: [requests, matched, delays, nodes]
+      required: [requests, matched, unfinished, complete_since, delays, nodes]
       properties:
         requests: { type: array, items: { $ref: "#/components/schemas/RecentRequest" } }
         matched: { type: integer, description: Also those beyond the limit. }
+        unfinished: { type: integer, description: Matches that wait or run and were not asked for. }
+        complete_since: { type: string, description: Since when the nodes have every request. }
+        partial: { type: boolean, description: The query asks for an earlier time. }
         delays:
           type: array
           description: The timelines of the last ten minutes' matches, summed by model.
@@ -1276,7 +1306,9 @@ components:
         alias: { type: string, description: "Cut at 64 bytes, as are tenant and user." }
         tenant: { type: string }
         user: { type: string }
-        result: { type: string, description: "answered, failed, refused, invalid or abandoned." }
+        key: { type: string, description: Its API key's fingerprint. }
+        result: { type: string, description: "answered, failed, refused, invalid, abandoned or unfinished." }
+        stage: { type: string, description: "held, queued or running, while it is unfinished. The status is then 0, and duration_ms its age." }
         status: { type: integer }
         code: { type: string }
         streamed: { type: boolean }

@@ -50,6 +50,8 @@ type AdminConfig struct {
 	Record http.HandlerFunc
 	// InForce answers GET /config; nil for no such route.
 	InForce http.HandlerFunc
+	// Keys answers GET /keys; nil for no such route.
+	Keys http.HandlerFunc
 }
 
 // NewAdmin makes the handler of the admin listener.
@@ -61,7 +63,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 	}
 	handler := (&admin.API{
 		Pool: p.env.Pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
-		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, InForce: c.InForce, Logger: p.env.Logger,
+		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, InForce: c.InForce, Keys: c.Keys, Logger: p.env.Logger,
 		Ready: c.Ready, Status: c.serveStatus, Cache: c.serveCache, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	handler = p.guardHandler(handler)

@@ -26,14 +26,17 @@ import (
 // people are tenants by their keys.
 type people map[string]*tenant.Tenant
 
-func (p people) Find(h http.Header) (*tenant.Tenant, error) {
+func (p people) Find(h http.Header) (tenant.Match, error) {
+	t, err := p.FindAgain(h)
+	return tenant.Match{Tenant: t}, err
+}
+
+func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) {
 	if t := p[strings.TrimPrefix(h.Get("Authorization"), "Bearer ")]; t != nil {
 		return t, nil
 	}
 	return nil, errors.New("no such key")
 }
-
-func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) { return p.Find(h) }
 
 // Whoever puts a key where it isn't read means to be somebody.
 func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {

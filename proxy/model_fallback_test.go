@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"errors"
 	"io"
 	"net/http"
 	"strings"
@@ -113,14 +112,11 @@ func TestFollowUpsOfAResponseAreNotStoodInFor(t *testing.T) {
 // keyed is tenants of which there is one, with the key "k".
 type keyed struct{ tenant.Tenant }
 
-func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) { return k.Find(h) }
-
-func (k *keyed) Find(h http.Header) (*tenant.Tenant, error) {
-	if h.Get("Authorization") != "Bearer k" {
-		return nil, errors.New("the key is not known")
-	}
-	return &k.Tenant, nil
+func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) {
+	return people{"k": &k.Tenant}.FindAgain(h)
 }
+
+func (k *keyed) Find(h http.Header) (tenant.Match, error) { return people{"k": &k.Tenant}.Find(h) }
 
 func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
 	g, _ := newFallbackRig(t)

@@ -24,6 +24,7 @@ import (
 	"kvca/proxy/internal/setup"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/waiting"
+	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/proxy/timing"
 	"kvca/state/collect"
@@ -97,6 +98,9 @@ func (p *Proxy) RecheckKeys() {
 
 // InFlight is the number of requests that are being served.
 func (p *Proxy) InFlight() int64 { return p.intake.InFlight() }
+
+// Unfinished returns the requests that wait or run.
+func (p *Proxy) Unfinished() []observe.Unfinished { return p.env.Accounts.Unfinished() }
 
 // Ready reports whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.env.Pool.Ready() }

@@ -505,7 +505,7 @@ type withdrawn struct {
 }
 
 func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
-	if t, err := w.Find(h); err != nil || t.Name != "thief" || !w.gone.Load() {
+	if t, err := w.people.FindAgain(h); err != nil || t.Name != "thief" || !w.gone.Load() {
 		return t, err
 	}
 	return nil, errors.New("the key is not known")

@@ -21,7 +21,7 @@ func tenantOfKey(t *testing.T, entry, key string) *tenant.Tenant {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return found
+	return found.Tenant
 }
 
 func TestNewKeyAndItsEntryFitTogether(t *testing.T) {

@@ -2,8 +2,7 @@ package main
 
 import (
 	"encoding/json"
-	"math"
-	"os/exec"
+	"fmt"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -43,9 +42,6 @@ func (b *billedTokens) chatTwice(t *testing.T, log string) {
 
 func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	longtest.SkipIfShort(t)
-	if _, err := exec.LookPath("jq"); err != nil {
-		t.Skip("jq is not installed")
-	}
 	logs := t.TempDir()
 	var want billedTokens
 	want.chatTwice(t, filepath.Join(logs, "gw-1.log"))
@@ -53,25 +49,37 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 
 	_, section, _ := strings.Cut(readPage(t, repository+"docs/reporting.md"), "## Write a monthly bill")
 	section, _, _ = strings.Cut(section, "\n## ")
-	command := regexp.MustCompile(`--arg month \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--arg month 2001-02")
+	command := regexp.MustCompile(`--since \S+ --until \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--since 2001-02 --until 2001-03")
 	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut.
-	printed := runScript(t, `inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}/\"time\":\"$1/" '`+logs+`'/$2; }
+	printed := runScript(t, `kvca() { bin/kvca "$@"; }
+		inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}-[0-9]{2}/\"time\":\"$1-03/" '`+logs+`'/$2; }
 		inMonth 2001-02 gw-1.log >gw-1.log
 		echo '{"time":"2001-02-03T04:05:06.000Z","prompt_tok' >>gw-1.log
 		inMonth 2001-03 gw-1.log >>gw-1.log
 		inMonth 2001-02 gw-2.log | gzip >gw-2.log.1.gz
 	`+command)
 
-	var got struct {
-		billedTokens
-		Model string
-		Cost  float64
-	}
-	if err := json.Unmarshal([]byte(printed), &got); err != nil {
-		t.Fatalf("%v in %q", err, printed)
-	}
 	cost := (2*want.Uncached + 0.2*want.Cached + 8*want.Output) / 1e6
-	if got.billedTokens != want || got.Model != "sim" || math.Abs(got.Cost-cost) > 1e-9 || want.Cached == 0 {
-		t.Errorf("the bill is %s, want %+v for %g", printed, want, cost)
+	row := fmt.Sprintf("\n,sim,4,%v,%v,%v,0,0,0,%.6f\n", want.Uncached+want.Cached, want.Cached, want.Output, cost)
+	if !strings.HasSuffix(printed, row) || want.Cached == 0 {
+		t.Errorf("the bill is %s, want the row %s", printed, row)
+	}
+}
+
+func TestUsageNamesWhatIsWrongWithItsArguments(t *testing.T) {
+	for arguments, want := range map[string]string{
+		"":                              "want the files",
+		"missing.log":                   "no such file",
+		"usage.go":                      "no line of an access log",
+		"- --by team":                   "want some of tenant",
+		"- --since 31.1.2030":           "want yesterday",
+		"- --since today --until today": "is not after",
+		"- --timezone Mars":             "want a name",
+		"- --price uncached=2,5":        "decimal point",
+		"- --price uncached=2":          "output=8",
+	} {
+		if _, errs, code := kvca(t, "", append([]string{"usage"}, strings.Fields(arguments)...)...); code != 1 || !strings.Contains(errs, want) {
+			t.Errorf("%q: exit code %d, %s", arguments, code, errs)
+		}
 	}
 }

@@ -31,6 +31,7 @@ func requestsCommand() *cli.Command {
 		Description: examples(
 			"kvca requests",
 			"kvca requests ticket-4711",
+			"kvca requests --result unfinished --order slowest",
 			"kvca requests --tenant acme --since 10m --order first_token",
 		) + "\n\n" +
 			"ID is a request's X-Request-Id. With it, the command prints that request's timeline, and\n" +
@@ -46,10 +47,12 @@ var requestFilters = []struct{ name, usage string }{
 	{"search", "`TEXT` in the ID, model, tenant, user, node, backend, endpoint or error code"},
 	{"model", "only this model `NAME`"},
 	{"tenant", "only this tenant `NAME`"},
+	{"key", "only the API key with this `FINGERPRINT`, as kvca keys lists it"},
 	{"user", "only this end user `NAME`; needs --access-log-user"},
 	{"node", "only this node `NAME`"},
 	{"backend", "only this backend `ID`"},
-	{"result", "only this `RESULT`: answered, unanswered, failed, refused, invalid or abandoned"},
+	{"result", "only this `RESULT`: answered, unanswered, failed, refused, invalid, abandoned or unfinished"},
+	{"stage", "only unfinished requests in this `STAGE`: held, queued or running"},
 	{"status", "only this HTTP status `CODE`"},
 	{"main-delay", "most delayed in this `STAGE`: queue, retry, load, backlog, prefill, decode, engine or gateway"},
 	{"miss-cause", "cache miss by `CAUSE`: evicted, elsewhere, lost or changed"},
@@ -58,6 +61,8 @@ var requestFilters = []struct{ name, usage string }{
 	{"until", "came before `TIME`"},
 	{"order", "`ORDER`: newest first, or the longest by slowest (the whole time), first_token or delay"},
 }
+
+const timeWithZone = "2006-01-02 15:04:05 MST"
 
 // timelineWidth is the length of the bar for a request's whole duration.
 const timelineWidth = 30
@@ -75,7 +80,7 @@ func findRequests(c *cli.Context) error {
 	if err := readAnswer(answer, &list); err != nil {
 		return fmt.Errorf("requests: %w", err)
 	}
-	writeMissingNodes(c.App.ErrWriter, &list)
+	writeGaps(c.App.ErrWriter, &list)
 	switch {
 	case c.Bool("json"):
 		err = writeRaw(c.App.Writer, answer)
@@ -96,7 +101,7 @@ func notFoundError(query url.Values) error {
 	if len(query) > idAndLimit {
 		return fmt.Errorf("requests: no request with the ID %q meets the other filters: try it without them", query.Get("id"))
 	}
-	return fmt.Errorf("requests: no request with the ID %q was found: it may still be running, or its node may have stopped; "+
+	return fmt.Errorf("requests: no request with the ID %q was found: its node may have stopped; "+
 		"a node keeps its last 10,000 finished requests, and replaces an ID that has spaces, other characters than ASCII, or over 128 bytes; "+
 		"--search takes a part of an ID", query.Get("id"))
 }
@@ -122,7 +127,12 @@ func requestsQuery(c *cli.Context) (url.Values, error) {
 	return query, nil
 }
 
-func writeMissingNodes(w io.Writer, list *dashboard.RequestList) {
+// writeGaps says which requests the list may lack.
+func writeGaps(w io.Writer, list *dashboard.RequestList) {
+	if list.IsPartial {
+		fmt.Fprintf(w, "This list is complete only since %s: nodes keep their last 10,000 requests until they stop. For more, see kvca usage and the access log.\n",
+			list.CompleteSince.Local().Format(timeWithZone))
+	}
 	for _, node := range list.MissingNodes {
 		why := "did not answer"
 		if slices.Contains(list.OutdatedNodes, node) {
@@ -154,6 +164,7 @@ var requestColumns = []statusview.RankedColumn[dashboard.Request]{
 func writeRequestList(w io.Writer, list *dashboard.RequestList, width int) error {
 	if len(list.Requests) == 0 {
 		_, err := fmt.Fprintln(w, "No recent request matches.")
+		writeLeftOut(w, list)
 		return err
 	}
 	err := statusview.WriteRanked(w, list.Requests, requestColumns, width)
@@ -165,11 +176,16 @@ func writeLeftOut(w io.Writer, list *dashboard.RequestList) {
 	if list.Matched > len(list.Requests) {
 		fmt.Fprintf(w, "\nThese are %d of %d requests. --limit N shows more.\n", len(list.Requests), list.Matched)
 	}
+	if list.Unfinished > 0 {
+		fmt.Fprintf(w, "\nNot finished yet: %s. --result unfinished lists such requests.\n", count(list.Unfinished, "request"))
+	}
 }
 
 // statusText adds what a status does not tell: the gateway's error code, or that an answer did not end well.
 func statusText(r *dashboard.Request) string {
 	switch {
+	case r.Stage != "":
+		return r.Stage
 	case r.Code != "":
 		return fmt.Sprintf("%d %s", r.Status, r.Code)
 	case r.Result != "answered":
@@ -217,12 +233,13 @@ func writeRequestDetails(out io.Writer, list *dashboard.RequestList) error {
 func requestFacts(r *dashboard.Request) [][2]string {
 	facts := [][2]string{
 		{"request", r.RequestID},
-		{"time", r.Time.Local().Format("2006-01-02 15:04:05 MST")},
+		{"time", r.Time.Local().Format(timeWithZone)},
 		{"node", r.Node},
 		{"endpoint", r.Endpoint},
 		{"model", r.Model},
 		{"asked as", r.Alias},
 		{"tenant", r.Tenant},
+		{"key", r.Key},
 		{"user", r.User},
 		{"trace", r.Trace},
 		{"status", statusText(r)},
@@ -302,7 +319,11 @@ func missText(r *dashboard.Request) string {
 
 // writeTimeline draws each stage as a bar that begins where the one before has ended.
 func writeTimeline(w io.Writer, r *dashboard.Request) {
-	fmt.Fprintf(w, "took\t%s, main delay: %s\n", durationText(r.Duration), r.MainDelay)
+	title := "took"
+	if r.Stage != "" {
+		title = "so far"
+	}
+	fmt.Fprintf(w, "%s\t%s, main delay: %s\n", title, durationText(r.Duration), r.MainDelay)
 	column := func(ms float64) int {
 		return min(max(int(ms/max(r.Duration, 0.001)*timelineWidth+0.5), 0), timelineWidth)
 	}

@@ -83,7 +83,17 @@ func TestEveryFlagOfRequestsFiltersAtTheNode(t *testing.T) {
 	if _, errs, code := kvca(t, "", "requests", admin, "--tenant=other", "unknown"); code != 1 || !strings.Contains(errs, "the other filters") {
 		t.Errorf("an ID with a filter: exit code %d, %s", code, errs)
 	}
-	if _, errs, code := kvca(t, "", "requests", admin, "unknown"); code != 1 || !strings.Contains(errs, `"unknown" was found: it may still be running`) {
+	if _, errs, code := kvca(t, "", "requests", admin, "unknown"); code != 1 || !strings.Contains(errs, `"unknown" was found: its node may have stopped`) {
 		t.Errorf("exit code %d, and %s", code, errs)
+	}
+}
+
+func TestRequestListSaysWhenItCoversOnlyAPartOfTheTime(t *testing.T) {
+	n := run(t, simulated)
+	n.Chat(t, aChat)
+	for flag, isPartial := range map[string]bool{"--since=24h": true, "--until=0s": true, "--since=0s": false, "--model=sim": false} {
+		if _, errs, _ := kvca(t, "", "requests", "--admin="+n.AdminURL(), flag); strings.Contains(errs, "complete only since") != isPartial {
+			t.Errorf("%s: %q", flag, errs)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -212,7 +213,7 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 // RequestList is the body of /requests.
 type RequestList = requestlog.List
 
-// Request is a finished request in a RequestList.
+// Request is one of a RequestList.
 type Request = requestlog.Request
 
 // ServeRequests answers the recent requests of all nodes that match the URL's parameters.
@@ -232,6 +233,18 @@ func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 // RequestsReport answers a peer's HistoryConfig.AskRequests in less than 1 MB. It returns nil for a query that it can't read.
 func (l *History) RequestsReport(query []byte) []byte {
 	return l.requests.Report(query, l.cfg.Node, l.cfg.Now())
+}
+
+// KeyUses say when each API key was last used.
+type KeyUses = requestlog.KeyUses
+
+// KeyUses returns those of all nodes.
+func (l *History) KeyUses(ctx context.Context) *KeyUses {
+	uses := l.requests.KeyUses()
+	if l.cfg.AskRequests != nil {
+		uses.AddPeers(l.cfg.AskRequests(ctx, []byte(requestlog.KeyUsesQuery)))
+	}
+	return uses
 }
 
 // KeepUsers says whether /requests has the end users. It has none until this is called.

@@ -21,6 +21,8 @@ import (
 type HistoryConfig struct {
 	// InFlight and Queued return the current request counts; nil means 0.
 	InFlight, Queued func() int64
+	// Unfinished returns the requests that wait or run; nil means none.
+	Unfinished func() []observe.Unfinished
 	// Now is the clock; nil for the system's.
 	Now func() time.Time
 	// AskPeers returns each peer's History.Report by name, nil for one that gave none. It is nil for a
@@ -37,7 +39,7 @@ type HistoryConfig struct {
 // they never hold up a request for long.
 type History struct {
 	cfg      HistoryConfig
-	requests requestlog.Log
+	requests *requestlog.Log
 
 	traffic struct {
 		sync.Mutex
@@ -64,7 +66,7 @@ func NewHistory(c HistoryConfig) *History {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	l := &History{cfg: c}
+	l := &History{cfg: c, requests: requestlog.New(c.Now(), c.Unfinished)}
 	l.traffic.models = make(modelTraffic)
 	return l
 }

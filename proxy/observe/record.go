@@ -39,6 +39,8 @@ type Record struct {
 	Model, Alias string
 	// Tenant is "" without a keys file.
 	Tenant string
+	// Key is the fingerprint of the API key, "" without a valid one.
+	Key string
 	// User is the end user that the client has named, or "". It may be a personal detail, and only the header's size bounds it.
 	User string
 	// Began is when its headers had been read.
@@ -97,6 +99,19 @@ type Record struct {
 	Prompt *Prompt
 }
 
+// The values of Unfinished.Stage.
+const (
+	StageHeld    = "held"
+	StageQueued  = "queued"
+	StageRunning = "running"
+)
+
+// Unfinished is a request that waits or runs. Its Record has what is known so far, and Duration is its age.
+type Unfinished struct {
+	Record
+	Stage string
+}
+
 // UsualTimes are the times that a request's tokens take without any wait. Each is 0 without such tokens, and while the model's pace is unknown.
 type UsualTimes struct {
 	// Prefill is for the part of the prompt that was not cached.
@@ -118,6 +133,11 @@ type FailedAttempt struct {
 
 // Tokens is the sum of the prompt and the output, estimates included.
 func (r *Record) Tokens() int64 { return max(r.PromptTokens, 0) + max(r.OutputTokens, 0) }
+
+// MatchedTokens estimates the cached tokens of a prompt by the share of its blocks that the router has matched.
+func MatchedTokens(promptTokens, matchedBlocks, chainBlocks int64) int64 {
+	return promptTokens * matchedBlocks / max(chainBlocks, 1)
+}
 
 // CountsInHitRate reports whether the request can be cached, and its engine has said how much was.
 func (r *Record) CountsInHitRate() bool {

@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"kvca/proxy/document"
+	"kvca/state/chain"
 )
 
 // This file describes the tenants of the keys file without their secrets: as digests to compare, for /config, and as the changes of a
@@ -25,6 +27,11 @@ type SecretDigests struct {
 	KeyCount int
 	// Salts covers each tenant's cache salt.
 	Salts string
+}
+
+// DigestSecret returns the secret for Digests and fingerprints, which is the same on all nodes of a cluster.
+func DigestSecret(hashKey chain.Key) []byte {
+	return fmt.Append(nil, "compare nodes ", hashKey.K0, hashKey.K1)
 }
 
 // Digests returns the digests of the version that is in force. They are keyed by secret: without it, they can't
@@ -75,9 +82,43 @@ type KeyDescription struct {
 }
 
 func (k *key) describe(secret []byte) KeyDescription {
+	return KeyDescription{Fingerprint: k.computeFingerprint(secret), Note: k.note, Expires: k.expires}
+}
+
+func (k *key) computeFingerprint(secret []byte) string {
 	mac := hmac.New(sha256.New, secret)
 	fmt.Fprintf(mac, "fingerprint %x", k.digest)
-	return KeyDescription{Fingerprint: hex.EncodeToString(mac.Sum(nil)[:4]), Note: k.note, Expires: k.expires}
+	return hex.EncodeToString(mac.Sum(nil)[:4])
+}
+
+// fingerprint is computeFingerprint for requests, which computes it once.
+func (k *key) fingerprint(secret []byte) string {
+	if known := k.knownFingerprint.Load(); known != nil {
+		return *known
+	}
+	computed := k.computeFingerprint(secret)
+	k.knownFingerprint.Store(&computed)
+	return computed
+}
+
+// ListedKey is a key with its tenant. Its JSON form is part of /keys.
+type ListedKey struct {
+	Tenant string `json:"tenant"`
+	KeyDescription
+	// Line is that of the keys file, and 0 on a node that has learned its keys.
+	Line int `json:"line,omitempty"`
+}
+
+// Keys returns the keys that are in force, by tenant and line. secret is as for Digests.
+func (d *Directory) Keys(secret []byte) []ListedKey {
+	list, revoked := []ListedKey{}, d.revoked.Load()
+	for _, k := range d.snapshot.Load().sortedKeys() {
+		if !revoked.has(k) {
+			list = append(list, ListedKey{k.tenant.Name, k.describe(secret), k.line})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b ListedKey) int { return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Line, b.Line)) })
+	return list
 }
 
 // LimitsDescription is Limits under the names of the keys file.

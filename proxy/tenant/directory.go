@@ -347,62 +347,76 @@ var (
 // form. They must not be forwarded to backends.
 var KeyHeaders = [...]string{"Authorization", "X-Api-Key", "Api-Key"}
 
+// Match is a request's tenant, with the key that has named it.
+type Match struct {
+	*Tenant
+	key *key // nil for the anonymous tenant
+}
+
+// Fingerprint returns that of the key, or "" without one. secret is as for Digests, and must be the same in each call.
+func (m Match) Fingerprint(secret []byte) string {
+	if m.key == nil {
+		return ""
+	}
+	return m.key.fingerprint(secret)
+}
+
 // Find returns the request's tenant and counts the result. A request without a key belongs to the
 // anonymous tenant, if there is one. A wrong key is an error, unless the request has a valid one too: Claude Code sends
 // ANTHROPIC_API_KEY from its user's shell beside the gateway's key.
-func (d *Directory) Find(h http.Header) (*Tenant, error) {
-	t, result, err := d.find(h)
+func (d *Directory) Find(h http.Header) (Match, error) {
+	m, result, err := d.find(h)
 	d.metrics.auth[result].Inc()
-	return t, err
+	return m, err
 }
 
 // FindAgain repeats Find without counting, to notice a key that was removed or expired since.
 func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
-	t, _, err := d.find(h)
-	return t, err
+	m, _, err := d.find(h)
+	return m.Tenant, err
 }
 
-func (d *Directory) find(h http.Header) (*Tenant, authResult, error) {
+func (d *Directory) find(h http.Header) (Match, authResult, error) {
 	var room [maxSentKeys]string
 	sent, err := appendKeys(room[:0], h)
 	s, revoked := d.snapshot.Load(), d.revoked.Load()
 	switch {
 	case errors.Is(err, ErrTwoKeys):
-		return nil, authAmbiguous, err
+		return Match{}, authAmbiguous, err
 	case err != nil:
-		return nil, authUnknown, err
+		return Match{}, authUnknown, err
 	case len(sent) > 0:
 		return s.findByKeys(sent, revoked, d.now())
 	case s.anonymous == nil, revoked.hasAnonymous():
-		return nil, authMissing, ErrNoKey
+		return Match{}, authMissing, ErrNoKey
 	}
-	return s.anonymous, authAnonymous, nil
+	return Match{Tenant: s.anonymous}, authAnonymous, nil
 }
 
-// findByKeys returns the one tenant that the valid keys among the sent ones belong to.
-func (s *snapshot) findByKeys(sent []string, revoked *revokedKeys, now time.Time) (*Tenant, authResult, error) {
-	var found *Tenant
+// findByKeys returns the one tenant that the valid keys among the sent ones belong to, and the first of those keys.
+func (s *snapshot) findByKeys(sent []string, revoked *revokedKeys, now time.Time) (Match, authResult, error) {
+	var found *key
 	hasExpired := false
 	for _, plain := range sent {
 		switch k := s.key(plain); {
 		case k == nil, revoked.has(k):
 		case k.expired(now):
 			hasExpired = true
-		case found != nil && found != k.tenant:
-			return nil, authAmbiguous, ErrTwoKeys
-		default:
-			found = k.tenant
+		case found == nil:
+			found = k
+		case found.tenant != k.tenant:
+			return Match{}, authAmbiguous, ErrTwoKeys
 		}
 	}
 	switch {
 	case found != nil:
-		return found, authOK, nil
+		return Match{found.tenant, found}, authOK, nil
 	case hasExpired:
-		return nil, authExpired, ErrExpiredKey
+		return Match{}, authExpired, ErrExpiredKey
 	case s.anonymous != nil:
-		return nil, authUnknown, errNotAnonymous
+		return Match{}, authUnknown, errNotAnonymous
 	}
-	return nil, authUnknown, ErrUnknownKey
+	return Match{}, authUnknown, ErrUnknownKey
 }
 
 // key looks a client's key up.

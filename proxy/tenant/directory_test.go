@@ -317,7 +317,7 @@ func TestKeyIsFoundWhereverClientsPutIt(t *testing.T) {
 		{http.Header{"X-Api-Key": {oldKey}}, "", ErrExpiredKey},
 	} {
 		found, err := d.Find(c.header)
-		if !errors.Is(err, c.err) || (found == nil) != (c.name == "") || found != nil && found.Name != c.name {
+		if !errors.Is(err, c.err) || (found.Tenant == nil) != (c.name == "") || found.Tenant != nil && found.Name != c.name {
 			t.Errorf("%.80v: got %+v, %v", c.header, found, err)
 		}
 		if err != nil && strings.Contains(err.Error(), "kvca-") {
@@ -422,11 +422,11 @@ func FuzzFind(f *testing.F) {
 	f.Add("bearer\t"+acmeKey, acmeKey, "")
 	f.Fuzz(func(t *testing.T, a, b, c string) {
 		found, err := d.Find(http.Header{"Authorization": {a}, "X-Api-Key": {b}, "Api-Key": {c}})
-		if (found == nil) == (err == nil) {
+		if (found.Tenant == nil) == (err == nil) {
 			t.Fatalf("got %v, %v", found, err)
 		}
 		for _, k := range []string{acmeKey, otherKey} {
-			if found != nil && (found.Name == "acme") == (k == acmeKey) && !strings.Contains(a+" "+b+" "+c, k) {
+			if found.Tenant != nil && (found.Name == "acme") == (k == acmeKey) && !strings.Contains(a+" "+b+" "+c, k) {
 				t.Fatalf("%s without its key", found.Name)
 			}
 		}

@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"slices"
+	"sync/atomic"
 )
 
 // This file decides what takes effect of a keys file that has faulty entries, by merging it with the version before.
@@ -218,6 +219,6 @@ func (m *merger) addKey(t *Tenant, k *key, line int) {
 	case len(m.after.keys) == maxKeys:
 		m.fault(position{line, "keys"}, "more than %d keys: this one is refused", maxKeys)
 	default:
-		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note}
+		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note, line: line, knownFingerprint: new(atomic.Pointer[string])}
 	}
 }

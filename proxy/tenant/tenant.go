@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"kvca/state/quota"
@@ -108,6 +109,9 @@ type key struct {
 	tenant  *Tenant
 	expires time.Time // zero: never
 	note    string
+	line    int // of the keys file; 0 for a key from a peer
+	// knownFingerprint is set at the first need. It is nil for a key that is in no snapshot.
+	knownFingerprint *atomic.Pointer[string]
 }
 
 // NewKey returns a random key, and its hash for the keys file.

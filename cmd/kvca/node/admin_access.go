@@ -49,7 +49,7 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		case config.IsLoopback(r.RemoteAddr):
 			h.ServeHTTP(w, r)
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles or /config: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
 		case !s.Access.AdminOpen && !isStatus(r):
 			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost.")
 		default:
@@ -76,11 +76,11 @@ func (n *allowedHosts) permit(r *http.Request) bool {
 }
 
 // isReadOnly reports whether a request is read-only. /explain is. Profiles are not, because they
-// slow the node down, and neither is /config, which quotes the node's files.
+// slow the node down, and neither are /config and /keys, which quote the node's files.
 func isReadOnly(r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead:
-		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config"
+		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config" && r.URL.Path != "/keys"
 	case http.MethodPost:
 		return r.URL.Path == "/explain"
 	}

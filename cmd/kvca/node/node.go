@@ -249,7 +249,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce,
+		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce, Keys: n.serveKeys,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers

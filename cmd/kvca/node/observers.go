@@ -34,9 +34,10 @@ const flushTimeout = 3 * time.Second
 func (n *Node) openObservers() error {
 	s, w := n.settings, &n.observers
 	history := dashboard.HistoryConfig{
-		Node:     s.Proxy.Node,
-		InFlight: func() int64 { return n.proxy.InFlight() },
-		Queued:   func() int64 { return n.services.Queue.WaitingAll() + n.services.SessionQueue.WaitingAll() },
+		Node:       s.Proxy.Node,
+		InFlight:   func() int64 { return n.proxy.InFlight() },
+		Unfinished: func() []observe.Unfinished { return n.proxy.Unfinished() },
+		Queued:     func() int64 { return n.services.Queue.WaitingAll() + n.services.SessionQueue.WaitingAll() },
 	}
 	if n.peers != nil {
 		history.AskPeers = n.peers.traffic.Ask

@@ -194,8 +194,7 @@ func (r *settingsReporter) secretSettings() map[string]string {
 
 // digestSecret keys the digests of secrets, and the encryption of tenants. It is the same on all nodes of a cluster.
 func (r *settingsReporter) digestSecret() []byte {
-	key := r.node.settings.Proxy.Key
-	return fmt.Append(nil, "compare nodes ", key.K0, key.K1)
+	return tenant.DigestSecret(r.node.settings.Proxy.Key)
 }
 
 // listedBackends returns the backends of the settings and of the discovery files, sorted by ID.

@@ -339,3 +339,23 @@ func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
 		f.awaitFinding("nodes_differ", false)
 	})
 }
+
+func TestHeldTurnIsFoundWhileItIsHeld(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("")
+		f.keepSending(patientAgents("", 10))
+		f.awaitHeldTurns(n)
+		for stage, isRight := range map[string]func(r dashboard.Request) bool{
+			"held":    func(r dashboard.Request) bool { return r.Held > 20_000 && r.MainDelay == "queue" && r.Backend == "" },
+			"running": func(r dashboard.Request) bool { return r.Backend == "e1" },
+		} {
+			var list dashboard.RequestList
+			for end := time.Now().Add(5 * time.Second); len(list.Requests) == 0 && time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+				f.must(json.Unmarshal(getAdmin(n.Node, "/requests?order=slowest&stage="+stage).Body.Bytes(), &list))
+			}
+			if len(list.Requests) == 0 || list.Requests[0].Stage != stage || !isRight(list.Requests[0]) {
+				f.Errorf("%s: %+v", stage, list.Requests)
+			}
+		}
+	})
+}

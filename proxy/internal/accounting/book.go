@@ -269,6 +269,9 @@ type Entry struct {
 	index int
 	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does not wait.
 	waitsSince atomic.Int64
+	// heldSince is the same for the part of that wait in which the turn is held.
+	heldSince atomic.Int64
+	progress  progress
 }
 
 // Open counts a request as in flight, until e.Close. class is its tenant's, or waitlist.FlexClass.
@@ -287,7 +290,7 @@ func (e *Entry) isFlex() bool { return e.class == waitlist.FlexClass }
 // BeginWait counts the request as waiting in the gateway, until EndWait.
 func (e *Entry) BeginWait() {
 	if e.book != nil {
-		e.waitsSince.CompareAndSwap(0, max(int64(time.Since(e.book.started)), 1))
+		e.waitsSince.CompareAndSwap(0, e.book.sinceStart())
 	}
 }
 

@@ -30,7 +30,7 @@ type Cluster interface {
 	Removed(id string)
 }
 
-// API is what the admin API shows and changes. KVIndex, Live, Record and InForce may be nil.
+// API is what the admin API shows and changes. KVIndex, Live, Record, InForce and Keys may be nil.
 type API struct {
 	Pool     *backend.Pool
 	Cluster  Cluster
@@ -39,6 +39,7 @@ type API struct {
 	Live     *dashboard.History
 	Record   http.HandlerFunc
 	InForce  http.HandlerFunc
+	Keys     http.HandlerFunc
 	Logger   *slog.Logger
 
 	// Ready reports whether the node may be sent requests.
@@ -74,6 +75,9 @@ func (a *API) Handler() http.Handler {
 	}
 	if a.InForce != nil {
 		mux.HandleFunc("GET /config", a.InForce)
+	}
+	if a.Keys != nil {
+		mux.HandleFunc("GET /keys", a.Keys)
 	}
 	if a.Live != nil {
 		mux.HandleFunc("GET /live", a.Live.ServeLive)

@@ -72,6 +72,7 @@ func (f *Reporter) NoteSent(at time.Time) {
 		r.Gateway = at.Sub(r.Began) - r.Queued
 		f.Call.Env.Metrics.ObserveGatewayTime(at.Sub(f.Prompt.ParsedAt) - r.Queued)
 	}
+	f.Call.Account.Publish(&r.Record)
 }
 
 // contextBackend returns the ticket's backend if the request may set or exceed a context there, and else nil.
@@ -94,6 +95,7 @@ func (f *Reporter) NoteRetry(o *attempt.Outcome) {
 	r.Sent = 0
 	r.LoadsModel = false
 	r.Backlog = 0
+	f.Call.Account.Publish(&r.Record)
 }
 
 // HasUnknownSource reports whether a data plane has sent the request to a backend that the gateway does not know. The answer
@@ -163,6 +165,7 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	}
 	f.Call.Record.HadOutput = true
 	f.Call.Record.FirstByte = time.Since(f.Call.Record.Began)
+	f.Call.Account.Publish(&f.Call.Record.Record)
 	f.noteBacklog()
 	f.Reservation.Ticket.Begin()
 	f.service.loads.finish(&f.Call.Record)

@@ -51,7 +51,7 @@ func (cl *Caller) Name() string {
 }
 
 // authenticate finds the request's tenant. It removes the key, so that backends do not see it.
-func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
+func (cl *Caller) authenticate(c *Client, tenants setup.Tenants, digestSecret []byte) error {
 	if c.Endpoint.Socket {
 		cl.Subprotocols = c.Request.Header[websocket.ProtocolHeader]
 	}
@@ -68,12 +68,13 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants) error {
 			Message: "API keys are not accepted in the URL, since URLs are logged. Send the key as Authorization: Bearer KEY.",
 		}
 	}
-	t, err := tenants.Find(c.Request.Header)
+	match, err := tenants.Find(c.Request.Header)
 	if err != nil {
 		c.Header["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
 		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
-	cl.Tenant, cl.Trusted = t, t.Trusted
+	cl.Tenant, cl.Trusted = match.Tenant, match.Trusted
+	c.record.Key = match.Fingerprint(digestSecret)
 	for i, name := range KeyHeaders {
 		cl.sentKeys[i] = c.Request.Header[name]
 		cl.HasKey = cl.HasKey || cl.sentKeys[i] != nil

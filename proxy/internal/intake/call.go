@@ -137,7 +137,7 @@ func (call *Call) CheckAccess() error {
 			return apierror.Unavailable(code, message)
 		}
 	}
-	if err := call.Caller.authenticate(c, call.Env.CurrentTenants()); err != nil {
+	if err := call.Caller.authenticate(c, call.Env.CurrentTenants(), call.Config.DigestSecret); err != nil {
 		return err
 	}
 	return c.checkOrigin(&call.Caller)
@@ -166,6 +166,9 @@ func (call *Call) Accept(defaultClass int) {
 	} else if t := call.Caller.Tenant; t != nil {
 		class = t.Class
 	}
+	call.Record.ID = call.Client.ID
+	call.Record.Endpoint = call.Client.Endpoint.Path
+	call.Account.Publish(&call.Record.Record)
 	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
 }
 
@@ -244,7 +247,7 @@ type Record struct {
 func (r *Record) usedTokens() tenant.Tokens {
 	used := tenant.Tokens{Total: r.Tokens(), Cached: r.CachedTokens}
 	if d := r.Decision; used.Cached < 0 && d != nil && d.ChainBlocks > 0 {
-		used.Cached = r.PromptTokens * int64(d.MatchedBlocks) / int64(d.ChainBlocks)
+		used.Cached = observe.MatchedTokens(r.PromptTokens, int64(d.MatchedBlocks), int64(d.ChainBlocks))
 	}
 	return used
 }

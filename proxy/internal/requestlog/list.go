@@ -27,6 +27,11 @@ type List struct {
 	// Requests are the first matches in the query's order, and Matched counts all.
 	Requests []Request `json:"requests"`
 	Matched  int       `json:"matched"`
+	// Unfinished counts the requests that wait or run, and are left out only because the query has not asked for such.
+	Unfinished int `json:"unfinished"`
+	// CompleteSince is the time since which the nodes have every request. IsPartial says that the query has asked for an earlier time.
+	CompleteSince time.Time `json:"complete_since"`
+	IsPartial     bool      `json:"partial,omitempty"`
 	// Delays sum up the matches that have ended in the last ten minutes, by the model's name.
 	Delays []ModelDelays `json:"delays"`
 	// Nodes counts the nodes that were searched. MissingNodes are the others. OutdatedNodes are those of them whose
@@ -47,16 +52,21 @@ type ModelDelays struct {
 // Find searches this node's requests. node is its name.
 func (l *Log) Find(q *Query, node string, now time.Time) *List {
 	list := &List{Requests: []Request{}, Nodes: 1}
+	list.noteCompleteSince(q, l.completeSince())
 	withUser, delays := l.keepsUsers.Load(), delaySums{}
 	delaysFrom := now.Add(-delayWindow).UnixNano()
 	var last *Request // a match that does not come before this one is beyond the limit
-	l.each(func(e *entry) {
+	add := func(e *entry) {
 		if !q.matches(e, node, withUser) {
+			return
+		}
+		if e.stage != "" && !q.listsUnfinished() {
+			list.Unfinished++
 			return
 		}
 		list.Matched++
 		took := e.timeline.total()
-		if e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[queue] > 0) { // others may name any model
+		if e.stage == "" && e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[queue] > 0) { // others may name any model
 			delays.add(e.field(modelField), 1, &e.timeline)
 		}
 		times := Request{Time: time.Unix(0, e.began), Duration: milliseconds(took), FirstToken: milliseconds(e.firstToken), Delay: milliseconds(e.delay)}
@@ -68,10 +78,18 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 			list.keepFirst(q, q.limit)
 			last = new(list.Requests[q.limit-1])
 		}
-	})
+	}
+	l.each(add)
+	l.eachUnfinished(add) // afterwards, so that a request that ends meanwhile is not listed twice
 	list.keepFirst(q, q.limit)
 	list.Delays = delays.list()
 	return list
+}
+
+// noteCompleteSince takes the time since which one node has every request.
+func (l *List) noteCompleteSince(q *Query, since time.Time) {
+	l.CompleteSince = later(l.CompleteSince, since)
+	l.IsPartial = (!q.since.IsZero() || !q.until.IsZero()) && q.since.Before(l.CompleteSince)
 }
 
 // compare orders two requests as the query wants them.
@@ -99,8 +117,12 @@ func (l *List) keepFirst(q *Query, n int) {
 }
 
 // Report answers a peer's encoded query with a List in JSON, of at most 1 MB. If the requests are too long for that, it has fewer
-// than the query's limit. It returns nil for a query that it can't read.
+// than the query's limit. It answers KeyUsesQuery too, and returns nil for a query that it can't read.
 func (l *Log) Report(query []byte, node string, now time.Time) []byte {
+	if string(query) == KeyUsesQuery {
+		text, _ := json.Marshal(l.KeyUses()) // strings and times of this century can't fail
+		return text
+	}
 	parameters, err := url.ParseQuery(string(query))
 	if err != nil {
 		return nil
@@ -138,6 +160,8 @@ func (l *List) AddPeers(q *Query, reports map[string][]byte) {
 		}
 		l.Nodes++
 		l.Matched += peer.Matched
+		l.Unfinished += peer.Unfinished
+		l.noteCompleteSince(q, peer.CompleteSince)
 		l.Requests = append(l.Requests, peer.Requests...)
 		l.keepFirst(q, limit)
 		delays.addList(peer.Delays)

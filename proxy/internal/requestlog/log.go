@@ -4,9 +4,11 @@
 // It keeps no prompt, and cuts every text that a client can choose, so it stays under 12 MiB. Adding a request allocates
 // nothing once the log is full, unless the request was retried.
 //
+// It also knows when each API key was last used: see [KeyUses].
+//
 // A search is a [Query]. Each node answers it from its own log, and [List.AddPeers] merges the answers.
 //
-// Only finished requests are listed. A load that another node has caused shows as prefill until this node has seen the swap.
+// Requests that wait or run are not in the log: it asks for them at each search. A load that another node has caused shows as prefill until this node has seen the swap.
 package requestlog
 
 import (
@@ -35,8 +37,10 @@ const (
 	failureRounds = 8
 )
 
-// Log is a node's recent requests. The zero value is empty, and keeps no end users. It is safe for concurrent use.
+// Log is a node's recent requests. It keeps no end users unless it is told to. It is safe for concurrent use.
 type Log struct {
+	started    time.Time
+	unfinished func() []observe.Unfinished // nil for none
 	keepsUsers atomic.Bool
 
 	mu     sync.Mutex
@@ -44,6 +48,12 @@ type Log struct {
 	recent [keptRecent / pageSize]*[pageSize]entry // a ring
 	// These have requests that have left the ring.
 	slow, unanswered archive
+	lastUses         lastUses
+}
+
+// New returns the empty log of a node that has started at a time. unfinished may be nil.
+func New(started time.Time, unfinished func() []observe.Unfinished) *Log {
+	return &Log{started: started, unfinished: unfinished, lastUses: make(lastUses)}
 }
 
 // KeepUsers says whether end users are kept and shown. Switching it off also hides those that are kept.
@@ -52,11 +62,12 @@ func (l *Log) KeepUsers(on bool) { l.keepsUsers.Store(on) }
 // Add keeps a finished request. It leaves out what the gateway has answered itself without an error, such as a load
 // balancer's health check.
 func (l *Log) Add(r *observe.Record) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lastUses.note(r.Key, r.Began.UnixNano())
 	if r.Attempts == 0 && r.Model == "" && r.Status < http.StatusBadRequest {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	at := l.added % keptRecent
 	if l.recent[at/pageSize] == nil {
 		l.recent[at/pageSize] = new([pageSize]entry)
@@ -99,6 +110,31 @@ func (l *Log) each(visit func(*entry)) {
 				visit(&kept.entry)
 			}
 		}
+	}
+}
+
+// completeSince returns the time since which the log has every request.
+func (l *Log) completeSince() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.added <= keptRecent {
+		return l.started.UTC()
+	}
+	at := l.added % keptRecent
+	oldest := &l.recent[at/pageSize][at%pageSize]
+	return time.Unix(0, oldest.began).Add(oldest.timeline.total()).UTC() // the ring is in the order of their ends
+}
+
+// eachUnfinished is each for the requests that wait or run. It holds no lock.
+func (l *Log) eachUnfinished(visit func(*entry)) {
+	if l.unfinished == nil {
+		return
+	}
+	var e entry
+	for _, u := range l.unfinished() {
+		e.fill(&u.Record, 0, l.keepsUsers.Load())
+		e.stage = u.Stage
+		visit(&e)
 	}
 }
 

@@ -139,7 +139,7 @@ func TestTimeBeyondTheUsualIsAWaitOnlyBehindABacklog(t *testing.T) {
 
 func TestListIsSortedByDurationFirstTokenOrDelay(t *testing.T) {
 	const s = time.Second
-	var own, peer Log
+	own, peer := New(time.Time{}, nil), New(time.Time{}, nil)
 	own.Add(changed(stream("long", 0, s/10, 60*s), func(r *observe.Record) { r.Usual.Writing = 60 * s }))
 	own.Add(stream("crawls", 0, s, 30*s))
 	own.Add(answered("unstreamed", 0, 2*s))
@@ -158,7 +158,7 @@ func TestListIsSortedByDurationFirstTokenOrDelay(t *testing.T) {
 }
 
 func TestFiltersChooseRequests(t *testing.T) {
-	var l Log
+	l := New(time.Time{}, nil)
 	l.KeepUsers(true)
 	l.Add(changed(answered("a", 1, 9*time.Second), func(r *observe.Record) {
 		r.Tenant, r.User, r.Queued, r.Sent = "acme", "ann", 8*time.Second, 8*time.Second
@@ -176,7 +176,7 @@ func TestFiltersChooseRequests(t *testing.T) {
 		"result=unanswered": "d c", "result=failed": "c", "main_delay=queue": "a", "miss_cause=evicted": "b", "min_duration=5s": "b a",
 		"since=57s": "d c", "until=2030-01-31T12:00:03Z": "b a", "tenant=acme&model=large": "",
 	} {
-		if got := ids(find(t, &l, query)); got != want {
+		if got := ids(find(t, l, query)); got != want {
 			t.Errorf("%q finds %q, want %q", query, got, want)
 		}
 	}
@@ -199,21 +199,21 @@ func TestSinceTakesDays(t *testing.T) {
 }
 
 func TestUsersAreKeptAndShownOnlyOnDemand(t *testing.T) {
-	var l Log
+	l := New(time.Time{}, nil)
 	l.Add(changed(answered("before", 1, 0), func(r *observe.Record) { r.User = "ann" }))
 	l.KeepUsers(true)
 	l.Add(changed(answered("while", 2, 0), func(r *observe.Record) { r.User = "ann" }))
-	if list := find(t, &l, "search=ann"); ids(list) != "while" || list.Requests[0].User != "ann" {
+	if list := find(t, l, "search=ann"); ids(list) != "while" || list.Requests[0].User != "ann" {
 		t.Errorf("with users: %+v", list)
 	}
 	l.KeepUsers(false)
-	if got := ids(find(t, &l, "search=ann")) + ids(find(t, &l, "user=ann")) + find(t, &l, "").Requests[0].User; got != "" {
+	if got := ids(find(t, l, "search=ann")) + ids(find(t, l, "user=ann")) + find(t, l, "").Requests[0].User; got != "" {
 		t.Errorf("without users: %q", got)
 	}
 }
 
 func TestSlowAndFailedRequestsOutlastTheOthers(t *testing.T) {
-	var l Log
+	l := New(time.Time{}, nil)
 	waited := func(id string, wait time.Duration) *observe.Record {
 		return changed(answered(id, 0, wait+time.Second), func(r *observe.Record) { r.Queued, r.Sent = wait, wait })
 	}
@@ -228,18 +228,18 @@ func TestSlowAndFailedRequestsOutlastTheOthers(t *testing.T) {
 	for range keptRecent - 1 {
 		l.Add(answered("other", 0, 0))
 	}
-	if got := ids(find(t, &l, "id=fast")); got != "fast" {
+	if got := ids(find(t, l, "id=fast")); got != "fast" {
 		t.Errorf("the 10,000th request from the end is %q", got)
 	}
 	// Long answers and wrong keys fill both archives many times over.
 	flood := []*observe.Record{changed(answered("long", 0, 30*time.Second), func(r *observe.Record) { r.OutputTokens = 1500 }), {ID: "stranger", Status: 401}}
 	addRounds(2, flood...)
-	if got := ids(find(t, &l, "id=waited")) + ids(find(t, &l, "id=failed")) + ids(find(t, &l, "id=fast")); got != "waitedfailed" {
+	if got := ids(find(t, l, "id=waited")) + ids(find(t, l, "id=failed")) + ids(find(t, l, "id=fast")); got != "waitedfailed" {
 		t.Errorf("after 30,000 requests the log has %q", got)
 	}
 	addRounds(8, flood...)
-	if list := find(t, &l, "search=ed"); list.Matched != 0 || find(t, &l, "").Matched != keptRecent+2*keptLonger {
-		t.Errorf("after 110,000 requests the log has %q, and %d in all", ids(list), find(t, &l, "").Matched)
+	if list := find(t, l, "search=ed"); list.Matched != 0 || find(t, l, "").Matched != keptRecent+2*keptLonger {
+		t.Errorf("after 110,000 requests the log has %q, and %d in all", ids(list), find(t, l, "").Matched)
 	}
 }
 
@@ -264,7 +264,7 @@ func liveHeap() int64 {
 
 func TestLogStaysUnder12MiBWhateverClientsSend(t *testing.T) {
 	before := liveHeap()
-	l := new(Log)
+	l := New(time.Time{}, nil)
 	l.KeepUsers(true)
 	for i := range 2 * keptRecent {
 		l.Add(worstRequest(i))
@@ -288,19 +288,19 @@ func TestLogStaysUnder12MiBWhateverClientsSend(t *testing.T) {
 }
 
 func TestLongNameIsCutBeforeACharacterAndStillFound(t *testing.T) {
-	var l Log
+	l := New(time.Time{}, nil)
 	name := strings.Repeat("大", 100)
 	l.Add(changed(answered("a", 0, 0), func(r *observe.Record) { r.Model = name }))
-	list := find(t, &l, "model="+name)
+	list := find(t, l, "model="+name)
 	if len(list.Requests) != 1 || len(list.Requests[0].Model) != 126 || !utf8.ValidString(list.Requests[0].Model) {
 		t.Errorf("found %+v", list.Requests)
 	}
 }
 
 func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
-	var own, peer Log
+	own, peer := New(time.Time{}, nil), New(time.Time{}, nil)
 	for i := range 10 {
-		[]*Log{&own, &peer}[i%2].Add(answered(fmt.Sprint(i), i, time.Second+1))
+		[]*Log{own, peer}[i%2].Add(answered(fmt.Sprint(i), i, time.Second+1))
 	}
 	own.Add(answered("old", -3600, time.Hour/2))
 	own.Add(&observe.Record{ID: "typo", Model: "unknown", Status: 404, Began: noon})
@@ -311,7 +311,7 @@ func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
 		t.Errorf("the list has %q, the first from %s", got, list.Requests[0].Node)
 	}
 	list.Requests = nil
-	const want = `{"requests":null,"matched":12,"delays":[{"model":"m","requests":10,"timeline":[{"stage":"engine","ms":10000}]}],` +
+	const want = `{"requests":null,"matched":12,"unfinished":0,"complete_since":"0001-01-01T00:00:00Z","delays":[{"model":"m","requests":10,"timeline":[{"stage":"engine","ms":10000}]}],` +
 		`"nodes":2,"missing_nodes":["0.9.0","silent"],"outdated_nodes":["0.9.0"]}`
 	if got, _ := json.Marshal(list); string(got) != want {
 		t.Errorf("got %s\nwant %s", got, want)
@@ -319,7 +319,7 @@ func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
 }
 
 func TestSearchBesideTrafficSeesNoRequestTwice(t *testing.T) {
-	var l Log
+	l := New(time.Time{}, nil)
 	add := func(from int) {
 		for i := range keptRecent {
 			l.Add(answered("id", from+i, time.Minute))
@@ -343,7 +343,7 @@ func TestSearchBesideTrafficSeesNoRequestTwice(t *testing.T) {
 }
 
 func fullLog(r *observe.Record) *Log {
-	l := new(Log)
+	l := New(time.Time{}, nil)
 	for range keptRecent + 2*keptLonger {
 		l.Add(r)
 	}
@@ -376,5 +376,52 @@ func BenchmarkFind(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		l.Find(q, "gw-1", noon)
+	}
+}
+
+func TestUnfinishedRequestsAreListedOnlyWhenAskedFor(t *testing.T) {
+	waiting := observe.Unfinished{Stage: observe.StageQueued, Record: observe.Record{ID: "waits", Model: "m", Duration: time.Minute, Queued: time.Minute}}
+	own, peer := New(time.Time{}, nil), New(time.Time{}, func() []observe.Unfinished { return []observe.Unfinished{waiting} })
+	for query, want := range map[string][2]int{
+		"": {0, 1}, "model=m": {0, 1}, "model=other": {0, 0}, "result=unanswered": {0, 0}, "stage=held": {0, 0},
+		"id=waits": {1, 0}, "search=wai": {1, 0}, "result=unfinished": {1, 0}, "stage=queued": {1, 0},
+	} {
+		parameters, _ := url.ParseQuery(query)
+		q, _ := ParseQuery(parameters, time.Now())
+		list := own.Find(q, "a", time.Now())
+		list.AddPeers(q, map[string][]byte{"b": peer.Report(q.Encode(), "b", time.Now())})
+		if got := [2]int{len(list.Requests), list.Unfinished}; got != want || len(list.Delays) > 0 {
+			t.Errorf("%q: %v listed and left out, want %v", query, got, want)
+		}
+		for _, r := range list.Requests {
+			if r.Result != "unfinished" || r.Stage != "queued" || r.Duration != 60_000 || r.MainDelay != "queue" {
+				t.Errorf("%+v", r)
+			}
+		}
+	}
+}
+
+func TestListIsCompleteOnlySinceItsOldestRequest(t *testing.T) {
+	started := time.Unix(1_800_000_000, 0)
+	l := New(started, nil)
+	for i := range keptRecent + 100 {
+		l.Add(&observe.Record{Model: "m", Began: started.Add(time.Duration(i) * time.Second)})
+		want := started.Add(time.Duration(max(i+1-keptRecent, 0)) * time.Second)
+		if got := l.completeSince(); !got.Equal(want) {
+			t.Fatalf("after %d requests since %v, want %v", i+1, got, want)
+		}
+	}
+}
+
+func TestLastUsesAreBoundedAndFitAReport(t *testing.T) {
+	l := New(time.Time{}, nil)
+	for i := range 2 * maxUsedKeys {
+		l.Add(&observe.Record{Key: fmt.Sprintf("%08x", i), Began: time.Unix(1_800_000_000+int64(i), 0)})
+		if i == maxUsedKeys-1 && len(l.Report([]byte(KeyUsesQuery), "a", time.Now())) > maxReportBytes {
+			t.Error("the report is too long")
+		}
+	}
+	if last := l.KeyUses().Last; len(last) > maxUsedKeys || last[fmt.Sprintf("%08x", 3*maxUsedKeys/2)].IsZero() {
+		t.Errorf("%d keys are known", len(last))
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"kvca/proxy/document"
 	"kvca/proxy/internal/accounting"
+	"kvca/proxy/observe"
 	"kvca/router"
 )
 
@@ -23,8 +24,10 @@ const (
 	maxLimit     = 1000
 	// maxParameterBytes bounds a parameter, so that a query fits into a frame to the peers.
 	maxParameterBytes = 512
-	// anyUnanswered is the result that stands for all but "answered".
+	// anyUnanswered is the result that stands for all finished requests but the answered ones.
 	anyUnanswered = "unanswered"
+	// unfinished is the result of a request that waits or runs.
+	unfinished = "unfinished"
 )
 
 var missCauses = []string{string(router.MissEvicted), string(router.MissElsewhere), string(router.MissLost), string(router.MissChanged)}
@@ -36,6 +39,7 @@ type Query struct {
 
 	fields            [fields]string // each must be equal, unless it is ""
 	node, backend     string
+	key, stage        string
 	word              string // must be a part of some text, in any case
 	result, mainDelay string
 	missCause         string
@@ -80,11 +84,13 @@ func ParseQuery(parameters url.Values, now time.Time) (*Query, *ParameterError) 
 type reader func(text string) error
 
 func (q *Query) readers(now time.Time) map[string]reader {
-	results := append(slices.Sorted(maps.Values(resultNames)), anyUnanswered)
+	results := append(slices.Sorted(maps.Values(resultNames)), anyUnanswered, unfinished)
 	return map[string]reader{
 		"id": q.fieldReader(idField), "model": q.fieldReader(modelField), "tenant": q.fieldReader(tenantField), "user": q.fieldReader(userField),
 		"node":         textReader(func(text string) { q.node = text }),
 		"backend":      textReader(func(text string) { q.backend = text }),
+		"key":          textReader(func(text string) { q.key = text }),
+		"stage":        choiceReader([]string{observe.StageHeld, observe.StageQueued, observe.StageRunning}, func(text string) { q.stage = text }),
 		"search":       textReader(func(text string) { q.word = text }),
 		"result":       choiceReader(results, func(text string) { q.result = text }),
 		"main_delay":   choiceReader(stageNames[:], func(text string) { q.mainDelay = text }),
@@ -163,6 +169,9 @@ func (q *Query) matches(e *entry, node string, withUser bool) bool {
 	if q.node != "" && q.node != node || q.backend != "" && !e.hasTried(func(id string) bool { return id == q.backend }) {
 		return false
 	}
+	if q.key != "" && q.key != e.key || q.stage != "" && q.stage != e.stage {
+		return false
+	}
 	return q.matchesFields(e, withUser) && q.matchesTimes(e) && q.matchesResult(e) && q.matchesWord(e, node, withUser)
 }
 
@@ -197,9 +206,14 @@ func (q *Query) matchesResult(e *entry) bool {
 	case q.status != 0 && q.status != int(e.status), q.missCause != "" && q.missCause != string(e.missCause):
 		return false
 	case q.result == anyUnanswered:
-		return e.result != accounting.Answered
+		return e.stage == "" && e.result != accounting.Answered
 	}
-	return q.result == "" || q.result == resultNames[e.result]
+	return q.result == "" || q.result == e.resultName()
+}
+
+// listsUnfinished reports whether the query asks for requests that wait or run, or looks for a certain request.
+func (q *Query) listsUnfinished() bool {
+	return q.result == unfinished || q.stage != "" || q.fields[idField] != "" || q.word != ""
 }
 
 func (q *Query) matchesWord(e *entry, node string, withUser bool) bool {
@@ -212,7 +226,7 @@ func (q *Query) matchesWord(e *entry, node string, withUser bool) bool {
 		}
 	}
 	hasWord := func(text string) bool { return containsFold(text, q.word) }
-	return hasWord(node) || hasWord(e.endpoint) || hasWord(e.code) || e.hasTried(hasWord)
+	return hasWord(node) || hasWord(e.key) || hasWord(e.endpoint) || hasWord(e.code) || e.hasTried(hasWord)
 }
 
 // containsFold reports whether text has word, whatever the case of their ASCII letters.

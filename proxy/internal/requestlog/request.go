@@ -11,7 +11,7 @@ import (
 	"kvca/router"
 )
 
-// Request is a finished request. Its JSON form is part of /requests.
+// Request is a request that has finished, waits or runs. Its JSON form is part of /requests.
 type Request struct {
 	RequestID string `json:"request_id"`
 	// Node has served the request, and Time is when it came, by that node's clock.
@@ -24,10 +24,14 @@ type Request struct {
 	Alias  string `json:"alias,omitempty"`
 	Tenant string `json:"tenant,omitempty"`
 	User   string `json:"user,omitempty"`
+	// Key is the fingerprint of its API key.
+	Key string `json:"key,omitempty"`
 
-	// Result is answered, failed, refused, invalid or abandoned. A stream that fails keeps its Status of 200.
+	// Result is answered, failed, refused, invalid, abandoned or unfinished. A stream that fails keeps its Status of 200.
 	Result string `json:"result"`
 	Status int    `json:"status"`
+	// Stage is held, queued or running, for an unfinished request. Its Status is 0, and its Duration is its age.
+	Stage string `json:"stage,omitempty"`
 	// Code is the gateway's own error code.
 	Code     string `json:"code,omitempty"`
 	Streamed bool   `json:"streamed"`
@@ -128,6 +132,8 @@ type entry struct {
 	ends [fields]uint16 // of each field in text
 
 	endpoint, code, backend, prefillBackend string
+	key                                     string
+	stage                                   string // "" for a finished request
 	reason                                  router.Reason
 	missCause                               router.MissCause
 	failedAttempts                          []FailedAttempt
@@ -146,7 +152,7 @@ type entry struct {
 func (e *entry) fill(r *observe.Record, number uint64, withUser bool) {
 	*e = entry{
 		number: number, began: r.Began.UnixNano(), timeline: timelineOf(r), text: e.text,
-		endpoint: r.Endpoint, code: r.Code, failedAttempts: lastAttempts(r.Retried), result: accounting.ResultOf(r),
+		key: r.Key, endpoint: r.Endpoint, code: r.Code, failedAttempts: lastAttempts(r.Retried), result: accounting.ResultOf(r),
 		prompt: narrow(r.PromptTokens), cached: narrow(r.CachedTokens), output: narrow(r.OutputTokens),
 		missCause: r.Account.Cause(), missed: narrow(r.Account.Missed()), changed: narrow(r.Account.Changed),
 		status: uint16(r.Status), attempts: uint16(r.Attempts), streamed: r.Streamed, estimated: r.PromptEstimated || r.OutputEstimated,
@@ -228,7 +234,7 @@ func (e *entry) request(node string, withUser bool) Request {
 	r := Request{
 		RequestID: string(e.field(idField)), Node: node, Time: time.Unix(0, e.began).UTC(), Trace: string(e.field(traceField)), Endpoint: e.endpoint,
 		Model: string(e.field(modelField)), Alias: string(e.field(aliasField)), Tenant: string(e.field(tenantField)),
-		Result: resultNames[e.result], Status: int(e.status), Code: e.code, Streamed: e.streamed,
+		Key: e.key, Result: e.resultName(), Stage: e.stage, Status: int(e.status), Code: e.code, Streamed: e.streamed,
 		Duration: milliseconds(e.timeline.total()), FirstToken: milliseconds(e.firstToken), Timeline: e.timeline.spans(),
 		Delay: milliseconds(e.delay), MainDelay: stageNames[e.mainDelay], Held: milliseconds(e.held), Backlog: int(e.backlog),
 		Backend: e.backend, PrefillBackend: e.prefillBackend, Attempts: int(e.attempts), FailedAttempts: e.failedAttempts,
@@ -240,6 +246,13 @@ func (e *entry) request(node string, withUser bool) Request {
 		r.User = string(e.field(userField))
 	}
 	return r
+}
+
+func (e *entry) resultName() string {
+	if e.stage != "" {
+		return unfinished
+	}
+	return resultNames[e.result]
 }
 
 // hasTried reports whether the request has been at a backend whose ID is wanted.

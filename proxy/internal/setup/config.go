@@ -16,6 +16,7 @@ import (
 
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/group"
+	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/cbr"
@@ -257,11 +258,12 @@ type ActiveConfig struct {
 	Endpoints           map[string]*Endpoint
 	KnownSessionHeaders []string         // the operator's, and then the agents'
 	SteeringRules       bodyfilter.Rules // for the clients that Steering restricts
+	DigestSecret        []byte           // for the fingerprints of keys
 }
 
 // NewActiveConfig adds the tables that follow from a valid configuration.
 func NewActiveConfig(cfg Config) *ActiveConfig {
-	c := &ActiveConfig{cfg, maps.Clone(endpoints), cfg.allSessionHeaders(), cfg.Steering.Rules()}
+	c := &ActiveConfig{cfg, maps.Clone(endpoints), cfg.allSessionHeaders(), cfg.Steering.Rules(), tenant.DigestSecret(cfg.Key)}
 	for _, path := range cfg.Paths {
 		if e := c.Endpoints[path]; e == nil && !slices.Contains(reservedPaths, path) || e != nil && e.yields() {
 			c.Endpoints[path] = passThrough(path)

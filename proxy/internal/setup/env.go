@@ -157,7 +157,7 @@ type Services struct {
 // Tenants finds the tenant of a request by its API key. Its errors are shown to the client. Reserves, and
 // the classes' parts of shared limits, also need the method Roster of tenant.Directory.
 type Tenants interface {
-	Find(h http.Header) (*tenant.Tenant, error)
+	Find(h http.Header) (tenant.Match, error)
 	// FindAgain is Find for a request that was found before: nothing is counted.
 	FindAgain(h http.Header) (*tenant.Tenant, error)
 }

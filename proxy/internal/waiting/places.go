@@ -181,6 +181,8 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Requeue = func() bool { return h.mustEnd(arrived, review) }
 	described.Admission = new(queue.Admission)
 	defer described.Admission.Release()
+	h.request.SetHeld(true)
+	defer h.request.SetHeld(false)
 	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
 	h.forPlace += waited
 	h.held += waited

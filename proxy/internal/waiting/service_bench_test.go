@@ -103,6 +103,7 @@ type benchRequest struct {
 }
 
 func (*benchRequest) MustLeave() bool { return false }
+func (*benchRequest) SetHeld(bool)    {}
 
 func (*benchRequest) CrowdsBodyBudget() bool   { return false }
 func (*benchRequest) FillsNoCache() bool       { return false }

@@ -37,6 +37,8 @@ type Request interface {
 	FillsNoCache() bool
 	// MayBeTooLong reports whether they may. A held stream would have its status of 200 by then, and agents shorten a session only at a 400.
 	MayBeTooLong() bool
+	// SetHeld says whether the request waits for a place in a cache.
+	SetHeld(isHeld bool)
 	// RefusalBeforeWait returns an error if no wait can help the request. Only a request that finds no room is asked.
 	RefusalBeforeWait() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.

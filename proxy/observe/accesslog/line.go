@@ -38,6 +38,7 @@ func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
 	e.text("model", r.Model)
 	e.text("alias", r.Alias)
 	e.text("tenant", r.Tenant)
+	e.text("key", r.Key)
 	if l.cfg.User {
 		e.text("user", r.User)
 	}
@@ -56,6 +57,7 @@ func (e *encoder) outcome(r *observe.Record) {
 	e.seconds("first_byte", r.FirstByte)
 	e.seconds("gateway", r.Gateway)
 	e.seconds("queued", r.Queued)
+	e.seconds("held", r.Held)
 	e.seconds("prefill", r.Prefill)
 	e.count("body_bytes", r.BodyBytes)
 	e.count("attempts", int64(r.Attempts))

@@ -79,21 +79,34 @@ func (t *text) rewind(latest savedLine, behind []savedLine) {
 
 func newText(in io.Reader, size int64) (*text, error) {
 	t := &text{size: size, lineEnd: '\n', file: countingReader{Reader: in}}
-	buffered := bufio.NewReader(&t.file)
-	t.unpacked.Reader = buffered
-	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" {
-		unpacker, err := gzip.NewReader(buffered)
-		if err != nil {
-			return nil, fmt.Errorf("unpack: %w", err)
-		}
-		t.unpacked.Reader = unpacker
+	unpacked, err := Unpack(&t.file)
+	if err != nil {
+		return nil, err
 	}
-	decoded := transform.NewReader(&t.unpacked, unicode.BOMOverride(transform.Nop)) // PowerShell's > writes UTF-16
-	t.in = bufio.NewReaderSize(decoded, 64<<10)
+	t.unpacked.Reader = unpacked
+	t.in = bufio.NewReaderSize(Decode(&t.unpacked), 64<<10)
 	if start := t.start(); bytes.IndexByte(start, '\n') < 0 && bytes.Count(start, []byte("\r")) > 1 {
 		t.lineEnd = '\r'
 	}
 	return t, nil
+}
+
+// Unpack returns the bytes of a file that may be gzipped.
+func Unpack(file io.Reader) (io.Reader, error) {
+	buffered := bufio.NewReaderSize(file, 64<<10)
+	if magic, _ := buffered.Peek(2); string(magic) != "\x1f\x8b" {
+		return buffered, nil
+	}
+	unpacker, err := gzip.NewReader(buffered)
+	if err != nil {
+		return nil, fmt.Errorf("unpack: %w", err)
+	}
+	return unpacker, nil
+}
+
+// Decode returns a file's text in UTF-8, without a byte order mark. PowerShell's > writes UTF-16.
+func Decode(file io.Reader) io.Reader {
+	return transform.NewReader(file, unicode.BOMOverride(transform.Nop))
 }
 
 // next returns the next line that is not blank, without its line break. It is valid until the next call.

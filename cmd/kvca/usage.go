@@ -1,0 +1,174 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	_ "time/tzdata" // for --timezone, which the image has no files for
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/cmd/kvca/internal/usage"
+	"kvca/proxy/document"
+	"kvca/state/printable"
+)
+
+func usageCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "usage",
+		Usage:     "sum the tokens in access logs by tenant, model, key or day",
+		ArgsUsage: "FILE...",
+		Description: examples(
+			"kvca usage --since yesterday --until today gw-*.log*",
+			"kvca usage --by month,tenant --price uncached=2,cached=0.2,output=8 --csv gw-*.log*",
+		) + "\n\n" +
+			"FILE is a node's --access-log, also rotated or gzipped, or - for standard input. Give it the files of all nodes.\n" +
+			"A count with ~ includes estimates of KVCA, as for a cancelled stream.",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "by", Value: "tenant,model", Usage: "`COLUMNS` that make a row, out of " + strings.Join(usage.Columns, ", ")},
+			&cli.StringFlag{Name: "since", Usage: "count requests that came since `TIME`: yesterday, today, 2030-01, 2030-01-31, 2030-01-31T14:00:00Z or 24h"},
+			&cli.StringFlag{Name: "until", Usage: "count requests that came before `TIME`"},
+			&cli.StringFlag{Name: "timezone", Value: "UTC", Usage: "`ZONE` of days and months, such as Europe/Berlin or Local"},
+			&cli.StringFlag{Name: "price", Usage: "add the cost, by `PRICES` for a million tokens: uncached=2,cached=0.2,output=8"},
+			&cli.BoolFlag{Name: "json", Usage: "print JSON", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "csv", Usage: "print CSV", DisableDefaultText: true},
+		},
+		Action: func(c *cli.Context) error {
+			if err := printUsage(c); err != nil {
+				return fmt.Errorf("usage: %w", err)
+			}
+			return nil
+		},
+	}
+}
+
+func printUsage(c *cli.Context) error {
+	files, filesErr := usageFiles(c) // first, since it reads the flags behind the files
+	options, optionsErr := usageOptions(c, time.Now())
+	prices, pricesErr := parsePrices(c.String("price"))
+	if err := errors.Join(filesErr, optionsErr, pricesErr); err != nil {
+		return err
+	}
+	if c.Bool("json") && c.Bool("csv") {
+		return errors.New("want either --json or --csv")
+	}
+	report, err := usage.Sum(files, options)
+	if err != nil {
+		return err
+	}
+	for _, warning := range report.Warnings {
+		fmt.Fprintln(c.App.ErrWriter, "kvca: usage: warning:", printable.Line(warning))
+	}
+	switch {
+	case report.Lines == 0:
+		return errors.New("the files have no line of an access log: want what kvca serve --access-log FILE writes")
+	case c.Bool("json"):
+		return report.WriteJSON(c.App.Writer, prices)
+	case c.Bool("csv"):
+		return report.WriteCSV(c.App.Writer, prices)
+	}
+	return report.WriteTable(c.App.Writer, prices)
+}
+
+// usageFiles returns each file of the arguments once, also if patterns overlap.
+func usageFiles(c *cli.Context) (files []usage.File, err error) {
+	names, err := arguments(c)
+	if err == nil && len(names) == 0 {
+		err = errors.New("want the files of the nodes' --access-log, as in kvca usage /var/log/kvca/access.log*")
+	}
+	if err != nil {
+		return nil, err
+	}
+	var seen []os.FileInfo
+	for _, name := range names {
+		if name == "-" {
+			files = append(files, usage.File{Name: "standard input", Open: func() (io.ReadCloser, error) { return io.NopCloser(c.App.Reader), nil }})
+			continue
+		}
+		info, err := os.Stat(name)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(seen, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
+			seen = append(seen, info)
+			files = append(files, usage.File{Name: name, Open: func() (io.ReadCloser, error) { return os.Open(name) }})
+		}
+	}
+	return files, nil
+}
+
+func usageOptions(c *cli.Context, now time.Time) (o usage.Options, err error) {
+	for column := range strings.SplitSeq(c.String("by"), ",") {
+		column = strings.TrimSpace(column)
+		if !slices.Contains(usage.Columns, column) || slices.Contains(o.By, column) {
+			return o, fmt.Errorf("--by %q: want some of %s, each once", c.String("by"), strings.Join(usage.Columns, ","))
+		}
+		o.By = append(o.By, column)
+	}
+	if o.Zone, err = time.LoadLocation(c.String("timezone")); err != nil {
+		return o, fmt.Errorf("--timezone %q: want a name such as UTC, Local or Europe/Berlin", c.String("timezone"))
+	}
+	if o.Since, err = parseMoment(c.String("since"), now.In(o.Zone)); err != nil {
+		return o, fmt.Errorf("--since %w", err)
+	}
+	if o.Until, err = parseMoment(c.String("until"), now.In(o.Zone)); err != nil {
+		return o, fmt.Errorf("--until %w", err)
+	}
+	if !o.Until.IsZero() && !o.Since.Before(o.Until) {
+		return o, errors.New("--until is not after --since: want the beginning of the first day or month that is not to count")
+	}
+	return o, nil
+}
+
+// parseMoment reads a time in the zone of now. A day or a month stands for its beginning, and "" for the zero time.
+func parseMoment(text string, now time.Time) (time.Time, error) {
+	today := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
+	switch text {
+	case "":
+		return time.Time{}, nil
+	case "today":
+		return today, nil
+	case "yesterday":
+		return today.AddDate(0, 0, -1), nil
+	}
+	for _, layout := range []string{"2006-01", time.DateOnly, "2006-01-02 15:04", time.DateTime, "2006-01-02T15:04", "2006-01-02T15:04:05", time.RFC3339} {
+		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
+			return t, nil
+		}
+	}
+	if ago, err := document.Duration(text); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+	return time.Time{}, fmt.Errorf("%q: want yesterday, today, 2030-01, 2030-01-31, 2030-01-31T14:00:00Z, or how long ago, such as 24h", text)
+}
+
+// parsePrices returns nil for "". Cached tokens cost as much as others unless they have a price.
+func parsePrices(text string) (*usage.Prices, error) {
+	if text == "" {
+		return nil, nil
+	}
+	fault := fmt.Errorf("--price %q: want prices for a million tokens, with a decimal point, as in uncached=2,cached=0.2,output=8", text)
+	prices := make(map[string]float64)
+	for part := range strings.SplitSeq(strings.ReplaceAll(text, " ", ""), ",") {
+		name, number, _ := strings.Cut(part, "=")
+		price, err := strconv.ParseFloat(number, 64)
+		if err != nil || !(price >= 0 && price < math.MaxInt32) {
+			return nil, fault
+		}
+		prices[name] = price
+	}
+	if _, ok := prices["cached"]; !ok {
+		prices["cached"] = prices["uncached"]
+	}
+	if !slices.Equal(slices.Sorted(maps.Keys(prices)), []string{"cached", "output", "uncached"}) {
+		return nil, fault
+	}
+	return &usage.Prices{Uncached: prices["uncached"], Cached: prices["cached"], Output: prices["output"]}, nil
+}
