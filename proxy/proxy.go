@@ -139,6 +139,9 @@ var ErrShuttingDown = intake.ErrShuttingDown
 // DefaultConfig is what `kvca serve` starts from.
 func DefaultConfig() Config { return setup.DefaultConfig() }
 
+// CheckTenantHeader returns an error unless name can be Config.TenantHeader.
+func CheckTenantHeader(name string) error { return setup.CheckTenantHeader(name) }
+
 // CheckSessionHeader returns an error unless name can stand in Config.SessionHeaders.
 func CheckSessionHeader(name string) error { return setup.CheckSessionHeader(name) }
 

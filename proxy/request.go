@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 
 	"kvca/proxy/internal/booking"
@@ -173,10 +174,12 @@ func (r *request) switchModel() error {
 // giveUp ends a request that gets no further attempt. noGrant says why it got no backend, and is nil after a final failure.
 func (r *request) giveUp(d door, noGrant error) error {
 	switch {
-	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
-		return relay.ClientError(&r.model.prompt, noGrant)
-	case r.past.IsEmpty(), noGrant == intake.ErrClientGone, noGrant == intake.ErrRevoked:
+	case noGrant == intake.ErrClientGone, noGrant == intake.ErrRevoked, r.past.IsEmpty() && noGrant == prompt.ErrAborted:
 		return noGrant
+	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
+		return cmp.Or(r.past.LastError(), error(relay.ClientError(&r.model.prompt, noGrant)))
+	case r.past.IsEmpty():
+		return cmp.Or(r.past.LastError(), noGrant) // after an overflow, the refusal of the client's own model
 	}
 	r.try.ChooseFailure(noGrant)
 	return d.deliver(&r.try)

@@ -300,12 +300,10 @@ func (d *Directory) warn(before, s *snapshot) {
 	var idle []string
 	valid := make(map[*Tenant]bool, len(s.tenants))
 	for _, k := range s.keys {
-		if !k.expired(d.now()) {
-			valid[k.tenant] = true
-		}
+		valid[k.tenant] = valid[k.tenant] || !k.expired(d.now())
 	}
 	for _, t := range s.tenants {
-		if t != s.anonymous && !valid[t] {
+		if isValid, hasKeys := valid[t]; hasKeys && !isValid { // a proxy may name a tenant without keys
 			idle = append(idle, t.Name)
 		}
 	}

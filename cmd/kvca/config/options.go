@@ -152,6 +152,11 @@ func (s *Settings) requestOptions() []*Option {
 				s.Proxy.Fallbacks[model] = append(s.Proxy.Fallbacks[model], other)
 				return again, nil
 			}).reloadable(),
+		newOption("overflow", "model whose --fallback also takes the requests that the queue would refuse").
+			list("MODEL", func(model string) error {
+				s.Proxy.Overflows = append(s.Proxy.Overflows, model)
+				return nil
+			}).reloadable(),
 		newOption("same-vocabulary", "says that token ids mean the same in both models, so that requests with them may use --fallback").
 			pairs("MODEL", "OTHER", true, func(model, other string) (bool, error) {
 				again := slices.Contains(s.Proxy.SameVocabulary[model], other)
@@ -496,4 +501,16 @@ func (o *Option) streamKeepalive(to *proxy.Config) *Option {
 		}
 		return nil
 	})
+}
+
+// warnUnpairedOptions warns of options that lack the one they depend on. That is no error, since the node may yet learn the other.
+func (s *Settings) warnUnpairedOptions() {
+	for _, model := range s.Proxy.Overflows {
+		if len(s.Proxy.Fallbacks[model]) == 0 {
+			s.warn("overflow: %q has no fallback to overflow to: want --fallback %s=OTHER too", model, model)
+		}
+	}
+	if s.Proxy.TenantHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
+		s.warn("tenant_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
+	}
 }

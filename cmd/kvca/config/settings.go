@@ -123,6 +123,7 @@ func (s *Settings) finish() []error {
 	s.warnOpenClusterPorts()
 	s.warnWorldReadableSecrets()
 	s.warnDuplicateServers()
+	s.warnUnpairedOptions()
 	if len(s.Discover) == 0 {
 		s.warnGroupsWithoutBackend(s.Backends)
 	}

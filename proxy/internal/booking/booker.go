@@ -101,6 +101,11 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 		}
 	}
 	b.call.Account.EndWait()
+	if (errors.Is(err, queue.ErrFull) || errors.Is(err, queue.ErrWaited)) && b.prompt.MayOverflow(b.past.Barred()) {
+		b.past.Overflow(b.prompt, b.queueError(ctx, err))
+		w.current.Reset() // the fallback's queue allows a whole wait
+		return nil, waiting.ErrLeave
+	}
 	if err != nil {
 		return nil, b.queueError(ctx, err)
 	}

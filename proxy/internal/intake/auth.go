@@ -38,6 +38,8 @@ type Caller struct {
 	// Subprotocols are those of a WebSocket, keys included.
 	Subprotocols []string
 
+	// isNamed says that a trusted proxy has named the tenant.
+	isNamed bool
 	// sentKeys has the values of KeyHeaders, to check them again.
 	sentKeys [len(tenant.KeyHeaders)][]string
 }
@@ -51,7 +53,8 @@ func (cl *Caller) Name() string {
 }
 
 // authenticate finds the request's tenant. It removes the key, so that backends do not see it.
-func (cl *Caller) authenticate(c *Client, tenants setup.Tenants, digestSecret []byte) error {
+func (cl *Caller) authenticate(c *Client, env *setup.Env) error {
+	tenants, names := env.CurrentTenants(), c.takeTenantNames()
 	if c.Endpoint.Socket {
 		cl.Subprotocols = c.Request.Header[websocket.ProtocolHeader]
 	}
@@ -61,6 +64,9 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants, digestSecret []
 	}
 	if c.Endpoint.Socket {
 		websocket.MoveKeyToHeader(c.Request.Header)
+	}
+	if len(names) > 0 {
+		return cl.acceptName(c, env.Roster(), names)
 	}
 	if keyInQuery(c.Request) {
 		return &apierror.Error{
@@ -74,12 +80,44 @@ func (cl *Caller) authenticate(c *Client, tenants setup.Tenants, digestSecret []
 		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
 	cl.Tenant, cl.Trusted = match.Tenant, match.Trusted
-	c.record.Key = match.Fingerprint(digestSecret)
+	c.record.Key = match.Fingerprint(c.Config.DigestSecret)
 	for i, name := range KeyHeaders {
 		cl.sentKeys[i] = c.Request.Header[name]
 		cl.HasKey = cl.HasKey || cl.sentKeys[i] != nil
 		delete(c.Request.Header, name)
 	}
+	return nil
+}
+
+// takeTenantNames removes the header of Config.TenantHeader, and returns its values if a trusted proxy has sent it. An empty value,
+// as a proxy sets for a client that has not signed in, names no tenant.
+func (c *Client) takeTenantNames() []string {
+	if c.Config.TenantHeader == "" {
+		return nil
+	}
+	names := c.Request.Header.Values(c.Config.TenantHeader)
+	c.Request.Header.Del(c.Config.TenantHeader)
+	if !c.trustsProxy(parseAddr(remoteHost(c.Request))) || len(names) == 1 && names[0] == "" {
+		return nil
+	}
+	return names
+}
+
+// acceptName makes the caller the tenant that a trusted proxy has named. The caller has no key: the proxy may go by a cookie, which
+// any page can have a browser send. The client's credentials are for the proxy, so backends don't get them.
+func (cl *Caller) acceptName(c *Client, roster *tenant.Roster, names []string) error {
+	t := roster.Named(names[0])
+	if t == nil || len(names) > 1 {
+		return apierror.Forbidden("unknown_tenant",
+			"The proxy has named "+apierror.Quote(strings.Join(names, ", "))+" as the tenant: want one name of the gateway's keys file.", "")
+	}
+	cl.Tenant = t
+	cl.Trusted = t.Trusted
+	cl.isNamed = true
+	for _, name := range KeyHeaders {
+		delete(c.Request.Header, name)
+	}
+	delete(c.Request.Header, "Cookie")
 	return nil
 }
 

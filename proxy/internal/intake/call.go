@@ -137,7 +137,7 @@ func (call *Call) CheckAccess() error {
 			return apierror.Unavailable(code, message)
 		}
 	}
-	if err := call.Caller.authenticate(c, call.Env.CurrentTenants(), call.Config.DigestSecret); err != nil {
+	if err := call.Caller.authenticate(c, call.Env); err != nil {
 		return err
 	}
 	return c.checkOrigin(&call.Caller)

@@ -210,10 +210,10 @@ func (c *Client) trustsProxy(addr netip.Addr) bool {
 	return slices.ContainsFunc(c.Config.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// ClientName is the tenant of the request's key, or else the client's address. Breakers tell clients apart by this name.
+// ClientName is the request's tenant, or for an anonymous one the client's address. Breakers tell clients apart by this name.
 func (call *Call) ClientName() string {
 	switch {
-	case call.Caller.HasKey:
+	case call.Caller.HasKey, call.Caller.isNamed:
 		return call.Caller.Name()
 	case len(call.Config.TrustedProxies) == 0:
 		return remoteHost(call.Client.Request)

@@ -13,8 +13,14 @@ var ErrRevoked = &apierror.Error{
 	Message: "The request's access was revoked, or its key has expired, while the request waited.",
 }
 
-// FindTenantAgain returns the tenant that the caller's key has at this moment. The caller must have a tenant.
+// FindTenantAgain returns the tenant that the caller's key or name has at this moment. The caller must have a tenant.
 func (call *Call) FindTenantAgain() (*tenant.Tenant, error) {
+	if call.Caller.isNamed {
+		if t := call.Env.Roster().Named(call.Caller.Name()); t != nil {
+			return t, nil
+		}
+		return nil, ErrRevoked
+	}
 	h := make(http.Header, len(KeyHeaders))
 	for i, name := range KeyHeaders {
 		h[name] = call.Caller.sentKeys[i]

@@ -190,6 +190,12 @@ func (p *Prompt) HasOtherModel(bar Barred) bool {
 	return p.otherModelFits(p.ResolverWithout(bar).canServe)
 }
 
+// MayOverflow reports whether a fallback takes the request if the queue of the prompt's model refuses it.
+func (p *Prompt) MayOverflow(bar Barred) bool {
+	bar.Models = append(slices.Clip(bar.Models), p.Parsed.Model)
+	return slices.Contains(p.models.cfg.Overflows, p.AskedModel()) && p.HasOtherModel(bar)
+}
+
 // HasBetterModel reports whether another model can serve the request, and the prompt's model can't or keeps failing.
 func (p *Prompt) HasBetterModel(bar Barred) bool {
 	m, current := p.ResolverWithout(bar), p.Parsed.Model

@@ -2,6 +2,7 @@ package retry
 
 import (
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -43,6 +44,10 @@ type History struct {
 	service  *Service
 	failures []failedAttempt
 	trail    crash.Trail
+
+	// fullModels are those whose queues have refused the call, and queueRefusal is the first such refusal.
+	fullModels   []string
+	queueRefusal error
 }
 
 // verdict says what a failed attempt has shown.
@@ -115,6 +120,7 @@ func (h *History) countedAttempts() (n int) {
 
 // Barred returns the models and backends that the call can't use any longer.
 func (h *History) Barred() (bar prompt.Barred) {
+	bar.Models = slices.Clip(h.fullModels)
 	for i := range h.failures {
 		f := &h.failures[i]
 		if f.endsModel {
@@ -183,8 +189,11 @@ func (h *History) LastRefusal() *EarlierRefusal {
 	return nil
 }
 
-// LastError returns why the latest attempt at the client's own model got no response, or nil if there is no such attempt.
+// LastError returns why the client's own model gave no response: its queue's refusal, or its latest attempt's error. It may be nil.
 func (h *History) LastError() error {
+	if h.queueRefusal != nil {
+		return h.queueRefusal
+	}
 	if f := h.latest(func(f *failedAttempt) bool { return f.err != nil && f.prompt.FallbackFor() == "" }); f != nil {
 		return f.err
 	}
@@ -197,6 +206,14 @@ func (h *History) WithheldRefusal() error {
 		return h.failures[n-1].err
 	}
 	return nil
+}
+
+// Overflow notes that the queue of the prompt's model has refused the call, which goes on to a fallback and does not come back.
+func (h *History) Overflow(p *prompt.Prompt, refusal error) {
+	h.fullModels = append(h.fullModels, p.Parsed.Model)
+	if p.FallbackFor() == "" {
+		h.queueRefusal = refusal
+	}
 }
 
 // LeaveModel notes that a waiter leaves the queue of the prompt's model. If the call has tried all backends of that model,

@@ -88,6 +88,8 @@ type Config struct {
 	// Fallbacks are, for a model's own name, other models that answer in its place
 	// while none of its backends can, in order. Their answers say so in X-KVCA-Model.
 	Fallbacks map[string][]string
+	// Overflows are the models whose fallbacks also take the requests that the queue would refuse.
+	Overflows []string
 	// SameVocabulary lists, for a model's own name, the models in which its token ids mean the same. It holds in both directions.
 	// A request with token ids falls back only to those.
 	SameVocabulary map[string][]string
@@ -116,6 +118,8 @@ type Config struct {
 	// TrustedProxies may set X-Forwarded-For, -Proto and -Host; from anyone else
 	// these are replaced.
 	TrustedProxies []netip.Prefix
+	// TenantHeader is the header in which those proxies may name a request's tenant, in place of a key. "" for none.
+	TenantHeader string
 	// Steering is what is done with fields that steer engines.
 	Steering bodyfilter.Steering
 	// ShareCaches gives no cache salt to the tenants that have none in the keys file.
@@ -194,7 +198,7 @@ func (c *Config) Validate() error {
 	}
 	faults.Want(c.MaxSockets >= 0 && c.SocketIdle > 0,
 		"max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
-	faults = append(faults, c.fallbackFaults(), group.Shares(c.GroupShares).Validate(), c.originFaults())
+	faults = append(faults, c.fallbackFaults(), CheckTenantHeader(c.TenantHeader), group.Shares(c.GroupShares).Validate(), c.originFaults())
 	for _, prefix := range c.PathPrefixes {
 		faults = append(faults, CheckPathPrefix(prefix))
 	}
@@ -223,6 +227,14 @@ func (c *Config) fallbackFaults() error {
 		}
 	}
 	return errors.Join(faults...)
+}
+
+// CheckTenantHeader returns an error unless name can be Config.TenantHeader.
+func CheckTenantHeader(name string) error {
+	if name != "" && (!httpguts.ValidHeaderFieldName(name) || slices.Contains(tenant.KeyHeaders[:], http.CanonicalHeaderKey(name))) {
+		return fmt.Errorf("%q can't name a tenant: want the name of a header that carries no API key, such as X-Tenant", name)
+	}
+	return nil
 }
 
 // originFaults are the faults of Config.AllowedOrigins.

@@ -30,6 +30,9 @@ var fleetFeatures = []feature{
 		if d.chance(0.5) {
 			s.set(d, "same-vocabulary", []string{"main=spare"}, []string{"spare=main"})
 		}
+		if d.chance(0.5) {
+			s.settings["overflow"] = []string{mainModel}
+		}
 	}},
 	{"short-fallback", 1.5, drawShortFallback},
 	{"adapters", 1, func(s *scenario, d dice) {
@@ -194,6 +197,11 @@ var optionFeatures = []feature{
 		s.set(d, "log-level", "debug", "info")
 		s.set(d, "access-log-client", "full", "hash", "none")
 	}},
+	{"tenant-header", 1, func(s *scenario, _ dice) {
+		s.withTenants()
+		s.settings["trusted-proxy"] = []string{"0.0.0.0/0"}
+		s.settings["tenant-header"] = tenantHeader
+	}},
 	{"cluster-secret", 1, func(s *scenario, _ dice) {
 		if s.nodes > 1 {
 			s.settings["cluster-secret-file"] = s.file("cluster.secret", "a secret of these nodes, as long as one must be")
@@ -314,3 +322,6 @@ var eventFeatures = []feature{
 	{"large-pools", 3, func(s *scenario, _ dice) { s.hasLargePools = true }},
 	{"engine-key", 1.5, drawKeyRotation},
 }
+
+// tenantHeader names the tenant of every second request, under the feature tenant-header.
+const tenantHeader = "X-Tenant"

@@ -53,7 +53,10 @@ type world struct {
 }
 
 // visit is a chat that has reached an engine.
-type visit struct{ engine, body string }
+type visit struct {
+	engine, body string
+	identity     string // the values of the headers that may tell who the client is
+}
 
 func inWorld(t *testing.T, seed uint64, test func(*world)) {
 	simtest.Test(t, func(t *testing.T) {
@@ -114,7 +117,7 @@ func (w *world) engine(id, model, key string) settings {
 		case r.URL.Path == "/v1/chat/completions":
 			body, _ := io.ReadAll(r.Body)
 			w.mu.Lock()
-			w.visits = append(w.visits, visit{id, string(body)})
+			w.visits = append(w.visits, visit{id, string(body), r.Header.Get("X-Tenant") + r.Header.Get("Authorization") + r.Header.Get("Cookie")})
 			w.mu.Unlock()
 			if strings.Contains(string(body), slowly) {
 				time.Sleep(slowTime)
@@ -269,12 +272,15 @@ func (w *world) await(what string, limit time.Duration, done func() bool) (took 
 	return time.Since(began)
 }
 
-// call returns the status 0 if there is no answer.
-func (g *gateway) call(method, portAndPath, token string, body io.Reader) (status int, text string) {
+// call returns the status 0 if there is no answer. header has names and values in turn.
+func (g *gateway) call(method, portAndPath, token string, body io.Reader, header ...string) (status int, text string) {
 	r, _ := http.NewRequest(method, "http://"+g.w.network.Host(g.name).IP().String()+portAndPath, body)
 	r.Header.Set("Content-Type", "application/json")
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
+	}
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Add(header[i], header[i+1])
 	}
 	answer, err := g.w.client.Do(r)
 	if err != nil {
