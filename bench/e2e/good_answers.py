@@ -35,6 +35,8 @@ class Engine:
     names: list[str]
     # The name in its answers, if it takes any name, so that the operator may rename its model.
     renamed_from: str = ""
+    # The paths at which it refuses other names all the same.
+    strict_paths: tuple[str, ...] = ()
 
 
 def new_body(path: str, model: str, stream: bool) -> Body:
@@ -83,10 +85,10 @@ def check_path(node: Node, log: Path, path: str, names: list[str]) -> str:
             before = len(log.read_text().splitlines())
             answer = post(node.port, path, new_body(path, name, stream))
             seen = f"{name=} {stream=} {answer.status} {answer.text[-300:]}"
-            want(answer.status == 200, seen)
             _, lines = until(
                 lambda before=before: log.read_text().splitlines()[before:], 10, seen
             )
+            want(answer.status == 200, seen)
             line, tokens = json.loads(lines[0]), output_tokens(answer.text)
             want(line["end"] == "whole" and line["attempts"] == 1, line, seen)
             if tokens:
@@ -131,7 +133,8 @@ def check_engine(bed: Testbed, checks: Checks, engine: Engine) -> None:
         {"url": engine.url, "models": ["renamed"]},
         {"url": stub.url, "models": [engine.renamed_from]},
     ]
-    renamed = replace(engine, title=f"{engine.title}, renamed")
+    paths = [path for path in engine.paths if path not in engine.strict_paths]
+    renamed = replace(engine, title=f"{engine.title}, renamed", paths=paths)
     check_backends(bed, checks, renamed, backends, ["renamed"])
 
 
@@ -168,12 +171,12 @@ def check_vllm(bed: Testbed, checks: Checks) -> None:
 
 
 def check_sglang(bed: Testbed, checks: Checks) -> None:
-    """Run SGLang, which answers a request for any name."""
+    """Run SGLang, which answers a request for any name, except at /v1/responses."""
     bed.model = SGLANG_MODEL
     port, process = launch_sglang(bed, "0-1")
     await_sglang({port: process})
     url, paths = f"http://{HOST}:{port}", [*COMMON, GENERATE, COUNT]
-    engine = Engine("SGLang", url, paths, [SGLANG_MODEL], SGLANG_MODEL)
+    engine = Engine("SGLang", url, paths, [SGLANG_MODEL], SGLANG_MODEL, (RESPONSES,))
     check_engine(bed, checks, engine)
 
 
