@@ -169,7 +169,7 @@ func TestWaiterFollowsABackgroundResponseAtOnce(t *testing.T) {
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		e := f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest)
-		e.answer(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "{}") })
+		e.answer(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, saying("")) })
 		waiter := f.begin(chatPath, chat("hi"))
 		time.Sleep(time.Second)
 		f.pool.Get("a").EndJob("resp_1", 0)

@@ -263,7 +263,7 @@ func TestEngineGetsNoMoreThanItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	atBothDoors(t, "it has every prompt cached", func(f *virtualFleet) {
 		var home peakCounter
-		f.add("a", home.answers(answers(200, "application/json", "{}")))
+		f.add("a", home.answers(answersJSON(saying(""))))
 		for i := range 6 {
 			f.want(f.ask(chatPath, chat(long(i, 40000))), 200)
 		}

@@ -124,7 +124,7 @@ func TestErrorsBehindAKeepalive(t *testing.T) {
 		"refused":            {400, `{"error":{"message":"too \"long\"","type":"BadRequestError","param":"input","code":"context_length"}}`, []string{`too \"long\"`, `context_length`}},
 		"refused in text":    {422, "no such thing\n", []string{`"no such thing"`, "backend_refused"}},
 		"refused by FastAPI": {400, `{"detail":"odd"}`, []string{`"odd"`}},
-		"whole":              {200, `{"id":"x"}`, []string{"not_streamed"}},
+		"whole":              {200, saying("x"), []string{"not_streamed"}},
 		"all are full":       {503, `{"message":"full","code":503}`, []string{`"full"`}},
 	}
 	for path, c := range map[string]struct{ body, prefix string }{

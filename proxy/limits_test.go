@@ -147,7 +147,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 				simtest.Receive(t, let)
 				io.WriteString(w, `{"id":"resp_2"}`)
 			default:
-				io.WriteString(w, `{"id":"resp_1"}`)
+				io.WriteString(w, asAnswer(`{"id":"resp_1"}`))
 			}
 		})
 	}

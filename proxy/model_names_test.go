@@ -22,7 +22,7 @@ const (
 
 func echoBody(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	answersJSON(string(body))(w, r)
+	answersJSON(asAnswer(string(body)))(w, r)
 }
 
 func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
@@ -110,7 +110,7 @@ func TestRolloutsKeepTheirEngine(t *testing.T) {
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			for i := range 4 {
-				f.add(fmt.Sprint("e", i), answersJSON("{}"))
+				f.add(fmt.Sprint("e", i), answersJSON(saying("")))
 			}
 			first := turn(f, 0)
 			for i := range 8 {

@@ -115,7 +115,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 		"trailers": {script{
 			sized, short,
 			{Request: &extproc.ProcessingRequest_RequestTrailers{RequestTrailers: new(extproc.HttpTrailers)}},
-			ok, simenvoy.ResponsePiece("{}", false),
+			ok, simenvoy.ResponsePiece(saying(""), false),
 			{Request: &extproc.ProcessingRequest_ResponseTrailers{ResponseTrailers: new(extproc.HttpTrailers)}},
 		}, codes.OK, "response_trailers", ""},
 	} {

@@ -48,7 +48,7 @@ func TestDroppedSystemLineRestoresTheMatch(t *testing.T) {
 			if body, _ := io.ReadAll(r.Body); string(body) != strings.Replace(timedTurn(n), fmt.Sprintf(`Time: %d\n`, n), "", 1) {
 				t.Errorf("the engine got %.200s", body)
 			}
-			io.WriteString(w, "{}")
+			io.WriteString(w, saying(""))
 		})
 		g.expect(200, "/v1/chat/completions", timedTurn(n))
 		records.last(g, n+1)

@@ -508,7 +508,7 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 				f.want(f.ask(chatPath, chat(long(i, 40000))), 200)
 			}
 			var other peakCounter
-			f.add("b", other.answers(answers(200, "application/json", "{}")))
+			f.add("b", other.answers(answersJSON(saying(""))))
 			s.stopped.Store(true)
 			var stuck, later []<-chan reply
 			for i := range share {

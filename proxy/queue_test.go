@@ -99,7 +99,7 @@ func TestQueueOrder(t *testing.T) {
 		"by cache":   {"usual", known, 4, 4},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
-			f.add("a", delayed(answerTime, answers(200, "application/json", "{}")))
+			f.add("a", delayed(answerTime, answersJSON(saying(""))))
 			f.ask(chatPath, known, "Authorization", "usual")
 			for i := range 7 {
 				f.begin(chatPath, chat(long(i, 600)), "Authorization", "usual")

@@ -62,7 +62,7 @@ func (g *rankRig) answer(w http.ResponseWriter, r *http.Request) {
 	g.header.Store(r.Header.Get("X-Data-Parallel-Rank"))
 	g.member.Store(body.Rank.String())
 	w.Header().Set("Content-Type", "application/json")
-	fmt.Fprintf(w, `{"id":"resp_%d","object":"response"}`, g.responses.Add(1))
+	fmt.Fprintf(w, `{"id":"resp_%d","object":"response","choices":[],"content":[]}`, g.responses.Add(1))
 }
 
 // rankOf sends a request, and returns the rank that SGLang would take from it.

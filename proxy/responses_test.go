@@ -269,7 +269,7 @@ func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
-			fmt.Fprintf(w, `{"path":%q,"body":%q,"input_tokens":5}`, r.URL.Path, body)
+			fmt.Fprintf(w, `{"path":%q,"body":%q,"input_tokens":5,"output":[]}`, r.URL.Path, body)
 		})
 	}
 	for _, path := range []string{"/v1/responses/input_tokens", "/v1/responses/compact"} {

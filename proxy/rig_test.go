@@ -92,7 +92,12 @@ func chatAnswer(w http.ResponseWriter, r *http.Request) {
 }
 
 // saying is the least that passes as an answer. It has a text, by which a test tells what the engine has got or which engine it was.
-func saying(text string) string { return `{"said":` + strconv.Quote(text) + `}` }
+func saying(text string) string { return asAnswer(`{"said":` + strconv.Quote(text) + `}`) }
+
+// asAnswer adds what an answer of any API needs to an object that has members.
+func asAnswer(object string) string {
+	return strings.TrimSuffix(object, "}") + `,"choices":[],"content":[],"output":[]}`
+}
 
 // rigConfig is all that options may set of a rig's proxy.
 type rigConfig struct {

@@ -196,9 +196,9 @@ func TestDefaultModelIsTheOnlyOneOfSGLangEngines(t *testing.T) {
 		g.addSGLang("a")
 		g.addOwnedEngine(backend.Config{ID: "b"}, c.owner, c.model)
 		for _, e := range g.engines {
-			e.answer(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) })
+			e.answer(echoBody)
 		}
-		if got := g.expect(c.asDefault, chatPath, asDefault); c.asDefault == 200 && got != request {
+		if got := g.expect(c.asDefault, chatPath, asDefault); c.asDefault == 200 && got != asAnswer(request) {
 			t.Errorf("the engine got %s, want %s", got, request)
 		}
 		g.expect(c.unnamed, chatPath, unnamed)
@@ -210,7 +210,7 @@ func TestControlRequestsCarryTheAdminKey(t *testing.T) {
 	for _, c := range []backend.Config{{ID: "a", APIKey: "user", AdminKey: "admin"}, {ID: "a", AdminKey: "admin"}} {
 		g := newRig(t, 0, with(func(c *rigConfig) { c.Paths = []string{"/flush_cache"} }))
 		g.addOwnedEngine(c, "sglang", "m").answer(func(w http.ResponseWriter, r *http.Request) {
-			io.WriteString(w, `{"key":"`+r.Header.Get("Authorization")+r.Header.Get("X-Api-Key")+`"}`)
+			io.WriteString(w, saying(r.Header.Get("Authorization")+r.Header.Get("X-Api-Key")))
 		})
 		if got := g.expect(200, "/flush_cache", "{}", "X-Api-Key", "client"); !strings.Contains(got, `"Bearer admin"`) {
 			t.Errorf("a control request: %s", got)

@@ -3,9 +3,7 @@ package proxy
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -254,10 +252,7 @@ func TestPriorityIsInTheBodyWhereTheEngineReadsNoHeader(t *testing.T) {
 		{"other", "/v1/embeddings", "search", "-999"},
 	} {
 		inVirtualFleet(t, fmt.Sprint(c), func(f *virtualFleet) {
-			f.start("a", func(w http.ResponseWriter, r *http.Request) {
-				body, _ := io.ReadAll(r.Body)
-				answers(200, "application/json", string(body))(w, r)
-			}).owner = c.engine
+			f.start("a", echoBody).owner = c.engine
 			f.register(backend.Config{ID: "a"})
 			r := f.ask(c.path, sent, "Authorization", c.key)
 			if !r.has(200, `"priority":`+c.want) || strings.Count(r.text, "priority") != 1 {

@@ -326,7 +326,7 @@ func TestTransferFieldsReachGuardedEnginesFromTrustedClientsOnly(t *testing.T) {
 		t.Errorf("a trusted client's parameters were sent %d times", len(calls))
 	}
 
-	g.addEngine("unguarded", "other").answer(func(w http.ResponseWriter, r *http.Request) { got, _ := io.ReadAll(r.Body); w.Write(got) })
+	g.addEngine("unguarded", "other").answer(echoBody)
 	g.waitReady()
 	if got := g.expect(200, chatPath, strings.Replace(body, `"m"`, `"other"`, 1)); !strings.Contains(got, own) {
 		t.Errorf("an engine without a connector got %.300s", got)

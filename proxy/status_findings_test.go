@@ -203,7 +203,7 @@ func TestThrashingIsFound(t *testing.T) {
 func TestAFullBlockMapIsFound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "long prompts", func(d *diagnosed) {
-		d.add("a", answers(200, "application/json", "{}"))
+		d.add("a", answersJSON(saying("")))
 		d.hold(talk{sessions: 2, turns: 1, document: 400_000, unstreamed: true})
 		d.wantOnly(finding.BlockMapFull, "", "--max-index-bytes")
 	})

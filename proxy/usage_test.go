@@ -150,7 +150,7 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 		tenant.Tenant{Name: "listed", Models: []string{"m"}},
 	)
 	inVirtualFleet(t, "", func(f *virtualFleet) {
-		f.addListing("a", `{"id":"m","root":"/x"},{"id":"second","root":"/x"},{"id":"lora","root":"/x","parent":"m"}`, delayed(time.Second, answersJSON("{}")))
+		f.addListing("a", `{"id":"m","root":"/x"},{"id":"second","root":"/x"},{"id":"lora","root":"/x","parent":"m"}`, delayed(time.Second, answersJSON(saying(""))))
 		ask := func(key, model string) <-chan reply {
 			return f.begin(chatPath, strings.Replace(chat(long(1, 8000)), `"m"`, `"`+model+`"`, 1), "Authorization", key)
 		}

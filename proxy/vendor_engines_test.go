@@ -161,7 +161,7 @@ func TestTenantsSaltIsLeftOutOnlyWhereTensorRTRefusesIt(t *testing.T) {
 				answers(400, "application/json", `{"object":"error","message":"[{'type': 'extra_forbidden', 'loc': ('body', 'cache_salt')}]","code":400}`)(w, r)
 				return
 			}
-			answersJSON(string(body))(w, r)
+			answersJSON(asAnswer(string(body)))(w, r)
 		})
 		f.want(f.ask(chatPath, chat("hi"), "Authorization", "salted"), 200, `"cache_salt":"s"`)
 		f.want(f.ask("/v1/completions", `{"model":"m","prompt":"hi"}`, "Authorization", "salted"), 200)

@@ -19,12 +19,12 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 	}{
 		"a stream ends late": {stream.sends(stream.whole(), func(http.ResponseWriter, *http.Request) { time.Sleep(2 * writeIdle) }), "[DONE]"},
 		"a body pauses": {func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Length", strconv.Itoa(len(`{"a":1}`)))
-			io.WriteString(w, `{"a":`)
+			w.Header().Set("Content-Length", strconv.Itoa(len(`{"choices":[]}`)))
+			io.WriteString(w, `{"choices":`)
 			w.(http.Flusher).Flush()
 			time.Sleep(2 * writeIdle)
-			io.WriteString(w, `1}`)
-		}, `{"a":1}`},
+			io.WriteString(w, `[]}`)
+		}, `{"choices":[]}`},
 	} {
 		for _, version := range []int{1, 2} {
 			inVirtualFleet(t, fmt.Sprint(name, " in HTTP ", version), func(f *virtualFleet) {

@@ -59,6 +59,21 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 	}
 }
 
+func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
+	for _, body := range []string{`{}`, `{"message":"Unauthorized"}`, `{"code":500,"msg":"no worker","choices":null}`} {
+		for _, path := range []string{chatPath, "/v1/completions", "/v1/responses", "/v1/messages"} {
+			inVirtualFleet(t, body+path, func(f *virtualFleet) {
+				f.add("bad", answersJSON(body))
+				f.want(f.ask(path, chat("hi")), 502, "no answer of this API")
+				f.add("good", delayed(time.Second, answersJSON(saying("fine"))))
+				if failed := f.flood(10, 0, "fine", func(i int) <-chan reply { return f.begin(path, chat(long(i, 300))) }); failed > 0 {
+					f.Errorf("%d of 10 failed", failed)
+				}
+			})
+		}
+	}
+}
+
 func TestErrorUnderStatus200ThatBlamesTheRequestIsA400(t *testing.T) {
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		refusal := answersJSON(`{"error":{"message":"no such tool","code":400}}`)
@@ -75,6 +90,8 @@ func TestUnusualAnswersPass(t *testing.T) {
 		"Python's numbers":       {chatPath, "application/json", `{"choices":[{"text":"a","logprobs":[-Infinity]}],"usage":{"prompt_tokens":NaN}}`},
 		"an error that is null":  {chatPath, "application/json", `{"error":null,"choices":[]}`},
 		"a failed response":      {"/v1/responses", "application/json", `{"error":{"code":"server_error"},"status":"failed","output":[]}`},
+		"a list of completions":  {"/v1/completions", "application/json", `[{"choices":[{"text":"a"}]}]`},
+		"an engine's own shape":  {"/generate", "application/json", `{"text_output":"a"}`},
 		"mislabelled events":     {chatPath, "text/plain", chunk + lastOnes},
 		"mislabelled JSON lines": {"/api/chat", "application/json", `{"done":false}` + "\n" + `{"done":true}` + "\n"},
 		"embeddings as bytes":    {"/v1/embeddings", "application/octet-stream", "\x00\x01"},

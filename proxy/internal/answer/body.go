@@ -54,6 +54,14 @@ func (f *facts) hasAnswer() bool {
 	return f.hasResult || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
 }
 
+// lacksResult reports whether a whole body has nothing of a generated answer. Engines give their own paths, such as /generate, different
+// shapes, and older versions of llama.cpp answer several prompts with a list.
+func (w *Scanner) lacksResult() bool {
+	f := &w.facts
+	isAnswer := f.hasAnswer() || f.hasChoices || f.kind == messageKind || w.ResponseID != ""
+	return w.hasText && !w.Native && !isAnswer && bytes.HasPrefix(w.body.beginning, []byte("{"))
+}
+
 // endBody takes the end of an unstreamed answer.
 func (w *Scanner) endBody() {
 	f := &w.facts
@@ -65,6 +73,8 @@ func (w *Scanner) endBody() {
 		w.ErrorText = w.errorTextOf(w.body.beginning)
 		w.Cause = causeOf(w.ErrorText)
 		w.markDefect(OnlyError)
+	case w.body.wantsJSON && w.lacksResult():
+		w.markDefect(NoResult)
 	case w.style == apierror.Anthropic && f.kind == messageKind && !f.hasStopReason,
 		w.style == apierror.Responses && !w.WantsStatus && f.counts.get(outputTokens, -1) == 0:
 		w.markAborted()

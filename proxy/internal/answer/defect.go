@@ -16,12 +16,15 @@ const (
 	NotJSON
 	// OnlyError is a body that has an error in place of an answer. Scanner.ErrorText and Scanner.Cause say which.
 	OnlyError
+	// NoResult is an object that lacks all members of its API's answers, such as {"message": "Unauthorized"}.
+	NoResult
 	// OtherModel was written by another model of the fleet.
 	OtherModel
 )
 
 var defectTexts = [...]string{
-	NotJSON: "a body that is no whole JSON", OnlyError: "an error under a status of success", OtherModel: "another model's answer",
+	NotJSON: "a body that is no whole JSON", OnlyError: "an error under a status of success",
+	NoResult: "JSON that is no answer of this API", OtherModel: "another model's answer",
 }
 
 // String says what the backend has sent, without any words of its own.
