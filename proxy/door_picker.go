@@ -102,7 +102,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 		return err
 	}
 	offered := d.request.model.booker.WithFallbacks(b)
-	to := dataplane.Destination{Body: out.Body}
+	to := dataplane.Destination{Body: out.Body.Data}
 	to.Target, to.Header = b.Outgoing(t.Prompt.Target(), out.Header)
 	if d.wouldLeakKey(b) { // a reload has brought the key since the decision
 		return errPickerExposed

@@ -63,3 +63,31 @@ func TestABodyThatStaysAsItIsCostsNoMemory(t *testing.T) {
 		t.Errorf("%v allocations", n)
 	}
 }
+
+// BenchmarkDraft removes a member and adds a salt within the body's own buffer, as a tenant's request has it.
+func BenchmarkDraft(b *testing.B) {
+	body := append([]byte(`{"priority":1,`), conversation(400 << 10)[1:]...)
+	rules, buffer := someRules()[1], make([]byte, 0, len(body)+SpareBytes)
+	b.ReportAllocs()
+	b.SetBytes(int64(len(body)))
+	for b.Loop() {
+		d := Draft{Text: Text{Data: append(buffer, body...)}, OwnsBuffer: true}
+		if err := d.Apply(rules); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
+func BenchmarkFind(b *testing.B) {
+	body := conversation(400 << 10)
+	for name, text := range map[string]Text{"unread": {Data: body}, "parsed": {Data: body, Long: longValuesOf(body)}} {
+		b.Run(name, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := text.Find("n"); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

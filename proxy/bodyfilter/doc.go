@@ -15,10 +15,16 @@
 // a member: the caller of Apply has the body read by package cbr afterwards, which is strict. A
 // body that is no object for any parser passes unchanged.
 //
+// # Reading a body once
+//
+// A Text is a body with the places of its long top-level values, as package cbr or Draft.Collect has noted them. Questions and edits
+// jump over those values. So finding "n" in a chat of 400 kB reads only the few hundred bytes around its messages and tools.
+//
+// A Draft collects edits and writes them in one go, within the body's own buffer if it may. The noted places move along.
+//
 // # Bounds
 //
-// One pass, in which a string costs a search for its closing quote. Nothing is
-// allocated unless something is edited; then one buffer of the body's size.
-// Values nest at most MaxDepth deep. Rules are read only: any number of
+// One pass, in which a string costs a search for its closing quote. Nothing is allocated unless something is edited; then 32 bytes for
+// each edit, and at most one buffer of the body's size. Values nest at most MaxDepth deep. Rules are read only: any number of
 // goroutines may apply the same ones.
 package bodyfilter

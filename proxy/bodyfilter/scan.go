@@ -4,18 +4,16 @@ import (
 	"fmt"
 
 	"kvca/proxy/internal/jsonwalk"
+	"kvca/state/cbr"
 )
 
-// This file walks over a JSON body without decoding it, to find where its top-level members begin and end.
+// MaxDepth is how deeply arrays and objects may nest, the body's own object included.
+const MaxDepth = cbr.MaxDepth
 
-// MaxDepth is how deeply arrays and objects may nest, the body's own object
-// included: as deeply as package cbr reads.
-const MaxDepth = 256
-
-// Codes of an Error, the same as those of package cbr.
+// Codes of an Error.
 const (
-	CodeInvalidJSON = "invalid_json"
-	CodeTooDeep     = "too_deep"
+	CodeInvalidJSON = cbr.CodeInvalidJSON
+	CodeTooDeep     = cbr.CodeTooDeep
 )
 
 // Error says why a body can't be edited with certainty.
@@ -53,10 +51,33 @@ var classes = func() (table [256]uint8) {
 	return table
 }()
 
-// scanner moves over a body. Its methods report whether they went on; if not,
-// fault is set.
+// isFlat is 1 for the bytes that may stand between strings and brackets.
+var isFlat = func() (table [256]uint8) {
+	for c, class := range classes {
+		if class >= space && class <= scalar {
+			table[c] = 1
+		}
+	}
+	return table
+}()
+
+// flatLength returns how many bytes come before the first string, bracket or fault. It asks about eight bytes with one branch.
+func flatLength(b []byte) int {
+	rest := b
+	for len(rest) >= 8 && isFlat[rest[0]]&isFlat[rest[1]]&isFlat[rest[2]]&isFlat[rest[3]]&
+		isFlat[rest[4]]&isFlat[rest[5]]&isFlat[rest[6]]&isFlat[rest[7]] != 0 {
+		rest = rest[8:]
+	}
+	for len(rest) > 0 && isFlat[rest[0]] != 0 {
+		rest = rest[1:]
+	}
+	return len(b) - len(rest)
+}
+
+// scanner moves over a body without decoding it. Its methods report whether they went on; if not, fault is set.
 type scanner struct {
 	body  []byte
+	long  cbr.LongValues // which it jumps over
 	pos   int
 	depth int // of the open arrays and objects
 	fault *Error
@@ -166,6 +187,12 @@ func (s *scanner) string() bool {
 
 // value moves past one value.
 func (s *scanner) value() bool {
+	if s.depth == 1 {
+		if end := s.long.EndOf(s.pos); end > 0 {
+			s.pos = end
+			return true
+		}
+	}
 	switch s.class() {
 	case quote:
 		return s.string()
@@ -185,11 +212,10 @@ func (s *scanner) value() bool {
 func (s *scanner) nested() bool {
 	var objects [MaxDepth]bool
 	for depth := s.depth; ; s.pos++ {
-		// Skip the classes from space to scalar. The subtraction is unsigned, so bad wraps around and ends the loop.
-		for s.class()-space <= scalar-space {
-			s.pos++
-		}
 		switch s.class() {
+		case space, comma, colon:
+		case scalar:
+			s.pos += flatLength(s.body[s.pos:]) - 1
 		case quote:
 			if !s.string() {
 				return false
@@ -230,30 +256,4 @@ func isOtherEncoding(body []byte) bool {
 		}
 	}
 	return false
-}
-
-// Find returns the values, as they stand, of all members of a body's object that have one of
-// the names: with escapes decoded and without regard to case, since parsers differ in which
-// of several counts. There are none in a body that is no object for any parser. The error is
-// an *Error, as that of Apply.
-func Find(body []byte, names ...string) (values [][]byte, err error) {
-	s := scanner{body: body}
-	if found, err := s.findObject(); !found {
-		return nil, err
-	}
-	s.enter()
-	for more := !s.isAt('}'); more; more = s.comma() {
-		k, ok := s.key()
-		start := s.pos
-		if !ok || !s.value() {
-			return nil, s.fault
-		}
-		if k.firstMatch(names) != "" {
-			values = append(values, body[start:s.pos])
-		}
-	}
-	if !s.leave('}', "a comma or the } that ends the object") {
-		return nil, s.fault
-	}
-	return values, nil
 }

@@ -7,33 +7,35 @@ import (
 	"strings"
 )
 
-// DropSystemLines removes the lines of the system text that start with one of the
-// prefixes, indentation aside. System text is the members system and instructions, and the
-// leading messages with the role system or developer. No other byte changes. It returns body
-// itself if there is no such line, or the body can't be read: its parser then says why.
-func DropSystemLines(body []byte, prefixes []string) []byte {
-	var out []byte
-	copied := 0
-	for _, text := range systemTexts(body) {
+// DropSystemLines notes the removal of the lines of the system text that start with one of the prefixes, indentation aside. System
+// text is the members system and instructions, and the leading messages with the role system or developer. A body that can't be
+// read has none: its parser then says why.
+func (d *Draft) DropSystemLines(prefixes []string) {
+	for _, text := range systemTexts(d.Text) {
 		for rest := text[1 : len(text)-1]; len(rest) > 0; {
 			line := rest[:lineLength(rest)]
 			if startsWithAny(line, prefixes) {
-				at := cap(body) - cap(line) // line is a slice of body, so this is its offset
-				out, copied = append(out, body[copied:at]...), at+len(line)
+				d.Replace(d.SpanOf(line), nil)
 			}
 			rest = rest[len(line):]
 		}
 	}
-	if out == nil {
-		return body
-	}
-	return append(out, body[copied:]...)
 }
 
-// systemTexts returns the JSON strings of the system text, as slices of body in its order.
-func systemTexts(body []byte) (texts [][]byte) {
-	contents, _ := Find(body, "system", "instructions")
-	lists, _ := Find(body, "messages", "input")
+// systemTexts returns the JSON strings of the system text, as slices of the body.
+func systemTexts(body Text) (texts [][]byte) {
+	var contents, lists [][]byte
+	err := body.eachMember(func(k key, value []byte) {
+		switch {
+		case k.matches("system"), k.matches("instructions"):
+			contents = append(contents, value)
+		case k.matches("messages"), k.matches("input"):
+			lists = append(lists, value)
+		}
+	})
+	if err != nil {
+		return nil
+	}
 	for _, list := range lists {
 		EachElement(list, func(message []byte) bool {
 			role, _ := Find(message, "role")
@@ -53,29 +55,18 @@ func systemTexts(body []byte) (texts [][]byte) {
 			return true
 		})
 	}
-	// The earlier a slice begins in body, the larger its capacity.
-	slices.SortFunc(texts, func(a, b []byte) int { return cap(b) - cap(a) })
 	return slices.DeleteFunc(texts, func(value []byte) bool { return value[0] != '"' })
-}
-
-// EachElement calls visit for the elements of a JSON array until it returns false. Other
-// values have none.
-func EachElement(value []byte, visit func([]byte) bool) {
-	s := scanner{body: value}
-	for more := s.byte('[', "an array"); more; more = s.byte(',', "a comma") {
-		if start := s.pos; !s.value() || !visit(value[start:s.pos]) {
-			return
-		}
-	}
 }
 
 // lineLength is the length of the first line of an escaped text, with its line feed.
 func lineLength(text []byte) int {
 	for i := 0; i < len(text)-1; i++ {
-		if text[i] != '\\' {
-			continue
+		found := bytes.IndexByte(text[i:len(text)-1], '\\')
+		if found < 0 {
+			break
 		}
-		if i++; text[i] == 'n' {
+		i += found + 1
+		if text[i] == 'n' {
 			return i + 1
 		}
 		if code := text[i:min(i+5, len(text))]; bytes.EqualFold(code, []byte("u000a")) {
@@ -85,7 +76,27 @@ func lineLength(text []byte) int {
 	return len(text)
 }
 
+// mayStartWith spares nearly all lines their decoding. It compares an escaped line up to its first escape behind the indentation.
+func mayStartWith(escaped []byte, prefix string) bool {
+	escaped = bytes.TrimLeft(escaped, " ")
+	for bytes.HasPrefix(escaped, []byte(`\t`)) {
+		escaped = bytes.TrimLeft(escaped[2:], " ")
+	}
+	for i := range min(len(escaped), len(prefix)) {
+		switch {
+		case escaped[i] == '\\':
+			return prefix[i] == '\n' || !bytes.HasPrefix(escaped[i:], []byte(`\n`))
+		case escaped[i] != prefix[i]:
+			return false
+		}
+	}
+	return true
+}
+
 func startsWithAny(escaped []byte, prefixes []string) bool {
+	if !slices.ContainsFunc(prefixes, func(prefix string) bool { return mayStartWith(escaped, prefix) }) {
+		return false
+	}
 	var line string
 	if json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &line) != nil {
 		return false

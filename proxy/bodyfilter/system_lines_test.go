@@ -16,12 +16,20 @@ var systemLineCases = []string{
 	`{"system":"The Time: 9, C:\\nTime: 9","input":"Time: 9","tools":[{"text":"Time: 9"}]}`,
 	`{"system":null,"messages":[],"instructions":[1,{"text":2}]}`,
 	`{"system":"Time: 9`,
+	`{"system":"\n«\t \tTime: 9\n»\n«\u0020Ti\u006de: 9\n»Tim\nTi\"me:\nTime"}`,
+}
+
+func withoutLines(body []byte, prefixes []string) []byte {
+	d := Draft{Text: Text{Data: body}}
+	d.DropSystemLines(prefixes)
+	d.Write()
+	return d.Data
 }
 
 func TestOnlyMatchingSystemLinesAreDropped(t *testing.T) {
 	for _, c := range systemLineCases {
 		body, want := strings.NewReplacer("«", "", "»", "").Replace(c), regexp.MustCompile("«.*?»").ReplaceAllString(c, "")
-		if got := DropSystemLines([]byte(body), []string{"Date:", "Time:"}); string(got) != want {
+		if got := withoutLines([]byte(body), []string{"Date:", "Time:"}); string(got) != want {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
@@ -32,7 +40,7 @@ func FuzzDropSystemLines(f *testing.F) {
 		f.Add([]byte(c))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		if got := DropSystemLines(body, []string{"«", "a"}); json.Valid(got) != json.Valid(body) {
+		if got := withoutLines(body, []string{"«", "a"}); json.Valid(got) != json.Valid(body) {
 			t.Errorf("%q became %q", body, got)
 		}
 	})

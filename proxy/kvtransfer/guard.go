@@ -19,19 +19,19 @@ var carriers = []string{"vllm_xargs", samplingField, "extra_args"}
 const carrierDepth = 2
 
 // HasFields reports whether a body sets a transfer field, or can't be read.
-func HasFields(body []byte) bool { return hasFields(body, carrierDepth) }
+func HasFields(body bodyfilter.Text) bool { return hasFields(body, carrierDepth) }
 
 // hasFields looks at an object, and depth levels down into its carriers. allAre without values is true if each named member is absent or
 // null.
-func hasFields(object []byte, depth int) bool {
+func hasFields(object bodyfilter.Text, depth int) bool {
 	if !allAre(object, fields) {
 		return true
 	}
 	if depth == 0 {
 		return false
 	}
-	values, _ := bodyfilter.Find(object, carriers...) // allAre has met the same error
-	return slices.ContainsFunc(values, func(v []byte) bool { return hasFields(v, depth-1) })
+	values, _ := object.Find(carriers...) // allAre has met the same error
+	return slices.ContainsFunc(values, func(v []byte) bool { return hasFields(bodyfilter.Text{Data: v}, depth-1) })
 }
 
 var withoutFields = stripRules(carrierDepth)
@@ -47,12 +47,11 @@ func stripRules(depth int) *bodyfilter.Rules {
 	return rules
 }
 
-// StripFields returns a body without transfer fields. The other members of their carriers stay, since those shape the answer.
-// The result is body itself if it has no such field. The error is a *bodyfilter.Error.
-func StripFields(body []byte) ([]byte, error) {
-	if !HasFields(body) {
-		return body, nil
+// StripFields removes a body's transfer fields. The other members of their carriers stay, since those shape the answer.
+// The error is a *bodyfilter.Error.
+func StripFields(body *bodyfilter.Draft) error {
+	if !HasFields(body.Text) {
+		return nil
 	}
-	out, _, err := withoutFields.Apply(body)
-	return out, err
+	return body.Apply(withoutFields)
 }

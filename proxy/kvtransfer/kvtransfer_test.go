@@ -9,7 +9,11 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"kvca/proxy/bodyfilter"
 )
+
+func textOf(body string) bodyfilter.Text { return bodyfilter.Text{Data: []byte(body)} }
 
 func TestWhichRequestsCanBeSplit(t *testing.T) {
 	for _, c := range []struct {
@@ -40,18 +44,18 @@ func TestWhichRequestsCanBeSplit(t *testing.T) {
 		{tokensPath, `"sampling_params":{"n":1,"prompt_logprobs":null,"logprobs":0},"features":null`, true, false},
 		{"/v1/embeddings", ``, false, false},
 	} {
-		body := []byte("{" + c.members + "}")
-		if nixl, sglang := NIXLCanSplit(c.path, body), SGLangCanSplit(c.path, body); nixl != c.nixl || sglang != c.sglang {
-			t.Errorf("%s %.80s: NIXL %t, SGLang %t", c.path, body, nixl, sglang)
+		body := textOf("{" + c.members + "}")
+		if nixl, sglang := VLLMObstacle(c.path, body) == "", SGLangObstacle(c.path, body) == ""; nixl != c.nixl || sglang != c.sglang {
+			t.Errorf("%s %.80s: NIXL %t, SGLang %t", c.path, body.Data, nixl, sglang)
 		}
 	}
 }
 
 func TestThePrefillLegAsksForOneToken(t *testing.T) {
-	got, err := NIXL{ID: "x"}.PrefillBody(chatPath, []byte(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
+	got, err := NIXL{ID: "x"}.PrefillBody(chatPath, textOf(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
 	want := `{"seed":1.50,"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
-	if string(got) != want {
-		t.Errorf("got %s, %v", got, err)
+	if string(got.Data) != want {
+		t.Errorf("got %s, %v", got.Data, err)
 	}
 }
 
@@ -70,17 +74,17 @@ func TestObstacleNamesThePathOrTheMember(t *testing.T) {
 		{tokensPath, `"sampling_params":[]`, "the member sampling_params, which is not one object"},
 		{tokensPath, ``, "the member sampling_params, which is not one object"},
 	} {
-		if got := VLLMObstacle(c.path, []byte("{"+c.members+"}")); got != c.want {
+		if got := VLLMObstacle(c.path, textOf("{"+c.members+"}")); got != c.want {
 			t.Errorf("%s %s: got %q, want %q", c.path, c.members, got, c.want)
 		}
 	}
 }
 
 func TestPrefillLegOfTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
-	got, err := NIXL{ID: "x"}.PrefillBody(tokensPath, []byte(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
+	got, err := NIXL{ID: "x"}.PrefillBody(tokensPath, textOf(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
 	want := `{"token_ids":[1],"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"sampling_params":{"top_p":0.50,"max_tokens":1,"ignore_eos":true}}`
-	if string(got) != want {
-		t.Errorf("got %s, %v", got, err)
+	if string(got.Data) != want {
+		t.Errorf("got %s, %v", got.Data, err)
 	}
 }
 
@@ -109,8 +113,8 @@ const someParams = `{"do_remote_prefill":true, "remote_request_id":"r","remote_e
 func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 	answer := `{"id":1,"kv_transfer_params":` + someParams + `}`
 	p, err := (NIXL{}).Params(chatPath, []byte(answer))
-	if got, _ := p.DecodeBody([]byte(`{"kv_transfer_params":null,"id":1}`)); string(got) != answer {
-		t.Errorf("got %s, %v", got, err)
+	if got, _ := p.DecodeBody(textOf(`{"kv_transfer_params":null,"id":1}`)); string(got.Data) != answer {
+		t.Errorf("got %s, %v", got.Data, err)
 	}
 	wrong := []string{"", answer[:len(answer)-1], `{"kv_transfer_params":null}`, `{"choices":` + answer + `}`}
 	for _, name := range []string{"do_remote_prefill", "remote_request_id", "remote_engine_id", "remote_host", "remote_port", "remote_block_ids"} {
@@ -124,13 +128,13 @@ func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 }
 
 func TestEachPromptOfABatchHasARoom(t *testing.T) {
-	body, _ := RoomBody([]byte(`{"text":["a","b"]}`), "h", 8998)
+	body, _ := Room{Host: "h", Port: 8998}.Body(textOf(`{"text":["a","b"]}`))
 	var got struct {
 		Rooms []int64 `json:"bootstrap_room"`
 	}
-	err := json.Unmarshal(body, &got)
-	if len(got.Rooms) != 2 || got.Rooms[0] == got.Rooms[1] || !strings.Contains(string(body), `"bootstrap_host":["h","h"],"bootstrap_port":[8998,8998]`) {
-		t.Errorf("got %s, %v", body, err)
+	err := json.Unmarshal(body.Data, &got)
+	if len(got.Rooms) != 2 || got.Rooms[0] == got.Rooms[1] || !strings.Contains(string(body.Data), `"bootstrap_host":["h","h"],"bootstrap_port":[8998,8998]`) {
+		t.Errorf("got %s, %v", body.Data, err)
 	}
 }
 
@@ -141,8 +145,9 @@ func TestTransferFieldsAreStrippedWhereverEnginesReadThem(t *testing.T) {
 		`{"metadata":{"bootstrap_room":1}}`:                                                       `{"metadata":{"bootstrap_room":1}}`,
 		`{"a":NaN,"kv_transfer_params":{}}`:                                                       ``,
 	} {
-		if got, err := StripFields([]byte(body)); string(got) != want || (err != nil) != (want == "") {
-			t.Errorf("%s became %s, %v", body, got, err)
+		got := bodyfilter.Draft{Text: textOf(body)}
+		if err := StripFields(&got); err == nil && string(got.Data) != want || (err != nil) != (want == "") {
+			t.Errorf("%s became %s, %v", body, got.Data, err)
 		}
 	}
 }
@@ -208,12 +213,12 @@ func FuzzRedact(f *testing.F) {
 func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
 	rooms := map[int64]bool{}
 	for range 50 {
-		body, err := Room{Host: "h", Port: 1, Rank: 2, Ranks: 3}.Body([]byte(`{"text":"a"}`))
+		body, err := Room{Host: "h", Port: 1, Rank: 2, Ranks: 3}.Body(textOf(`{"text":"a"}`))
 		var leg struct {
 			Room int64 `json:"bootstrap_room"`
 		}
-		if err != nil || json.Unmarshal(body, &leg) != nil || leg.Room%3 != 2 || rooms[leg.Room] {
-			t.Fatalf("%s, %v: want a new room with the remainder 2", body, err)
+		if err != nil || json.Unmarshal(body.Data, &leg) != nil || leg.Room%3 != 2 || rooms[leg.Room] {
+			t.Fatalf("%s, %v: want a new room with the remainder 2", body.Data, err)
 		}
 		rooms[leg.Room] = true
 	}
@@ -221,7 +226,7 @@ func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
 
 func TestSGLangSplitsNoRequestForRoutedExperts(t *testing.T) {
 	for value, want := range map[string]string{"true": "the member return_routed_experts", "false": "", "null": ""} {
-		if got := SGLangObstacle("/generate", []byte(`{"text":"hi","return_routed_experts":`+value+`}`)); got != want {
+		if got := SGLangObstacle("/generate", textOf(`{"text":"hi","return_routed_experts":`+value+`}`)); got != want {
 			t.Errorf("with %s the obstacle is %q, want %q", value, got, want)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+
+	"kvca/proxy/bodyfilter"
 )
 
 // This file writes the bodies for vLLM's MooncakeConnector. A split request is sent as two legs: one to a prefill engine, which computes
@@ -35,7 +37,7 @@ func (p mooncakeParams) encode() string {
 }
 
 // PrefillBody implements Connector.
-func (m Mooncake) PrefillBody(path string, body []byte) ([]byte, error) {
+func (m Mooncake) PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Text, error) {
 	return prefillBody(path, body, mooncakeParams{Decode: true, ID: m.ID}.encode())
 }
 

@@ -21,7 +21,7 @@ const keepBlocks = `{"do_remote_decode":true,"do_remote_prefill":false,"remote_e
 type Connector interface {
 	// PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
 	// That token must end the answer by its length, or some versions keep no blocks.
-	PrefillBody(path string, body []byte) ([]byte, error)
+	PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Text, error)
 	// Params returns the decode leg's parameters, given the answer to the prefill leg.
 	Params(path string, answer []byte) (Params, error)
 }
@@ -37,7 +37,7 @@ func literal(name, value string) bodyfilter.Member {
 }
 
 // PrefillBody implements Connector.
-func (n NIXL) PrefillBody(path string, body []byte) ([]byte, error) {
+func (n NIXL) PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Text, error) {
 	return prefillBody(path, body, fmt.Sprintf(keepBlocks, n.ID))
 }
 
@@ -48,7 +48,7 @@ var earlyEnds = []string{"min_tokens", "stop", "stop_token_ids", "stop_sequences
 var oneToken = []bodyfilter.Member{literal("max_tokens", "1"), literal("ignore_eos", "true")}
 
 // prefillBody is Connector.PrefillBody with params as its kv_transfer_params.
-func prefillBody(path string, body []byte, params string) ([]byte, error) {
+func prefillBody(path string, body bodyfilter.Text, params string) (bodyfilter.Text, error) {
 	rules := bodyfilter.Rules{
 		Strip: append([]string{"stream_options"}, earlyEnds...),
 		Set:   []bodyfilter.Member{literal(paramsField, params), literal("stream", "false")},
@@ -61,7 +61,7 @@ func prefillBody(path string, body []byte, params string) ([]byte, error) {
 	case tokensPath:
 		sampling, err := prefillSampling(body)
 		if err != nil {
-			return nil, err
+			return bodyfilter.Text{}, err
 		}
 		rules.Set = append(rules.Set, literal(samplingField, string(sampling)))
 	default:
@@ -70,18 +70,17 @@ func prefillBody(path string, body []byte, params string) ([]byte, error) {
 			rules.Set = append(rules.Set, literal("max_completion_tokens", "1"))
 		}
 	}
-	out, _, err := rules.Apply(body)
-	return out, err
+	return body.With(&rules)
 }
 
 // prefillSampling returns a body's sampling_params for one token.
-func prefillSampling(body []byte) ([]byte, error) {
+func prefillSampling(body bodyfilter.Text) ([]byte, error) {
 	sampling, ok := samplingParams(body)
 	if !ok {
 		return nil, errors.New("the request has no sampling_params: want one object")
 	}
 	rules := bodyfilter.Rules{Strip: earlyEnds, Set: oneToken}
-	out, _, err := rules.Apply(sampling)
+	out, _, err := rules.Apply(sampling.Data)
 	return out, err
 }
 
@@ -148,24 +147,22 @@ func ShowsRoutedExperts(path string, stream bool) bool {
 }
 
 // DecodeBody returns the client's body with the parameters, byte for byte.
-func (p Params) DecodeBody(body []byte) ([]byte, error) {
+func (p Params) DecodeBody(body bodyfilter.Text) (bodyfilter.Text, error) {
 	rules := bodyfilter.Rules{Set: []bodyfilter.Member{literal(paramsField, p.text)}}
-	out, _, err := rules.Apply(body)
-	return out, err
+	return body.With(&rules)
 }
 
 // NamesResponse reports whether a request of the Responses API has chosen its id.
-func NamesResponse(path string, body []byte) bool {
+func NamesResponse(path string, body bodyfilter.Text) bool {
 	return path == responsesPath && !allAre(body, []string{"request_id"})
 }
 
 // WithResponseID gives a request of the Responses API an id, unless it has one. Before vLLM 0.36 a push pairs the legs
 // by their id, and this API ignores X-Request-Id.
-func WithResponseID(path string, body []byte, unique string) ([]byte, error) {
+func WithResponseID(path string, body bodyfilter.Text, unique string) (bodyfilter.Text, error) {
 	if path != responsesPath || NamesResponse(path, body) {
 		return body, nil
 	}
 	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "request_id", Value: "resp_" + unique}}}
-	out, _, err := rules.Apply(body)
-	return out, err
+	return body.With(&rules)
 }

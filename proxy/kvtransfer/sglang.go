@@ -19,7 +19,7 @@ const maxRoom = 1<<63 - 1<<32
 var promptMembers = []string{"prompt", "text", "input_ids"}
 
 // IsBatch reports whether a body has several prompts, which an engine spreads over its ranks.
-func IsBatch(body []byte) bool { return batchSize(body, promptMembers...) > 1 }
+func IsBatch(body bodyfilter.Text) bool { return batchSize(body, promptMembers...) > 1 }
 
 // Room says where two SGLang engines meet for a transfer.
 type Room struct {
@@ -36,13 +36,8 @@ func (r Room) newNumber() int64 {
 	return rand.Int64N(maxRoom)/ranks*ranks + int64(r.Rank)
 }
 
-// RoomBody is Room.Body for any rank.
-func RoomBody(body []byte, host string, port int) ([]byte, error) {
-	return Room{Host: host, Port: port}.Body(body)
-}
-
 // Body returns the body for both engines, with a new room for each prompt. It fails for invalid JSON.
-func (r Room) Body(body []byte) ([]byte, error) {
+func (r Room) Body(body bodyfilter.Text) (bodyfilter.Text, error) {
 	values := [...]any{r.Host, r.Port, r.newNumber()}
 	// A list of prompts needs lists of hosts, ports and rooms. batchSize is 0 for a single text or list of tokens.
 	if n := batchSize(body, promptMembers...); n > 0 {
@@ -57,6 +52,5 @@ func (r Room) Body(body []byte) ([]byte, error) {
 		text, _ := json.Marshal(values[i]) // strings and numbers: can't fail
 		rules.Set = append(rules.Set, literal(name, string(text)))
 	}
-	out, _, err := rules.Apply(body)
-	return out, err
+	return body.With(&rules)
 }

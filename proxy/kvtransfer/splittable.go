@@ -3,7 +3,6 @@ package kvtransfer
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"slices"
 
 	"kvca/proxy/bodyfilter"
@@ -25,13 +24,10 @@ const (
 // samplingField holds the limits of output at tokensPath and generatePath.
 const samplingField = "sampling_params"
 
-// NIXLCanSplit reports whether VLLMObstacle finds none.
-func NIXLCanSplit(path string, body []byte) bool { return VLLMObstacle(path, body) == "" }
-
 // VLLMObstacle names what keeps a request from being split between vLLM engines, such as "the path /v1/embeddings" or "the member n".
 // It returns "" if both engines would see the same single prompt, and use the transfer parameters once. The text has nothing
 // that the body has chosen.
-func VLLMObstacle(path string, body []byte) string {
+func VLLMObstacle(path string, body bodyfilter.Text) string {
 	switch path {
 	case chatPath, messagesPath:
 	case completionsPath:
@@ -54,7 +50,7 @@ func VLLMObstacle(path string, body []byte) string {
 }
 
 // tokensObstacle is VLLMObstacle for tokensPath.
-func tokensObstacle(body []byte) string {
+func tokensObstacle(body bodyfilter.Text) string {
 	sampling, ok := samplingParams(body)
 	if !ok {
 		return "the member " + samplingField + ", which is not one object"
@@ -66,12 +62,12 @@ func tokensObstacle(body []byte) string {
 }
 
 // samplingParams returns a body's sampling_params, or false unless those are one object.
-func samplingParams(body []byte) (object []byte, ok bool) {
-	found, err := bodyfilter.Find(body, samplingField)
+func samplingParams(body bodyfilter.Text) (object bodyfilter.Text, ok bool) {
+	found, err := body.Find(samplingField)
 	if err != nil || len(found) != 1 || found[0][0] != '{' {
-		return nil, false
+		return bodyfilter.Text{}, false
 	}
-	return found[0], true
+	return bodyfilter.Text{Data: found[0]}, true
 }
 
 // vllmSwitches must be off in a request that is split. Most make the decode engine compute the prompt itself. Where a prompt is
@@ -82,7 +78,7 @@ var vllmSwitches = []string{
 }
 
 // vllmSamplingObstacle looks at the object that has a request's sampling parameters. prefix leads to that object from the body.
-func vllmSamplingObstacle(prefix string, object []byte) string {
+func vllmSamplingObstacle(prefix string, object bodyfilter.Text) string {
 	return cmp.Or(
 		memberObstacle(prefix, object, vllmSwitches, "false", `"disabled"`),
 		memberObstacle(prefix, object, []string{"n", "best_of"}, "1"),
@@ -90,24 +86,21 @@ func vllmSamplingObstacle(prefix string, object []byte) string {
 }
 
 // memberObstacle names the first member for which allAre is false, or returns "".
-func memberObstacle(prefix string, object []byte, names []string, values ...string) string {
+func memberObstacle(prefix string, object bodyfilter.Text, names []string, values ...string) string {
 	if allAre(object, names, values...) {
 		return ""
 	}
-	if _, err := bodyfilter.Find(object); err != nil {
+	if _, err := object.Find(); err != nil {
 		return "a body that is not valid JSON"
 	}
 	i := slices.IndexFunc(names, func(name string) bool { return !allAre(object, []string{name}, values...) })
 	return "the member " + prefix + names[i]
 }
 
-// SGLangCanSplit reports whether SGLangObstacle finds none.
-func SGLangCanSplit(path string, body []byte) bool { return SGLangObstacle(path, body) == "" }
-
 // SGLangObstacle is VLLMObstacle for SGLang. It returns "" if the path takes a room, and the decode engine's answer would be
 // complete. That answer lacks the log probabilities of the prompt. Engines with a role refuse several choices,
 // and themselves refuse the built-in tools that they would have to run.
-func SGLangObstacle(path string, body []byte) string {
+func SGLangObstacle(path string, body bodyfilter.Text) string {
 	const largeBatch = "a batch of too many prompts"
 	switch path {
 	case chatPath, messagesPath:
@@ -142,10 +135,10 @@ func SGLangObstacle(path string, body []byte) string {
 }
 
 // wantsOneChoice reports whether n is 1, also in the sampling_params of /generate, which may be a list.
-func wantsOneChoice(body []byte) bool {
-	isOne := func(object []byte) bool { return allAre(object, []string{"n"}, "1") }
-	one := isOne(body)
-	params, _ := bodyfilter.Find(body, samplingField) // isOne has met the same error
+func wantsOneChoice(body bodyfilter.Text) bool {
+	isOne := func(value []byte) bool { return allAre(bodyfilter.Text{Data: value}, []string{"n"}, "1") }
+	one := allAre(body, []string{"n"}, "1")
+	params, _ := body.Find(samplingField) // allAre has met the same error
 	for _, p := range params {
 		one = one && isOne(p)
 		bodyfilter.EachElement(p, func(element []byte) bool {
@@ -157,32 +150,28 @@ func wantsOneChoice(body []byte) bool {
 }
 
 // storedResponseObstacle returns "" if a request of the Responses API holds its whole prompt, and ends with its connection.
-func storedResponseObstacle(body []byte) string {
+func storedResponseObstacle(body bodyfilter.Text) string {
 	return memberObstacle("", body, []string{"background", "previous_response_id", "conversation"}, "false")
 }
 
 // hasBuiltInTools reports whether a request of the Responses API may have a tool that the engine runs
 // itself. After that tool vLLM would use the transfer's fields again.
-func hasBuiltInTools(body []byte) bool {
-	lists, _ := bodyfilter.Find(body, "tools") // storedResponseObstacle meets the same error
+func hasBuiltInTools(body bodyfilter.Text) (found bool) {
+	lists, _ := body.Find("tools") // storedResponseObstacle meets the same error
 	for _, list := range lists {
-		var tools []json.RawMessage
-		if json.Unmarshal(list, &tools) != nil {
-			return true
-		}
-		for _, tool := range tools {
-			if !allAre(tool, []string{"type"}, `"function"`, `"custom"`, `"namespace"`) {
-				return true
-			}
-		}
+		found = found || list[0] != '[' && string(list) != "null"
+		bodyfilter.EachElement(list, func(tool []byte) bool {
+			found = found || !allAre(bodyfilter.Text{Data: tool}, []string{"type"}, `"function"`, `"custom"`, `"namespace"`)
+			return !found
+		})
 	}
-	return false
+	return found
 }
 
 // allAre reports whether every member with one of the names is null or spelled as one of the
 // values. It is false for a body that can't be read.
-func allAre(body []byte, names []string, values ...string) bool {
-	found, err := bodyfilter.Find(body, names...)
+func allAre(body bodyfilter.Text, names []string, values ...string) bool {
+	found, err := body.Find(names...)
 	return err == nil && !slices.ContainsFunc(found, func(v []byte) bool {
 		return string(v) != "null" && !slices.Contains(values, string(v))
 	})
@@ -193,8 +182,8 @@ const maxBatch = 4096
 
 // batchSize counts the prompts in the named members, up to maxBatch+1. It is 0 for a text or a list
 // of tokens, which are no batch.
-func batchSize(body []byte, names ...string) (size int) {
-	values, _ := bodyfilter.Find(body, names...) // an unreadable body is not split
+func batchSize(body bodyfilter.Text, names ...string) (size int) {
+	values, _ := body.Find(names...) // an unreadable body is not split
 	for _, v := range values {
 		n := 0
 		bodyfilter.EachElement(v, func(element []byte) bool {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/upstream"
@@ -25,7 +26,7 @@ import (
 // Request is a request as one backend gets it.
 type Request struct {
 	Header http.Header
-	Body   []byte
+	Body   bodyfilter.Text
 }
 
 // Outcome is the result of one attempt.

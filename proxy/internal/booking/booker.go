@@ -170,7 +170,7 @@ func (b *Booker) lookupKVIndex() {
 		return
 	}
 	b.askedIndex = true
-	if c.Env.Pool.MayHaveGuarded() && !c.Caller.Trusted && kvtransfer.HasFields(c.Body.Data) {
+	if c.Env.Pool.MayHaveGuarded() && !c.Caller.Trusted && kvtransfer.HasFields(c.Body.Text) {
 		return // a lookup may send the body to an engine's tokenizer
 	}
 	b.reservation.Query = c.Env.KVIndex.Lookup(c.Client.Request.Context(), kvlookup.Prompt{

@@ -13,6 +13,7 @@ import (
 
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
+	"kvca/state/cbr"
 )
 
 // This file holds a request's body in memory, edits it for backends, and counts its bytes against the node's budget for all bodies. To
@@ -39,7 +40,7 @@ func bufferSize(n int) int {
 // getBuffer returns an empty buffer. size is a result of bufferSize.
 func getBuffer(size int) *[]byte {
 	if size > maxPooledBuffer {
-		return new(make([]byte, 0, size+len(usageMember)))
+		return new(make([]byte, 0, size+bodyfilter.SpareBytes))
 	}
 	if b, ok := bodyBuffers[bits.Len(uint(size))].Get().(*[]byte); ok {
 		return b
@@ -47,10 +48,10 @@ func getBuffer(size int) *[]byte {
 	return new(make([]byte, 0, size))
 }
 
-// uploadRoom returns how much of a buffer an upload may fill. A large buffer keeps a few bytes for AskForUsage.
+// uploadRoom returns how much of a buffer an upload may fill. A large buffer keeps a few bytes for edits.
 func uploadRoom(b []byte) int {
 	if cap(b) > maxPooledBuffer {
-		return cap(b) - len(usageMember)
+		return cap(b) - bodyfilter.SpareBytes
 	}
 	return cap(b)
 }
@@ -68,7 +69,9 @@ func putBuffer(b *[]byte) {
 
 // Body is one body that is being read or held.
 type Body struct {
-	Data []byte // what backends get; in buf unless it was edited
+	bodyfilter.Text // what backends get; in buf unless an edit had to copy it
+	// isShared says that an attempt may still read Data, so that an edit has to copy it.
+	isShared bool
 
 	// clientModel is the model's name as the client wrote it, if Data has another one at modelSpan.
 	clientModel []byte
@@ -150,11 +153,12 @@ func (u *Body) resize(share *int64, n int) error {
 }
 
 // Replace makes b the body, and returns the buffer to its pool.
-func (u *Body) Replace(b []byte) error {
-	if err := u.book(cap(b)); err != nil {
+func (u *Body) Replace(b bodyfilter.Text) error {
+	if err := u.book(cap(b.Data)); err != nil {
 		return err
 	}
-	u.Data = b
+	u.Text = b
+	u.isShared = false
 	if u.buf != nil {
 		putBuffer(u.buf)
 		u.buf = nil
@@ -162,15 +166,47 @@ func (u *Body) Replace(b []byte) error {
 	return nil
 }
 
-// splice puts text in place of a span of the body. The error is a 503.
-func (u *Body) splice(span [2]int, text []byte) error {
-	size := len(u.Data) - (span[1] - span[0]) + len(text)
+// share leaves Data to an attempt that may still read it. It is neither edited in place any more, nor returned to the pool.
+func (u *Body) share() {
+	u.isShared = true
+	u.buf = nil
+}
+
+// draft begins an edit, which write ends.
+func (u *Body) draft() bodyfilter.Draft {
+	return bodyfilter.Draft{Text: u.Text, OwnsBuffer: !u.isShared}
+}
+
+// write makes a draft's edits. The error is a 503.
+func (u *Body) write(d *bodyfilter.Draft) error {
+	size := d.CopyBytes()
+	if size == 0 {
+		d.Write()
+		u.Text = d.Text
+		return nil
+	}
+	u.ReleaseCopies() // or it could wait for its own
 	if err := u.BookCopies(size); err != nil {
 		return err
 	}
-	edited := append(make([]byte, 0, size+len(usageMember)), u.Data[:span[0]]...)
-	edited = append(edited, text...)
-	return u.Replace(append(edited, u.Data[span[1]:]...))
+	d.Write()
+	return u.Replace(d.Text)
+}
+
+// splice puts text in place of a span of the body. The error is a 503.
+func (u *Body) splice(span [2]int, text []byte) error {
+	d := u.draft()
+	d.Replace(cbr.Span{Start: span[0], End: span[1]}, text)
+	return u.write(&d)
+}
+
+// SetMember gives the body a member in place of its own of that name. The error is an *apierror.Error.
+func (u *Body) SetMember(m bodyfilter.Member) error {
+	d := u.draft()
+	if _, err := d.Collect(&bodyfilter.Rules{Set: []bodyfilter.Member{m}}); err != nil {
+		return apierror.FromFilter(err)
+	}
+	return u.write(&d)
 }
 
 // ReplaceModel replaces the model's name at span, and changes no other byte. The error is a 503.
@@ -182,7 +218,7 @@ func (u *Body) ReplaceModel(span [2]int, name []byte) error {
 
 // RestoreModel undoes AskForUsage and ReplaceModel, so that the body can be parsed for another model. The error is a 503.
 func (u *Body) RestoreModel() error {
-	u.buf = nil // an attempt may still read it, so it must not return to the pool
+	u.share()
 	if err := u.RestoreStreamOptions(); err != nil {
 		return err
 	}
@@ -364,18 +400,16 @@ func (u *Body) AskForUsage(hasOptions, wasSent bool) bool {
 	end := bytes.LastIndexByte(u.Data, '}')
 	span, text := [2]int{end, end}, usageMember
 	if hasOptions {
-		span, text = rewriteStreamOptions(u.Data)
+		span, text = rewriteStreamOptions(u.Text)
 	}
 	if text == nil {
 		return false
 	}
 	edit := bodyEdit{span: [2]int{span[0], span[0] + len(text)}, replaced: bytes.Clone(u.Data[span[0]:span[1]])}
 	if wasSent {
-		u.buf = nil // it must not return to the pool
+		u.share()
 	}
-	if !wasSent && len(u.Data)-len(edit.replaced)+len(text) <= cap(u.Data) {
-		u.Data = slices.Replace(u.Data, span[0], span[1], text...)
-	} else if u.splice(span, text) != nil {
+	if u.splice(span, text) != nil {
 		return false
 	}
 	u.usage = edit
@@ -387,7 +421,7 @@ func (u *Body) RestoreStreamOptions() error {
 	if u.usage.span[1] == 0 {
 		return nil
 	}
-	u.buf = nil // an attempt may still read it
+	u.share()
 	if err := u.splice(u.usage.span, u.usage.replaced); err != nil {
 		return err
 	}
@@ -397,8 +431,8 @@ func (u *Body) RestoreStreamOptions() error {
 
 // rewriteStreamOptions returns the place of a body's stream_options, and their text with include_usage. The text is nil
 // if they are odd, which the engine has to judge, or if include_usage would switch on counts in every event.
-func rewriteStreamOptions(body []byte) (span [2]int, text []byte) {
-	values, _ := bodyfilter.Find(body, "stream_options") // the body has been parsed
+func rewriteStreamOptions(body bodyfilter.Text) (span [2]int, text []byte) {
+	values, _ := body.Find("stream_options") // the body has been parsed
 	var options map[string]json.RawMessage
 	if len(values) != 1 || len(values[0]) > maxStreamOptions || json.Unmarshal(values[0], &options) != nil {
 		return span, nil
@@ -410,9 +444,9 @@ func rewriteStreamOptions(body []byte) (span [2]int, text []byte) {
 		options = make(map[string]json.RawMessage)
 	}
 	options["include_usage"] = json.RawMessage("true")
-	text, _ = json.Marshal(options)     // it was JSON before
-	start := cap(body) - cap(values[0]) // the value is a part of the body
-	return [2]int{start, start + len(values[0])}, text
+	text, _ = json.Marshal(options) // it was JSON before
+	at := body.SpanOf(values[0])
+	return [2]int{at.Start, at.End}, text
 }
 
 func isOff(value json.RawMessage) bool {

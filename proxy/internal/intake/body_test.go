@@ -13,6 +13,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/setup"
 )
 
@@ -106,12 +107,14 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func checksumOf(text string) uint32 { return (&Body{Data: []byte(text)}).Checksum() }
+func checksumOf(text string) uint32 {
+	return (&Body{Text: bodyfilter.Text{Data: []byte(text)}}).Checksum()
+}
 
 func TestChecksumIgnoresTheGatewaysEdits(t *testing.T) {
 	for _, text := range []string{`{"model":"m"}`, `{"model":"m","stream_options":{}}`, `{"stream_options":null,"model":"m"}`} {
 		for _, model := range []string{"", `"fallback"`} {
-			body := Body{Data: []byte(text), budget: &bodyBudget{limit: 1 << 20}}
+			body := Body{Text: bodyfilter.Text{Data: []byte(text)}, budget: &bodyBudget{limit: 1 << 20}}
 			at := strings.Index(text, `"m"`)
 			if model != "" && body.ReplaceModel([2]int{at, at + 3}, []byte(model)) != nil {
 				t.Fatal("the model was not replaced")

@@ -2,11 +2,11 @@ package intake
 
 import (
 	"maps"
+	"net/http"
 	"slices"
 
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/form"
 	"kvca/proxy/internal/ollama"
 	"kvca/proxy/internal/setup"
@@ -37,7 +37,7 @@ func (call *Call) filterBody() error {
 	case isRestricted && call.UnloadsModel():
 		return steeringRefusal("Unloading a model affects all its clients, and is not allowed here.", "keep_alive")
 	}
-	if err := call.Body.BookCopies(2 * len(call.Body.Data)); err != nil { // one for the rules, one for the lines
+	if err := call.Body.BookCopies(2 * len(call.Body.Data)); err != nil { // for the list of edits
 		return err
 	}
 	defer call.Body.ReleaseCopies()
@@ -50,7 +50,8 @@ func (call *Call) filterBody() error {
 	if call.Caller.Tenant != nil {
 		call.addTenantNames(&rules)
 	}
-	body, refused, err := rules.ApplyInPlace(call.Body.Data)
+	draft := call.Body.draft()
+	refused, err := draft.Collect(&rules)
 	switch {
 	case err != nil:
 		return apierror.FromFilter(err)
@@ -58,13 +59,9 @@ func (call *Call) filterBody() error {
 		return fieldRefusal(refused)
 	}
 	if len(call.Config.DropSystemLines) > 0 && call.Client.Endpoint.CBR != cbr.Other {
-		body = bodyfilter.DropSystemLines(body, call.Config.DropSystemLines)
+		draft.DropSystemLines(call.Config.DropSystemLines)
 	}
-	if &body[0] != &call.Body.Data[0] {
-		return call.Body.Replace(body)
-	}
-	call.Body.Data = body
-	return nil
+	return call.Body.write(&draft)
 }
 
 // checkFormExtensions refuses a restricted caller's form if its vllm_xargs, which vLLM reads as JSON, would be refused in a JSON body.
@@ -89,26 +86,24 @@ func steeringRefusal(why, field string) error {
 	return apierror.Forbidden("field_not_allowed", why+" The gateway's operator can permit it with trusted: true for the tenant, or with --steering pass.", field)
 }
 
-// GuardTransfers returns the request without an untrusted client's transfer fields and routing
+// GuardTransfers removes an untrusted client's transfer fields from the body, and returns the header without its routing
 // headers, whatever Config.Steering says. One such field can stop an engine that has a KV connector,
 // or make it answer from another client's cache. The error is an *apierror.Error.
-func (cl *Caller) GuardTransfers(c *Client, out attempt.Request) (attempt.Request, error) {
+func (cl *Caller) GuardTransfers(c *Client, header http.Header, body *bodyfilter.Draft) (http.Header, error) {
 	if cl.Trusted {
-		return out, nil
+		return header, nil
 	}
 	if !cl.IsRestricted(c.Config) { // else PrepareHeader has done it
-		out.Header = maps.Clone(out.Header)
-		bodyfilter.StripHeaders(out.Header)
-		cl.setPriority(out.Header, c.Config.EnginePriority)
+		header = maps.Clone(header)
+		bodyfilter.StripHeaders(header)
+		cl.setPriority(header, c.Config.EnginePriority)
 	}
 	if c.IsForm() {
-		if err := checkFormForTransfers(out.Body, c.FormBoundary()); err != nil {
-			return out, err
+		if err := checkFormForTransfers(body.Data, c.FormBoundary()); err != nil {
+			return header, err
 		}
 	}
-	var err error
-	out.Body, err = kvtransfer.StripFields(out.Body)
-	return out, apierror.FromFilter(err)
+	return header, apierror.FromFilter(kvtransfer.StripFields(body))
 }
 
 // checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
@@ -116,7 +111,7 @@ func (cl *Caller) GuardTransfers(c *Client, out attempt.Request) (attempt.Reques
 func checkFormForTransfers(body []byte, boundary string) error {
 	spans, allowed := form.Fields(body, boundary, "vllm_xargs")
 	for _, span := range spans {
-		allowed = allowed && !kvtransfer.HasFields(body[span[0]:span[1]])
+		allowed = allowed && !kvtransfer.HasFields(bodyfilter.Text{Data: body[span[0]:span[1]]})
 	}
 	if allowed {
 		return nil

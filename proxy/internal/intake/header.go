@@ -99,22 +99,18 @@ func (cl *Caller) priority() int {
 	return cl.Tenant.Priority
 }
 
-// WithBodyPriority returns the body with the tenant's priority, where b's engine reads no header for that. It
-// does not change the body that it is given. The error is a 400 for a body that could be read in several ways.
-func (call *Call) WithBodyPriority(body []byte, b *backend.Backend) ([]byte, error) {
+// SetBodyPriority gives the body the tenant's priority, where b's engine reads no header for that. The error is a 400 for a body
+// that could be read in several ways.
+func (call *Call) SetBodyPriority(body *bodyfilter.Draft, b *backend.Backend) error {
 	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
-		return body, nil
+		return nil
 	}
 	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, call.Caller.priority())
 	if !ok {
-		return body, nil
+		return nil
 	}
 	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "priority", Value: strconv.Itoa(value), Raw: true}}}
-	edited, _, err := rules.Apply(body)
-	if err != nil {
-		return nil, apierror.FromFilter(err)
-	}
-	return edited, nil
+	return apierror.FromFilter(body.Apply(&rules))
 }
 
 // CopyHeader gives the client the backend's headers, apart from those of its

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"slices"
 
-	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
 	"kvca/router"
 	"kvca/state/session"
@@ -13,7 +12,7 @@ import (
 // identifyAdapter makes the engines that list the adapter of SGLang's lora_path the candidates. Of a
 // batch's adapters the rarest decides. An unknown one is left for the engine to refuse.
 func (r *reader) identifyAdapter() {
-	values, _ := bodyfilter.Find(r.body.Data, "lora_path") // the body has been parsed
+	values, _ := r.body.Find("lora_path") // the body has been parsed
 	if len(values) == 0 {
 		return
 	}

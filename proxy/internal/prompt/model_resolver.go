@@ -201,7 +201,7 @@ var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
 // checkModelFields guards a tenant's model list. It refuses a body in which another parser may find
 // another model, and adapters that are not on the list.
-func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body []byte) error {
+func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body bodyfilter.Text) error {
 	if !m.caller.HasModelList() {
 		return nil
 	}
@@ -209,7 +209,7 @@ func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body []byte) error {
 	if e.Style == apierror.Ollama {
 		names = append(names, "name") // as old versions call it
 	}
-	models, err := bodyfilter.Find(body, names...)
+	models, err := body.Find(names...)
 	if err != nil {
 		return apierror.FromFilter(err)
 	}
@@ -219,11 +219,11 @@ func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body []byte) error {
 	if e.Command != nil && e.Command.NamesAdapter() { // its lora_path is a file's: see checkAdapterCommand
 		return nil
 	}
-	adapters, err := bodyfilter.Find(body, adapterFields...)
+	adapters, err := body.Find(adapterFields...)
 	if err != nil {
 		return apierror.FromFilter(err)
 	}
-	parameters, err := bodyfilter.Find(body, "parameters")
+	parameters, err := body.Find("parameters")
 	if err != nil {
 		return apierror.FromFilter(err)
 	}

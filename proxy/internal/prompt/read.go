@@ -254,7 +254,7 @@ func (r *reader) identifyBody() error {
 	if len(r.body.Data) == 0 {
 		return apierror.BadRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
 	}
-	if err := r.models.checkModelFields(e, r.body.Data); err != nil {
+	if err := r.models.checkModelFields(e, r.body.Text); err != nil {
 		return err
 	}
 	r.parser, r.Hasher = bodyParsers.Get().(*bodyParser), hashers.Get().(*chain.Hasher)
@@ -361,6 +361,7 @@ func (r *reader) parse() (cbr.Request, error) {
 	r.Hasher.Reset(r.client.Config.Key, r.blockSize)
 	parsed, err := r.parser.encoder.Encode(r.client.Endpoint.CBR, r.body.Data, r.parser.resolve, r.Hasher)
 	r.parser.outline = r.parser.encoder.TakeOutline()
+	r.body.Long = r.parser.encoder.LongValues()
 	return parsed, err
 }
 
@@ -387,27 +388,14 @@ func (r *reader) parseWithDefaultModel(missing error) (cbr.Request, error) {
 	if model == "" {
 		return cbr.Request{}, missing
 	}
-	given, _ := bodyfilter.Find(r.body.Data, "model") // the parser has accepted the syntax
+	given, _ := r.body.Find("model") // the parser has accepted the syntax
 	if slices.ContainsFunc(given, func(value []byte) bool { return string(value) != "null" && string(value) != `""` }) {
 		return cbr.Request{}, missing
 	}
-	if err := r.addModel(model); err != nil {
+	if err := r.body.SetMember(bodyfilter.Member{Name: "model", Value: model}); err != nil {
 		return cbr.Request{}, err
 	}
 	return r.parse()
-}
-
-func (r *reader) addModel(model string) error {
-	if err := r.body.BookCopies(len(r.body.Data)); err != nil {
-		return err
-	}
-	defer r.body.ReleaseCopies()
-	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "model", Value: model}}}
-	body, _, err := rules.Apply(r.body.Data)
-	if err != nil {
-		return apierror.FromFilter(err)
-	}
-	return r.body.Replace(body)
 }
 
 // acceptOldModelName lets /api/show name its model in "name".
@@ -418,7 +406,7 @@ func (r *reader) acceptOldModelName() error {
 		}
 		defer r.body.ReleaseCopies()
 		if moved := ollama.MoveNameToModel(r.body.Data); moved != nil {
-			return r.body.Replace(moved)
+			return r.body.Replace(bodyfilter.Text{Data: moved})
 		}
 	}
 	return nil
@@ -507,11 +495,11 @@ func (p *Prompt) KeyStillValid() bool {
 // unless that could harm another model or the tenant may use only some.
 func (r *reader) identifyCommand() error {
 	m, e := &r.models, r.client.Endpoint
-	if err := m.checkModelFields(e, r.body.Data); err != nil {
+	if err := m.checkModelFields(e, r.body.Text); err != nil {
 		return err
 	}
 	name := r.client.Request.URL.Query().Get("model")
-	if inBody, _ := bodyfilter.Find(r.body.Data, "model"); len(inBody) > 0 { // engines judge a malformed body
+	if inBody, _ := r.body.Find("model"); len(inBody) > 0 { // engines judge a malformed body
 		_ = json.Unmarshal(inBody[len(inBody)-1], &name)
 	}
 	if name == "" && !m.caller.HasModelList() && (!e.Command.NeedsModel || len(m.pool.BaseModels()) <= 1 || r.Call.Env.EngineState.IsOneModel(m.pool)) {

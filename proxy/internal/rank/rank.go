@@ -47,22 +47,18 @@ func (a Attempt) Choose(out attempt.Request) (router.Rank, bool) {
 	return a.Ticket.ChooseRank(a.Routing)
 }
 
-// Name returns out with the rank of Choose, if there is one. It changes neither the header nor the body that
-// it is given.
-func (a Attempt) Name(out attempt.Request) attempt.Request {
-	chosen, ok := a.Choose(out)
+// Name puts the rank of Choose, if there is one, into the body and into a copy of the header, which it returns.
+func (a Attempt) Name(header http.Header, body *bodyfilter.Draft) http.Header {
+	chosen, ok := a.Choose(attempt.Request{Header: header, Body: body.Text})
 	if !ok {
-		return out
+		return header
 	}
 	number := a.Backend.RankNumber(chosen)
-	out.Header = WithHeader(out.Header, number)
 	if name := a.Backend.Dialect().RankMember(a.Path); name != "" {
 		rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: name, Value: strconv.Itoa(number), Raw: true}}}
-		if body, _, err := rules.Apply(out.Body); err == nil { // it has been parsed before
-			out.Body = body
-		}
+		_ = body.Apply(&rules) // it has been parsed before
 	}
-	return out
+	return WithHeader(header, number)
 }
 
 // WithHeader returns a copy of h that names the rank.
@@ -76,6 +72,6 @@ func namesRank(out attempt.Request) bool {
 	if slices.ContainsFunc(clientHeaders, func(name string) bool { return out.Header[name] != nil }) {
 		return true
 	}
-	values, _ := bodyfilter.Find(out.Body, clientMembers...)
+	values, _ := out.Body.Find(clientMembers...)
 	return slices.ContainsFunc(values, func(value []byte) bool { return string(value) != "null" })
 }

@@ -200,13 +200,13 @@ func (t *Try) sendWhole(ctx context.Context) {
 	case t.Call.Client.Endpoint.Socket:
 		o.Response, o.Err = b.Upgrade(ctx, t.Prompt.Target(), out.Header)
 	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
-		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body)
+		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
 	case t.Call.Caller.Trusted && b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && kvtransfer.HasFields(out.Body):
 		// The client's own transfer parameters work only once, so the request is not retried if it may have reached the engine.
-		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body)
+		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body.Data)
 		o.Spent = backend.Classify(o.Err, 0) != backend.ConnectFailure
 	default:
-		o.Response, o.Err = b.Do(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body)
+		o.Response, o.Err = b.Do(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
 	}
 	o.Classify(b)
 	t.Feedback.NoteOutcome(o)
@@ -342,14 +342,16 @@ func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	if err := t.prepareUsage(c.Env.Pool.Of(t.Reservation.Ticket.Backend)); err != nil {
 		return out, func() {}, err
 	}
-	out, err = c.Caller.GuardTransfers(&c.Client, attempt.Request{Header: c.Client.Request.Header, Body: c.Body.Data})
+	body := bodyfilter.Draft{Text: c.Body.Text}
+	out.Header, err = c.Caller.GuardTransfers(&c.Client, c.Client.Request.Header, &body)
 	if err == nil {
-		out.Body, err = c.WithBodyPriority(out.Body, c.Env.Pool.Of(t.Reservation.Ticket.Backend))
+		err = c.SetBodyPriority(&body, c.Env.Pool.Of(t.Reservation.Ticket.Backend))
 	}
 	if err != nil {
 		return out, func() {}, err
 	}
-	size := len(out.Body)
+	out.Body = body.Text
+	size := len(body.Data)
 	if c.Client.Endpoint.CBR == cbr.Responses { // the legs are made from a copy with a new id
 		size *= 2
 	}
@@ -364,26 +366,29 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 		return out, err
 	}
 	t.CountAttempt()
-	out = attempt.Request{Header: t.attemptHeader(b), Body: t.Call.Body.Data}
+	out.Header = t.attemptHeader(b)
+	body := bodyfilter.Draft{Text: t.Call.Body.Text} // its first edit makes the attempt's one copy
 	if b.Guarded() {
-		if out, err = t.Call.Caller.GuardTransfers(&t.Call.Client, out); err != nil {
+		if out.Header, err = t.Call.Caller.GuardTransfers(&t.Call.Client, out.Header, &body); err != nil {
 			return out, err
 		}
 	}
-	if out.Body, err = t.Call.WithBodyPriority(out.Body, b); err != nil {
+	if err := t.Call.SetBodyPriority(&body, b); err != nil {
 		return out, err
 	}
-	if out.Body, err = t.withAcceptedMembers(out.Body, b); err != nil {
+	if err := t.removeRefusedMembers(&body, b); err != nil {
 		return out, err
 	}
 	t.Reservation.Query.SetBackend(b)
-	out = rank.Attempt{Ticket: t.Reservation.Ticket, Backend: b, Routing: t.Reservation.Routing, Path: t.Call.Client.Endpoint.Path}.Name(out)
-	return out, t.Call.Body.BookVariant(out.Body)
+	ranked := rank.Attempt{Ticket: t.Reservation.Ticket, Backend: b, Routing: t.Reservation.Routing, Path: t.Call.Client.Endpoint.Path}
+	out.Header = ranked.Name(out.Header, &body)
+	out.Body = body.Text
+	return out, t.Call.Body.BookVariant(body.Data)
 }
 
-// withAcceptedMembers removes two members if b's engine would refuse them: the service tier "flex", which is meant for the gateway,
+// removeRefusedMembers removes two members if b's engine would refuse them: the service tier "flex", which is meant for the gateway,
 // and the tenant's cache salt, of whose loss status warns. A client's own salt stays, so that the client sees the refusal.
-func (t *Try) withAcceptedMembers(body []byte, b *backend.Backend) ([]byte, error) {
+func (t *Try) removeRefusedMembers(body *bodyfilter.Draft, b *backend.Backend) error {
 	var refused bodyfilter.Rules
 	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) {
 		refused.Strip = append(refused.Strip, "service_tier")
@@ -396,14 +401,7 @@ func (t *Try) withAcceptedMembers(body []byte, b *backend.Backend) ([]byte, erro
 	if t.Call.HasSalt() {
 		b.NoteSalt(t.Call.Client.Endpoint.Path, !dropsSalt)
 	}
-	if len(refused.Strip) == 0 {
-		return body, nil
-	}
-	body, _, err := refused.Apply(body)
-	if err != nil {
-		return nil, apierror.FromFilter(err)
-	}
-	return body, nil
+	return apierror.FromFilter(body.Apply(&refused))
 }
 
 // CountAttempt counts the request as sent to one more backend.

@@ -324,7 +324,7 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 			returnsExperts = engine != nil && engine.ReturnsExperts()
 		}
 	}
-	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Data, &p.Call.Caller
+	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Text, &p.Call.Caller
 	switch {
 	case !vllm && !sglang:
 		return false, ""

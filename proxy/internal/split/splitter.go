@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/kvlookup"
@@ -147,9 +148,9 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 	if l.backend == nil {
 		return attempt.RemovedBackend()
 	}
-	o.Response, o.Err = l.backend.PostOnce(ctx, l.target, l.Header, l.Body)
+	o.Response, o.Err = l.backend.PostOnce(ctx, l.target, l.Header, l.Body.Data)
 	o.Classify(l.backend)
-	l.Body = nil
+	l.Body = bodyfilter.Text{}
 	return o
 }
 
@@ -191,7 +192,7 @@ const maxPrefillAnswer = 8 << 20
 // prefill sends a prefill leg, reads its whole answer, and releases its load.
 func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	defer l.ticket.Close()
-	began, limit := time.Now(), int64(len(l.Body))+maxPrefillAnswer
+	began, limit := time.Now(), int64(len(l.Body.Data))+maxPrefillAnswer
 	if r.Outcome = l.post(ctx); r.Response != nil {
 		r.read(l.api.At(l.backend), limit)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
@@ -167,7 +168,9 @@ func (s *Splitter) newRankedLeg(ticket *router.Ticket, out attempt.Request, id s
 	l := s.newLeg(ticket, out, id)
 	if l.backend != nil {
 		s.request.Query.SetBackend(l.backend)
-		l.Request = s.rankAttempt(ticket, l.backend).Name(l.Request)
+		body := bodyfilter.Draft{Text: l.Body}
+		l.Header = s.rankAttempt(ticket, l.backend).Name(l.Header, &body)
+		l.Body = body.Text
 	}
 	return l
 }
