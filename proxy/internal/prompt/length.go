@@ -2,7 +2,6 @@ package prompt
 
 import (
 	"math"
-	"unicode/utf8"
 
 	"kvca/proxy/backend"
 	"kvca/router"
@@ -57,69 +56,6 @@ func (r *reader) measure(parsed *cbr.Request) length {
 // clearlyExceeds reports whether even the lowest estimate is above a context of so many tokens. It is false for an unknown context.
 func (l length) clearlyExceeds(tokens int64) bool {
 	return tokens > 0 && !l.hasMedia && l.bytes/MaxBytesPerToken > tokens
-}
-
-// mostTokens is a high estimate of the tokens in a JSON text. The JSON around a message stands for the chat template's tokens.
-//
-// Texts differ more than vocabularies do: a token has four bytes of English, and one of a table of numbers. So each digit counts as a
-// token, as do three letters of a word, two signs, and up to two bytes of a character of another script.
-func mostTokens(text []byte) (tokens int64) {
-	var kind byteKind
-	var room int // for further bytes of that kind in the last token
-	for i := 0; i < len(text); i++ {
-		c := text[i]
-		next := kindOf(c)
-		switch {
-		case c == '\\' && i+len(`u0000`) < len(text) && text[i+1] == 'u':
-			tokens++
-			if string(text[i+2:i+4]) >= "08" { // three bytes in UTF-8
-				tokens++
-			}
-			i += len(`u0000`)
-			room = 0
-		case c == ' ' && i+1 < len(text) && kindOf(text[i+1]) == letter: // part of the word's first token
-			room = 0
-		case next == kind && room > 0 && !beginsToken(c):
-			room--
-		default:
-			tokens++
-			room = bytesPerTokenOf[next] - 1
-		}
-		kind = next
-	}
-	return tokens
-}
-
-// byteKind tells apart the bytes that tokenizers don't join.
-type byteKind uint8
-
-const (
-	sign byteKind = iota
-	letter
-	digit
-	space
-	otherScript
-)
-
-var bytesPerTokenOf = [...]int{sign: 2, letter: 3, digit: 1, space: 4, otherScript: 2}
-
-// beginsToken is true for a capital letter, and for the first byte of a character beyond ASCII.
-func beginsToken(c byte) bool {
-	return c >= 'A' && c <= 'Z' || c >= utf8.RuneSelf && utf8.RuneStart(c)
-}
-
-func kindOf(c byte) byteKind {
-	switch {
-	case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z':
-		return letter
-	case c >= '0' && c <= '9':
-		return digit
-	case c == ' ':
-		return space
-	case c >= utf8.RuneSelf:
-		return otherScript
-	}
-	return sign
 }
 
 // contextAt returns what the request would find at a backend with a model. It is the zero value for a backend that was removed.
