@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"pgregory.net/rapid"
+
 	"kvca/proxy/bodyfilter"
 )
 
@@ -208,6 +210,35 @@ func FuzzRedact(f *testing.F) {
 			t.Fatalf("%s became %s", written, out)
 		}
 	})
+}
+
+func TestRedactingInPiecesEqualsRedactingEachByte(t *testing.T) {
+	pieces := rapid.SampledFrom([]string{"{", "}", "[", "]", ",", `"`, `\`, " ", "\n", "a", `"a":`, `"` + paramsField + `"`, ":", "," + paramsOpening})
+	rapid.Check(t, func(t *rapid.T) {
+		text := "{" + strings.Join(rapid.SliceOfN(pieces, 0, 40).Draw(t, "pieces"), "")
+		var want redactor
+		for _, c := range []byte(text) {
+			want.filter(c)
+		}
+		want.flush()
+		cut := rapid.IntRange(0, len(text)).Draw(t, "cut")
+		if got := redacted(iotest.DataErrReader(io.MultiReader(strings.NewReader(text[:cut]), strings.NewReader(text[cut:])))); got != want.out.String() {
+			t.Fatalf("%q became %q, want %q", text, got, want.out.String())
+		}
+	})
+}
+
+func BenchmarkRedact(b *testing.B) {
+	answer := `{"choices":[` + strings.Repeat(`{"token":"a\"","logprob":-0.25,"bytes":[97,34]},`, 8000) + `{}],"kv_transfer_params":` + someParams + `}`
+	b.SetBytes(int64(len(answer)))
+	b.ReportAllocs()
+	for b.Loop() {
+		resp := &http.Response{Body: io.NopCloser(strings.NewReader(answer))}
+		Redact(resp)
+		if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+			b.Fatal(err)
+		}
+	}
 }
 
 func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {

@@ -32,8 +32,7 @@ type redactor struct {
 	out bytes.Buffer // filtered, and not read yet
 	err error        // comes behind out
 
-	depth             int
-	inString, escaped bool
+	position
 
 	undecided []byte // a comma or an opening brace, and what followed it
 	matched   int    // bytes of paramsOpening in undecided
@@ -45,11 +44,19 @@ func (r *redactor) Read(p []byte) (int, error) {
 	for r.out.Len() == 0 && r.err == nil && len(p) > 0 {
 		var n int
 		n, r.err = r.ReadCloser.Read(p)
-		for _, c := range p[:n] {
-			r.filter(c)
+		passed := r.pass(p[:n])
+		for rest := p[passed:n]; len(rest) > 0; {
+			r.filter(rest[0])
+			plain := rest[1 : 1+r.pass(rest[1:])]
+			r.out.Write(plain)
+			rest = rest[1+len(plain):]
 		}
 		if r.err != nil {
 			r.flush()
+		}
+		if passed > 0 { // these stay where they are
+			more, _ := r.out.Read(p[passed:])
+			return passed + more, nil
 		}
 	}
 	if r.out.Len() == 0 {
@@ -64,9 +71,27 @@ func (r *redactor) TryRelease() bool {
 	return ok && b.TryRelease()
 }
 
+// pass moves over the leading bytes of b that can't belong to the member, and returns their number. It stops at the last comma or
+// opening brace before the member's name, or before the end of b.
+func (r *redactor) pass(b []byte) int {
+	if r.dropDepth > 0 || r.dropComma || len(r.undecided) > 0 {
+		return 0
+	}
+	b, _, _ = bytes.Cut(b, []byte(paramsField))
+	if last := bytes.LastIndexAny(b, ",{"); last >= 0 {
+		b = b[:last]
+	}
+	at := r.position
+	for _, c := range b {
+		at = at.behind(c)
+	}
+	r.position = at
+	return len(b)
+}
+
 func (r *redactor) filter(c byte) {
-	outside := !r.inString
-	r.track(c)
+	outside := r.state == betweenStrings
+	r.position = r.behind(c)
 	space := outside && c <= ' '
 	switch {
 	case r.dropDepth > 0:
@@ -91,24 +116,6 @@ func (r *redactor) filter(c byte) {
 	}
 }
 
-// track follows strings and nesting.
-func (r *redactor) track(c byte) {
-	switch {
-	case c == '\n': // no JSON string has one, but a stream's comment may have a lone quote
-		r.inString, r.escaped = false, false
-	case r.escaped:
-		r.escaped = false
-	case r.inString:
-		r.inString, r.escaped = c != '"', c == '\\'
-	case c == '"':
-		r.inString = true
-	case c == '{' || c == '[':
-		r.depth++
-	case c == '}' || c == ']':
-		r.depth = max(r.depth-1, 0)
-	}
-}
-
 func (r *redactor) beginDrop() {
 	if r.dropComma = r.undecided[0] == '{'; r.dropComma {
 		r.out.WriteByte('{')
@@ -119,4 +126,50 @@ func (r *redactor) beginDrop() {
 func (r *redactor) flush() {
 	r.out.Write(r.undecided)
 	r.undecided, r.matched, r.dropComma = r.undecided[:0], 0, false
+}
+
+// position follows the strings and the nesting of a JSON text.
+type position struct {
+	depth int
+	state uint64
+}
+
+// The states of a position. Each is also where its 16 bits lie in an entry of steps.
+const (
+	betweenStrings = 16 * iota
+	inString
+	inEscape
+)
+
+// behind returns the position behind one more byte. It has no branch, since those could not be predicted in dense JSON.
+func (p position) behind(c byte) position {
+	step := steps[c] >> (p.state & 63)
+	return position{depth: max(p.depth+int(int8(step>>8)), 0), state: step & 63}
+}
+
+// steps is nextState as a table: for each state a byte with the next one, and a byte with the change of depth.
+var steps = func() (table [256]uint64) {
+	for c := range table {
+		for _, state := range []uint64{betweenStrings, inString, inEscape} {
+			next, deeper := nextState(state, byte(c))
+			table[c] |= (next | uint64(uint8(deeper))<<8) << state
+		}
+	}
+	return table
+}()
+
+func nextState(state uint64, c byte) (next uint64, deeper int8) {
+	switch {
+	case c == '\n', state == inString && c == '"': // no JSON string has a line feed, but a stream's comment may have a lone quote
+		return betweenStrings, 0
+	case state == inString && c == '\\':
+		return inEscape, 0
+	case state != betweenStrings, c == '"':
+		return inString, 0
+	case c == '{' || c == '[':
+		return betweenStrings, 1
+	case c == '}' || c == ']':
+		return betweenStrings, -1
+	}
+	return betweenStrings, 0
 }
