@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/engine/tokens"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -33,7 +34,7 @@ const (
 type Prompt struct {
 	Path     string
 	Endpoint cbr.Endpoint
-	Body     []byte // as backends get it
+	Body     bodyfilter.Text // as backends get it
 	Parsed   *cbr.Request
 	Hasher   *chain.Hasher     // has hashed the body
 	Backends []*router.Backend // the candidates
@@ -100,7 +101,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	q.setRequest(p)
 	q.hasChoices = p.Parsed.Choices > 1
 	found, failure := c.cfg.Prompts.Tokens(ctx, &q.request)
-	q.request.Body = nil
+	q.request.Body = bodyfilter.Text{}
 	c.metrics.tokens.Observe((c.cfg.Now() - began).Seconds())
 	if failure != nil {
 		return failure.Reason

@@ -3,6 +3,7 @@ package tokens
 import (
 	"bufio"
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
+	"kvca/state/cbr"
 	"kvca/state/kvindex"
 )
 
@@ -265,7 +267,11 @@ const (
 // feed takes the next piece. With done, rest is what follows the array.
 func (s *idScanner) feed(b []byte) (rest []byte, done bool, err error) {
 	state, v, ids := s.state, s.v, s.ids
-	for i, c := range b {
+	for i := 0; i < len(b); i++ {
+		if state == beforeID {
+			ids, i = appendShortIDs(ids, b, i, s.limit)
+		}
+		c := b[i]
 		if d := c - '0'; d <= 9 {
 			switch {
 			case state == beforeFirst || state == beforeID:
@@ -299,6 +305,34 @@ func (s *idScanner) feed(b []byte) (rest []byte, done bool, err error) {
 	return nil, false, nil
 }
 
+// appendShortIDs reads ids with their commas from b[at] on, for as long as cbr.ShortID finds them and there is room. It returns where it has
+// stopped, which is before the end of b.
+func appendShortIDs(ids []uint32, b []byte, at, limit int) ([]uint32, int) {
+	count, room := len(ids), ids[:min(cap(ids), limit)]
+	for count < len(room) && at+9 < len(b) {
+		word := binary.LittleEndian.Uint64(b[at : at+8])
+		digits := cbr.ShortID(word)
+		if digits == 0 {
+			break
+		}
+		room[count] = valueOfDigits(word << ((64 - 8*digits) & 63))
+		count++
+		at += digits + 1
+		if b[at] == ' ' {
+			at++
+		}
+	}
+	return ids[:count], at
+}
+
+// valueOfDigits reads eight digits, the first in the lowest byte, by joining them to pairs and then to fours. Zero bytes count as 0.
+func valueOfDigits(word uint64) uint32 {
+	word &= 0x0f0f0f0f0f0f0f0f
+	pairs := (10*word + word>>8) & 0x00ff00ff00ff00ff
+	fours := (100*pairs + pairs>>16) & 0x0000ffff0000ffff
+	return uint32(10000*fours + fours>>32)
+}
+
 // compact returns the ids with little spare capacity, since they will be cached.
 func (s *idScanner) compact() []uint32 {
 	if cap(s.ids)-len(s.ids) > len(s.ids)/8 {
@@ -309,7 +343,7 @@ func (s *idScanner) compact() []uint32 {
 
 // parseIDs parses a complete array of at most limit ids.
 func parseIDs(raw []byte, limit int) ([]uint32, error) {
-	s := idScanner{limit: limit, ids: []uint32{}}
+	s := idScanner{limit: limit, ids: make([]uint32, 0, min(bytes.Count(raw, []byte(","))+1, limit))}
 	rest, done, err := s.feed(raw)
 	if err == nil && (!done || slices.ContainsFunc(rest, func(c byte) bool { return !isSpace(c) })) {
 		err = errIDs

@@ -1,6 +1,7 @@
 package tokens
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"fmt"
@@ -95,7 +96,7 @@ func TestRealAnswersHoldTheTokensThatWereComputed(t *testing.T) {
 func TestRealRequestsForTokensAreTheSame(t *testing.T) {
 	for _, name := range []string{"plain", "system", "followup"} {
 		chat, _ := load(t, "chat_actual_"+name)
-		body, err := tokenizeBody(cbr.Chat, chat)
+		body, err := tokenizeBody(cbr.Chat, textOf(chat))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,6 +118,7 @@ func TestRealRequestsForTokensAreTheSame(t *testing.T) {
 func TestIDsThatAreNone(t *testing.T) {
 	for _, text := range []string{
 		``, `[`, `]`, `[1`, `[1,]`, `[,1]`, `[1 2]`, `[-1]`, `[1.0]`, `[1e3]`, `[01]`, `["1"]`, `[[1]]`, `[null]`, `[4294967296]`, `[99999999999]`, `{}`, `null`,
+		`[1,02,3,4,5,6,7]`, `[1,2:,3,4,5,6,7]`, `[1,2,,3,4,5,6,7]`, `[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15]`,
 	} {
 		if ids, err := parseIDs([]byte(text), 10); err == nil {
 			t.Errorf("%q: got %v", text, ids)
@@ -129,12 +131,17 @@ func TestIDsThatAreNone(t *testing.T) {
 
 func TestIDsReadAsOtherParsersDo(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		want := rapid.SliceOf(rapid.Uint32()).Draw(t, "ids")
+		want := rapid.SliceOf(rapid.OneOf(rapid.Uint32(), rapid.Uint32Range(1, 20_000_000))).Draw(t, "ids")
 		text, _ := json.Marshal(want)
 		if rapid.Bool().Draw(t, "indent") {
 			var b bytes.Buffer
 			_ = json.Indent(&b, text, " ", "\t")
 			text = b.Bytes()
+		} else if rapid.Bool().Draw(t, "spaces") {
+			text = bytes.ReplaceAll(text, []byte(","), []byte(", "))
+		}
+		if got, err := scanIDs(bufio.NewReaderSize(bytes.NewReader(text), 32), len(want)); err != nil || !slices.Equal(got, want) {
+			t.Fatalf("%s in pieces: got %v, %v", text, got, err)
 		}
 		got, err := parseIDs(text, len(want))
 		if err != nil || !slices.Equal(got, want) || cap(got) > len(got)+len(got)/8 {

@@ -74,7 +74,7 @@ func TestTensorsOfAPictureAreReadOver(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"image":["`+strings.Repeat(picture, 10)+`"]},
 		"mm_placeholders":{"image":[{"offset":1,"length":2}]},"mm_hashes":{"image":["b"]}},"token_ids":[1,2,3]}`)}
 	r := chat(1, e)
-	r.Body = []byte(`{"messages":[{"content":[{"type":"image_url","image_url":{"url":"` + picture + `"}}]}]}`)
+	r.Body = textOf(`{"messages":[{"content":[{"type":"image_url","image_url":{"url":"` + picture + `"}}]}]}`)
 	want(t, newService(t, Config{}), r, FromRender, []uint32{1, 2, 3})
 }
 

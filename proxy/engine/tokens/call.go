@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
 
@@ -21,9 +22,9 @@ import (
 type call struct {
 	engine   Engine
 	endpoint cbr.Endpoint
-	body     []byte // the client's request
-	limit    int    // token ids
-	media    int    // length of a body that has media, else 0
+	body     bodyfilter.Text // the client's request
+	limit    int             // token ids
+	media    int             // length of a body that has media, else 0
 }
 
 // unreachableError is an engine that could not be asked, or broke off: another one
@@ -155,7 +156,7 @@ var dialects = [allMethods]dialect{
 // engine does: exact by construction. A completions request may have several
 // prompts and is answered by a list.
 func askRender(ctx context.Context, c *call) (tokenResult, error) {
-	body := c.body
+	body := c.body.Data
 	if end := bytes.LastIndexByte(body, '}'); c.media > 0 && end > 0 {
 		// The answer then has no tensors. Older engines ignore the member.
 		body = slices.Concat(body[:end], []byte(`,"mm_payload":"none"}`))
@@ -194,7 +195,7 @@ func (c *call) llamaText(ctx context.Context) (text []byte, err error) {
 		_, text, _, err = promptOf(c.body)
 		return text, err
 	}
-	err = c.post(ctx, "/apply-template", c.body, func(a *answerReader) error {
+	err = c.post(ctx, "/apply-template", c.body.Data, func(a *answerReader) error {
 		return a.member("prompt", func() error {
 			raw, err := a.d.ReadValue()
 			text = bytes.Clone(raw)
@@ -218,7 +219,7 @@ func askTGI(ctx context.Context, c *call) (tokenResult, error) {
 		body := encodeObject([]member{{"inputs", prompt}, {"add_special_tokens", special}})
 		return c.fetchTokens(ctx, "/tokenize", body, (*answerReader).idObjects)
 	}
-	return c.fetchTokens(ctx, "/chat_tokenize", c.body, func(a *answerReader) (f tokenResult, err error) {
+	return c.fetchTokens(ctx, "/chat_tokenize", c.body.Data, func(a *answerReader) (f tokenResult, err error) {
 		err = a.member("tokenize_response", func() (err error) {
 			f, err = a.idObjects()
 			return err
@@ -294,6 +295,14 @@ func (s *splicer) set(name string, value []byte) {
 	s.pieces = append(s.pieces, member{name, value})
 }
 
+// setAll sets the members of an object, which may be null.
+func (s *splicer) setAll(object []byte) error {
+	if !isNull(object) && kindOf(object) != '{' {
+		return errors.New("want an object")
+	}
+	return bodyfilter.Text{Data: object}.EachMember(func(name string, value []byte) { s.set(quote(name), value) })
+}
+
 // encodeObject serializes the members that are not null. Their names must need no escaping.
 func encodeObject(members []member) []byte {
 	parts, comma := [][]byte{{'{'}}, ""
@@ -306,14 +315,14 @@ func encodeObject(members []member) []byte {
 }
 
 // tokenizeBody is the body that /tokenize of vLLM and of SGLang takes.
-func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
+func tokenizeBody(endpoint cbr.Endpoint, body bodyfilter.Text) ([]byte, error) {
 	if endpoint == cbr.Completions {
 		model, prompt, special, err := promptOf(body)
 		return encodeObject([]member{{"model", model}, {"prompt", prompt}, {"add_special_tokens", special}}), err
 	}
 	var s splicer
 	var kwargs, effort, documents []byte
-	err := eachMember(body, func(name string, value []byte) error {
+	err := body.EachMember(func(name string, value []byte) {
 		switch {
 		case name == "chat_template_kwargs":
 			kwargs = value
@@ -322,7 +331,6 @@ func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
 		case tokenizeFields[name]:
 			s.set(name, value)
 		}
-		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -352,15 +360,8 @@ func templateArguments(kwargs, effort, documents []byte) ([]byte, error) {
 		return kwargs, nil
 	}
 	var s splicer
-	if !isNull(kwargs) {
-		err := eachMember(kwargs, func(name string, value []byte) error {
-			quoted, err := quote(name)
-			s.set(quoted, value)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
+	if err := s.setAll(kwargs); err != nil {
+		return nil, fmt.Errorf("chat_template_kwargs: %w", err)
 	}
 	if !isNull(documents) {
 		s.set("documents", documents)
@@ -375,8 +376,8 @@ func templateArguments(kwargs, effort, documents []byte) ([]byte, error) {
 }
 
 // promptOf is what a completion's tokens depend on, as it is spelled.
-func promptOf(body []byte) (model, prompt, special []byte, err error) {
-	err = eachMember(body, func(name string, value []byte) error {
+func promptOf(body bodyfilter.Text) (model, prompt, special []byte, err error) {
+	err = body.EachMember(func(name string, value []byte) {
 		switch name {
 		case "model":
 			model = value
@@ -385,7 +386,6 @@ func promptOf(body []byte) (model, prompt, special []byte, err error) {
 		case "add_special_tokens":
 			special = value
 		}
-		return nil
 	})
 	if err == nil && kindOf(prompt) == '[' {
 		prompt = first(prompt)

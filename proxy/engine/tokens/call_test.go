@@ -49,7 +49,7 @@ func TestSplicedBodyKeepsTheClientsSpelling(t *testing.T) {
 		},
 		"the first of several": {cbr.Completions, `{"prompt":[ "x" ,"y"],"model":"m"}`, `{"model":"m","prompt":"x"}`},
 	} {
-		got, err := tokenizeBody(c.endpoint, []byte(c.from))
+		got, err := tokenizeBody(c.endpoint, textOf(c.from))
 		if err != nil || string(got) != c.out {
 			t.Errorf("%s: got\n%s (%v), want\n%s", name, got, err, c.out)
 		}
@@ -61,10 +61,10 @@ func FuzzTokenizeBody(f *testing.F) {
 	f.Add([]byte(`{"messages":[{"content":[{"type":"image_url"}]}],"reasoning_effort":"low","chat_template_kwargs":{"\ud800":1}}`), []byte(`[]`))
 	f.Add([]byte(`{"prompt":["a","b"],"model":"m","documents":[]}`), []byte("\"\\u0000\""))
 	f.Fuzz(func(t *testing.T, body, value []byte) {
-		_ = inspect(cbr.Chat, body)
-		_, _ = idsInRequest(body)
+		_ = inspect(cbr.Chat, textOf(body))
+		_, _ = idsInRequest(textOf(body))
 		for _, endpoint := range []cbr.Endpoint{cbr.Chat, cbr.Completions} {
-			if out, err := tokenizeBody(endpoint, body); err == nil && !json.Valid(out) && json.Valid(body) {
+			if out, err := tokenizeBody(endpoint, textOf(body)); err == nil && !json.Valid(out) && json.Valid(body) {
 				t.Fatalf("%q became %q", body, out)
 			}
 		}
@@ -73,7 +73,7 @@ func FuzzTokenizeBody(f *testing.F) {
 		}
 		value = bytes.TrimSpace(value)
 		whole := append([]byte(`{"seed":1,"messages":`), value...)
-		out, err := tokenizeBody(cbr.Chat, append(whole, '}'))
+		out, err := tokenizeBody(cbr.Chat, textOf(append(whole, '}')))
 		if err == nil && !bytes.HasPrefix(out, append([]byte(`{"messages":`), value...)) {
 			t.Fatalf("%q became %q", value, out)
 		}
@@ -96,7 +96,7 @@ func BenchmarkTokenizeBody(b *testing.B) {
 	b.SetBytes(int64(body.Len()))
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := tokenizeBody(cbr.Chat, body.Bytes()); err != nil {
+		if _, err := tokenizeBody(cbr.Chat, textOf(body.Bytes())); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -104,7 +104,7 @@ func BenchmarkTokenizeBody(b *testing.B) {
 
 func TestTokenizerGetsWhatSGLangsTemplatesRead(t *testing.T) {
 	const members = `"messages":[],"thinking":{"type":"enabled"},"reasoning":{"effort":"low"},"task":"t","response_format":{"type":"text"}`
-	if got, err := tokenizeBody(cbr.Chat, []byte(`{"seed":1,`+members+`}`)); err != nil || !strings.HasPrefix(string(got), "{"+members) {
+	if got, err := tokenizeBody(cbr.Chat, textOf(`{"seed":1,`+members+`}`)); err != nil || !strings.HasPrefix(string(got), "{"+members) {
 		t.Errorf("got %s, %v", got, err)
 	}
 }

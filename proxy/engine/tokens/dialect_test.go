@@ -51,7 +51,7 @@ func tgi() routes {
 
 func completion(key uint64, prompt string, engines ...Engine) *Request {
 	body := `{"model":"m","prompt":` + prompt + `,"max_tokens":1}`
-	return &Request{Endpoint: cbr.Completions, Body: []byte(body), Model: "m", Key: key, Bytes: int64(len(body)), Engines: engines}
+	return &Request{Endpoint: cbr.Completions, Body: textOf(body), Model: "m", Key: key, Bytes: int64(len(body)), Engines: engines}
 }
 
 func TestDialects(t *testing.T) {

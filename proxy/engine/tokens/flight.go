@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/proxy/bodyfilter"
 	kinds "kvca/proxy/internal/dialect"
 	"kvca/state/cbr"
 	"kvca/state/ring"
@@ -27,12 +28,12 @@ type flight struct {
 	cacheKey  uint64
 	modelName string
 	endpoint  cbr.Endpoint
-	body      []byte   // our own copy
-	limit     int      // token ids
-	media     int      // length of a body that has media, else 0
-	engines   []Engine // those to ask, in turn
-	plan      []method // those to try, the best first
-	model     *model   // which methods work for the model
+	body      bodyfilter.Text // our own copy
+	limit     int             // token ids
+	media     int             // length of a body that has media, else 0
+	engines   []Engine        // those to ask, in turn
+	plan      []method        // those to try, the best first
+	model     *model          // which methods work for the model
 	ctx       context.Context
 	cancel    context.CancelFunc
 	bodyBytes int64
@@ -55,7 +56,8 @@ func (s *Service) joinFlight(r *Request) (*flight, *Failure) {
 		return f, failure
 	}
 	// Only runFlight reads these, so they need no lock.
-	f.body, f.engines = bytes.Clone(r.Body), chooseEngines(r.Key, r.Engines)
+	f.body = bodyfilter.Text{Data: bytes.Clone(r.Body.Data), Long: r.Body.Long}
+	f.engines = chooseEngines(r.Key, r.Engines)
 	go func() {
 		defer s.wg.Done()
 		s.runFlight(f)
@@ -101,7 +103,7 @@ func (s *Service) checkFlight(r *Request, m *model, plan []method) *Failure {
 		return newFailure(NoTokenizer, "model %s: no engine has a tokenizer to ask", r.Model)
 	case len(r.Engines) == 0 && plan[0] != methodLocal:
 		return newFailure(NoTokenizer, "model %s: no engine to ask", r.Model)
-	case s.bodyBytes+int64(len(r.Body)) > s.cfg.MaxBodyBytes:
+	case s.bodyBytes+int64(len(r.Body.Data)) > s.cfg.MaxBodyBytes:
 		return newFailure(Overloaded, "calls in flight hold %d bytes: want at most %d", s.bodyBytes, s.cfg.MaxBodyBytes)
 	}
 	return nil
@@ -111,7 +113,7 @@ func (s *Service) checkFlight(r *Request, m *model, plan []method) *Failure {
 func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 	f := &flight{
 		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
-		bodyBytes: int64(len(r.Body)), waiters: 1, done: make(chan struct{}),
+		bodyBytes: int64(len(r.Body.Data)), waiters: 1, done: make(chan struct{}),
 	}
 	f.ctx, f.cancel = context.WithTimeout(s.ctx, callTimeout)
 	return f
@@ -119,7 +121,7 @@ func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 
 // idLimit is how many token ids a request may have: most tokens have several bytes,
 // and a template adds some of its own.
-func idLimit(r *Request) int { return 2*int(max(r.Bytes, int64(len(r.Body)))) + 4096 }
+func idLimit(r *Request) int { return 2*int(max(r.Bytes, int64(len(r.Body.Data)))) + 4096 }
 
 // awaitFlight waits for a flight as long as the budget and ctx allow.
 func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Duration) *Failure {
@@ -187,7 +189,7 @@ func (s *Service) runFlight(f *flight) {
 	if f.background {
 		s.background--
 	}
-	f.entry, f.failure, f.body = e, failure, nil
+	f.entry, f.failure, f.body = e, failure, bodyfilter.Text{}
 	close(f.done)
 }
 
@@ -222,7 +224,7 @@ func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	t := inspect(f.endpoint, f.body)
 	if t.media { // an image has more tokens than its URL has bytes
 		f.limit += 1 << 20
-		f.media = len(f.body)
+		f.media = len(f.body.Data)
 	}
 	last := newFailure(NoTokenizer, "model %s: no engine has a tokenizer to ask", f.modelName)
 	stuck := false // the engines have failed; only the local method is left
@@ -353,7 +355,7 @@ func (s *Service) askLocal(ctx context.Context, f *flight) (tokenResult, error) 
 	case <-ctx.Done():
 		return tokenResult{}, ctx.Err()
 	}
-	ids, err := local.Tokens(f.endpoint, f.body)
+	ids, err := local.Tokens(f.endpoint, f.body.Data)
 	if err == nil && len(ids) > f.limit {
 		err = fmt.Errorf("%d token ids: want at most %d for this prompt", len(ids), f.limit)
 	}

@@ -195,7 +195,7 @@ const hi = `{"model":"m","messages":[{"role":"user","content":"hi"}]}`
 var hiIDs = ids([]byte(`[{"role":"user","content":"hi"}]`))
 
 func chat(key uint64, engines ...Engine) *Request {
-	return &Request{Endpoint: cbr.Chat, Body: []byte(hi), Model: "m", Key: key, Bytes: int64(len(hi)), Engines: engines}
+	return &Request{Endpoint: cbr.Chat, Body: textOf(hi), Model: "m", Key: key, Bytes: int64(len(hi)), Engines: engines}
 }
 
 // want asks for tokens and checks where they come from.

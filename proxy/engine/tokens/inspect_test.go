@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"testing"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
+
+func textOf[T string | ~[]byte](body T) bodyfilter.Text { return bodyfilter.Text{Data: []byte(body)} }
 
 // longChat is a chat of some 400 KB, full of quotes.
 func longChat() []byte {
@@ -29,7 +32,7 @@ func BenchmarkInspect(b *testing.B) {
 	b.SetBytes(int64(len(body)))
 	b.ReportAllocs()
 	for b.Loop() {
-		if t := inspect(cbr.Chat, body); t.media {
+		if t := inspect(cbr.Chat, textOf(body)); t.media {
 			b.Fatal("there are no media")
 		}
 	}
@@ -45,9 +48,12 @@ func TestTraits(t *testing.T) {
 		`{"messages":[{"content":{"type":"image"},"image":1}],"tools":[{"content":[{"image":1}]}]}`: {tools: true},
 		`{"messages":[1,null,[]],"kv_transfer_params":{"prompt_token_ids":[1]}}`:                    {member: "kv_transfer_params"},
 		`{"kv_transfer_params":{"do_remote_decode":true},"messages":"x"}`:                           {},
+		`{"messages":[{"content":[{}]},{"output":[{}],"tool_calls":[]}],"tools":[ ]}`:               {},
+		`{"m\u0065ssages":[{"tool\u005fcalls":[{}]}]}`:                                              {tools: true},
+		`{"messages":[{"content":[{"content":["a",{"\u0069mage":{}}]}]}]}`:                          {media: true},
 		`[`: {}, ``: {}, `{"messages":[{"content":[`: {},
 	} {
-		if got := inspect(cbr.Chat, []byte(body)); got != want {
+		if got := inspect(cbr.Chat, textOf(body)); got != want {
 			t.Errorf("%s: got %+v, want %+v", body, got, want)
 		}
 	}
@@ -55,7 +61,7 @@ func TestTraits(t *testing.T) {
 
 func TestTextsOfACompletionAreCounted(t *testing.T) {
 	for body, want := range map[string]int{`{"prompt":["a","b"]}`: 2, `{"prompt":[1,2]}`: 0, `{"prompt":["a","b"],"prompt":["c"]}`: 1} {
-		if got := inspect(cbr.Completions, []byte(body)).texts; got != want {
+		if got := inspect(cbr.Completions, textOf(body)).texts; got != want {
 			t.Errorf("%s: %d texts, want %d", body, got, want)
 		}
 	}

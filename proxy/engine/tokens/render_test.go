@@ -28,7 +28,7 @@ func TestMediaAreRenderedWithoutTensors(t *testing.T) {
 	} {
 		e := &fakeEngine{id: "e", handler: always(200, answer)}
 		r := chat(1, e)
-		r.Endpoint, r.Body = endpoint, []byte(body+"\n")
+		r.Endpoint, r.Body = endpoint, textOf(body+"\n")
 		want(t, newService(t, Config{}), r, FromRender, []uint32{1, 2})
 		if got := e.last(); got.target != endpoint.String()+"/render" || got.body != body[:len(body)-1]+`,"mm_payload":"none"}` {
 			t.Errorf("asked %v", got)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
 
@@ -57,7 +58,7 @@ func (s *Service) runTrial(ctx context.Context, w method, name string, engines [
 	t := &trial{ids: make([][]uint32, len(probes))}
 	for i := range probes {
 		p := &probes[i]
-		f := &flight{modelName: name, endpoint: p.endpoint, body: p.body(name), limit: 1 << 16, engines: engines[:min(len(engines), maxEnginesAsked)]}
+		f := &flight{modelName: name, endpoint: p.endpoint, body: bodyfilter.Text{Data: p.body(name)}, limit: 1 << 16, engines: engines[:min(len(engines), maxEnginesAsked)]}
 		if w == methodLocal && inspect(f.endpoint, f.body).needsEngine(f.engines) {
 			t.leftToEngine = append(t.leftToEngine, i)
 			continue

@@ -230,7 +230,7 @@ func TestLocalServesTheChatsThatSGLangRendersAlike(t *testing.T) {
 		`[{"role":"user","content":[{"type":"text","text":"a"},{"type":"text","text":"b"}]}]`: FromTokenize,
 	} {
 		r := chat(0, e)
-		r.Body = []byte(`{"model":"m","messages":` + rest + `}`)
+		r.Body = textOf(`{"model":"m","messages":` + rest + `}`)
 		if a, f := s.Tokens(t.Context(), r); f != nil || a.Source != source {
 			t.Errorf("%s: tokens from %q and %v, want %s", rest, a.Source, f, source)
 		}

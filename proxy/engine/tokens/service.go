@@ -13,6 +13,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/panics"
 	"kvca/state/cbr"
 	"kvca/state/kvindex"
@@ -234,7 +235,7 @@ type Request struct {
 	Endpoint cbr.Endpoint
 	// Body is the request as the engine gets it, byte for byte. It is read during
 	// the call only.
-	Body              []byte
+	Body              bodyfilter.Text
 	Model, LoRA, Salt string
 	// Key is the hash of the whole prompt: requests with the same key have the same tokens. 0
 	// disables caching.
@@ -403,15 +404,14 @@ func (s *methodState) report(w method, now time.Time, local bool) MethodReport {
 // idsInRequest returns the tokens of a completions request whose prompt is token ids already: no
 // engine has to be asked. Of several prompts the first counts. It is nil for every other prompt,
 // and where the engine will not take them as they are.
-func idsInRequest(body []byte) (ids []uint32, several bool) {
+func idsInRequest(body bodyfilter.Text) (ids []uint32, several bool) {
 	var prompt []byte
 	changed := false
-	err := eachMember(body, func(name string, value []byte) error {
+	err := body.EachMember(func(name string, value []byte) {
 		if name == "prompt" {
 			prompt = value // of several, the last counts
 		}
 		changed = changed || rendererOnlyFields[name] && !isNull(value)
-		return nil
 	})
 	if err != nil || changed || kindOf(prompt) != '[' {
 		return nil, false

@@ -15,8 +15,8 @@ func TestSimulatedEngineTellsTheTokensItComputes(t *testing.T) {
 	e := &fakeEngine{id: "sim", handler: sim}
 	s := newService(t, Config{})
 	r := chat(1, e)
-	r.Body = []byte(`{"tools":[{"type":"function","function":{"name":"f","parameters":{"z":1,"a":2}}}],"model":"m","messages":[{"role":"system","content":"s"},{"role":"user","content":"Grüße"}],"seed":1}`)
-	sim.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/v1/chat/completions", bytes.NewReader(r.Body)))
+	r.Body = textOf(`{"tools":[{"type":"function","function":{"name":"f","parameters":{"z":1,"a":2}}}],"model":"m","messages":[{"role":"system","content":"s"},{"role":"user","content":"Grüße"}],"seed":1}`)
+	sim.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/v1/chat/completions", bytes.NewReader(r.Body.Data)))
 	var computed int
 	sim.Inspect(func(e *engine.Engine) { computed = int(e.Stats().PromptTokens) })
 	a, f := s.Tokens(t.Context(), r)

@@ -79,10 +79,10 @@ func TestTokenIDsNeedNobody(t *testing.T) {
 		`{"model":"m","prompt":[[7,8],[9]]}`:             {7, 8},
 		`{"prompt":"x","prompt":[5],"max_tokens":[[1]]}`: {5},
 	} {
-		want(t, s, &Request{Endpoint: cbr.Completions, Model: "m", Body: []byte(body)}, FromBody, tokens)
+		want(t, s, &Request{Endpoint: cbr.Completions, Model: "m", Body: textOf(body)}, FromBody, tokens)
 	}
 	for _, body := range []string{`{"prompt":[1,-2]}`, `{"prompt":[]}`, `{"prompt":[1.5]}`, `{"prompt":[4294967296]}`, `{"prompt":["a"]}`, `{"prompt":[1`, `{"prompt":[1],"truncate_prompt_tokens":5}`, `[1]`, ``} {
-		wantFailure(t, s, &Request{Endpoint: cbr.Completions, Model: "m", Body: []byte(body)}, NoTokenizer)
+		wantFailure(t, s, &Request{Endpoint: cbr.Completions, Model: "m", Body: textOf(body)}, NoTokenizer)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestReasons(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t, Config{})
-			r := &Request{Endpoint: c.endpoint, Body: []byte(c.body), Model: "m", Key: 1}
+			r := &Request{Endpoint: c.endpoint, Body: textOf(c.body), Model: "m", Key: 1}
 			if c.handler != nil {
 				r.Engines = []Engine{&fakeEngine{id: "a", handler: c.handler}}
 			}
@@ -129,7 +129,7 @@ func TestMediaComeWithTheirPlaces(t *testing.T) {
 		"mm_hashes":{"audio":["c"],"image":["b","a"]}},"token_ids":[1,2,3],"cache_salt":"s"}`)}
 	s := newService(t, Config{})
 	r := chat(1, e)
-	r.Body = []byte(`{"messages":[{"content":[{"type":"image_url"}]}]}`)
+	r.Body = textOf(`{"messages":[{"content":[{"type":"image_url"}]}]}`)
 	p := want(t, s, r, FromRender, []uint32{1, 2, 3}).Prompt
 	if len(p.Media) != 3 || p.Media[0].ID != "a" || p.Media[0].Offset != 1 || p.Media[0].Length != 2 || p.Media[1].ID != "c" || p.Media[2].ID != "b" {
 		t.Errorf("media are %+v", p.Media)
@@ -143,7 +143,7 @@ func TestImageInAToolIsNoMedia(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: tokenizerOnly()}
 	s := newService(t, Config{})
 	r := chat(1, e)
-	r.Body = []byte(`{"messages":[{"role":"user","content":"\"image_url\""},{"content":[{"type":"text","text":"image"}],"image_url":1}],"tools":[{"image_url":{"type":"image"}}]}`)
+	r.Body = textOf(`{"messages":[{"role":"user","content":"\"image_url\""},{"content":[{"type":"text","text":"image"}],"image_url":1}],"tools":[{"image_url":{"type":"image"}}]}`)
 	if a, f := s.Tokens(t.Context(), r); f != nil || a.Source != FromTokenize {
 		t.Errorf("got %v, %v", a.Source, f)
 	}
@@ -342,8 +342,8 @@ func TestCallerMayUseItsBodyAgain(t *testing.T) {
 		s := newTimed(t, Config{})
 		r := chat(1, e)
 		wantFailure(t, s, r, Deadline)
-		for i := range r.Body {
-			r.Body[i] = 'x'
+		for i := range r.Body.Data {
+			r.Body.Data[i] = 'x'
 		}
 		time.Sleep(time.Second)
 		want(t, s, chat(1, e), FromCache, hiIDs)

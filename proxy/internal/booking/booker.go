@@ -174,7 +174,7 @@ func (b *Booker) lookupKVIndex() {
 		return // a lookup may send the body to an engine's tokenizer
 	}
 	b.reservation.Query = c.Env.KVIndex.Lookup(c.Client.Request.Context(), kvlookup.Prompt{
-		Path: c.Client.Endpoint.Path, Endpoint: c.Client.Endpoint.CBR, Body: c.Body.Data, Parsed: &p.Parsed, Hasher: p.Hasher,
+		Path: c.Client.Endpoint.Path, Endpoint: c.Client.Endpoint.CBR, Body: c.Body.Text, Parsed: &p.Parsed, Hasher: p.Hasher,
 		Backends: b.candidates.Backends, DryRun: c.DryRun,
 	}, &b.candidates.Request)
 }

@@ -1,6 +1,11 @@
 package jsonwalk
 
-import "bytes"
+import (
+	"bytes"
+	"slices"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
 
 // StringEnd returns where the closing quote stands in a text that begins inside a string, or -1. That is the first quote behind an
 // even number of backslashes.
@@ -23,6 +28,18 @@ func endsInEscape(b []byte) bool {
 		first--
 	}
 	return (len(b)-first)%2 == 1
+}
+
+// Unescape returns what a string's content stands for: the content itself if it has no escape, or a faulty one.
+func Unescape(content []byte) []byte {
+	if bytes.IndexByte(content, '\\') < 0 {
+		return content
+	}
+	text, err := jsontext.AppendUnquote(nil, slices.Concat([]byte{'"'}, content, []byte{'"'}))
+	if err != nil {
+		return content
+	}
+	return text
 }
 
 // TextSize estimates the bytes that a string's content stands for. An escape counts as one, and \u with its digits as three.

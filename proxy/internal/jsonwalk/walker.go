@@ -23,13 +23,14 @@ type Shape struct {
 	Measured bool
 }
 
-// Member is an object's member. A name that is written with escapes does not match.
+// Member is an object's member, by its decoded name.
 type Member struct {
 	Name  string
 	Shape *Shape
 }
 
-func (s *Shape) member(name []byte) *Shape {
+func (s *Shape) member(written []byte) *Shape {
+	name := Unescape(written)
 	for i := range s.Members {
 		if m := &s.Members[i]; m.Name == string(name) {
 			return m.Shape
