@@ -91,7 +91,7 @@ class StubHandler(BaseHTTPRequestHandler):
         if b'"stream": true' not in body:
             checksum = hashlib.sha256(body).hexdigest()
             seen = {"engine": self.server.url, "path": self.path, "sha256": checksum}
-            self.answer(seen)
+            self.answer({**seen, "choices": [], "content": [], "output": []})
             return
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
