@@ -122,6 +122,9 @@ func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 	for _, name := range []string{"do_remote_prefill", "remote_request_id", "remote_engine_id", "remote_host", "remote_port", "remote_block_ids"} {
 		wrong = append(wrong, strings.Replace(answer, name, "other", 1))
 	}
+	for _, blocks := range []string{`[ ]`, `null`, `"4"`, `[4],"remote_block_ids":[]`} {
+		wrong = append(wrong, strings.Replace(answer, "[[4]]", blocks, 1))
+	}
 	for _, text := range wrong {
 		if _, err := (NIXL{}).Params(chatPath, []byte(text)); err == nil {
 			t.Errorf("accepted %s", text)

@@ -1,6 +1,7 @@
 package kvtransfer
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -104,20 +105,20 @@ func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector, or set kv_transfer: mooncake if it has MooncakeConnector")
 	}
 	var p struct {
-		Prefill bool              `json:"do_remote_prefill"`
-		Decode  bool              `json:"do_remote_decode"`
-		Request string            `json:"remote_request_id"`
-		Engine  string            `json:"remote_engine_id"`
-		Host    string            `json:"remote_host"`
-		Port    uint16            `json:"remote_port"`
-		Blocks  []json.RawMessage `json:"remote_block_ids"`
-		Mode    string            `json:"transfer_mode"`
-		Expiry  *float64          `json:"remote_blocks_expiry_time"`
+		Prefill bool     `json:"do_remote_prefill"`
+		Decode  bool     `json:"do_remote_decode"`
+		Request string   `json:"remote_request_id"`
+		Engine  string   `json:"remote_engine_id"`
+		Host    string   `json:"remote_host"`
+		Port    uint16   `json:"remote_port"`
+		Mode    string   `json:"transfer_mode"`
+		Expiry  *float64 `json:"remote_blocks_expiry_time"`
 	}
-	if err := json.Unmarshal(found[0], &p); err != nil {
+	rest, hasBlocks := cutBlocks(found[0])
+	if err := json.Unmarshal(rest, &p); err != nil {
 		return Params{}, fmt.Errorf("read kv_transfer_params: %w", err)
 	}
-	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || len(p.Blocks) == 0 && p.Mode != "push" {
+	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || !hasBlocks && p.Mode != "push" {
 		return Params{}, errors.New("kv_transfer_params are incomplete: want do_remote_prefill, and the remote request, engine, host, port and blocks")
 	}
 	if p.Mode != "push" {
@@ -126,6 +127,22 @@ func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "transfer_id", Value: n.ID}}} // the answer does not repeat it
 	text, _, err := rules.Apply(found[0])
 	return Params{Host: p.Host, Push: true, text: string(text)}, err
+}
+
+const blocksField = "remote_block_ids"
+
+var withoutBlocks = &bodyfilter.Rules{Strip: []string{blocksField}}
+
+// cutBlocks returns transfer parameters without their list of blocks, and whether that has any. A long prompt has thousands, which
+// need no decoding. The caller has found params to be one object.
+func cutBlocks(params []byte) (rest []byte, hasBlocks bool) {
+	lists, _ := bodyfilter.Find(params, blocksField)
+	if len(lists) > 0 {
+		last := lists[len(lists)-1]
+		hasBlocks = last[0] == '[' && len(bytes.TrimSpace(last[1:])) > len("]")
+	}
+	rest, _, _ = withoutBlocks.Apply(params) // nil is no JSON either
+	return rest, hasBlocks
 }
 
 // HasRoutedExperts reports whether the answer to a prefill leg has the experts of its prompt, as under --enable-return-routed-experts.
