@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/go-json-experiment/json/jsontext"
 
@@ -333,14 +334,6 @@ func valueOfDigits(word uint64) uint32 {
 	return uint32(10000*fours + fours>>32)
 }
 
-// compact returns the ids with little spare capacity, since they will be cached.
-func (s *idScanner) compact() []uint32 {
-	if cap(s.ids)-len(s.ids) > len(s.ids)/8 {
-		return append(make([]uint32, 0, len(s.ids)), s.ids...)
-	}
-	return s.ids
-}
-
 // parseIDs parses a complete array of at most limit ids.
 func parseIDs(raw []byte, limit int) ([]uint32, error) {
 	s := idScanner{limit: limit, ids: make([]uint32, 0, min(bytes.Count(raw, []byte(","))+1, limit))}
@@ -348,13 +341,20 @@ func parseIDs(raw []byte, limit int) ([]uint32, error) {
 	if err == nil && (!done || slices.ContainsFunc(rest, func(c byte) bool { return !isSpace(c) })) {
 		err = errIDs
 	}
-	return s.compact(), err
+	return s.ids, err
 }
 
-// scanIDs reads an array as it arrives, and nothing behind it. Room is made at once
-// for as many ids as a prompt of that limit has on average.
+// idBuffers take the ids of an answer while their number is unknown.
+var idBuffers = sync.Pool{New: func() any { return new([]uint32) }}
+
+// maxPooledIDs keeps one huge prompt from pinning its buffer.
+const maxPooledIDs = 1 << 20
+
+// scanIDs reads an array as it arrives, and nothing behind it. The result has little spare capacity, since it will be cached.
 func scanIDs(r *bufio.Reader, limit int) ([]uint32, error) {
-	s := idScanner{limit: limit, ids: make([]uint32, 0, min(limit/(2*bytesPerToken), 1<<20))}
+	buffer := idBuffers.Get().(*[]uint32)
+	defer idBuffers.Put(buffer)
+	s := idScanner{limit: limit, ids: (*buffer)[:0]}
 	for {
 		if _, err := r.Peek(1); err != nil {
 			if errors.Is(err, io.EOF) {
@@ -366,7 +366,10 @@ func scanIDs(r *bufio.Reader, limit int) ([]uint32, error) {
 		rest, done, err := s.feed(b)
 		_, _ = r.Discard(len(b) - len(rest)) // they are buffered
 		if err != nil || done {
-			return s.compact(), err
+			if cap(s.ids) <= maxPooledIDs {
+				*buffer = s.ids
+			}
+			return append([]uint32{}, s.ids...), err
 		}
 	}
 }
