@@ -18,7 +18,7 @@ var (
 	// hostOptions belong to one host: its addresses and names, its limits, its logs, and what only it reaches. They are neither learned nor
 	// compared.
 	hostOptions = []string{
-		"listen", "admin", "admin-", "trusted-listen", "picker", "picker-open", "picker-tls-", "tls-", "node-name", "zone",
+		"listen", "listen-when-ready", "admin", "admin-", "trusted-listen", "picker", "picker-open", "picker-tls-", "tls-", "node-name", "zone",
 		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file",
 		"body-budget", "max-client-connections", "client-idle", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
 		"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",

@@ -38,6 +38,8 @@ type Access struct {
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
 	Queue          tenant.QueueConfig
+	// ListenWhenReady is no default, since a probe of /healthz at the clients' port would end a node that only waits for its peers.
+	ListenWhenReady bool
 }
 
 // TLSFiles names a listener's certificate, key and client CA files.
@@ -78,6 +80,8 @@ func (s *Settings) tenantOptions() []*Option {
 
 func (s *Settings) connectionOptions() []*Option {
 	return []*Option{
+		newOption("listen-when-ready", "refuse clients' connections while the node is not ready, for a load balancer that can't check /readyz, such as nginx; probes must then ask --admin").
+			toggle(&s.Access.ListenWhenReady),
 		newOption("trusted-proxy", "network whose X-Forwarded-* headers are trusted").
 			list("CIDR", appendTo(&s.Proxy.TrustedProxies, readPrefix)).reloadable(),
 		newOption("proxy-protocol", "network of load balancers that send the client's address by the PROXY protocol").

@@ -86,7 +86,7 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 		return nil, err
 	}
 	l := &listener{flag: flag, tls: certificates}
-	raw, err := n.listen(address)
+	raw, err := n.openPort(flag, address)
 	if err != nil {
 		return nil, listenError(flag, err)
 	}
@@ -107,6 +107,26 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 	}
 	l.Listener = listen.NewListener(raw, cfg)
 	return l, nil
+}
+
+// openPort opens a listener's port, or leaves that to listenWhileReady.
+func (n *Node) openPort(flag, address string) (net.Listener, error) {
+	if flag != "admin" && n.settings.Access.ListenWhenReady {
+		return newSwitchedPort(address, n.listen)
+	}
+	return n.listen(address)
+}
+
+// switchPorts opens or shuts the ports of --listen-when-ready.
+func (f *listenerSet) switchPorts(isOpen bool) error {
+	for _, l := range f.all {
+		if port, isSwitched := l.port.(*switchedPort); isSwitched {
+			if err := port.set(isOpen); err != nil {
+				return listenError(l.flag, err)
+			}
+		}
+	}
+	return nil
 }
 
 // certificateFlags has the listeners whose certificate is not that of --tls-cert.

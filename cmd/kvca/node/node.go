@@ -33,7 +33,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// Node is one gateway. New opens its ports, so they are known, or found in use, before Run.
+// Node is one gateway. New opens its ports, so they are known, or found in use, before Run. Those of --listen-when-ready open later.
 type Node struct {
 	settings *config.Settings
 	log      *slog.Logger
@@ -73,7 +73,7 @@ type Node struct {
 	applying sync.Mutex    // makes one step of reading the settings and reconfiguring the proxy
 	isClosed bool          // applying guards it
 	boot     uint64        // identifies this run of the process
-	failed   chan error    // results of the listeners and the cluster
+	failed   chan error    // results of the listeners, listenWhileReady and the cluster
 	started  chan struct{} // closed when the configured and the first discovered backends are known
 	heard    chan struct{} // closed when the node has heard its peers, or has waited for them
 	draining atomic.Bool
@@ -88,7 +88,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	own := *s
 	n := &Node{
 		settings: &own, log: log, network: network, boot: bootOn(network), created: time.Now(),
-		failed: make(chan error, maxListeners+1), started: make(chan struct{}), heard: make(chan struct{}),
+		failed: make(chan error, maxListeners+2), started: make(chan struct{}), heard: make(chan struct{}),
 		files: followedFiles{log: log}, tenants: keysFile{isSet: make(chan struct{})}, kv: kvIndex{settings: &own, log: log},
 	}
 	n.reloader.node = n

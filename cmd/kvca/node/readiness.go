@@ -183,3 +183,24 @@ func (f localFleet) firstMissing(models []string) string {
 
 // guardedAdvice follows the text of guardedModel.
 const guardedAdvice = "list that backend on this node with its files, and set --learn-backends and --learn-settings"
+
+// listenWhileReady keeps the ports for clients open while the node is ready, until ctx ends or the node drains. A drain closes them itself,
+// after --drain-delay.
+func (n *Node) listenWhileReady(ctx context.Context) {
+	admin := n.adminConfig()
+	admin.Draining = nil
+	isOpen := false
+	for !n.draining.Load() {
+		if isReady := admin.Ready(); isReady != isOpen {
+			if err := n.listeners.switchPorts(isReady); err != nil {
+				n.failed <- err
+				return
+			}
+			n.log.Info("--listen-when-ready has switched the ports for clients", "open", isReady)
+			isOpen = isReady
+		}
+		if !timing.Sleep(ctx, readinessPoll) {
+			return
+		}
+	}
+}

@@ -12,7 +12,6 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/proxy/socket"
 	"kvca/proxy/timing"
 	"kvca/state"
 )
@@ -72,6 +71,9 @@ func (n *Node) Run(ctx context.Context) error {
 		n.awaitDiscovery(ctx)
 	}
 	n.openClients(ctx)
+	if n.settings.Access.ListenWhenReady {
+		work.Go(func() { n.listenWhileReady(background) })
+	}
 	if n.picker != nil {
 		work.Go(n.servePicker)
 	}
@@ -258,12 +260,8 @@ const (
 	leaveGrace   = 2 * time.Second
 )
 
-const (
-	// handshakeGrace is for the handshakes that are under way as a port closes, and for accepting them.
-	handshakeGrace = 50 * time.Millisecond
-	// firstRequestGrace is for the first request of an accepted connection. Some are opened ahead of need.
-	firstRequestGrace = 3 * time.Second
-)
+// firstRequestGrace is for the first request of an accepted connection. Some are opened ahead of need.
+const firstRequestGrace = 3 * time.Second
 
 // drain fails readiness, waits for load balancers to notice, lets requests finish or cuts them off,
 // and leaves the cluster. The admin API stays up until the end.
@@ -319,9 +317,7 @@ func (n *Node) drainClients(limit time.Duration) {
 // stopAccepting closes the port, and waits up to limit until each accepted connection has brought a request.
 // Server.Shutdown drops a request that it reads, and a balancer without health checks sends them to the last.
 func (l *listener) stopAccepting(limit time.Duration) {
-	if socket.IgnoreNewHandshakes(l.port) {
-		time.Sleep(handshakeGrace)
-	}
+	finishHandshakes(l.port)
 	l.Listener.Close()
 	<-l.served
 	pollUntil(context.Background(), limit, func() bool { return l.Unused() == 0 })

@@ -21,6 +21,7 @@ var fleetFeatures = []feature{
 		s.set(d, "mixed-block-sizes", true, false)
 		s.set(d, "learn-backends", true, false)
 		s.set(d, "learn-settings", true, false)
+		s.set(d, "listen-when-ready", true, false)
 	}},
 	{"network-delay", 1, func(s *scenario, d dice) { s.networkDelay = d.duration(50*time.Microsecond, 2*time.Millisecond) }},
 	{"second-model", 1, func(s *scenario, d dice) { s.addSpareModel(d) }},
