@@ -373,6 +373,23 @@ func TestASlowUploadIsRefused(t *testing.T) {
 	}
 }
 
+// nginx reads no answer after a reset, and gives its own client 502.
+func TestRefusalBeforeTheBodyResetsNoConnection(t *testing.T) {
+	g := newRig(t, 1)
+	for _, connection := range []string{"close", "keep-alive"} {
+		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		body := strings.Repeat("x", 30000)
+		fmt.Fprintf(conn, "POST /nowhere HTTP/1.1\r\nHost: x\r\nConnection: %s\r\nContent-Length: %d\r\n\r\n%s", connection, len(body), body)
+		if answer, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(answer), "HTTP/1.1 404") {
+			t.Errorf("Connection: %s: got %.40q and the error %v", connection, answer, err)
+		}
+	}
+}
+
 func TestAClientThatTakesNothingIsCut(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })

@@ -31,6 +31,7 @@ type Responder struct {
 	keepalive *keepalive // nil unless a stream was asked for
 	started   bool       // the status has been sent
 	aborted   bool       // the connection must be cut, not ended
+	abandoned bool       // the request's body is left unread
 }
 
 // Open begins the response to a call. It returns what bounds the reads of the request's body.
@@ -54,6 +55,9 @@ func (c *Responder) Close() {
 	c.limitLastWrite(c.call.Record.Began)
 	if c.aborted {
 		panic(http.ErrAbortHandler) // net/http logs nothing for it
+	}
+	if c.abandoned {
+		c.discardUpload()
 	}
 }
 
@@ -83,7 +87,7 @@ func (c *Responder) Fail(err error) {
 	fault.Write(c.w, c.call.Client.Style(), c.call.Client.ID)
 }
 
-// drainTime is how long net/http may read on in a body that was refused, so that
+// drainTime is how long the gateway reads on in a body that was refused, so that
 // a client which is still sending gets to see the answer.
 const drainTime = 500 * time.Millisecond
 
@@ -93,6 +97,15 @@ func (c *Responder) abandonUpload() {
 		c.call.Client.Header.Set("Connection", "close")
 	}
 	c.rc.SetReadDeadline(time.Now().Add(drainTime))
+	c.abandoned = true
+}
+
+// discardUpload reads on where net/http does not: after a request with "Connection: close", as nginx sends. Closing with unread bytes
+// resets the connection, and the client then loses the answer.
+func (c *Responder) discardUpload() {
+	if r := c.call.Client.Request; r.Close && c.rc.Flush() == nil {
+		_, _ = io.Copy(io.Discard, r.Body) // it ends at drainTime, or when the client has seen the answer and left
+	}
 }
 
 // limitLastWrite gives net/http its own time for the end of the response, which it writes after the handler. The
