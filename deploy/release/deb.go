@@ -31,7 +31,7 @@ Priority: optional
 Architecture: %s
 Maintainer: KVCA maintainers <kvca@packages.invalid>
 Depends: adduser
-Recommends: ca-certificates
+Recommends: ca-certificates, logrotate
 Description: LLM gateway that routes by KV cache
  In front of a fleet of inference servers (vLLM, SGLang, TGI, llama.cpp) it
  sends each request to the server that most likely still holds the KV cache of
@@ -66,7 +66,7 @@ func (r *release) pack(p platform) error {
 	} {
 		add(name, filepath.Join(stage, from), 0o644)
 	}
-	d.files = append(d.files, exampleSettings(filepath.Join(r.root, "deploy/kvca.yaml")))
+	d.files = append(d.files, exampleSettings(filepath.Join(r.root, "deploy/kvca.yaml")), rotationRule(r.root))
 	documents, err := r.stageDocuments(stage)
 	if err != nil {
 		return err
@@ -79,6 +79,11 @@ func (r *release) pack(p platform) error {
 // of it would make dpkg ask everybody who has edited theirs, and fail without a terminal.
 func exampleSettings(from string) packedFile {
 	return packedFile{name: "usr/share/kvca/kvca.yaml", from: from, mode: 0o644}
+}
+
+// rotationRule is the file that postinst copies to /etc/logrotate.d, unless the administrator has a rule for the access log.
+func rotationRule(root string) packedFile {
+	return packedFile{name: "usr/share/kvca/kvca.logrotate", from: filepath.Join(root, "deploy/kvca.logrotate"), mode: 0o644}
 }
 
 // readScripts returns the scripts that dpkg runs, by their names.

@@ -49,7 +49,7 @@ func (r debRoot) install(version, settings string, asConffile bool) {
 	}
 	var err error
 	if !asConffile {
-		d.files[0] = exampleSettings(d.files[0].from)
+		d.files = []packedFile{exampleSettings(d.files[0].from), rotationRule("../..")}
 		if d.scripts, err = readScripts("../.."); err != nil {
 			r.Fatal(err)
 		}
@@ -79,5 +79,33 @@ func TestUnattendedUpgradeKeepsEditedSettings(t *testing.T) {
 		want("edited: true\n")
 		r.dpkg("--purge", "kvca")
 		want("")
+	}
+}
+
+func TestPackageRotatesTheAccessLogUnlessTheAdministratorDoes(t *testing.T) {
+	packaged, err := os.ReadFile("../kvca.logrotate")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const own = "/var/log/kvca/*.log {\n}\n"
+	for _, c := range []struct{ file, text, want string }{
+		{"logrotate.d/nginx", "/var/log/nginx/*.log {\n}\n", string(packaged)},
+		{"logrotate.d/kvca", own, own},
+		{"logrotate.d/kvca", "", ""},
+		{"logrotate.d/gateways", own, ""},
+		{"logrotate.conf", own, ""},
+	} {
+		r := newDebRoot(t)
+		r.install("1.0", "", true)
+		write(t, filepath.Join(r.dir, "etc", c.file), c.text)
+		r.install("2.0", "", false)
+		rule := filepath.Join(r.dir, "etc/logrotate.d/kvca")
+		if got, _ := os.ReadFile(rule); string(got) != c.want {
+			t.Errorf("beside %s with %q, the rule is %q, want %q", c.file, c.text, got, c.want)
+		}
+		r.dpkg("--purge", "kvca")
+		if _, err := os.Stat(rule); err == nil {
+			t.Errorf("beside %s, a purge leaves the rule", c.file)
+		}
 	}
 }
