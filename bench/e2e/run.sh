@@ -25,6 +25,7 @@
 #   part S  two tenants with nothing but keys, on the newest vLLM and on SGLang: neither finds the other's prompts cached, on any API
 #   part T  SDKs, LangChain and LiteLLM, directly and behind nginx, at a node whose agents take turns (needs micromamba)
 #   part U  good answers of llama.cpp, Ollama, the newest vLLM and SGLang pass as whole: each API, under aliases and renamed (needs micromamba)
+#   part V  docs/production.md word for word: two nodes behind nginx on hosts of their own, then wrong settings under load (needs root)
 #
 # Parts B to D, F, I, J, L, O to S and U are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
@@ -39,7 +40,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghijklmnopqrstu}
+parts=${E2E_PARTS:-abcdefghijklmnopqrstuv}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 newest_vllm_version=0.36.0
@@ -409,6 +410,20 @@ part_t() {
   fi
 }
 
+# The shell is the first process of its namespace: it reaps the services that have ended, and its own end removes the others.
+part_v() {
+  local isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+  if ((EUID != 0)) || ! "${isolated[@]}" ip link add lan type bridge 2>/dev/null; then
+    reason[v]="it needs root, and namespaces with a bridge"
+  elif ! hash logrotate openssl curl setpriv 2>/dev/null; then
+    reason[v]="it needs logrotate, openssl, curl and setpriv"
+  elif ! timeout 600 bash bench/versus/install.sh "$tools" nginx >"$work/nginx.install.log" 2>&1; then
+    reason[v]="nginx could not be installed: see nginx.install.log"
+  else
+    checks 1200 "${isolated[@]}" bash -c '"$@"; exit' bash python3 -B "$here/production.py" "$kvca" "$tools/nginx/bin/nginx" "$work/part-v.md"
+  fi
+}
+
 install_newest_vllm() {
   timeout 900 "$here/.venv/bin/uv" pip install --python "$here/.vllm-newest/bin/python" "vllm==$newest_vllm_version"
 }
@@ -474,7 +489,7 @@ fi
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j k l m n o p q r s t u; do
+for part in a b c d e f g h i j k l m n o p q r s t u v; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -598,6 +613,11 @@ if wanted u; then
   [[ -n ${reason[u]} ]] || limit=2400 on_testbed u good_answers.py llama small-models ollama model sglang
 fi
 
+if wanted v; then
+  say "part V: the page for production"
+  part_v
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -622,6 +642,7 @@ declare -A title=(
   [s]="two tenants behind two nodes, on vLLM $newest_vllm_version with scripted answers and on SGLang 1.0.1"
   [t]="SDKs, langchain-openai $langchain_version and LiteLLM $litellm_version at a node whose agents take turns"
   [u]="good answers of llama.cpp b9222, Ollama, vLLM $newest_vllm_version with scripted answers and SGLang 1.0.1, under each of a model's names"
+  [v]="docs/production.md: two nodes behind nginx, with TLS and keys, before scripted engines"
 )
 
 report() {
@@ -635,7 +656,7 @@ report() {
   [[ $parts == *[mt]* ]] && echo "SDKs for Node: ${sdks[*]}"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h i j k l m n o p q r s t u; do
+  for part in a b c d e f g h i j k l m n o p q r s t u v; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"
