@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs three nodes among what surrounds gateways elsewhere, each part in a network namespace of its own.
 
-    check.py balancers [SECONDS]   HAProxy and nginx, configured as docs/load-balancers.md says: no node is taken out, but the one that drains
-    check.py restarts [SECONDS]    nginx, configured as that page says: the nodes are restarted in turn for SECONDS, and no request fails
+    check.py balancers [SECONDS]   HAProxy as in docs/load-balancers.md, and nginx as kvca init writes it: no node is taken out, but the one that drains
+    check.py restarts [SECONDS]    that nginx: the nodes are restarted in turn for SECONDS, and no request fails
     check.py names [SECONDS]       backends, peers and sources by name: name servers are silent, then they fail, SECONDS each
     check.py nginx | envoy         that proxy before each engine: a rolling restart, requests that are too long, and one that crashes engines
 
@@ -13,6 +13,7 @@ import json
 import os
 import re
 import socket
+import subprocess
 import sys
 import tempfile
 import time
@@ -81,9 +82,18 @@ def start_cluster(p):
     until("three nodes that see each other", lambda: whole(NODES, ["gpu-1", "gpu-2"]))
 
 
+def nginx_settings(p):
+    """What kvca init writes for nginx, at port 81 and without TLS."""
+    nodes = (f"--node=10.0.0.{n}" for n in NODES)
+    init = [KVCA, "init", "--output", p.folder + "/setup", *nodes, "--nginx=10.0.0.1", "--backend=http://10.0.0.11:8000"]
+    subprocess.run(init, check=True, stdout=subprocess.DEVNULL)
+    with open(p.folder + "/setup/nginx/kvca.conf") as f:
+        return re.sub(r"(?m)^ *ssl_.*\n", "", f.read()).replace("listen 443 ssl", "listen 81")
+
+
 def start_nginx(p):
     with open(p.folder + "/nginx.conf", "w") as f:
-        f.write(f"daemon off; pid {p.folder}/nginx.pid; error_log stderr warn; events {{}} http {{ access_log off;\n{manual('nginx')}}}")
+        f.write(f"daemon off; pid {p.folder}/nginx.pid; error_log stderr warn; events {{}} http {{ access_log off;\n{nginx_settings(p)}}}")
     p.start("nginx", "nginx", "-c", p.folder + "/nginx.conf")
 
 

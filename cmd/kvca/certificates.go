@@ -35,3 +35,11 @@ func poolOf(list []*x509.Certificate) *x509.CertPool {
 	}
 	return pool
 }
+
+// encodeCertificates returns PEM, or nil for no certificates.
+func encodeCertificates(list []*x509.Certificate) (text []byte) {
+	for _, certificate := range list {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})...)
+	}
+	return text
+}

@@ -26,6 +26,7 @@ import (
 var subcommands = []func() *cli.Command{
 	serveCommand,
 	demoCommand,
+	initCommand,
 	benchCommand,
 	agentCommand,
 	chainCommand,

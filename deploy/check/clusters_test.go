@@ -47,26 +47,22 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 		shown[s.name] = s
 	}
 	hosts := func(s *setUp) string {
-		var nodes []string
-		for i, address := range []string{nodeAddress, "10.0.0.3", "10.0.0.4"} {
-			command := s.joined
-			if i == 0 {
-				command = s.commands[0]
-			}
-			own := strings.NewReplacer("gw-2", fmt.Sprintf("gw-%d", i+1), "0.0.0.0:", address+":",
-				"--join 10.0.0.2", "--join 10.0.0.3", "--join 10.0.0.3", "--join 10.0.0.4")
-			nodes = append(nodes, fmt.Sprintf("%s --admin 127.0.0.%d:8081", own.Replace(command), i+1))
+		nodes := []string{s.commands[0]}
+		for i, address := range []string{"10.0.0.3", "10.0.0.4"} {
+			own := strings.NewReplacer("gw-3", fmt.Sprintf("gw-%d", i+3), "0.0.0.0:", address+":")
+			nodes = append(nodes, fmt.Sprintf("%s --admin 127.0.0.%d:8081", own.Replace(s.joined), i+2))
 		}
 		return strings.Join(nodes, " &\n")
 	}
-	for name, command := range map[string]string{
-		"first cluster": hosts(shown["first cluster"]), "compose": strings.Join(shown["compose, for other containers"].commands, " &\n"),
+	for name, c := range map[string]struct{ command, admin string }{
+		"joined nodes": {hosts(shown["`kvca init`, where TLS ends at nginx"]), "127.0.0.2:8081"},
+		"compose":      {strings.Join(shown["compose, for other containers"].commands, " &\n"), "127.0.0.1:8081"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			defer node.start(t, 3, dir, command+"\nwait")()
-			for end := time.Now().Add(30 * time.Second); node.alive(t, "127.0.0.1:8081") != 3; time.Sleep(50 * time.Millisecond) {
+			defer node.start(t, 3, dir, c.command+"\nwait")()
+			for end := time.Now().Add(30 * time.Second); node.alive(t, c.admin) != 3; time.Sleep(50 * time.Millisecond) {
 				if time.Now().After(end) {
-					t.Fatalf("%d members are alive, want 3, of\n%s", node.alive(t, "127.0.0.1:8081"), command)
+					t.Fatalf("%d members are alive, want 3, of\n%s", node.alive(t, c.admin), c.command)
 				}
 			}
 		})

@@ -10,13 +10,14 @@ import (
 
 // Where things lie, from this folder.
 const (
-	manifests   = "../kubernetes"
-	chartDir    = "../helm/kvca"
-	flagTable   = "../../docs/flags.md"
-	metricTable = "../../docs/metrics.md"
-	clusterPage = "../../docs/first-cluster.md"
-	installPage = "../../docs/install.md"
-	recipe      = "../Containerfile"
+	manifests      = "../kubernetes"
+	chartDir       = "../helm/kvca"
+	flagTable      = "../../docs/flags.md"
+	metricTable    = "../../docs/metrics.md"
+	clusterPage    = "../../docs/first-cluster.md"
+	productionPage = "../../docs/production.md"
+	installPage    = "../../docs/install.md"
+	recipe         = "../Containerfile"
 )
 
 var components = []string{"autoscaling", "monitoring", "ingress", "httproute", "tls", "admin-token", "read-token"}

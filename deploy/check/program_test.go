@@ -171,11 +171,11 @@ func TestServiceUsesFlagsThatExist(t *testing.T) {
 	flagsExist(t, used)
 }
 
-func TestServiceDrainsAsTheChecklistSays(t *testing.T) {
-	drain := regexp.MustCompile(`(?m)^drain_delay: .*\ndrain_timeout: .*$`)
-	got, want := string(drain.Find(read(t, "../kvca.yaml"))), string(drain.Find(read(t, "../../docs/production.md")))
+func TestServiceDrainsAsLongAsAProductionSetup(t *testing.T) {
+	drain := regexp.MustCompile(`(?m)^drain_timeout: .*$`)
+	got, want := string(drain.Find(read(t, "../kvca.yaml"))), string(drain.Find(read(t, "../../cmd/kvca/internal/production/kvca.yaml.tmpl")))
 	if got == "" || got != want {
-		t.Errorf("the example has %q, and the checklist %q", got, want)
+		t.Errorf("the example has %q, and kvca init %q", got, want)
 	}
 	if !strings.Contains(string(read(t, "../kvca.service")), "\nTimeoutStopSec=infinity\n") {
 		t.Error("the unit limits the time of a stop, and would cut a longer drain")

@@ -187,6 +187,8 @@ type setUp struct {
 	adminTLS bool   // whether the admin API speaks only TLS
 	commands []string
 	env      []string
+	// listensWhenReady says that the clients' port opens a moment after the node has logged its start.
+	listensWhenReady bool
 }
 
 // What the ports say to a program at one of these addresses.
@@ -274,7 +276,7 @@ func first(say func(at string) string) string {
 func fromManual(t *testing.T, dir string) (serve []string) {
 	t.Helper()
 	command := regexp.MustCompile(`(?m)^bin/kvca serve .*--listen 0\.0\.0\.0(.*\\\n)*.*$`)
-	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, installPage))+string(read(t, clusterPage))+string(read(t, securityPage)), -1) {
+	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, installPage))+string(read(t, clusterPage)), -1) {
 		block := found[1]
 		at := command.FindStringIndex(block)
 		if at == nil {
@@ -288,10 +290,41 @@ func fromManual(t *testing.T, dir string) (serve []string) {
 		}
 		serve = append(serve, block[at[0]:at[1]])
 	}
-	if len(serve) != 4 {
-		t.Fatalf("the manual starts nodes for the network in %d examples: want 4", len(serve))
+	if len(serve) != 2 {
+		t.Fatalf("the manual starts nodes for the network in %d examples: want 2", len(serve))
 	}
 	return serve
+}
+
+// ofInit is how the node of a setup of kvca init starts, with its files in a new folder of dir.
+func ofInit(t *testing.T, name, dir, folder string, flags ...string) *setUp {
+	t.Helper()
+	setup := filepath.Join(dir, folder)
+	flags = append(flags, "--output", setup, "--node", nodeAddress, "--nginx", "10.0.0.5", "--backend", "http://127.0.0.1:1")
+	if out, err := kvca(t, append([]string{"init"}, flags...)...); err != nil {
+		t.Fatalf("kvca init: %v\n%s", err, out)
+	}
+	own := filepath.Join(setup, "gw-1")
+	file := filepath.Join(own, "kvca.yaml")
+	text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own).Replace(string(read(t, file)))
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return &setUp{name: name, clients: "http:8080", commands: []string{"bin/kvca serve --config " + file}, listensWhenReady: true}
+}
+
+// ofInitWithTLS is ofInit with the certificate that the manual makes for a trial.
+func ofInitWithTLS(t *testing.T, name, dir string) *setUp {
+	t.Helper()
+	shell := exec.CommandContext(t.Context(), "bash", "-ec", string(regexp.MustCompile(`(?m)^openssl req (.*\\\n)*.*$`).Find(read(t, productionPage))))
+	shell.Dir = dir
+	if out, err := shell.CombinedOutput(); err != nil {
+		t.Fatalf("openssl: %v\n%s", err, out)
+	}
+	s := ofInit(t, name, dir, "with-tls", "--tls-cert", filepath.Join(dir, "tls.crt"), "--tls-key", filepath.Join(dir, "tls.key"))
+	s.clients = "https:8080"
+	s.adminTLS = true
+	return s
 }
 
 // ofPod is how the pod of a set starts its node, with its files in dir.
@@ -333,6 +366,8 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 		t.Fatal(err)
 	}
 	shown := fromManual(t, work)
+	plain := ofInit(t, "`kvca init`, where TLS ends at nginx", work, "plain")
+	plain.joined = strings.NewReplacer("cluster.secret", "plain/gw-1/cluster.secret", "hash.key", "plain/gw-1/hash.key").Replace(shown[1])
 	compose := &setUp{name: "compose, for other containers", clients: "http:8080"}
 	for _, name := range []string{"kvca-1", "kvca-2", "kvca-3"} {
 		compose.commands = append(compose.commands, "bin/kvca "+strings.Join(composed(t).Services[name].Command, " "))
@@ -344,8 +379,7 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	return work, []*setUp{
 		{name: "`kvca serve`", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}},
 		{name: "Install, one node", clients: "http:8080", commands: shown[:1]},
-		{name: "first cluster", clients: "http:8080", commands: shown[1:2], joined: shown[2]},
-		{name: "cluster with TLS and keys", clients: "https:8443", adminTLS: true, commands: shown[3:]},
+		ofInitWithTLS(t, "`kvca init` with a certificate", work), plain,
 		{name: "systemd unit", clients: "http:8080", commands: []string{"bin/kvca serve --config " + settings(t, string(read(t, "../kvca.yaml")), dir)}},
 		image, compose,
 		ofPod(t, "Kubernetes, where no network policy is enforced", dir, kustomized(t)),
@@ -362,6 +396,9 @@ func TestPortsGiveOthersWhatTheSecurityPageSays(t *testing.T) {
 		var stops []func()
 		for _, command := range s.commands {
 			stops = append(stops, node.start(t, 1, dir, command, s.env...))
+		}
+		for end := time.Now().Add(30 * time.Second); s.listensWhenReady && other.clients(t, s, nodeAddress) == "closed" && time.Now().Before(end); {
+			time.Sleep(50 * time.Millisecond)
 		}
 		far += fmt.Sprintf("| %s | %s | %s | %s |\n", s.name, other.clients(t, s, nodeAddress), other.admin(t, s, nodeAddress), other.cluster(t, nodeAddress))
 		near += fmt.Sprintf("| %s | %s | %s | %s |\n", s.name,

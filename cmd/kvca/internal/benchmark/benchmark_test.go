@@ -376,7 +376,7 @@ func TestInterruptEndsTheSizingOfTheLoad(t *testing.T) {
 func TestReportSaysHowToRunKVCAAsItRan(t *testing.T) {
 	for want, r := range map[string]Report{
 		"kvca serve --config try.yaml\n": {Setup: Setup{Config: "try.yaml"}},
-		"docs/first-cluster.md":          {Nodes: 3},
+		"docs/production.md":             {Nodes: 3},
 	} {
 		if !strings.Contains(r.Text(), want) {
 			t.Errorf("the report lacks %q", want)

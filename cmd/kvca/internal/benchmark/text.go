@@ -42,7 +42,7 @@ func (r *Report) Text() string {
 func (r *Report) serveText() string {
 	text := "To run KVCA as it ran here, add your backends to:\n  " + strings.TrimSpace("kvca serve "+r.settingsText()) + "\n"
 	if r.Nodes > 1 {
-		text += fmt.Sprintf("That starts one node. To join %d into a cluster, see docs/first-cluster.md.\n", r.Nodes)
+		text += fmt.Sprintf("That starts one node. To join %d into a cluster, see docs/production.md.\n", r.Nodes)
 	}
 	return text
 }
