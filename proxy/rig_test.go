@@ -91,7 +91,7 @@ func chatAnswer(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, `{"id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"fine"},"finish_reason":"stop"}],"usage":{"prompt_tokens":100,"completion_tokens":1,"total_tokens":101,"prompt_tokens_details":{"cached_tokens":60}}}`)
 }
 
-// saying is the least that passes as an answer. It has a text, by which a test tells what the engine has got or which engine it was.
+// saying passes as an answer of any API. It has a text, by which a test tells what the engine has got or which engine it was.
 func saying(text string) string { return asAnswer(`{"said":` + strconv.Quote(text) + `}`) }
 
 // asAnswer adds what an answer of any API needs to an object that has members.

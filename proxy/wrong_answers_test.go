@@ -60,7 +60,7 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 }
 
 func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
-	for _, body := range []string{`{}`, `{"message":"Unauthorized"}`, `{"code":500,"msg":"no worker","choices":null}`} {
+	for _, body := range []string{`{}`, `{"message":"Unauthorized"}`, `{"status":"ok"}`, `{"code":500,"msg":"no worker","choices":null}`} {
 		for _, path := range []string{chatPath, "/v1/completions", "/v1/responses", "/v1/messages"} {
 			inVirtualFleet(t, body+path, func(f *virtualFleet) {
 				f.add("bad", answersJSON(body))
@@ -91,7 +91,9 @@ func TestUnusualAnswersPass(t *testing.T) {
 		"an error that is null":  {chatPath, "application/json", `{"error":null,"choices":[]}`},
 		"a failed response":      {"/v1/responses", "application/json", `{"error":{"code":"server_error"},"status":"failed","output":[]}`},
 		"a list of completions":  {"/v1/completions", "application/json", `[{"choices":[{"text":"a"}]}]`},
-		"an engine's own shape":  {"/generate", "application/json", `{"text_output":"a"}`},
+		"an engine's own shape":  {"/generate", "application/json", `{"text_output":"a","status":"ok"}`},
+		"an unknown shape":       {chatPath, "application/json", `{"generation":"a"}`},
+		"a notice and an answer": {chatPath, "application/json", `{"code":0,"message":"ok","choices":[{"text":"a"}]}`},
 		"mislabelled events":     {chatPath, "text/plain", chunk + lastOnes},
 		"mislabelled JSON lines": {"/api/chat", "application/json", `{"done":false}` + "\n" + `{"done":true}` + "\n"},
 		"embeddings as bytes":    {"/v1/embeddings", "application/octet-stream", "\x00\x01"},

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/jsonwalk"
 )
 
 // wholeBody is what a Scanner keeps of an answer that is not streamed, beside its facts.
@@ -54,12 +55,18 @@ func (f *facts) hasAnswer() bool {
 	return f.hasResult || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
 }
 
-// lacksResult reports whether a whole body has nothing of a generated answer. Engines give their own paths, such as /generate, different
-// shapes, and older versions of llama.cpp answer several prompts with a list.
+// lacksResult reports whether a whole body is an empty object, or a notice with nothing of a generated answer. An object of an unknown
+// shape passes, since its client may know it.
 func (w *Scanner) lacksResult() bool {
 	f := &w.facts
-	isAnswer := f.hasAnswer() || f.hasChoices || f.kind == messageKind || w.ResponseID != ""
-	return w.hasText && !w.Native && !isAnswer && bytes.HasPrefix(w.body.beginning, []byte("{"))
+	if !w.hasText || w.Native || f.hasAnswer() || f.hasChoices || f.kind == messageKind || w.ResponseID != "" {
+		return false
+	}
+	var isNotice bool
+	var walker jsonwalk.Walker
+	walker.Reset(noticeShape)
+	walker.Feed(w.body.beginning, func(jsonwalk.Value) { isNotice = true })
+	return isNotice || string(bytes.TrimSpace(w.body.beginning)) == "{}"
 }
 
 // endBody takes the end of an unstreamed answer.

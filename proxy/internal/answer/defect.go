@@ -16,7 +16,7 @@ const (
 	NotJSON
 	// OnlyError is a body that has an error in place of an answer. Scanner.ErrorText and Scanner.Cause say which.
 	OnlyError
-	// NoResult is an object that lacks all members of its API's answers, such as {"message": "Unauthorized"}.
+	// NoResult is an empty object, or a notice in place of an answer, such as {"message": "Unauthorized"}.
 	NoResult
 	// OtherModel was written by another model of the fleet.
 	OtherModel

@@ -154,6 +154,11 @@ var (
 	nativeShape = &shape{Members: nativeAnswer.Members, Elements: &shape{Field: batchAnswerField, Members: nativeAnswer.Members}}
 
 	errorShape = object(field("code", codeField))
+	// noticeShape has the members in which proxies and API gateways say how a request has gone.
+	noticeShape = object(
+		measured("message", detailField), measured("msg", detailField), measured("code", detailField), measured("status", detailField),
+		measured("success", detailField), measured("errors", detailField),
+	)
 )
 
 // shapeOf returns the shape of an API's answers and events.
