@@ -37,7 +37,7 @@ func (call *Call) filterBody() error {
 	case isRestricted && call.UnloadsModel():
 		return steeringRefusal("Unloading a model affects all its clients, and is not allowed here.", "keep_alive")
 	}
-	if err := call.Body.BookCopies(2 * len(call.Body.Data)); err != nil { // for the list of edits
+	if err := call.Body.BookCopies(cbr.ScratchBytes(call.Body.Data)); err != nil { // edits take less for each member than the parser
 		return err
 	}
 	defer call.Body.ReleaseCopies()
