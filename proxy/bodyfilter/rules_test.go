@@ -298,3 +298,11 @@ func TestEditsAreThoseOfAnObject(t *testing.T) {
 		check(t, []byte(b.String()))
 	})
 }
+
+func TestRulesReachObjectsBehindNumbersInAList(t *testing.T) {
+	r := &Rules{Within: []Within{{"*", &Rules{Strip: []string{"x"}}}}}
+	out, _, err := r.Apply([]byte(`{"a":[10,20,30,40,{"x":1}],"b":[[1,2],[3,null,{"x":1}]],"c":[1, 2]}`))
+	if want := `{"a":[10,20,30,40,{}],"b":[[1,2],[3,null,{}]],"c":[1, 2]}`; string(out) != want {
+		t.Errorf("got %s, %v", out, err)
+	}
+}
