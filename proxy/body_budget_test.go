@@ -34,7 +34,11 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 			other := f.open("GET /", "", "")
 			defer other.close()
 			f.must(other.call.Body.BookCopies(int(f.proxy.config().BodyBudget) - size - 1024)) // the body fits beside them, and no copy of it
-			f.want(f.ask(c.path, c.body, "Content-Type", c.kind), 503, "gateway_busy")
+			if got := f.ask(c.path, c.body, "Content-Type", c.kind); c.body == form {          // it is not parsed, and is edited in its own buffer
+				f.want(got, 200)
+			} else {
+				f.want(got, 503, "gateway_busy")
+			}
 		}, with(func(r *rigConfig) {
 			r.Aliases, r.Paths = map[string]string{"alias": "m"}, []string{"/run"}
 			if c.path == "/run" {

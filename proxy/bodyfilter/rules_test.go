@@ -305,4 +305,7 @@ func TestRulesReachObjectsBehindNumbersInAList(t *testing.T) {
 	if want := `{"a":[10,20,30,40,{}],"b":[[1,2],[3,null,{}]],"c":[1, 2]}`; string(out) != want {
 		t.Errorf("got %s, %v", out, err)
 	}
+	if out, _, err := r.Apply([]byte(`{"a":[1:{"x":1}]}`)); err == nil {
+		t.Errorf("a malformed list with an object became %s", out)
+	}
 }

@@ -102,6 +102,22 @@ func TestFallbackModelLeavesTheBodyOfTheFailedAttemptIntact(t *testing.T) {
 	}
 }
 
+func TestEditThatOutgrowsTheBufferNeedsRoomInTheBudget(t *testing.T) {
+	for budget, fits := range map[int64]bool{minBuffer: false, 3 * minBuffer: true} {
+		body := Body{budget: &bodyBudget{limit: budget}}
+		if err := body.grow(minBuffer); err != nil {
+			t.Fatal(err)
+		}
+		body.Data = (*body.buf)[:minBuffer]
+		if err := body.ReplaceModel([2]int{0, 1}, []byte("longer")); (err == nil) != fits || fits && body.Booked != int64(cap(body.Data)) {
+			t.Errorf("with a budget of %d: %d bytes are booked, %v", budget, body.Booked, err)
+		}
+		if body.Release(); body.budget.used.Load() != 0 {
+			t.Errorf("%d bytes stay booked", body.budget.used.Load())
+		}
+	}
+}
+
 func TestMain(m *testing.M) {
 	OnBufferRelease = func(b []byte) { clear(b) }
 	m.Run()
