@@ -26,7 +26,7 @@ type AdminConfig struct {
 	Gatherer prometheus.Gatherer
 	// Live is what the page shows of the last minutes; nil for no page.
 	Live *dashboard.History
-	// Awaits says whether the node still looks for its first backends; nil for no.
+	// Awaits says whether the node still looks for its first backends, or has yet to open its ports; nil for no.
 	Awaits func() bool
 	// Draining says whether the node is on its way out: it then reports not ready.
 	Draining func() bool

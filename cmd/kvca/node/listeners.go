@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -127,6 +128,14 @@ func (f *listenerSet) switchPorts(isOpen bool) error {
 		}
 	}
 	return nil
+}
+
+// hasShutPort reports whether --listen-when-ready keeps a port shut.
+func (f *listenerSet) hasShutPort() bool {
+	return slices.ContainsFunc(f.all, func(l *listener) bool {
+		port, isSwitched := l.port.(*switchedPort)
+		return isSwitched && port.current() == nil
+	})
 }
 
 // certificateFlags has the listeners whose certificate is not that of --tls-cert.

@@ -247,7 +247,7 @@ func (n *Node) openAdmin() error {
 func (n *Node) adminConfig() proxy.AdminConfig {
 	c := proxy.AdminConfig{
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
-		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
+		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.isUnopened, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce, Keys: n.serveKeys,
 	}
@@ -268,6 +268,10 @@ func (n *Node) discovering() bool {
 		return true
 	}
 }
+
+// isUnopened reports whether the node can't take clients yet. An operator stops the next node once this one is ready, so its ports
+// must be open by then.
+func (n *Node) isUnopened() bool { return n.discovering() || n.listeners.hasShutPort() }
 
 // advertisedAddress returns a listener's address, with --advertise in place of a wildcard host.
 func (n *Node) advertisedAddress(flag string) string {

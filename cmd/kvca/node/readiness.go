@@ -188,6 +188,7 @@ const guardedAdvice = "list that backend on this node with its files, and set --
 // after --drain-delay.
 func (n *Node) listenWhileReady(ctx context.Context) {
 	admin := n.adminConfig()
+	admin.Awaits = n.discovering // and not the ports themselves
 	admin.Draining = nil
 	isOpen := false
 	for !n.draining.Load() {

@@ -105,3 +105,18 @@ func TestNodeThatIsNotReadyAnswersProbesAtItsClientPortByDefault(t *testing.T) {
 		}
 	})
 }
+
+// An operator stops the next node as soon as this one is ready.
+func TestNodeIsReadyOnlyOnceItsPortIsOpen(t *testing.T) {
+	inWorld(t, 1, func(w *world) {
+		w.common["listen_when_ready"] = true
+		engines := w.engines("e1")
+		for _, name := range []string{"a", "b"} {
+			g := w.start(name, settings{"backend": engines})
+			for end := time.Now().Add(10 * time.Second); !g.isReady() && time.Now().Before(end); {
+				time.Sleep(time.Millisecond)
+			}
+			g.wantChat("", "m", http.StatusOK)
+		}
+	})
+}
