@@ -13,8 +13,17 @@ from engines import SGLANG_MODEL, await_sglang, launch_sglang, start_ollama
 from fleet import WAIT_SECONDS, Node, StubEngine, run_part, start_cluster
 from processes import HOST, Testbed
 from scripted_engines import Launcher
-from sglang_apis import CHAT, COMPLETIONS, GENERATE, MESSAGES, RESPONSES, Body
-from sglang_apis import make_body, new_text, post
+from sglang_apis import (
+    CHAT,
+    COMPLETIONS,
+    GENERATE,
+    MESSAGES,
+    RESPONSES,
+    Body,
+    make_body,
+    new_text,
+    post,
+)
 from small_team import start_llama
 
 COMMON = [CHAT, COMPLETIONS, RESPONSES, MESSAGES]
