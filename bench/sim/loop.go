@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"context"
 	"iter"
+	"math"
 	"time"
 )
 
@@ -14,6 +15,11 @@ type loop struct {
 	now      time.Duration
 	sequence uint64
 	due      agenda
+
+	// isIdle, unless it is nil, reports whether no request is under way.
+	isIdle func() bool
+	// busyAt is the time of the latest event that does not repeat. After skipIdleTime it is that of the next one.
+	busyAt time.Duration
 }
 
 // event is one thing that is to happen. It may be moved to another time as long
@@ -23,6 +29,7 @@ type event struct {
 	sequence uint64
 	place    int // in the agenda, absent where it is in none
 	do       func()
+	interval time.Duration // 0 unless it repeats
 }
 
 const absent = -1
@@ -33,9 +40,9 @@ func (l *loop) at(t time.Duration, do func()) { l.move(&event{place: absent, do:
 // after lets do happen when d has passed.
 func (l *loop) after(d time.Duration, do func()) { l.at(l.now+d, do) }
 
-// every lets do happen each interval, from the first on, for as long as the loop runs.
+// every lets do happen each interval, from the first on, for as long as the loop runs; but see skipIdleTime.
 func (l *loop) every(interval time.Duration, do func()) {
-	e := &event{place: absent}
+	e := &event{place: absent, interval: interval}
 	e.do = func() {
 		do()
 		l.move(e, l.now+interval)
@@ -73,8 +80,37 @@ func (l *loop) run(ctx context.Context, over func() bool) error {
 		e := heap.Pop(&l.due).(*event)
 		l.now = e.at
 		e.do()
+		if e.interval == 0 {
+			l.busyAt = l.now
+		} else if l.now-l.busyAt > idleMargin && l.isIdle != nil && l.isIdle() {
+			l.skipIdleTime()
+		}
 	}
 	return nil
+}
+
+// idleMargin is for how long repeated events go on at both ends of an idle time, so that a gateway's view of its engines settles.
+const idleMargin = 15 * time.Second
+
+// skipIdleTime leaves out the repeated events until shortly before the next other one. Recorded agents pause for days, and scraping
+// idle engines through those would take longer than all their requests.
+func (l *loop) skipIdleTime() {
+	next := time.Duration(math.MaxInt64)
+	for _, e := range l.due {
+		if e.interval == 0 {
+			next = min(next, e.at)
+		}
+	}
+	if next == math.MaxInt64 {
+		return
+	}
+	l.busyAt = next
+	for _, e := range l.due {
+		if e.interval > 0 {
+			e.at += max(next-idleMargin-e.at, 0) / e.interval * e.interval
+		}
+	}
+	heap.Init(&l.due)
 }
 
 // agenda is a heap of events, the next one first.

@@ -68,6 +68,7 @@ func newSimulation(cfg Config, t *trace.Trace) (*simulation, error) {
 		s.events = newEvents(s)
 	}
 	s.clients = newClients(s, t)
+	s.loop.isIdle = func() bool { return len(s.clients.live) == 0 }
 	var err error
 	if s.gate, err = s.newGateway(); err != nil {
 		return nil, err
