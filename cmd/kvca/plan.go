@@ -77,7 +77,7 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 	s.engines.CPUTier = c.Float64("cpu-tier")
 	o := plan.Options{
 		Engines: s.engines, TTFT: c.Duration("ttft-p90"), TPOT: c.Duration("tpot-p90"), Throughput: c.Float64("min-throughput"),
-		Compare: c.StringSlice("compare"), SessionWait: c.Duration("session-wait"),
+		Compare: c.StringSlice("compare"), SessionWait: c.Duration("session-wait"), Charts: c.IsSet("html"),
 	}
 	wrong := checkPlanOptions(&o)
 	s.check(&wrong)
@@ -91,11 +91,15 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 	describe := func() string { return describeProgress(progress) }
 	stop := showProgress(c.App.ErrWriter, describe)
 	defer func() { stop() }()
-	o.OnUnreachable = func(sentence string) {
+	tell := func(line string) {
 		stop()
-		fmt.Fprintf(c.App.ErrWriter, "warning: %s. Searching the fleet beyond which more engines gain little.\n", sentence)
+		fmt.Fprintln(c.App.ErrWriter, line)
 		stop = showProgress(c.App.ErrWriter, describe)
 	}
+	o.OnUnreachable = func(sentence string) {
+		tell("warning: " + sentence + ". Searching the fleet beyond which more engines gain little.")
+	}
+	o.OnFleet = func(sentence string) { tell(sentence + " Sizing the other set-ups.") }
 	s.file.Progress = &progress.Lines
 	r, err := s.open(files[0])
 	if err != nil {

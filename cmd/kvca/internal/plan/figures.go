@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/internal/recording"
@@ -79,23 +80,66 @@ func (s *simulator) run(cfg sim.Config, w workload) answers { return afterWarmUp
 
 // runWhole returns the answers to all of the workload's requests, in the order of their ends.
 func (s *simulator) runWhole(cfg sim.Config, w workload) []sim.Answer {
+	all, _ := s.runUntil(cfg, w, func(sim.Answer) bool { return false })
+	return all
+}
+
+// runUntil is runWhole, but ends early once isEnough returns true. That gets each answer of the workload.
+func (s *simulator) runUntil(cfg sim.Config, w workload, isEnough func(sim.Answer) bool) (all []sim.Answer, isStopped bool) {
 	if s.err != nil {
-		return nil
+		return nil, false
 	}
+	ctx, stop := context.WithCancel(s.ctx)
+	defer stop()
 	t, warmUp := w.withWarmUp()
-	all := make([]sim.Answer, 0, t.Requests())
+	all = make([]sim.Answer, 0, t.Requests())
 	cfg.OnAnswer = func(a sim.Answer) {
 		all = append(all, a)
 		s.promptTokens += a.PromptTokens
 		s.progress.Requests.Add(1)
+		if len(all) > warmUp && isEnough(a) {
+			isStopped = true
+			stop()
+		}
 	}
-	var result *sim.Result
-	result, s.err = sim.Run(s.ctx, cfg, t)
-	if s.err == nil && result.Failed > 0 {
+	switch result, err := sim.Run(ctx, cfg, t); {
+	case isStopped:
+	case err != nil:
+		s.err = err
+	case result.Failed > 0:
 		s.err = fmt.Errorf("%d requests failed on %d simulated engines", result.Failed, cfg.Backends)
 	}
 	s.progress.Runs.Add(1)
-	return all[min(warmUp, len(all)):]
+	return all[min(warmUp, len(all)):], isStopped
+}
+
+// lateAnswers counts the answers of a run that are slower than their targets allow for nine of ten.
+type lateAnswers struct {
+	ttft, tpot float64 // in seconds; a tpot of 0 is no target
+	requests   int     // of the whole run
+	answered   int
+	// warmAt is when as many requests had ended as warm a run up, so all that arrive later count.
+	warmAt             time.Duration
+	lateTTFT, lateTPOT int
+}
+
+// add takes the next answer, and reports whether the run misses a target whatever its other answers are.
+func (l *lateAnswers) add(a sim.Answer) (hasMissed bool) {
+	warmUp := int(warmUpShare * float64(l.requests))
+	l.answered++
+	if l.answered <= warmUp {
+		l.warmAt = a.Arrived + a.Duration
+	}
+	if a.Arrived <= l.warmAt {
+		return false
+	}
+	if ttft(a) > l.ttft {
+		l.lateTTFT++
+	}
+	if l.tpot > 0 && a.TTFT > 0 && a.OutputTokens > 1 && tpot(a) > l.tpot {
+		l.lateTPOT++
+	}
+	return max(l.lateTTFT, l.lateTPOT) > (l.requests-warmUp)/10+1
 }
 
 func computed(a sim.Answer) float64 { return float64(a.PromptTokens - a.CachedTokens) }

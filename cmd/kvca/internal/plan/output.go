@@ -136,7 +136,7 @@ func (p *Plan) neededSection() section {
 // smaller fleet misses, or what this one does if none meets the targets.
 func (u *Setup) neededRow(t Targets, doubt string) []string {
 	size := u.Needed + u.Useful
-	needed, at, limit := strconv.Itoa(size), u.find(size), u.find(size-1)
+	needed, at, limit := strconv.Itoa(size), u.find(size), pointOn(u.runs(), size-1)
 	switch {
 	case size == 0:
 		at = &u.Curve[len(u.Curve)-1]

@@ -34,8 +34,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"kvca/bench/engine"
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/internal/recording"
@@ -59,7 +57,7 @@ const (
 
 // A Fit is the simulated engine that matches the recording; its alternatives explain the file too, but with another growth of the step. A
 // Point is one simulated run of a Setup. A set-up's Needed is the fewest engines that meet the targets. If none do, that is 0, and Useful
-// is the fleet beyond which more engines gain little. Its Curve has the runs of its search, by ascending engines, and Today is its run on
+// is the fleet beyond which more engines gain little. Today is its run on
 // Plan.ComparedOn engines. A simulator keeps its error in s.err.
 
 // Options say what a plan is for.
@@ -77,6 +75,10 @@ type Options struct {
 	// OnUnreachable, unless it is nil, gets a sentence as soon as it is known that no fleet meets the targets.
 	// It is called on the goroutine of New.
 	OnUnreachable func(sentence string)
+	// OnFleet gets one likewise as soon as KVCA's own fleet is known.
+	OnFleet func(sentence string)
+	// Charts adds runs to the set-ups' curves that no search has needed.
+	Charts bool
 }
 
 // Plan is the answer of `kvca plan`. Times are in seconds.
@@ -156,6 +158,19 @@ func (w *sizing) judge(engines int, run answers, want timing) Point {
 	return p
 }
 
+// tryFleet makes a run and judges it. It stops a run that has surely missed some targets.
+func (w *sizing) tryFleet(cfg sim.Config, played workload, want timing, t Targets, s *simulator) Point {
+	late := lateAnswers{ttft: t.TTFT, tpot: t.TPOT / (1 + w.tpotShortfall), requests: played.Requests()}
+	all, isStopped := s.runUntil(cfg, played, late.add)
+	p := w.judge(cfg.Backends, afterWarmUp(all), want)
+	if isStopped {
+		p.isStopped = true
+		p.Throughput = 1
+		p.Misses = t.misses(p)
+	}
+	return p
+}
+
 // New makes a plan. Its errors are those of NewFit.
 func New(ctx context.Context, r *recording.Recording, o Options, progress *Progress) (*Plan, error) {
 	o.Engines.Goal = o.TTFT
@@ -174,17 +189,42 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 		o.OnUnreachable(p.unreachable())
 	}
 	p.ComparedOn = p.Engines
-	if kvca := &p.Setups[0]; p.Engines == 0 {
+	kvca := &p.Setups[0]
+	if p.Engines == 0 {
 		kvca.size(minEngines, s, w)
 		p.ComparedOn = cmp.Or(kvca.Needed, kvca.Useful, minEngines)
 	}
-	if err := cmp.Or(s.err, p.searchAll(ctx, w, progress)); err != nil {
+
+	// One core sizes KVCA's fleet, from which the other searches start. The others meanwhile run each set-up on today's fleet.
+	others := newWorkers(ctx, progress, runtime.GOMAXPROCS(0)-1)
+	for i := 1; i < len(p.Setups); i++ {
+		others.add(func(s *simulator) { p.Setups[i].Today = p.Setups[i].on(p.ComparedOn, s, w) })
+	}
+	kvca.Today = kvca.on(p.ComparedOn, s, w)
+	if p.Engines > 0 {
+		kvca.size(p.Engines, s, w)
+	}
+	if s.err == nil {
+		kvca.nameReserve()
+		p.judgeAnswer(r, f, w)
+		p.noteLimits(w)
+		if o.OnFleet != nil && kvca.Needed > 0 {
+			o.OnFleet(p.fleetSentence())
+		}
+	}
+	others.addCore()
+	if err := cmp.Or(others.wait(), s.err); err != nil {
 		return nil, err
 	}
-	p.trySessionWait(s, w)
-	p.judgeAnswer(r, f, w)
-	p.noteLimits(w)
-	return p, s.err
+	return p, p.sizeOthers(newWorkers(ctx, progress, runtime.GOMAXPROCS(0)), w, o.Charts)
+}
+
+// fleetSentence tells KVCA's own fleet, which must be known.
+func (p *Plan) fleetSentence() string {
+	if p.Range != nil {
+		return p.Range.sentence()
+	}
+	return fmt.Sprintf("KVCA needs %s%s.", engines(p.Setups[0].Needed), p.doubt())
 }
 
 // newPlan returns a plan whose set-ups are not yet sized.
@@ -222,24 +262,30 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 	return w
 }
 
-// runAmple plays the workload on the largest fleet that is tried. No smaller fleet can be asked to be faster, so its timing is the least
+// runAmple plays the workload on the largest fleet that is tried, and beside it on today's. No smaller fleet can be asked to be faster, so its timing is the least
 // that is wanted. A target that it misses for another reason than its size is out of reach, unless a smaller fleet meets it. That
 // happens if each further engine has to compute the shared prompts again.
 func (p *Plan) runAmple(s *simulator, w *sizing) {
 	kvca := &p.Setups[0]
-	cfg := kvca.config
-	cfg.Backends = w.most
-	run := s.run(cfg, w.played)
+	var today answers
+	beside := newWorkers(s.ctx, s.progress, 1)
+	if p.Engines > 0 && p.Engines < w.most {
+		beside.add(func(s *simulator) { today = s.run(kvca.configOn(p.Engines), w.played) })
+	}
+	run := s.run(kvca.configOn(w.most), w.played)
+	s.err = cmp.Or(s.err, beside.wait())
 	idle := run.timing()
 	w.want = timing{max(w.want.finish, idle.finish), max(w.want.turn, idle.turn)}
 	p.Seconds = cmp.Or(p.Seconds, run.quantile(workShare, end))
 	w.rate = float64(p.Requests) / p.Seconds
-	if ample := w.judge(w.most, run, w.want); len(ample.Misses) > 0 {
-		kvca.Curve = []Point{ample}
-		if kvca.fewest(cmp.Or(p.Engines, minEngines), w.targets, s, w) == 0 {
-			w.reachable = kvca.reachable(s, w)
-			p.Reachable = w.reachable
-		}
+	ample := w.judge(w.most, run, w.want)
+	kvca.add(ample)
+	if today != nil {
+		kvca.add(w.judge(p.Engines, today, w.want))
+	}
+	if len(ample.Misses) > 0 && kvca.fewest(cmp.Or(p.Engines, minEngines), w.targets, s, w) == 0 {
+		w.reachable = kvca.reachable(s, w)
+		p.Reachable = w.reachable
 	}
 }
 
@@ -264,33 +310,41 @@ func (p *Plan) heedRefusals(s *simulator, w *sizing) {
 	}
 }
 
-// searchAll sizes the set-ups side by side.
-func (p *Plan) searchAll(ctx context.Context, w *sizing, progress *Progress) error {
-	work, ctx := errgroup.WithContext(ctx)
-	work.SetLimit(runtime.GOMAXPROCS(0))
-	for i := range p.Setups {
-		work.Go(func() error {
-			s, u := &simulator{ctx: ctx, progress: progress}, &p.Setups[i]
-			if i > 0 || p.Engines > 0 {
-				u.size(p.ComparedOn, s, w)
-			}
+// sizeOthers makes all runs that follow from KVCA's fleet, side by side.
+func (p *Plan) sizeOthers(work *workers, w *sizing, charts bool) error {
+	kvca := &p.Setups[0]
+	if p.Engines > 0 && !p.refusedUnexplained && p.Reachable == nil {
+		work.add(func(s *simulator) { p.Traffic = p.traffic(s, w) })
+	}
+	for i := 1; i < len(p.Setups); i++ {
+		work.add(func(s *simulator) {
+			u := &p.Setups[i]
+			u.size(u.guessFrom(kvca, w), s, w)
 			u.nameReserve()
-			u.Today = u.on(p.ComparedOn, s, w)
-			if i == 0 && p.Engines > 0 && !p.refusedUnexplained && p.Reachable == nil {
-				p.Traffic = p.traffic(s, w)
-			}
-			return s.err
 		})
 	}
-	return work.Wait()
+	p.trySessionWait(work, w)
+	if err := work.wait(); err != nil || !charts {
+		return err
+	}
+	for i := range p.Setups {
+		work.add(func(s *simulator) { p.Setups[i].fillCurve(s, w) })
+	}
+	return work.wait()
+}
+
+// fillCurve adds runs on half, twice and three quarters of the set-up's fleet.
+func (u *Setup) fillCurve(s *simulator, w *sizing) {
+	for _, factor := range []float64{0.5, 0.75, 2} {
+		u.on(fleetWithin(factor*float64(cmp.Or(u.Needed, u.Useful, w.most)), 1, w.most), s, w)
+	}
 }
 
 // traffic returns Plan.Traffic. If fewer engines than today's are needed, it fills those and scales the
 // result up, which is faster and errs low.
 func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 	kvca := &p.Setups[0]
-	cfg := kvca.config
-	cfg.Backends = min(cmp.Or(kvca.Needed, p.Engines), p.Engines)
+	cfg := kvca.configOn(min(cmp.Or(kvca.Needed, p.Engines), p.Engines))
 	spread := recording.Millis(1000 * p.Seconds / 10)
 	want := timing{w.want.finish + spread.Seconds(), w.want.turn}
 	low, high := 1.0, float64(maxFactor)
@@ -299,7 +353,7 @@ func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 	}
 	shared := w.once.sharedNames(2)
 	factor, _ := bisect(low, high, trafficRounds, func(factor float64) bool {
-		return len(w.judge(cfg.Backends, s.run(cfg, w.inRounds(w.once.multiply(factor, spread, shared))), want).Misses) > 0
+		return w.targets.score(w.tryFleet(cfg, w.inRounds(w.once.multiply(factor, spread, shared)), want, w.targets, s)) < 1
 	})
 	if factor == 1.0/maxFactor {
 		return 0
@@ -308,15 +362,16 @@ func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 }
 
 // trySessionWait sets Shortage. The flag changes little on a fleet that is large enough.
-func (p *Plan) trySessionWait(s *simulator, w *sizing) {
+func (p *Plan) trySessionWait(work *workers, w *sizing) {
 	half := cmp.Or(p.Setups[0].Needed, p.Setups[0].Useful, p.ComparedOn) / 2
 	if half == 0 || p.sessionWait == 0 {
 		return
 	}
-	for _, wait := range []time.Duration{0, p.sessionWait} {
+	p.Shortage = make([]Point, 2)
+	for i, wait := range []time.Duration{0, p.sessionWait} {
 		u := Setup{config: p.Setups[0].config}
 		u.config.SessionWait = wait
-		p.Shortage = append(p.Shortage, u.on(half, s, w))
+		work.add(func(s *simulator) { p.Shortage[i] = u.on(half, s, w) })
 	}
 }
 
@@ -417,13 +472,12 @@ func (p *Plan) sizeAlternatives(s *simulator, f *Fit, w *sizing) []Setup {
 	if w.reachable == nil {
 		best.Needed = best.fewest(cmp.Or(p.Engines, minEngines), w.targets, s, w)
 	}
-	planned := best.config
-	planned.Backends = cmp.Or(best.Needed, w.most)
+	planned := best.configOn(cmp.Or(best.Needed, w.most))
 	sized := []Setup{*best}
 	for _, profile := range f.extremesAt(tokenTimesOf(s.run(planned, w.played), f.stepsPerPrompt()).mean().load) {
 		other := Setup{Name: best.Name, config: best.config}
 		other.takeTiming(profile)
-		other.Needed = other.fewestNear(planned.Backends, w.targets, s, w)
+		other.Needed = other.fewest(planned.Backends, w.targets, s, w)
 		sized = append(sized, other)
 	}
 	return sized

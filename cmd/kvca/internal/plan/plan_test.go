@@ -143,7 +143,7 @@ func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
 		"TPOT":       {TPOT: recording.Millis(900 * one.TPOTP90)},
 	} {
 		p, text := mustPlan(t, r, o)
-		if kvca := p.Setups[0]; kvca.Needed < 2 || kvca.Needed > 4 || !slices.Equal(kvca.find(kvca.Needed-1).Misses, []string{target}) {
+		if kvca := p.Setups[0]; kvca.Needed < 2 || kvca.Needed > 4 || !slices.Equal(pointOn(kvca.runs(), kvca.Needed-1).Misses, []string{target}) {
 			t.Errorf("one engine fewer should miss the %s:\n%s", target, text)
 		}
 	}

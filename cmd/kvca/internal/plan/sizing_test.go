@@ -45,7 +45,7 @@ func sizeKVCANear(t *testing.T, r *recording.Recording, guess int) (*Plan, *sizi
 	w := p.newSizing(r, f)
 	p.runAmple(s, w)
 	if guess > 0 {
-		p.Setups[0].Needed = p.Setups[0].fewestNear(guess, w.targets, s, w)
+		p.Setups[0].Needed = p.Setups[0].fewest(guess, w.targets, s, w)
 	}
 	p.Setups[0].size(p.Engines, s, w)
 	if s.err != nil {
@@ -156,11 +156,11 @@ func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
 	}
 	var text strings.Builder
 	p.WriteText(&text)
-	kvca := p.Setups[0] // its first runs are on 32, 4, 8 and 16 engines
-	if runs != 4 || kvca.Needed != 0 || kvca.Useful < 3 || kvca.Useful > 8 || strings.Contains(text.String(), "over ") {
+	kvca := p.Setups[0] // its first runs are on 32, 4 and 16 engines
+	if runs != 3 || kvca.Needed != 0 || kvca.Useful < 3 || kvca.Useful > 8 || strings.Contains(text.String(), "over ") {
 		t.Fatalf("said after %d runs:\n%s", runs, &text)
 	}
-	best, useful, fewer := kvca.find(32).TTFTP90, kvca.find(kvca.Useful).TTFTP90, kvca.find(kvca.Useful-1).TTFTP90
+	best, useful, fewer := kvca.find(32).TTFTP90, kvca.find(kvca.Useful).TTFTP90, pointOn(kvca.runs(), kvca.Useful-1).TTFTP90
 	if useful > 1.25*best || fewer < 1.2*best {
 		t.Errorf("the TTFT p90 is %.1f s at best, %.1f s on the named fleet, and %.1f s on a smaller one", best, useful, fewer)
 	}
