@@ -672,6 +672,10 @@ components:
         lora_adapters: { type: array, items: { type: string } }
         stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         last_error: { type: string }
+        last_failure:
+          type: object
+          description: The last request of this node that has failed there.
+          properties: { time: { type: string, format: date-time }, cause: { type: string } }
         reason: { type: string }
         zone: { type: string }
         lockstep: { type: string, description: Backends with the same name take each step together. }
@@ -799,6 +803,10 @@ components:
         lora_adapters: { type: array, items: { type: string } }
         stale_metrics: { type: string, enum: [unreadable, frozen], description: What is wrong with the engine's metrics. }
         last_error: { type: string }
+        last_failure:
+          type: object
+          description: The last request of this node that has failed there.
+          properties: { time: { type: string, format: date-time }, cause: { type: string } }
         reason: { type: string }
         zone: { type: string }
         lockstep: { type: string, description: Backends with the same name take each step together. }
@@ -1315,8 +1323,8 @@ components:
         duration_ms: { type: number }
         first_token_ms: { type: number, description: "Of a stream that has had output, waits included." }
         delay_ms: { type: number, description: The duration without the time for writing the answer at the model's usual pace. }
-        main_delay: { type: string, description: The stage with most of the delay. }
-        held_ms: { type: number, description: The part of the stage queue for which --session-wait has held the turn. }
+        main_delay: { type: string, description: "The stage with most of the delay, or none." }
+        held_ms: { type: number, description: The time of the stage held. }
         backlog: { type: integer, description: "Requests that waited inside the engine when this one did, which may include it." }
         timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         backend: { type: string }

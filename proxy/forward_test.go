@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -535,5 +536,14 @@ func TestDecisionsAreLoggedWhole(t *testing.T) {
 		if !strings.Contains(g.log.String(), want) {
 			t.Errorf("the log lacks %s", want)
 		}
+	}
+}
+
+func TestBackendsStatusHasTheLastFailedRequest(t *testing.T) {
+	g := newRig(t, 1)
+	g.engines[0].answer(status(http.StatusInternalServerError))
+	g.expect(http.StatusInternalServerError, "/v1/chat/completions", chat("hi"))
+	if _, text := g.adminDo("GET", "/backends", ""); !regexp.MustCompile(`"cause": "[^"]*500`).MatchString(text) {
+		t.Error(text)
 	}
 }

@@ -54,7 +54,7 @@ var requestFilters = []struct{ name, usage string }{
 	{"result", "only this `RESULT`: answered, unanswered, failed, refused, invalid, abandoned or unfinished"},
 	{"stage", "only unfinished requests in this `STAGE`: held, queued or running"},
 	{"status", "only this HTTP status `CODE`"},
-	{"main-delay", "most delayed in this `STAGE`: queue, retry, load, backlog, prefill, decode, engine or gateway"},
+	{"main-delay", "most delayed in this `STAGE`: held, queue, retry, load, backlog, prefill, decode, engine or gateway"},
 	{"miss-cause", "cache miss by `CAUSE`: evicted, elsewhere, lost or changed"},
 	{"min-duration", "took at least this `DURATION`"},
 	{"since", "came since `TIME`, such as 10m or 2030-01-31T14:00:00Z"},

@@ -33,6 +33,7 @@ type fakeNode struct {
 	statusOnly   bool   // it shows this browser no requests or decisions
 	refused      int    // for that reason
 	readOnly     bool   // it takes no changes from this browser
+	losesAnswers bool   // it makes a change, and does not answer
 	missing      string // a file of the page that does not load
 	ill          bool   // some backends and a node are
 	asked        int
@@ -205,6 +206,9 @@ func (f *fakeNode) answer(w http.ResponseWriter, r *http.Request) {
 		fakeError(w, http.StatusForbidden, "admin_read_only", "From other hosts it may only be read.")
 	case r.Method == http.MethodPost && (verb == "drain" || verb == "undrain"):
 		f.drained[id] = verb == "drain"
+		if f.losesAnswers {
+			panic(http.ErrAbortHandler)
+		}
 		w.WriteHeader(http.StatusNoContent)
 	default:
 		http.NotFound(w, r)

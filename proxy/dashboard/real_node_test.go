@@ -17,7 +17,7 @@ func TestARealNodeIsShown(t *testing.T) {
 		`document.getElementById('node').textContent`:                                      "gw-1",
 		`[...document.querySelectorAll('#backend-list .state')].map((e) => e.textContent)`: "healthy,healthy",
 		`document.querySelectorAll('#map .cell').length`:                                   "2",
-		`document.querySelector('#request-list tbody tr').lastChild.textContent`:           "Engine",
+		`document.querySelector('#request-list tbody tr').lastChild.textContent`:           "–",
 		`document.querySelector('#caches .figure').textContent`:                            "60 % of prompt tokens cached",
 		`/undefined|NaN|null|\[object/.test(document.body.innerText)`:                      "false",
 		`document.querySelectorAll('#tiles .value')[2].textContent`:                        "60 %",

@@ -3,6 +3,7 @@
 const key = 'kvca-token';
 const deadline = 8000; // ms
 
+let refusalOfRequests = '';
 let kept = '';
 try {
   kept = sessionStorage.getItem(key) ?? '';
@@ -12,6 +13,7 @@ export const token = () => kept;
 
 export function setToken(value) {
   kept = value;
+  refusalOfRequests = '';
   try {
     if (value) sessionStorage.setItem(key, value);
     else sessionStorage.removeItem(key);
@@ -37,7 +39,8 @@ async function refusal(response) {
 
 export async function ask(path, { method = 'GET', body, signal } = {}) {
   const headers = {};
-  if (kept) headers.Authorization = `Bearer ${kept}`;
+  // A header takes bytes, and a pasted token may have any character.
+  if (kept) headers.Authorization = `Bearer ${String.fromCharCode(...new TextEncoder().encode(kept))}`;
   if (body !== undefined) headers['Content-Type'] = 'application/json';
   const timely = AbortSignal.timeout(deadline);
   const response = await fetch(path, {
@@ -57,8 +60,6 @@ export async function askIfThere(path, options) {
     throw fault;
   }
 }
-
-let refusalOfRequests = '';
 
 // whyNoRequests is the node's reason for showing this host no requests, or ''.
 export const whyNoRequests = () => refusalOfRequests;

@@ -4,6 +4,7 @@ import { ask, askIfThere, setToken, token } from './api.js';
 import { showAttention, showDown } from './attention.js';
 import { Backends } from './backends.js';
 import { Caches } from './caches.js';
+import { closeDetails } from './dialog.js';
 import { Discovery } from './discovery.js';
 import { $, fitTables, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
@@ -61,6 +62,7 @@ function showStatus(said) {
   setAttr(document.body, 'data-loaded', 'true');
   document.title = `${said.node} · KVCA`;
   setText($('node'), said.node);
+  setAttr($('node'), 'title', said.node);
   setText($('where'), `${said.cluster}, ${said.ready ? 'ready' : 'not ready'}`);
   setText($('version'), `KVCA ${said.version}`);
   showAttention(said);
@@ -109,6 +111,11 @@ function outage({ good, since, tries, next }) {
 function askForToken() {
   setText($('login-note'), token() ? 'The node did not take this token.' : 'It stays in this tab until you close it.');
   setToken('');
+  // What the page shows can't be read any more.
+  status = null;
+  setAttr(document.body, 'data-loaded', null);
+  setText($('where'), '');
+  closeDetails();
 }
 
 // lock stops asking until there is a token.

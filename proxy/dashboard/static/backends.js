@@ -4,7 +4,7 @@ import { ask, Refused } from './api.js';
 import { factList } from './decision.js';
 import { close, question, show } from './dialog.js';
 import { $, bar, classOf, h, keyed, setAttr, setBar, setHidden, setText, whole } from './dom.js';
-import { count, millis, names, none, plural, share } from './format.js';
+import { count, millis, names, none, plural, share, timeOf } from './format.js';
 
 const page = 25;
 const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
@@ -26,6 +26,9 @@ const engineCount = (b, n) => count(b.load_unknown ? null : n);
 const cacheInUse = (b) => share(b.kv_usage_unknown ? null : b.kv_usage);
 const limitedBy = ({ room, active }) => (room && (active > 0 || room.full) ? `${room.limit}${room.full ? ' (full)' : ''}` : none);
 
+const lastError = ({ last_error: error, last_failure: failure }) =>
+  [error, failure && `a request failed at ${timeOf(new Date(failure.time))}: ${failure.cause}`].filter(Boolean).join('; ') || 'none';
+
 // Only engines that load models on demand tell which are in memory. With all others, each model is.
 const tellsLoaded = (b) => Boolean(b.capacity?.loaded_models);
 const isLoaded = (b, model) => !tellsLoaded(b) || Boolean(b.capacity.loaded_models.value?.includes(model));
@@ -43,8 +46,8 @@ const columns = [
   figure('ttft_ms', 'First token', millis),
   figure('tpot_ms', 'Per token', millis, { minor: true }),
   figure('answer_ms', 'Answer', millis, { minor: true }),
-  { id: 'active', title: 'Active', num: true, minor: true, value: (b) => -b.active },
-  { id: 'waiting', title: 'Backlog', num: true, minor: true, value: (b) => -b.waiting, text: (b) => engineCount(b, b.waiting) },
+  { id: 'active', title: 'Active', num: true, value: (b) => -b.active },
+  { id: 'waiting', title: 'Backlog', num: true, value: (b) => -b.waiting, text: (b) => engineCount(b, b.waiting) },
   { id: 'kv_usage', title: 'Cache in use', num: true, minor: true, value: (b) => -b.kv_usage },
   { id: 'models', title: 'Models', minor: true, value: (b) => modelsThat(b, true).join() },
 ];
@@ -66,6 +69,7 @@ export class Backends {
   constructor(changed) {
     this.changed = changed;
     this.list = [];
+    this.places = new Map(); // of each backend in the table, over all pages
     this.most = 1;
     this.sort = { column: columns[placeOf('health')], down: false };
     this.at = 0;
@@ -123,6 +127,7 @@ export class Backends {
   }
 
   update(status) {
+    this.listedAt = new Date();
     this.discovers = Boolean(status.discovery?.length);
     const found = new Set((status.findings ?? []).flatMap((f) => f.backends ?? f.backend));
     this.list = status.backends.map((b) => ({ ...b, hasFinding: found.has(b.id) }));
@@ -130,16 +135,7 @@ export class Backends {
     this.table.classList.toggle('without-room', !status.queue?.auto);
     setHidden($('backends-full'), !status.queue?.auto);
     this.most = Math.max(...this.list.map((b) => b.active), 1);
-    if (this.body.contains(document.activeElement)) this.refresh();
-    else this.render();
-  }
-
-  // refresh leaves rows where they are: one of them has the focus.
-  refresh() {
-    for (const [id, row] of this.body.rowsByKey) {
-      const b = this.of(id);
-      if (b) this.fill(row, b);
-    }
+    this.render(this.body.contains(document.activeElement));
   }
 
   chosen() {
@@ -150,8 +146,12 @@ export class Backends {
     return list.sort((a, b) => (down ? -1 : 1) * (compare(column.value(a), column.value(b)) || compare(a.id, b.id)));
   }
 
-  render() {
+  // With keepsOrder, rows stay where they are and new ones come last, since one of them has the focus.
+  render(keepsOrder = false) {
     const list = this.chosen();
+    const place = (b) => this.places.get(b.id) ?? this.places.size;
+    if (keepsOrder) list.sort((a, b) => place(a) - place(b));
+    this.places = new Map(list.map((b, i) => [b.id, i]));
     this.at = Math.max(Math.min(this.at, Math.ceil(list.length / page) - 1), 0);
     const from = this.at * page;
     keyed(this.body, list.slice(from, from + page), (b) => b.id, (b) => this.row(b), (row, b) => this.fill(row, b));
@@ -227,7 +227,7 @@ export class Backends {
     if (!b) return;
     const peers = Object.entries(b.peers ?? {}).map(([node, health]) => `${node}: ${health}`);
     show(b.id, factList([
-      ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
+      ['As of', timeOf(this.listedAt)], ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', lastError(b)],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
       ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
       ...(b.room ? [['Limited by', limitedBy(b)], ['Memory booked', share(b.room.memory)], ['Prefill pending', millis(1000 * b.room.prefill_s)], ['Slots', count(b.room.slots)]] : []),
@@ -265,10 +265,13 @@ export class Backends {
       await ask(`/backends/${encodeURIComponent(id)}/${verb}`, { method: 'POST' });
       close();
     } catch (error) {
-      const locked = error instanceof Refused && (error.status === 401 || error.status === 403) && error.code !== 'admin_read_only';
-      fault.textContent = locked ? 'The node asks for its admin token: close this and give it above.' : `Not done: ${error.message}`;
+      const isRefused = error instanceof Refused && error.code !== ''; // by the node itself, and not by a proxy before it
+      const locked = isRefused && (error.status === 401 || error.status === 403) && error.code !== 'admin_read_only';
+      if (locked) fault.textContent = 'The node asks for its admin token: close this and give it above.';
+      else if (isRefused) fault.textContent = `Not done: ${error.message}`;
+      else fault.textContent = `No answer came, so the ${verb} may have been done. Close this to see the backend’s health.`;
       button.disabled = false;
-      if (locked) this.changed(true);
+      this.changed(locked);
       return;
     }
     this.changed(false);

@@ -25,6 +25,7 @@ const largeShare = 0.1;
 const largeMeanMS = 200;
 
 const stageRemedies = {
+  held: 'Agents take turns because their sessions outgrow the caches. Add engines, or a CPU tier.',
   queue: 'Requests wait in the gateway because the engines are full. Add engines. If they have room, raise --max-active or the backends’ slots.',
   backlog: 'Requests wait inside the engines, which are full. Add engines. With --max-active auto they wait in KVCA, where priorities count.',
   load: 'Requests wait while an engine loads this model. Keep the model in memory, or give it an engine of its own.',

@@ -28,3 +28,6 @@ function open(kind, title, content) {
 }
 
 export const close = () => dialog.close();
+
+// closeDetails leaves a question open, which may have a fault to tell.
+export const closeDetails = () => dialog.className || close();

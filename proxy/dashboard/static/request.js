@@ -1,4 +1,4 @@
-// One finished request in words: its stages, the cause of its cache miss, and its details.
+// One request in words: its stages, the cause of its cache miss, and its details.
 
 import { factList, rawJSON, reasonTitle } from './decision.js';
 import { show } from './dialog.js';
@@ -10,7 +10,7 @@ import { setStack, stack } from './parts.js';
  * A request of /requests, with the members that are read in several places.
  * @typedef {{stage: string, ms: number}} Span
  * @typedef {{request_id: string, node: string, time: string, model: string, tenant?: string, backend: string, result: string, status: number,
- *   code?: string, duration_ms: number, first_token_ms?: number, held_ms?: number,
+ *   code?: string, stage?: string, key?: string, duration_ms: number, first_token_ms?: number,
  *   backlog?: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
  *   miss_cause?: string}} Request
  */
@@ -18,6 +18,7 @@ import { setStack, stack } from './parts.js';
 /** Each stage's title, and what a request does in it. */
 export const stages = {
   gateway: ['Gateway', 'being uploaded and routed'],
+  held: ['Held', 'waiting in the gateway for its turn in a cache'],
   queue: ['Queue', 'waiting in the gateway for room on an engine'],
   retry: ['Retry', 'on attempts that failed'],
   load: ['Model load', 'until the first output of an engine that had to load the model'],
@@ -52,6 +53,7 @@ export const partsOf = (timeline) => timeline.map((span) => ({ key: span.stage, 
  * @param {Request} r
  */
 export function statusOf(r) {
+  if (r.stage) return h('span', null, r.stage);
   const text = [r.status, r.code || (r.result !== 'answered' && r.result)].filter(Boolean).join(' ');
   return h('span', { class: r.result !== 'answered' && (r.result === 'failed' ? 'bad' : 'warn') }, text);
 }
@@ -59,7 +61,7 @@ export function statusOf(r) {
 /** @param {Request} r */
 function summary(r) {
   const main = r.timeline.find((span) => span.stage === r.main_delay);
-  const took = `It took ${millis(r.duration_ms)}${main ? `, and spent ${millis(main.ms)} ${stages[main.stage]?.[1] ?? `in ${main.stage}`}` : ''}.`;
+  const took = `It ${r.stage ? 'has not ended after' : 'took'} ${millis(r.duration_ms)}${main ? `, and spent ${millis(main.ms)} ${stages[main.stage]?.[1] ?? `in ${main.stage}`}` : ''}.`;
   if (!r.miss_cause) return took;
   const tokens = plural((r.missed_tokens ?? 0) + (r.changed_tokens ?? 0), 'token');
   return `${took} ${tokens} were computed again: most ${causes[r.miss_cause]?.[1] ?? r.miss_cause}.`;
@@ -93,10 +95,9 @@ function factsOf(r) {
   const tokens = (n, isExact = !r.tokens_estimated) => (n === null ? r.attempts > 0 && 'not reported' : `${isExact ? '' : 'about '}${count(n)}`);
   return [
     ['Time', timeOf(new Date(r.time))], ['Node', r.node], ['Status', statusOf(r).textContent], ['Endpoint', r.endpoint],
-    ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user],
+    ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key],
     ['Backend', r.backend], ['Prompt computed by', r.prefill_backend], ['Routed by', r.reason && reasonTitle(r)],
     ['Attempts', count(r.attempts)], ...(r.failed_attempts ?? []).map((attempt, i) => [`Failed attempt ${i + 1}`, failure(attempt)]),
-    ['Held for its turn', r.held_ms && millis(r.held_ms)],
     ['Engine’s backlog', r.backlog && `${count(r.backlog)} waiting`], ['First token', r.first_token_ms && millis(r.first_token_ms)],
     ['Prompt tokens', tokens(r.prompt_tokens)], ['Of them cached', tokens(r.cached_tokens, true)], ['Output tokens', tokens(r.output_tokens)],
     ['Cache miss', r.miss_cause && causeTitle(r.miss_cause)], ['Trace', r.trace],

@@ -8,7 +8,7 @@ import { causes, causeTitle, partsOf, showRequest, stages, stageTitle, statusOf 
 
 /**
  * @typedef {import('./request.js').Request} Request
- * @typedef {{requests: Request[], matched: number, nodes: number, missing_nodes?: string[], outdated_nodes?: string[]}} RequestList
+ * @typedef {{requests: Request[], matched: number, unfinished?: number, nodes: number, missing_nodes?: string[], outdated_nodes?: string[]}} RequestList
  */
 
 // The list has the first of these lengths, and the next one at each "Show more".
@@ -47,7 +47,7 @@ const columns = [
   { title: 'Cache miss', minor: true, cell: (r) => (r.miss_cause ? labelled(r.miss_cause, causeTitle(r.miss_cause)) : '') },
   { title: 'First token', num: true, minor: true, cell: (r) => millis(r.first_token_ms) },
   { title: 'Took', num: true, cell: tookCell },
-  { title: 'Main delay', cell: (r) => labelled(r.main_delay, stageTitle(r.main_delay)) },
+  { title: 'Main delay', cell: (r) => (r.main_delay === 'none' ? none : labelled(r.main_delay, stageTitle(r.main_delay))) },
 ];
 
 /** Returns a group of choices for one parameter of /requests. */
@@ -77,6 +77,7 @@ export class Requests {
     this.empty = h('p', { class: 'empty', hidden: true });
     $('request-list').append(this.table.element, this.empty);
     $('request-filter').append(h('option', { value: '' }, 'all'), h('option', { value: 'result=unanswered' }, 'not answered'),
+      h('option', { value: 'result=unfinished' }, 'held, queued or running'),
       choices('Main delay', 'main_delay', stages), choices('Cache miss', 'miss_cause', causes));
     this.listen();
   }
@@ -155,14 +156,15 @@ export class Requests {
   render(list) {
     const { requests, matched } = list;
     const isSearch = Boolean($('request-search').value.trim() || $('request-filter').value);
-    // A client may use an ID twice, and a clock may give two requests one time.
-    const rows = [...new Map(requests.map((r) => [[r.node, r.time, r.request_id].join(' '), r]))];
+    // A client may use an ID twice, and a clock may give two requests one time. An unfinished request gets a new row as it ages.
+    const rows = [...new Map(requests.map((r) => [[r.node, r.time, r.request_id, r.stage && r.duration_ms].join(' '), r]))];
     keyed(this.table.body, rows, ([key]) => key, ([, r]) => h('tr', null, columns.map((c) => h('td', { class: classOf(c) }, c.cell(r)))), () => {});
     this.table.element.classList.toggle('without-tenant', !requests.some((r) => r.tenant));
     setHidden(this.table.element, !rows.length);
     setHidden(this.empty, rows.length > 0);
     setText(this.empty, isSearch ? 'No recent request matches.' : 'No request has ended yet.');
-    setText($('requests-note'), `${count(rows.length)} of ${plural(matched, isSearch ? 'match' : 'request', isSearch ? 'matches' : 'requests')} on ${plural(list.nodes, 'node')}.`);
+    const unfinished = list.unfinished ? ` ${count(list.unfinished)} more wait or run.` : '';
+    setText($('requests-note'), `${count(rows.length)} of ${plural(matched, isSearch ? 'match' : 'request', isSearch ? 'matches' : 'requests')} on ${plural(list.nodes, 'node')}.${unfinished}`);
     setText($('requests-lack'), lacking(list));
     setHidden($('more-requests'), matched <= requests.length || this.length === lengths.length - 1);
   }

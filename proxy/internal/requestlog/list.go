@@ -66,10 +66,13 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 		}
 		list.Matched++
 		took := e.timeline.total()
-		if e.stage == "" && e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[queue] > 0) { // others may name any model
+		if e.stage == "" && e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[held]+e.timeline[queue] > 0) { // others may name any model
 			delays.add(e.field(modelField), 1, &e.timeline)
 		}
 		times := Request{Time: time.Unix(0, e.began), Duration: milliseconds(took), FirstToken: milliseconds(e.firstToken), Delay: milliseconds(e.delay)}
+		if string(e.field(idField)) == q.word {
+			times.RequestID = q.word
+		}
 		if last != nil && q.compare(&times, last) >= 0 {
 			return
 		}
@@ -92,8 +95,15 @@ func (l *List) noteCompleteSince(q *Query, since time.Time) {
 	l.IsPartial = (!q.since.IsZero() || !q.until.IsZero()) && q.since.Before(l.CompleteSince)
 }
 
-// compare orders two requests as the query wants them.
+// compare orders two requests as the query wants them. One whose whole ID was searched for comes first.
 func (q *Query) compare(a, b *Request) int {
+	switch isA, isB := a.RequestID == q.word, b.RequestID == q.word; {
+	case q.word == "", isA == isB:
+	case isA:
+		return -1
+	default:
+		return 1
+	}
 	return cmp.Or(cmp.Compare(q.sortTime(b), q.sortTime(a)), b.Time.Compare(a.Time))
 }
 

@@ -57,6 +57,7 @@ func TestTimelineAddsUpAndNamesTheMainDelay(t *testing.T) {
 	retried := &observe.FailedAttempt{}
 	for want, r := range map[string]observe.Record{
 		"queue: [{gateway 1} {queue 6000} {engine 999}]":               {Gateway: ms, Queued: 6 * s, Attempts: 1, Sent: 6*s + ms, FirstByte: 7 * s, Duration: 7 * s},
+		"held: [{gateway 2} {held 20000} {queue 10000}]":               {Queued: 30 * s, Held: 20 * s, Duration: 30*s + 2*ms},
 		"queue: [{gateway 2} {queue 30000}]":                           {Queued: 30 * s, Duration: 30*s + 2*ms},
 		"prefill: [{gateway 1} {prefill 2999} {decode 1000}]":          {Gateway: ms, Attempts: 1, Sent: ms, Streamed: true, FirstByte: 3 * s, Duration: 4 * s},
 		"prefill: [{gateway 1} {prefill 8999}]":                        {Gateway: ms, Attempts: 1, Sent: ms, Streamed: true, Duration: 9 * s},
@@ -65,11 +66,11 @@ func TestTimelineAddsUpAndNamesTheMainDelay(t *testing.T) {
 		"load: [{gateway 1} {load 8999}]":                              {Gateway: ms, Attempts: 1, Sent: ms, LoadsModel: true, FirstByte: 9 * s, Duration: 9 * s},
 		"retry: [{gateway 1} {queue 1000} {retry 3999} {engine 1000}]": {Gateway: ms, Queued: s, Attempts: 2, Retried: retried, Sent: 5 * s, Duration: 6 * s},
 		"retry: [{gateway 1} {retry 5999}]":                            {Gateway: ms, Attempts: 1, Retried: retried, Duration: 6 * s},
-		"engine: [{gateway 5} {engine 1}]":                             {Gateway: 5 * ms, Attempts: 1, Sent: 5 * ms, Duration: 6 * ms},
+		"none: [{gateway 5} {engine 1}]":                               {Gateway: 5 * ms, Attempts: 1, Sent: 5 * ms, Duration: 6 * ms},
 		"engine: [{engine 2000}]":                                      {Attempts: 3, Duration: 2 * s},
-		"engine: [{gateway 1} {engine 9}]":                             {Gateway: ms, Attempts: 1, Sent: ms, Status: 101, FirstByte: 10 * ms, Duration: time.Hour},
+		"none: [{gateway 1} {engine 9}]":                               {Gateway: ms, Attempts: 1, Sent: ms, Status: 101, FirstByte: 10 * ms, Duration: time.Hour},
 		"gateway: [{gateway 5000} {engine 1000}]":                      {Gateway: 5 * s, Attempts: 1, Sent: 5 * s, Duration: 6 * s},
-		"gateway: [{gateway 1}]":                                       {Duration: ms},
+		"none: [{gateway 1}]":                                          {Duration: ms},
 	} {
 		if got := describeTimes(&r); got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -101,13 +102,14 @@ func TestWritingAtTheUsualPaceIsNoDelay(t *testing.T) {
 		*observe.Record
 	}{
 		{"queue", stream("", 4*s, s/10, 6*s)},
-		{"queue", stream("", s/2, s/10, 8*s)},
+		{"queue", stream("", s, s/10, 8*s)},
 		{"decode", stream("", 4*s, s/10, 20*s)},
-		{"prefill", stream("", s/100, s/20, 6*s)},
+		{"none", stream("", s/100, s/20, 6*s)},
+		{"none", stream("", 0, s/5, 6*s)},
 		{"queue", changed(stream("", 4*s, 9*s, 6*s), func(r *observe.Record) { r.Usual.Hidden = 8 * s })},
 		{"queue", changed(stream("", 4*s, s/10, 20*s), func(r *observe.Record) { r.Usual = observe.UsualTimes{} })},
 		{"queue", changed(stream("", 4*s, s/10, 6*s), unstreamed)},
-		{"engine", changed(stream("", s/100, s/10, 6*s), unstreamed)},
+		{"none", changed(stream("", s/100, s/10, 6*s), unstreamed)},
 		{"engine", changed(stream("", 4*s, s/10, 20*s), unstreamed)},
 	} {
 		if got := describeTimes(c.Record); !strings.HasPrefix(got, c.want+":") {

@@ -40,10 +40,11 @@ type Request struct {
 	Duration   float64 `json:"duration_ms"`
 	FirstToken float64 `json:"first_token_ms,omitempty"`
 	Timeline   []Span  `json:"timeline"`
-	// Delay is Duration without the time for writing the answer at the model's usual pace. MainDelay is the stage that has most of it.
+	// Delay is Duration without the time for writing the answer at the model's usual pace. MainDelay is the stage that has most of it,
+	// or none.
 	Delay     float64 `json:"delay_ms,omitempty"`
 	MainDelay string  `json:"main_delay"`
-	// Held is the part of the stage queue for which --session-wait has held the turn.
+	// Held is the time of the stage held.
 	Held float64 `json:"held_ms,omitempty"`
 	// Backlog is how many requests waited inside the engine when this one did, which may include it.
 	Backlog int `json:"backlog,omitempty"`
@@ -126,7 +127,7 @@ type entry struct {
 	began    int64  // in Unix nanoseconds
 	timeline timeline
 	// These are as in Request.
-	firstToken, delay, held time.Duration
+	firstToken, delay time.Duration
 
 	text []byte         // the fields, one after the other
 	ends [fields]uint16 // of each field in text
@@ -160,7 +161,6 @@ func (e *entry) fill(r *observe.Record, number uint64, withUser bool) {
 	delays := e.timeline.delays(r)
 	e.delay = delays.total()
 	e.mainDelay = e.timeline.mainDelay(&delays)
-	e.held = r.Held
 	e.backlog = narrow(r.Backlog)
 	if r.Streamed {
 		e.firstToken = r.FirstByte
@@ -236,7 +236,7 @@ func (e *entry) request(node string, withUser bool) Request {
 		Model: string(e.field(modelField)), Alias: string(e.field(aliasField)), Tenant: string(e.field(tenantField)),
 		Key: e.key, Result: e.resultName(), Stage: e.stage, Status: int(e.status), Code: e.code, Streamed: e.streamed,
 		Duration: milliseconds(e.timeline.total()), FirstToken: milliseconds(e.firstToken), Timeline: e.timeline.spans(),
-		Delay: milliseconds(e.delay), MainDelay: stageNames[e.mainDelay], Held: milliseconds(e.held), Backlog: int(e.backlog),
+		Delay: milliseconds(e.delay), MainDelay: stageNames[e.mainDelay], Held: milliseconds(e.timeline[held]), Backlog: int(e.backlog),
 		Backend: e.backend, PrefillBackend: e.prefillBackend, Attempts: int(e.attempts), FailedAttempts: e.failedAttempts,
 		Reason: e.reason, MatchedBlocks: int(e.matchedBlocks), ChainBlocks: int(e.chainBlocks),
 		PromptTokens: known(e.prompt), CachedTokens: known(e.cached), OutputTokens: known(e.output), Estimated: e.estimated,

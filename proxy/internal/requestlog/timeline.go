@@ -19,7 +19,9 @@ type stage uint8
 const (
 	// gateway is for receiving the body, checking the key and routing.
 	gateway stage = iota
-	// queue is the wait for room on an engine, or for a place in its cache.
+	// held is the wait of an agent's turn for a place in a cache.
+	held
+	// queue is the wait for room on an engine.
 	queue
 	// retry is for the attempts that have failed, and the pauses after them.
 	retry
@@ -34,13 +36,19 @@ const (
 	// engine is prefill and decode together, of an answer that is not streamed.
 	engine
 	stages
+
+	// noStage is the main delay of a request that had none.
+	noStage = stages
 )
 
-var stageNames = [stages]string{"gateway", "queue", "retry", "load", "backlog", "prefill", "decode", "engine"}
+var stageNames = [...]string{"gateway", "held", "queue", "retry", "load", "backlog", "prefill", "decode", "engine", noStage: "none"}
 
 const (
 	// minDelay is the least delay that counts as one. Shorter ones are overheads, or errors of an estimate.
 	minDelay = 100 * time.Millisecond
+	// A delay below longDelay counts only if it is minDelayPercent of the request's time. Otherwise each long answer would blame its prefill.
+	longDelay       = time.Second
+	minDelayPercent = 10
 	// minLoad is the least time that loading a model takes. A faster engine had the model, and the node did not know that yet.
 	minLoad = 200 * time.Millisecond
 	// usualPercent is how much of the model's mean time still counts as usual, since times vary with contexts and batches.
@@ -54,7 +62,7 @@ type timeline [stages]time.Duration
 
 // Span is one stage of a request. Its JSON form is part of /requests.
 type Span struct {
-	// Stage is gateway, queue, retry, load, backlog, prefill, decode or engine.
+	// Stage is gateway, held, queue, retry, load, backlog, prefill, decode or engine.
 	Stage string  `json:"stage"`
 	MS    float64 `json:"ms"`
 }
@@ -65,14 +73,15 @@ func timelineOf(r *observe.Record) (t timeline) {
 	if r.Status == http.StatusSwitchingProtocols {
 		end = r.FirstByte
 	}
-	t[queue] = r.Queued
+	t[held] = min(r.Held, r.Queued)
+	t[queue] = r.Queued - t[held]
 	t[gateway] = r.Gateway
 	beforeLast := end
 	if r.Sent > 0 {
 		beforeLast = r.Sent
 		t.addLastAttempt(r, max(end-r.Sent, 0))
 	}
-	rest := max(beforeLast-t[gateway]-t[queue], 0)
+	rest := max(beforeLast-t[gateway]-r.Queued, 0)
 	switch {
 	case r.Retried != nil:
 		t[retry] = rest
@@ -146,8 +155,7 @@ func (t *timeline) delays(r *observe.Record) timeline {
 	return d
 }
 
-// mainDelay is the stage with the longest of these delays. Without any, it is the stage in which the engine began its work, or else the
-// last that the request reached.
+// mainDelay is the stage with the longest of these delays, or noStage if that is too short to count.
 func (t *timeline) mainDelay(delays *timeline) stage {
 	longest := gateway
 	for s := range stages {
@@ -155,15 +163,10 @@ func (t *timeline) mainDelay(delays *timeline) stage {
 			longest = s
 		}
 	}
-	if delays[longest] >= minDelay {
-		return longest
+	if delays[longest] < max(minDelay, min(t.total()/100*minDelayPercent, longDelay)) {
+		return noStage
 	}
-	for _, s := range [...]stage{prefill, engine, decode, retry, queue} {
-		if t[s] > 0 {
-			return s
-		}
-	}
-	return gateway
+	return longest
 }
 
 // spans lists the stages that took time, in their order.
