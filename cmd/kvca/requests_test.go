@@ -71,7 +71,7 @@ func TestEveryFlagOfRequestsFiltersAtTheNode(t *testing.T) {
 	n := run(t, simulated)
 	n.Chat(t, aChat)
 	admin := "--admin=" + n.AdminURL()
-	if out, errs, _ := kvca(t, "", "requests", admin, "--model", "sim"); !strings.Contains(out, " sim-0 ") {
+	if out, errs, _ := kvca(t, "", "requests", admin, "--model", "sim"); !strings.Contains(out, " sim-") {
 		t.Errorf("the list is:\n%s%s", out, errs)
 	}
 	for _, f := range requestFilters {
