@@ -41,7 +41,7 @@ func (c *Responder) Deliver(t *Try) error {
 	}
 	t.awaitOutput()
 	switch {
-	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable()):
+	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable() || o.Cause == backend.TooLong): // another engine might have taken it
 		return t.AbortedError()
 	case o.Err != nil:
 		return ClientError(t.Prompt, o.Err)

@@ -16,6 +16,11 @@ const restTime = 5 * time.Minute
 
 // checkRest waits until no node and no engine holds anything.
 func (w *world) checkRest() {
+	if w.has("weight-update") { // an engine that has restarted lacks the update, and serves only once the operator says so
+		for _, g := range w.running() {
+			w.askAdmin(g, http.MethodPost, "/forget_weight_update?model="+mainModel, "")
+		}
+	}
 	var held []string
 	atRest := w.await(restTime, func() bool {
 		held = nil
