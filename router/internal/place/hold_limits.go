@@ -20,7 +20,7 @@ const (
 	// A share that fell as the engines' queues grow would let more turns in, and so make those queues longer still.
 	holdShare = 0.4
 	// firstTokenMargin is how long before the end of a shorter timeout the first token is due.
-	firstTokenMargin = 10 * time.Second
+	firstTokenMargin = 15 * time.Second
 	// minRetryGap is how long a turn must have waited before an equal one counts as its retry. A trainer's samples come together.
 	minRetryGap = 5 * time.Second
 	// shortHoldMemory is for how long Turns.HoldsAreShort stays true.
@@ -37,7 +37,7 @@ type Client struct {
 }
 
 // holdLimits says for how long the turns of one model may be held. A timeout of 10 minutes allows 4. One of 2 minutes has no time to spare:
-// if a first token may take 30 s once the waiters go on, it allows 80 s, and less as further agents come.
+// if a first token may take 30 s once the waiters go on, it allows 75 s, and less as further agents come.
 type holdLimits struct {
 	// firstToken is holding.Fleet.LongestFirstToken when a turn last asked, as a time.Duration.
 	firstToken atomic.Int64
