@@ -179,7 +179,7 @@ func (r *request) giveUp(d door, noGrant error) error {
 	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
 		return cmp.Or(r.past.LastError(), error(relay.ClientError(&r.model.prompt, noGrant)))
 	case r.past.IsEmpty():
-		return cmp.Or(r.past.LastError(), noGrant) // after an overflow, the refusal of the client's own model
+		return cmp.Or(r.past.LastError(), noGrant) // after an overflow, the first queue's refusal
 	}
 	r.try.ChooseFailure(noGrant)
 	return d.deliver(&r.try)

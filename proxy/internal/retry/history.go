@@ -1,6 +1,7 @@
 package retry
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"sync"
@@ -189,7 +190,8 @@ func (h *History) LastRefusal() *EarlierRefusal {
 	return nil
 }
 
-// LastError returns why the client's own model gave no response: its queue's refusal, or its latest attempt's error. It may be nil.
+// LastError returns the refusal of the first queue that has overflowed, or else why the latest attempt at the client's own model got no
+// response. It is nil without either.
 func (h *History) LastError() error {
 	if h.queueRefusal != nil {
 		return h.queueRefusal
@@ -211,9 +213,7 @@ func (h *History) WithheldRefusal() error {
 // Overflow notes that the queue of the prompt's model has refused the call, which goes on to a fallback and does not come back.
 func (h *History) Overflow(p *prompt.Prompt, refusal error) {
 	h.fullModels = append(h.fullModels, p.Parsed.Model)
-	if p.FallbackFor() == "" {
-		h.queueRefusal = refusal
-	}
+	h.queueRefusal = cmp.Or(h.queueRefusal, refusal)
 }
 
 // LeaveModel notes that a waiter leaves the queue of the prompt's model. If the call has tried all backends of that model,
