@@ -90,8 +90,9 @@ const (
 
 // chunk is some whole lines of a file.
 type chunk struct {
-	text []byte
-	at   position // of its first line
+	text   []byte
+	buffer []byte   // of which text is a part
+	at     position // of its first line
 }
 
 // position is a line of a file. The line counts from 1.
@@ -100,7 +101,7 @@ type position struct{ file, line int }
 // Sum reads the files. It skips damaged lines and the rest of a file that is cut off, and says so in the report.
 func Sum(files []File, o Options) (*Report, error) {
 	tables := make([]*table, min(runtime.GOMAXPROCS(0), maxWorkers))
-	r := reader{full: make(chan chunk, len(tables)), free: make(chan []byte, 2*len(tables)+1)}
+	r := reader{full: make(chan chunk, len(tables)), free: make(chan []byte, 2*len(tables)+1), logs: make(map[string]*readLog)}
 	for range cap(r.free) {
 		r.free <- make([]byte, chunkBytes)
 	}
@@ -110,35 +111,59 @@ func Sum(files []File, o Options) (*Report, error) {
 		workers.Go(func() {
 			for c := range r.full {
 				tables[i].addChunk(c)
-				r.free <- c.text[:chunkBytes]
+				r.free <- c.buffer
 			}
 		})
 	}
-	warnings, err := r.readAll(files)
+	err := r.readAll(files)
 	workers.Wait()
 	if err != nil {
 		return nil, err
 	}
-	return merge(tables, files, warnings)
+	return merge(tables, files, r.warnings)
 }
 
 // reader hands chunks to the workers, which give their buffers back.
 type reader struct {
 	full chan chunk
 	free chan []byte
+	// logs has one entry for each file at most, by its first line.
+	logs     map[string]*readLog
+	warnings []string
 }
 
-func (r *reader) readAll(files []File) (warnings []string, err error) {
+// readLog is the longest copy of a log that has been read.
+type readLog struct {
+	name  string
+	bytes int64
+}
+
+func (r *reader) readAll(files []File) error {
 	defer close(r.full)
 	for i, f := range files {
 		switch err := r.read(f, i); {
 		case errors.Is(err, io.ErrUnexpectedEOF):
-			warnings = append(warnings, fmt.Sprintf("%s is cut off: the lines before the cut are counted", f.Name))
+			r.warnings = append(r.warnings, fmt.Sprintf("%s is cut off: the lines before the cut are counted", f.Name))
 		case err != nil:
-			return nil, fmt.Errorf("read %s: %w", f.Name, err)
+			return fmt.Errorf("read %s: %w", f.Name, err)
 		}
 	}
-	return warnings, nil
+	return nil
+}
+
+// logOf returns what has been read of the log that begins with some text. A log that is collected twice, before and after its
+// rotation, has two names and one first line. That line has a request's time and ID, so no other log begins alike.
+func (r *reader) logOf(name string, beginning []byte) *readLog {
+	first, _, _ := bytes.Cut(beginning, []byte("\n"))
+	if !bytes.Contains(first, []byte("request_id")) {
+		return new(readLog)
+	}
+	if log := r.logs[string(first)]; log != nil {
+		r.warnings = append(r.warnings, fmt.Sprintf("%s and %s are copies of one log: their common lines are counted once", log.name, name))
+		return log
+	}
+	r.logs[string(first)] = &readLog{name: name}
+	return r.logs[string(first)]
 }
 
 func (r *reader) read(f File, number int) error {
@@ -153,7 +178,8 @@ func (r *reader) read(f File, number int) error {
 	}
 	text = recording.Decode(text)
 	at, rest := position{number, 1}, []byte(nil)
-	for err == nil {
+	var log *readLog
+	for offset := int64(0); err == nil; {
 		buffer := <-r.free
 		size := copy(buffer, rest)
 		for n := 0; size < len(buffer) && err == nil; size += n {
@@ -164,8 +190,15 @@ func (r *reader) read(f File, number int) error {
 			end = size
 		}
 		rest = append(rest[:0], buffer[end:size]...)
-		lines := bytes.Count(buffer[:end], []byte("\n"))
-		r.full <- chunk{buffer[:end], at}
+		if log == nil {
+			log = r.logOf(f.Name, buffer[:end])
+		}
+		known := int(min(max(log.bytes-offset, 0), int64(end)))
+		offset += int64(end)
+		log.bytes = max(log.bytes, offset)
+		at.line += bytes.Count(buffer[:known], []byte("\n"))
+		lines := bytes.Count(buffer[known:end], []byte("\n"))
+		r.full <- chunk{buffer[known:end], buffer, at}
 		at.line += lines
 	}
 	if err == io.EOF {

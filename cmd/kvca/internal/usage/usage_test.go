@@ -119,7 +119,7 @@ func TestDamageCostsOnlyItsLineAndIsNamed(t *testing.T) {
 		}
 	}
 	for _, damaged := range damages {
-		got := sum(t, byTenant, good, good+damaged+good)
+		got := sum(t, byTenant, strings.Replace(good, "37a1", "0000", 1), good+damaged+good)
 		if got.Rows[0].Tokens != (Tokens{Requests: 3, Prompt: 300, Cached: 180, Output: 21}) || !strings.Contains(fmt.Sprint(got.Warnings), "1, the first at log1:2") {
 			t.Fatalf("%q: %+v", damaged, got)
 		}
@@ -198,5 +198,16 @@ func BenchmarkLine(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		table.addChunk(chunk{text: text})
+	}
+}
+
+func TestCopiesOfALogAreCountedOnce(t *testing.T) {
+	first, line := logged(t, "json", answered("first", 1, 0, 0)), logged(t, "json", answered("acme", 1, 0, 0))
+	whole, early := first+strings.Repeat(line, 5000), first+strings.Repeat(line, 3000)
+	for _, files := range [][]string{{whole, whole, line}, {early, line, whole}, {whole, early, line}} {
+		r := sum(t, Options{By: []string{"tenant"}}, files...)
+		if r.Lines != 5002 || r.Rows[0].Prompt != 5001 || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "copies of one log") {
+			t.Errorf("%+v", r)
+		}
 	}
 }
