@@ -27,12 +27,13 @@ func (f *virtualFleet) askChatsOf(n, bytes int) (failed int) {
 	return f.flood(n, 1100*time.Millisecond, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(bytes+i, bytes))) })
 }
 
-func TestRefusalForLengthMovesOnWhereNoContextIsListed(t *testing.T) {
+func TestRefusalForLengthMovesOnWhereTheListedContextDoesNotExplainIt(t *testing.T) {
 	const unlisted = `{"id":"m"}`
 	for name, c := range map[string]struct{ short, long string }{
-		"neither":        {unlisted, unlisted},
-		"only the long":  {unlisted, `{"id":"m","max_model_len":20000}`},
-		"only the short": {`{"id":"m","max_model_len":1000}`, unlisted},
+		"neither":                  {unlisted, unlisted},
+		"the short lists too much": {`{"id":"m","max_model_len":20000}`, `{"id":"m","max_model_len":20000}`},
+		"only the long":            {unlisted, `{"id":"m","max_model_len":20000}`},
+		"only the short":           {`{"id":"m","max_model_len":1000}`, unlisted},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			var short []*virtualEngine

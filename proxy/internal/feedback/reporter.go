@@ -392,7 +392,7 @@ func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 // noteTooLong takes a refusal for length. Prompts that are clearly too long avoid the backend if another has a longer context. Where
 // either length is unknown, only an answer from another backend shows that: see noteServed.
 func (f *Reporter) noteTooLong(refusing *backend.Backend) {
-	length := f.Prompt.ContextLength(refusing.Facts())
+	length := f.Prompt.LimitAt(refusing.Facts())
 	isLonger := func(b *router.Backend) bool { return f.Prompt.ContextLength(b) > length }
 	if length > 0 && slices.ContainsFunc(f.Prompt.CurrentBackends(), isLonger) {
 		f.avoidShortContext(refusing)

@@ -101,7 +101,18 @@ func (p *Prompt) AskedBytes() int64 {
 	return l.bytes + bytesPerToken*min(p.Parsed.MaxOutputTokens, math.MaxInt32)
 }
 
-// WasRefusedAt reports whether a backend that tells no context has lately refused a request for its length that was no longer than this one.
+// LimitAt is the context by which a backend can refuse the request. It is 0 if the backend tells none, or one that the request
+// surely fits into: a refusal then shows a lower limit, such as that of a proxy or of the engine's memory.
+func (p *Prompt) LimitAt(b *router.Backend) int64 {
+	const fewestBytesPerToken = 2
+	length, size := p.ContextLength(b), p.AskedBytes()
+	if size > 0 && size/fewestBytesPerToken < length {
+		return 0
+	}
+	return length
+}
+
+// WasRefusedAt reports whether a backend has lately refused a request for its length that was no longer than this one.
 func (p *Prompt) WasRefusedAt(facts *router.Backend) bool {
 	b := p.models.pool.Of(facts)
 	return b != nil && b.HasRefusedLength(p.Request.Model, p.AskedBytes())

@@ -205,10 +205,7 @@ func (c *Candidates) excludeAvoided() {
 // exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
 func (c *Candidates) exceedsContext(b *router.Backend) bool {
 	length := c.prompt.ContextLength(b)
-	if length == 0 {
-		return c.prompt.WasRefusedAt(b)
-	}
-	return len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
+	return c.prompt.WasRefusedAt(b) || length > 0 && len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
 }
 
 // excludeAsShort lets a prompt that was refused for its length pass over the backends that have refused such a prompt before.

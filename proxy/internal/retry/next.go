@@ -223,7 +223,7 @@ const maxLengthRefusals = 8
 // needs no budget: the refusal cost no prefill, and the moves are bounded.
 func (d *decision) moveToLongerContext() Step {
 	refusing := d.Outcome.Source.Facts()
-	length := d.Prompt.ContextLength(refusing)
+	length := d.Prompt.LimitAt(refusing)
 	mayGuess := len(d.past.TooShortFor(d.Prompt))+1 < maxLengthRefusals
 	d.fleet.ReadFleet()
 	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool {
@@ -233,7 +233,7 @@ func (d *decision) moveToLongerContext() Step {
 		case other.Tokens == 0:
 			return mayGuess && !other.Cuts // the refusal is better than a cut
 		case length == 0:
-			return !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.MayBeCut(other)
+			return mayGuess && !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.MayBeCut(other)
 		default:
 			return other.Tokens > length && !d.Prompt.IsLikelyCut(other)
 		}
