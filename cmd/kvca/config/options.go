@@ -510,6 +510,9 @@ func (s *Settings) warnUnpairedOptions() {
 			s.warn("overflow: %q has no fallback to overflow to: want --fallback %s=OTHER too", model, model)
 		}
 	}
+	if len(s.Proxy.Overflows) > 0 && s.Proxy.MaxActive == 0 {
+		s.warn("overflow takes what the queue would refuse, and without --max-active it refuses nothing: want --max-active auto too")
+	}
 	if s.Proxy.TenantHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
 		s.warn("tenant_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
 	}
