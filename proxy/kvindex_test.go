@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/engine/tokens"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
@@ -433,7 +434,9 @@ func TestIndexIsAskedOnceForEachModelOfARequest(t *testing.T) {
 // shortTokenizer finds one token for every prompt.
 type shortTokenizer struct{}
 
-func (shortTokenizer) Tokens(cbr.Endpoint, []byte) ([]uint32, error) { return []uint32{7}, nil }
+func (shortTokenizer) Tokens(cbr.Endpoint, bodyfilter.Text, string) ([]uint32, error) {
+	return []uint32{7}, nil
+}
 
 func TestLocalTokenizerThatMiscountsStepsAsideAndTheIndexStays(t *testing.T) {
 	prompts := tokens.New(tokens.Config{Budget: time.Minute, Preference: tokens.PreferLocal, Local: func(string) tokens.Local { return shortTokenizer{} }})

@@ -15,5 +15,5 @@
 // different tokens. The files don't show everything, such as an engine's own defaults for template
 // variables; the self-test against the engine catches those differences.
 //
-// A Model has no state but the tokenizer's caches; any number of goroutines may use it.
+// A Model has no state but the caches of its tokenizer and templates; any number of goroutines may use it.
 package localtokens

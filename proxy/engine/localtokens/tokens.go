@@ -8,7 +8,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/engine/template"
 	"kvca/proxy/engine/template/jinja"
 	"kvca/proxy/engine/tokenizer"
@@ -53,11 +55,42 @@ func Open(dir string) (*Model, error) {
 // the engine will refuse the request, too.
 var ErrUnsupported = template.ErrUnsupported
 
-// Tokens returns the tokens of a request's prompt, or of the first one if there are several.
-func (m *Model) Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
-	if endpoint != cbr.Chat && endpoint != cbr.Completions {
-		return nil, fmt.Errorf("%w: requests to %s", ErrUnsupported, endpoint)
+// Tokens returns the tokens of a request's prompt, or of the first one if there are several. Only requests with the same cache salt save
+// each other work.
+func (m *Model) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string) ([]uint32, error) {
+	switch endpoint {
+	case cbr.Chat:
+		return m.chatTokens(body, salt)
+	case cbr.Completions:
+		return m.completionTokens(body.Data, salt)
 	}
+	return nil, fmt.Errorf("%w: requests to %s", ErrUnsupported, endpoint)
+}
+
+func (m *Model) chatTokens(body bodyfilter.Text, salt string) ([]uint32, error) {
+	if m.noChat != nil {
+		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noChat)
+	}
+	request, err := template.ReadRequest(body, salt)
+	if err != nil {
+		return nil, err
+	}
+	chat := m.chat
+	if tools := request.Value("tools"); tools != nil && m.withTool != nil {
+		chat = m.withTool
+	}
+	prompt, err := chat.RenderRequest(request, len(body.Data))
+	if err != nil {
+		return nil, err
+	}
+	return m.encode(request, prompt, false, salt)
+}
+
+// unsupportedFields are members of a completion request that change its prompt in ways that
+// only the engine knows.
+var unsupportedFields = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
+
+func (m *Model) completionTokens(body []byte, salt string) ([]uint32, error) {
 	v, err := jinja.ReadJSON(body)
 	if err != nil {
 		return nil, fmt.Errorf("request: %w", err)
@@ -66,32 +99,6 @@ func (m *Model) Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 	if !ok {
 		return nil, errors.New("request: want a JSON object")
 	}
-	if endpoint == cbr.Chat {
-		return m.chatTokens(request)
-	}
-	return m.completionTokens(request)
-}
-
-func (m *Model) chatTokens(request *jinja.Dict) ([]uint32, error) {
-	if m.noChat != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noChat)
-	}
-	chat := m.chat
-	if tools := request.Value("tools"); tools != nil && m.withTool != nil {
-		chat = m.withTool
-	}
-	prompt, err := chat.RenderRequest(request)
-	if err != nil {
-		return nil, err
-	}
-	return m.encode(request, prompt, false)
-}
-
-// unsupportedFields are members of a completion request that change its prompt in ways that
-// only the engine knows.
-var unsupportedFields = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
-
-func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
 	if err := template.CheckSupported(request, unsupportedFields); err != nil {
 		return nil, err
 	}
@@ -110,12 +117,12 @@ func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
 	if !ok {
 		return nil, errors.New("prompt: want a string, token ids, or an array of those")
 	}
-	return m.encode(request, s, true)
+	return m.encode(request, s, true, salt)
 }
 
 // encode tokenizes s. The request's add_special_tokens overrides addSpecial, the endpoint's
 // default.
-func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32, error) {
+func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool, salt string) ([]uint32, error) {
 	switch v := request.Value("add_special_tokens"); v := v.(type) {
 	case nil:
 	case bool:
@@ -126,12 +133,23 @@ func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32
 	if addSpecial && m.noText != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noText)
 	}
-	ids, err := m.tokens.Append(make([]uint32, 0, len(s)/3+8), s, addSpecial)
+	buffer := idBuffers.Get().(*[]uint32)
+	defer idBuffers.Put(buffer)
+	ids, err := m.tokens.Append((*buffer)[:0], s, addSpecial, salt)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnsupported, err)
 	}
-	return ids, nil
+	if cap(ids) <= maxPooledIDs {
+		*buffer = ids
+	}
+	return slices.Clone(ids), nil // without spare capacity, since the caller caches it
 }
+
+// idBuffers take the tokens of a prompt while their number is unknown.
+var idBuffers = sync.Pool{New: func() any { return new([]uint32) }}
+
+// maxPooledIDs keeps one huge prompt from pinning its buffer.
+const maxPooledIDs = 1 << 20
 
 // parseIDs converts a prompt that is a list of token ids.
 func (m *Model) parseIDs(list *jinja.List) ([]uint32, error) {
@@ -254,7 +272,7 @@ func (m *Model) Order() (cbr.Order, error) {
 	if err != nil {
 		return cbr.DefaultOrder, fmt.Errorf("read probe: %w", err)
 	}
-	prompt, err := cmp.Or(m.withTool, m.chat).RenderRequest(v.(*jinja.Dict))
+	prompt, err := cmp.Or(m.withTool, m.chat).RenderRequest(v.(*jinja.Dict), len(orderProbe))
 	if err != nil {
 		return cbr.DefaultOrder, fmt.Errorf("render probe: %w", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
 
@@ -46,7 +47,7 @@ func TestTokensAreThoseOfVLLM(t *testing.T) {
 	m := qwen3(t)
 	for _, c := range cases {
 		t.Run(c.Name, func(t *testing.T) {
-			got, err := m.Tokens(cbr.EndpointOf(c.Endpoint), c.Body)
+			got, err := m.Tokens(cbr.EndpointOf(c.Endpoint), bodyfilter.Text{Data: c.Body}, "")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -86,11 +87,11 @@ func TestChatIsRenderedAndTokenized(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := m.Tokens(cbr.Chat, []byte(hello))
+	got, err := m.Tokens(cbr.Chat, bodyfilter.Text{Data: []byte(hello)}, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, err := m.tokens.Append(nil, "user:hi<|end|>", false)
+	want, err := m.tokens.Append(nil, "user:hi<|end|>", false, "")
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -101,8 +102,8 @@ func TestTemplateFileComesBeforeConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, _ := m.Tokens(cbr.Chat, []byte(hello))
-	want, _ := m.tokens.Append(nil, "other", false)
+	got, _ := m.Tokens(cbr.Chat, bodyfilter.Text{Data: []byte(hello)}, "")
+	want, _ := m.tokens.Append(nil, "other", false, "")
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -118,8 +119,8 @@ func TestRequestsWithToolsHaveTheirTemplate(t *testing.T) {
 		hello: "plain",
 		`{"messages":[],"tools":[{"type":"function","function":{"name":"f"}}]}`: "tools",
 	} {
-		got, err := m.Tokens(cbr.Chat, []byte(body))
-		want, _ := m.tokens.Append(nil, text, false)
+		got, err := m.Tokens(cbr.Chat, bodyfilter.Text{Data: []byte(body)}, "")
+		want, _ := m.tokens.Append(nil, text, false, "")
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, %v, want %v", body, got, err, want)
 		}
@@ -156,7 +157,7 @@ func TestWhatCannotBeToldIsUnsupported(t *testing.T) {
 		{"a model without a template", bos, cbr.Chat, hello},
 		{"a token that versions disagree on", bos, cbr.Completions, `{"prompt":"x"}`},
 	} {
-		if _, err := c.m.Tokens(c.endpoint, []byte(c.body)); !errors.Is(err, ErrUnsupported) {
+		if _, err := c.m.Tokens(c.endpoint, bodyfilter.Text{Data: []byte(c.body)}, ""); !errors.Is(err, ErrUnsupported) {
 			t.Errorf("%s: got %v, want ErrUnsupported", c.name, err)
 		}
 	}
@@ -168,7 +169,7 @@ func TestMalformedRequestsAreErrorsOfTheirOwn(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, body := range []string{"", "[]", "{}", `{"prompt":null}`, `{"prompt":[]}`, `{"prompt":[1,"x"]}`, `{"prompt":[-1]}`, `{"prompt":{}}`, `{"prompt":"x","add_special_tokens":1}`, `{"prompt":"x"} 1`} {
-		if _, err := m.Tokens(cbr.Completions, []byte(body)); err == nil || errors.Is(err, ErrUnsupported) {
+		if _, err := m.Tokens(cbr.Completions, bodyfilter.Text{Data: []byte(body)}, ""); err == nil || errors.Is(err, ErrUnsupported) {
 			t.Errorf("%s: got %v, want an error that isn't ErrUnsupported", body, err)
 		}
 	}
@@ -203,7 +204,7 @@ func BenchmarkChat32kB(b *testing.B) {
 	b.SetBytes(int64(len(body)))
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := m.Tokens(cbr.Chat, body); err != nil {
+		if _, err := m.Tokens(cbr.Chat, bodyfilter.Text{Data: body}, ""); err != nil {
 			b.Fatal(err)
 		}
 	}

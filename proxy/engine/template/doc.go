@@ -29,6 +29,8 @@
 //
 // # Bounds
 //
-// Those of package jinja: nesting of the request, steps, output. A Template has no
-// state; any number of goroutines may render it.
+// Those of package jinja: nesting of the request, steps, output. Any number of goroutines may render a Template.
+//
+// A Template remembers up to 32 MiB of converted messages and lists of tools, by their bytes and the request's cache salt. So a turn reads
+// only its new messages. The whole conversation is rendered each time, since a template may rewrite earlier turns.
 package template

@@ -71,7 +71,7 @@ func checkGolden(t *testing.T, path string) {
 		if iterates := tmpl.compiled.IteratesContent(); g.Format != "" && iterates != (g.Format == "openai") {
 			t.Errorf("%s: iterates content: %v, but the format is %s", g.Template, iterates, g.Format)
 		}
-		out, err := tmpl.Render([]byte(g.Body))
+		out, err := tmpl.renderRemembering([]byte(g.Body), "")
 		switch {
 		case g.Out == nil && err == nil:
 			lenient++

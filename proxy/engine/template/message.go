@@ -17,7 +17,8 @@ func (t *Template) conversation(request *jinja.Dict) (*jinja.List, error) {
 	if !ok {
 		return nil, fmt.Errorf("messages: want an array")
 	}
-	out, err := mapObjects(list, "message", t.message)
+	message := ofObject(t.message)
+	out, err := convertItems(list, "message", func(m jinja.Value) (jinja.Value, error) { return t.convertPart(m, message) })
 	isDeveloper := func(m jinja.Value) bool { return m.(*jinja.Dict).Text("role") == "developer" }
 	if err == nil && !t.developer && slices.ContainsFunc(out.Items, isDeveloper) {
 		out = mergeSystemMessages(out)
@@ -35,8 +36,8 @@ func (t *Template) message(m *jinja.Dict) (*jinja.Dict, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &jinja.Dict{}
-	out.Set("role", role)
+	out := jinja.NewDict()
+	out.Set("role", m.Value("role"))
 	out.Set("content", content)
 	switch role {
 	case "assistant":
@@ -82,7 +83,7 @@ func developerTools(m *jinja.Dict) jinja.Value {
 // copyAssistantFields sets what only messages of assistants have.
 func copyAssistantFields(out, m *jinja.Dict) error {
 	if list, ok := m.Value("tool_calls").(*jinja.List); ok && len(list.Items) > 0 {
-		calls, err := mapObjects(list, "tool call", toolCall)
+		calls, err := convertItems(list, "tool call", ofObject(toolCall))
 		if err != nil {
 			return err
 		}
@@ -110,6 +111,8 @@ func mergeSystemMessages(messages *jinja.List) *jinja.List {
 			rest.Items = append(rest.Items, m)
 			continue
 		}
+		m = m.Clone() // other requests share it
+		messages.Items[i] = m
 		m.Set("role", "system")
 		m.Delete("tools")
 		late = late || i > 0 || len(texts) > 0
@@ -120,7 +123,7 @@ func mergeSystemMessages(messages *jinja.List) *jinja.List {
 	if !late {
 		return messages
 	}
-	merged := &jinja.Dict{}
+	merged := jinja.NewDict()
 	merged.Set("role", "system")
 	merged.Set("content", strings.Join(texts, "\n\n"))
 	return jinja.NewList(slices.Insert(rest.Items, 0, jinja.Value(merged))...)
@@ -154,6 +157,10 @@ const billingHeader = "x-anthropic-billing-header"
 
 // content is a message's content as the template sees it: a list of parts, or text.
 func (t *Template) content(m *jinja.Dict, role string) (jinja.Value, error) {
+	given := m.Value("content")
+	if _, isText := given.(string); isText && role != "system" && !t.compiled.IteratesContent() {
+		return given, nil // as below, without making parts
+	}
 	parts, err := partsOf(m)
 	if err != nil {
 		return nil, err
@@ -256,7 +263,7 @@ func readPart(v jinja.Value) (*part, error) {
 }
 
 func (p *part) dict() *jinja.Dict {
-	d := &jinja.Dict{}
+	d := jinja.NewDict()
 	if p.reference != "" {
 		d.Set("type", "tool_reference")
 		d.Set("name", p.reference)
@@ -281,7 +288,8 @@ func (p *part) withoutBilling() bool {
 	if !p.plain || !strings.HasPrefix(p.text, billingHeader) {
 		return true
 	}
-	_, p.text, _ = strings.Cut(p.text, "\n")
+	_, rest, _ := strings.Cut(p.text, "\n")
+	p.text = strings.Clone(rest) // a remembered message must not hold on to the line
 	return p.text != ""
 }
 
@@ -296,6 +304,8 @@ func toolCall(call *jinja.Dict) (*jinja.Dict, error) {
 	}
 	written := ordered(function, "arguments", "name")
 	written.Set("arguments", args)
+	args.KeepJSON() // templates print one of the two
+	written.KeepJSON()
 	out := ordered(call, "id", "function", "type")
 	out.Set("function", written)
 	return out, nil
@@ -303,7 +313,7 @@ func toolCall(call *jinja.Dict) (*jinja.Dict, error) {
 
 // ordered copies d with the named members first, as the engine's request classes serialize them.
 func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
-	out := &jinja.Dict{}
+	out := jinja.NewDict()
 	for _, name := range first {
 		if v, given := d.Get(name); given {
 			out.Set(name, v)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/proxy/engine/memo"
 	"kvca/proxy/engine/template/jinja"
 )
 
@@ -27,6 +28,7 @@ type Template struct {
 	// source is searched for the member that continue_final_message names.
 	source string
 	now    func() time.Time
+	parts  *memo.Cache[jinja.Value]
 }
 
 // Compile reads a chat template. Special are the model's special tokens by the names
@@ -42,11 +44,12 @@ func Compile(source string, special map[string]string) (*Template, error) {
 		developer: strings.Contains(source, `"developer"`) || strings.Contains(source, `'developer'`),
 		source:    source,
 		now:       time.Now,
+		parts:     memo.New[jinja.Value](maxPartBytes),
 	}, nil
 }
 
-// RenderRequest renders a parsed chat request, and does not change it.
-func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
+// RenderRequest renders a chat request of ReadRequest or jinja.ReadJSON, and does not change it. bodyBytes is the length of its text.
+func (t *Template) RenderRequest(request *jinja.Dict, bodyBytes int) (string, error) {
 	if err := CheckSupported(request, unsupported); err != nil {
 		return "", err
 	}
@@ -58,7 +61,7 @@ func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if vars["tools"], err = tools(request); err != nil {
+	if vars["tools"], err = t.convertPart(request.Value("tools"), tools); err != nil {
 		return "", err
 	}
 	for name, token := range t.special {
@@ -66,24 +69,33 @@ func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
 			vars[name] = token
 		}
 	}
-	return t.renderMessages(messages, vars)
+	return t.renderMessages(messages, vars, bodyBytes+bodyBytes/16)
 }
 
-// mapObjects converts each item of a list, which must be an object. what names an item in errors.
-func mapObjects(list *jinja.List, what string, convert func(*jinja.Dict) (*jinja.Dict, error)) (*jinja.List, error) {
-	out := jinja.NewList()
-	for i, v := range list.Items {
+// converter makes what a template sees of a value of the request.
+type converter func(jinja.Value) (jinja.Value, error)
+
+// ofObject returns a converter that takes only objects.
+func ofObject(convert func(*jinja.Dict) (*jinja.Dict, error)) converter {
+	return func(v jinja.Value) (jinja.Value, error) {
 		d, ok := v.(*jinja.Dict)
 		if !ok {
-			return nil, fmt.Errorf("%s %d: want an object", what, i)
+			return nil, errors.New("want an object")
 		}
-		converted, err := convert(d)
-		if err != nil {
+		return convert(d)
+	}
+}
+
+// convertItems converts each item of a list. what names an item in errors.
+func convertItems(list *jinja.List, what string, convert converter) (*jinja.List, error) {
+	items := make([]jinja.Value, len(list.Items))
+	for i, v := range list.Items {
+		var err error
+		if items[i], err = convert(v); err != nil {
 			return nil, fmt.Errorf("%s %d: %w", what, i, err)
 		}
-		out.Items = append(out.Items, converted)
 	}
-	return out, nil
+	return jinja.NewList(items...), nil
 }
 
 // unsupported are members that change the prompt in ways that only the engine knows.
@@ -150,8 +162,7 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 
 // tools are those of the request as vLLM's models write them: their own members, in
 // their own order.
-func tools(request *jinja.Dict) (jinja.Value, error) {
-	v := request.Value("tools")
+func tools(v jinja.Value) (jinja.Value, error) {
 	if v == nil {
 		return nil, nil
 	}
@@ -159,7 +170,7 @@ func tools(request *jinja.Dict) (jinja.Value, error) {
 	if !ok || len(list.Items) == 0 {
 		return nil, fmt.Errorf("tools: want an array that isn't empty")
 	}
-	return mapObjects(list, "tool", writeTool)
+	return convertItems(list, "tool", ofObject(writeTool))
 }
 
 func writeTool(tool *jinja.Dict) (*jinja.Dict, error) {
@@ -173,7 +184,7 @@ func writeTool(tool *jinja.Dict) (*jinja.Dict, error) {
 	if _, ok := function.Value("name").(string); !ok {
 		return nil, fmt.Errorf("function without a name")
 	}
-	written := &jinja.Dict{}
+	written := jinja.NewDict()
 	for _, name := range []string{"name", "description", "parameters"} {
 		written.Set(name, function.Value(name))
 	}
@@ -184,12 +195,14 @@ func writeTool(tool *jinja.Dict) (*jinja.Dict, error) {
 	if inner := cmp.Or(function.Value("defer_loading"), deferred); inner != nil {
 		written.Set("defer_loading", inner)
 	}
-	out := &jinja.Dict{}
+	out := jinja.NewDict()
 	out.Set("type", "function")
 	out.Set("function", written)
 	if deferred != nil {
 		out.Set("defer_loading", deferred)
 	}
+	written.KeepJSON() // templates print one of the two
+	out.KeepJSON()
 	return out, nil
 }
 
@@ -198,13 +211,13 @@ func writeTool(tool *jinja.Dict) (*jinja.Dict, error) {
 const continueTag = "CONTINUE_FINAL_MESSAGE_TAG "
 
 // renderMessages renders, up to the end of the final message if that is to be continued.
-func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Value) (string, error) {
+func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Value, expectedBytes int) (string, error) {
 	vars["messages"] = messages
 	how := vars["continue_final_message"]
 	delete(vars, "continue_final_message") // engines don't pass it on
 	name, named := how.(string)
 	if how != jinja.Value(true) && (!named || name == "") {
-		return t.compiled.Render(vars, t.now)
+		return t.compiled.Render(vars, t.now, expectedBytes)
 	}
 	if !named {
 		name = "content"
@@ -213,7 +226,7 @@ func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Va
 	if err != nil {
 		return "", err
 	}
-	out, err := t.compiled.Render(vars, t.now)
+	out, err := t.compiled.Render(vars, t.now, expectedBytes)
 	if err != nil {
 		return "", err
 	}
@@ -230,7 +243,7 @@ func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Va
 	return strings.TrimSpace("x" + out[:at])[1:], nil
 }
 
-// tagFinalMessage appends the tag to the final message and returns the original text.
+// tagFinalMessage replaces the final message by one that ends with the tag, and returns the original text.
 func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, error) {
 	if len(messages.Items) == 0 {
 		return "", errors.New("continue_final_message: no message")
@@ -238,7 +251,8 @@ func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, e
 	if !strings.Contains(t.source, name) {
 		return "", fmt.Errorf("continue_final_message: the template doesn't use %s", name)
 	}
-	last := messages.Items[len(messages.Items)-1].(*jinja.Dict)
+	last := messages.Items[len(messages.Items)-1].(*jinja.Dict).Clone()
+	messages.Items[len(messages.Items)-1] = last
 	switch v := last.Value(name); v := v.(type) {
 	case string:
 		last.Set(name, v+continueTag)
@@ -247,7 +261,10 @@ func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, e
 		for i := len(v.Items) - 1; i >= 0; i-- {
 			if part, ok := v.Items[i].(*jinja.Dict); ok {
 				if text, ok := part.Value("text").(string); ok {
-					part.Set("text", text+continueTag)
+					tagged, parts := part.Clone(), slices.Clone(v.Items)
+					tagged.Set("text", text+continueTag)
+					parts[i] = tagged
+					last.Set(name, jinja.NewList(parts...))
 					return text, nil
 				}
 			}

@@ -93,8 +93,8 @@ func FuzzRender(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		for _, tmpl := range []*Template{parts, plain} {
 			one, err := tmpl.Render(body)
-			again, errAgain := tmpl.Render(body)
-			if one != again || (err == nil) != (errAgain == nil) {
+			again, errAgain := tmpl.renderRemembering(body, "")
+			if err == nil && (one != again || errAgain != nil) {
 				t.Errorf("two renderings differ: %q, %v and %q, %v", one, err, again, errAgain)
 			}
 		}
@@ -111,5 +111,5 @@ func (t *Template) Render(body []byte) (string, error) {
 	if !ok {
 		return "", errors.New("chat request: want a JSON object")
 	}
-	return t.RenderRequest(request)
+	return t.RenderRequest(request, len(body))
 }

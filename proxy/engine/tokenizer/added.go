@@ -22,9 +22,10 @@ type addedToken struct {
 // matcher finds added tokens in a text: at each place the longest. It is a trie of
 // bytes whose edges are one map, from node and byte to node.
 type matcher struct {
-	first [256]bool
-	edges map[uint32]uint32
-	ends  map[uint32]addedToken
+	first  [256]bool
+	firsts []byte // the same bytes, as a list
+	edges  map[uint32]uint32
+	ends   map[uint32]addedToken
 }
 
 // maxNodes keeps a node and a byte within the 32 bits of an edge's key.
@@ -38,7 +39,10 @@ func (m *matcher) add(token addedToken) bool {
 	if m.edges == nil {
 		m.edges, m.ends = map[uint32]uint32{}, map[uint32]addedToken{}
 	}
-	m.first[token.Content[0]] = true
+	if b := token.Content[0]; !m.first[b] {
+		m.first[b] = true
+		m.firsts = append(m.firsts, b)
+	}
 	var node uint32
 	for i := range len(token.Content) {
 		key := node<<8 | uint32(token.Content[i])
@@ -72,14 +76,27 @@ func (m *matcher) longest(text string, at int) (found addedToken, ok bool) {
 	return found, ok
 }
 
+// nextStart returns the first place from at on where a token may begin, or the text's length. In most models all begin with "<".
+func (m *matcher) nextStart(text string, at int) int {
+	if len(m.firsts) > 1 {
+		for at < len(text) && !m.first[text[at]] {
+			at++
+		}
+		return at
+	}
+	if len(m.firsts) == 1 {
+		if found := strings.IndexByte(text[at:], m.firsts[0]); found >= 0 {
+			return at + found
+		}
+	}
+	return len(text)
+}
+
 // cut calls token for each added token of the text and plain for what is between
 // them, in order.
 func (m *matcher) cut(text string, plain func(string), token func(uint32)) {
 	done := 0 // text[:done] has been given out
-	for at := 0; at < len(text); at++ {
-		if !m.first[text[at]] {
-			continue
-		}
+	for at := m.nextStart(text, 0); at < len(text); at = m.nextStart(text, at+1) {
 		found, ok := m.longest(text, at)
 		if !ok {
 			continue

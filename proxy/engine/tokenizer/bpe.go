@@ -16,43 +16,60 @@ type bpe struct {
 	bytes  [256]uint32 // the token of each byte, none where it has none
 	merges pairs
 	words  map[string]uint32 // words that are tokens whatever the merges say; nil: none
+	whole  wholeWords
 	seed   maphash.Seed
 	recent [recentWords]atomic.Pointer[recentWord]
 }
 
 const (
 	none = ^uint32(0)
-	// recentWords and recentBytes bound the word cache: 32,768 words of up to 64 bytes.
+	// recentWords and recentBytes bound the word cache: 32,768 words of up to 46 bytes.
 	recentWords = 1 << 15
-	recentBytes = 64
+	recentBytes = 46
+	// recentIDs is the most tokens of such a word, which then takes 128 bytes.
+	recentIDs = 20
 	// shortWord is up to how many symbols looking at each pair is faster than a heap.
 	shortWord = 48
 )
 
+// recentWord is one object without pointers, so a hit reads little memory, and the garbage collector need not look inside.
 type recentWord struct {
-	text string
-	ids  []uint32
+	length, count uint8
+	text          [recentBytes]byte
+	ids           [recentIDs]uint32
 }
 
-// append appends the tokens of a word.
-func (b *bpe) append(dst []uint32, word string) []uint32 {
-	if len(word) == 1 {
-		if id := b.bytes[word[0]]; id != none {
-			return append(dst, id)
+// appendWords appends the tokens of up to wordBatch words, of which none is empty.
+func (b *bpe) appendWords(dst []uint32, words []string) []uint32 {
+	var ids [wordBatch]uint32
+	b.whole.findAll(words, &ids)
+	for i, word := range words {
+		if ids[i] != none {
+			dst = append(dst, ids[i])
+		} else {
+			dst = b.append(dst, word)
 		}
-		return dst
 	}
+	return dst
+}
+
+// append appends the tokens of a word that is not among the whole ones.
+func (b *bpe) append(dst []uint32, word string) []uint32 {
 	if len(word) > recentBytes {
 		return b.merge(dst, word)
 	}
 	entry := &b.recent[maphash.String(b.seed, word)%recentWords]
-	if known := entry.Load(); known != nil && known.text == word {
-		return append(dst, known.ids...)
+	if known := entry.Load(); known != nil && string(known.text[:known.length]) == word {
+		return append(dst, known.ids[:known.count]...)
 	}
 	start := len(dst)
 	dst = b.merge(dst, word)
-	// The word is part of a whole request, and must not keep it alive.
-	entry.Store(&recentWord{string([]byte(word)), append([]uint32(nil), dst[start:]...)})
+	if ids := dst[start:]; len(ids) <= recentIDs {
+		merged := &recentWord{length: uint8(len(word)), count: uint8(len(ids))}
+		copy(merged.text[:], word)
+		copy(merged.ids[:], ids)
+		entry.Store(merged)
+	}
 	return dst
 }
 

@@ -27,10 +27,11 @@
 //   - A file has at most MaxFile bytes, and is read whole.
 //   - Merging a word takes n log n steps however long it is, since a heap picks the
 //     next pair.
-//   - Words of up to 64 bytes are remembered: 32,768 of them, each in the one place
+//   - Short words that are one token are in a table, of at most 43 bytes for each token.
+//   - Other words of up to 46 bytes and 20 tokens are remembered: 32,768 of them, each in the one place
 //     its hash names.
-//   - Pieces between added tokens are remembered up to 64 MiB, so that the next turn of a
-//     conversation tokenizes its last message only.
+//   - The tokens of pieces between added tokens are remembered up to 32 MiB, so that the next
+//     turn of a conversation tokenizes its last message only.
 //
 // A Tokenizer doesn't change once read, but for what it remembers: any number of
 // goroutines may use it.

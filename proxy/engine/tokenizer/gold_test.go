@@ -67,11 +67,11 @@ func checkGolden(t *testing.T, tok *Tokenizer, path string) {
 	n, bad := 0, 0
 	eachGolden(t, path, func(g golden) {
 		n++
-		ids, err := tok.Append(nil, g.S, false)
+		ids, err := tok.Append(nil, g.S, false, "")
 		if err != nil {
 			t.Errorf("%q: %v", g.S, err)
 		}
-		special, _ := tok.Append(nil, g.S, true)
+		special, _ := tok.Append(nil, g.S, true, "")
 		if !slices.Equal(ids, g.IDs) || g.SP != nil && !slices.Equal(special, g.SP) {
 			if bad++; bad <= 10 {
 				t.Errorf("%.200q:\n got %v\nwant %v\nwith special tokens %v\nwant %v", g.S, ids, g.IDs, special, g.SP)

@@ -438,6 +438,11 @@ func (r *reader) at(i int) (class, int) {
 
 // run returns the end of the run of characters from i that are in any of these classes.
 func (r *reader) run(i int, in class) int {
+	for s, ascii := r.s, r.table[0]; i < len(s) && s[i] < utf8.RuneSelf; i++ { // most text needs no call
+		if ascii[s[i]]&in == 0 {
+			return i
+		}
+	}
 	for i < len(r.s) {
 		c, next := r.at(i)
 		if c&in == 0 {

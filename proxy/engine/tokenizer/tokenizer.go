@@ -11,11 +11,19 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 	"golang.org/x/text/unicode/norm"
 
+	"kvca/proxy/engine/memo"
 	"kvca/proxy/filewatch"
 )
 
 // MaxFile is how large a tokenizer.json may be, in bytes.
 const MaxFile = 64 << 20
+
+const (
+	// maxPieceBytes bounds the tokens that are remembered of pieces.
+	maxPieceBytes = 32 << 20
+	// minPiece is the shortest piece that is worth remembering, in bytes.
+	minPiece = 64
+)
 
 // Tokenizer is one model's tokenizer.
 type Tokenizer struct {
@@ -24,7 +32,7 @@ type Tokenizer struct {
 	normalize  func(string) string
 	steps      []step
 	bpe        *bpe
-	pieces     *pieceCache
+	pieces     *memo.Cache[[]uint32]
 	before     []uint32 // what a template puts around a text that stands alone
 	after      []uint32
 	size       int
@@ -49,8 +57,9 @@ func (t *Tokenizer) Vocabulary() int { return t.size }
 // Append appends the tokens of text to dst. Special tokens that are spelled out in
 // the text are recognised; addSpecial also adds those that the model wants around a
 // text, such as Llama's <|begin_of_text|>. The one error is a split pattern that took
-// too long on this text; dst comes back as it was then.
-func (t *Tokenizer) Append(dst []uint32, text string, addSpecial bool) ([]uint32, error) {
+// too long on this text; dst comes back as it was then. Only texts with the same cache salt
+// share remembered pieces.
+func (t *Tokenizer) Append(dst []uint32, text string, addSpecial bool, salt string) ([]uint32, error) {
 	if !utf8.ValidString(text) {
 		text = strings.ToValidUTF8(text, "\uFFFD")
 	}
@@ -58,7 +67,7 @@ func (t *Tokenizer) Append(dst []uint32, text string, addSpecial bool) ([]uint32
 	if addSpecial {
 		dst = append(dst, t.before...)
 	}
-	run := encoding{t: t, dst: dst}
+	run := encoding{t: t, dst: dst, scope: memo.KeyOf(salt)}
 	t.raw.cut(text, run.plain, run.token)
 	if run.err != nil {
 		return dst[:start], run.err
@@ -71,28 +80,44 @@ func (t *Tokenizer) Append(dst []uint32, text string, addSpecial bool) ([]uint32
 
 // encoding is one call of Append.
 type encoding struct {
-	t   *Tokenizer
-	dst []uint32
-	err error
+	t     *Tokenizer
+	dst   []uint32
+	scope memo.Key
+	err   error
+
+	batch   [wordBatch]string
+	batched int
 }
 
 func (e *encoding) token(id uint32) { e.dst = append(e.dst, id) }
 
-// plain encodes what is between added tokens of the text as it came.
+// plain encodes a piece: what is between added tokens of the text as it came. A template marks each message by added tokens, so a next
+// turn repeats all pieces but its last, and only that is tokenized anew.
 func (e *encoding) plain(text string) {
-	if ids, ok := e.t.pieces.find(text); ok {
+	if len(text) < minPiece {
+		e.tokenize(text)
+		return
+	}
+	key := memo.KeyOf(text).Within(e.scope)
+	if ids, ok := e.t.pieces.Get(key); ok {
 		e.dst = append(e.dst, ids...)
 		return
 	}
 	start := len(e.dst)
-	e.t.normalized.cut(e.t.normalize(text), e.words, e.token)
+	e.tokenize(text)
 	if e.err == nil {
-		e.t.pieces.add(text, e.dst[start:])
+		ids := slices.Clone(e.dst[start:])
+		e.t.pieces.Add(key, ids, 4*cap(ids))
 	}
 }
 
+func (e *encoding) tokenize(text string) { e.t.normalized.cut(e.t.normalize(text), e.words, e.token) }
+
 // words encodes normalized text without added tokens.
-func (e *encoding) words(text string) { e.split(text, 0) }
+func (e *encoding) words(text string) {
+	e.split(text, 0)
+	e.flushWords()
+}
 
 // split sends a piece through the steps from n on, and what comes out of the last
 // one to the merges.
@@ -101,13 +126,33 @@ func (e *encoding) split(piece string, n int) {
 		return
 	}
 	if n == len(e.t.steps) {
-		e.dst = e.t.bpe.append(e.dst, piece)
+		e.word(piece)
 		return
 	}
-	err := e.t.steps[n](piece, func(part string) { e.split(part, n+1) })
-	if e.err == nil {
+	next := e.word // saves a call for each word
+	if n+1 < len(e.t.steps) {
+		next = func(part string) { e.split(part, n+1) }
+	}
+	if err := e.t.steps[n](piece, next); e.err == nil {
 		e.err = err
 	}
+}
+
+// word takes a word, whose tokens follow with those of its batch.
+func (e *encoding) word(word string) {
+	if word == "" {
+		return
+	}
+	e.batch[e.batched] = word
+	e.batched++
+	if e.batched == wordBatch {
+		e.flushWords()
+	}
+}
+
+func (e *encoding) flushWords() {
+	e.dst = e.t.bpe.appendWords(e.dst, e.batch[:e.batched])
+	e.batched = 0
 }
 
 // Special are the tokens that addSpecial adds.
@@ -181,7 +226,7 @@ func Read(data []byte) (*Tokenizer, error) {
 	if err := f.Model.supported(); err != nil {
 		return nil, err
 	}
-	t := &Tokenizer{pieces: newPieceCache(maxCacheBytes)}
+	t := &Tokenizer{pieces: memo.New[[]uint32](maxPieceBytes)}
 	if err := t.readModel(&f.Model); err != nil {
 		return nil, err
 	}
@@ -231,6 +276,7 @@ func (t *Tokenizer) readModel(m *model) error {
 			}
 		}
 	}
+	b.whole = newWholeWords(b, vocab)
 	t.bpe = b
 	return nil
 }

@@ -14,6 +14,8 @@ import (
 	"pgregory.net/rapid"
 
 	"kvca/bench/simtest/longtest"
+
+	"kvca/proxy/engine/memo"
 )
 
 func small(t testing.TB) *Tokenizer {
@@ -50,8 +52,8 @@ func TestTemplateTokensAreAddedWhereAsked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plain, _ := tok.Append(nil, "hi", false)
-	framed, _ := tok.Append([]uint32{1}, "hi", true)
+	plain, _ := tok.Append(nil, "hi", false, "")
+	framed, _ := tok.Append([]uint32{1}, "hi", true, "")
 	if want := append(append([]uint32{1, 7}, plain...), 8, 9); !slices.Equal(framed, want) {
 		t.Errorf("got %v, want %v", framed, want)
 	}
@@ -62,8 +64,8 @@ func TestWholeWordsAreTokensWhereMergesAreIgnored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ids, _ := tok.Append(nil, "whole", false)
-	split, _ := small(t).Append(nil, "whole", false)
+	ids, _ := tok.Append(nil, "whole", false, "")
+	split, _ := small(t).Append(nil, "whole", false, "")
 	if len(ids) != 1 || len(split) < 2 {
 		t.Errorf("got %v, and with merges %v", ids, split)
 	}
@@ -76,7 +78,7 @@ func TestUnknownPatternsSplitLikeKnownOnes(t *testing.T) {
 		t.Fatal(err)
 	}
 	eachGolden(t, "testdata/small.jsonl", func(g golden) {
-		got, err := tok.Append(nil, g.S, false)
+		got, err := tok.Append(nil, g.S, false, "")
 		if err != nil || !slices.Equal(got, g.IDs) {
 			t.Errorf("%q: got %v, %v, want %v", g.S, got, err, g.IDs)
 		}
@@ -176,7 +178,7 @@ func TestTokenizerIsUsedConcurrently(t *testing.T) {
 			r := rand.New(rand.NewPCG(uint64(seed), 0))
 			for range 500 {
 				s := strings.Repeat("the user hi", 1+r.IntN(3))
-				got, _ := tok.Append(nil, s, false)
+				got, _ := tok.Append(nil, s, false, "")
 				want := tok.bpe.merge(nil, "the")
 				if !slices.Equal(got[:len(want)], want) {
 					t.Errorf("%q: got %v", s, got)
@@ -191,7 +193,7 @@ func FuzzAppend(f *testing.F) {
 	eachGolden(f, "testdata/small.jsonl", func(g golden) { f.Add(g.S) })
 	tok := small(f)
 	f.Fuzz(func(t *testing.T, s string) {
-		ids, err := tok.Append(nil, s, true)
+		ids, err := tok.Append(nil, s, true, "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -211,19 +213,19 @@ func FuzzRead(f *testing.F) {
 	f.Add(data)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if tok, err := Read(data); err == nil {
-			_, _ = tok.Append(nil, "the user's 123 <|end|> \u00e9\u0301\n\n x", true)
+			_, _ = tok.Append(nil, "the user's 123 <|end|> \u00e9\u0301\n\n x", true, "")
 		}
 	})
 }
 
 func benchmarkAppend(b *testing.B, model, text string) {
 	tok := loaded(b, model)
-	tok.pieces = newPieceCache(0)
+	tok.pieces = memo.New[[]uint32](0)
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	var ids []uint32
 	for b.Loop() {
-		ids, _ = tok.Append(ids[:0], text, false)
+		ids, _ = tok.Append(ids[:0], text, false, "")
 	}
 }
 
@@ -254,11 +256,11 @@ func BenchmarkNextTurn(b *testing.B) {
 	for i := range 25 {
 		text.WriteString(message(i))
 	}
-	_, _ = tok.Append(nil, text.String(), false)
+	_, _ = tok.Append(nil, text.String(), false, "")
 	var ids []uint32
 	b.SetBytes(int64(text.Len()))
 	for i := 25; b.Loop(); i++ {
-		ids, _ = tok.Append(ids[:0], text.String()+message(i), false)
+		ids, _ = tok.Append(ids[:0], text.String()+message(i), false, "")
 	}
 }
 

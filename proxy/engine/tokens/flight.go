@@ -1,13 +1,13 @@
 package tokens
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"kvca/proxy/bodyfilter"
@@ -27,6 +27,7 @@ type flight struct {
 	key       uint64 // the prompt's hash; with 0, no other request can join
 	cacheKey  uint64
 	modelName string
+	salt      string
 	endpoint  cbr.Endpoint
 	body      bodyfilter.Text // our own copy
 	limit     int             // token ids
@@ -56,14 +57,25 @@ func (s *Service) joinFlight(r *Request) (*flight, *Failure) {
 		return f, failure
 	}
 	// Only runFlight reads these, so they need no lock.
-	f.body = bodyfilter.Text{Data: bytes.Clone(r.Body.Data), Long: r.Body.Long}
+	buffer := bodyBuffers.Get().(*[]byte)
+	*buffer = append((*buffer)[:0], r.Body.Data...)
+	f.body = bodyfilter.Text{Data: *buffer, Long: r.Body.Long}
 	f.engines = chooseEngines(r.Key, r.Engines)
 	go func() {
 		defer s.wg.Done()
 		s.runFlight(f)
+		if cap(*buffer) <= maxPooledBody {
+			bodyBuffers.Put(buffer)
+		}
 	}()
 	return f, nil
 }
+
+// bodyBuffers take the flights' copies of bodies.
+var bodyBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// maxPooledBody keeps one huge body from pinning its buffer, in bytes.
+const maxPooledBody = 1 << 20
 
 // registerFlight finds or enters a flight. One that is new is counted, and the caller
 // has to begin it.
@@ -112,7 +124,7 @@ func (s *Service) checkFlight(r *Request, m *model, plan []method) *Failure {
 // newFlight returns a flight with one waiter. The caller adds the body and the engines.
 func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 	f := &flight{
-		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
+		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, salt: r.Salt, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
 		bodyBytes: int64(len(r.Body.Data)), waiters: 1, done: make(chan struct{}),
 	}
 	f.ctx, f.cancel = context.WithTimeout(s.ctx, callTimeout)
@@ -355,7 +367,7 @@ func (s *Service) askLocal(ctx context.Context, f *flight) (tokenResult, error) 
 	case <-ctx.Done():
 		return tokenResult{}, ctx.Err()
 	}
-	ids, err := local.Tokens(f.endpoint, f.body.Data)
+	ids, err := local.Tokens(f.endpoint, f.body, f.salt)
 	if err == nil && len(ids) > f.limit {
 		err = fmt.Errorf("%d token ids: want at most %d for this prompt", len(ids), f.limit)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
 
@@ -155,8 +156,8 @@ func always(status int, text string) http.Handler {
 // localDouble is a local method by function.
 type localDouble func(endpoint cbr.Endpoint, body []byte) ([]uint32, error)
 
-func (f localDouble) Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
-	return f(endpoint, body)
+func (f localDouble) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, _ string) ([]uint32, error) {
+	return f(endpoint, body.Data)
 }
 
 // trueLocal finds what the doubles find.

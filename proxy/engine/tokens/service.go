@@ -133,9 +133,9 @@ func (r *Request) answer(e *entry, source string) Answer {
 }
 
 // Local finds tokens without asking an engine: from a model's tokenizer and chat template. It is
-// called by several goroutines at once and must not keep body.
+// called by several goroutines at once and must not keep body. Its caches must keep the requests of different salts apart.
 type Local interface {
-	Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error)
+	Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string) ([]uint32, error)
 }
 
 // Preference says when a model's Local is used in place of its engines.

@@ -69,7 +69,7 @@ func variables(t testing.TB, data []byte) map[string]Value {
 func (g *golden) render(t *testing.T, compiled map[string]*Template) (string, error) {
 	t.Helper()
 	if tmpl := compiled[g.Template]; tmpl != nil {
-		return tmpl.Render(variables(t, g.Vars), clock)
+		return tmpl.Render(variables(t, g.Vars), clock, 0)
 	}
 	src := g.Source
 	if src == "" {
@@ -86,7 +86,7 @@ func (g *golden) render(t *testing.T, compiled map[string]*Template) (string, er
 	if g.Source == "" {
 		compiled[g.Template] = tmpl
 	}
-	return tmpl.Render(variables(t, g.Vars), clock)
+	return tmpl.Render(variables(t, g.Vars), clock, 0)
 }
 
 // TestRealTemplatesRenderAsInPython checks the file that KVCA_TEMPLATES_GOLD names,

@@ -38,10 +38,11 @@ func Compile(source string) (t *Template, err error) {
 func (t *Template) IteratesContent() bool { return t.iterates }
 
 // Render renders the template with these variables, which stay as they are. Now is
-// what strftime_now tells.
-func (t *Template) Render(variables map[string]Value, now func() time.Time) (s string, err error) {
+// what strftime_now tells. expectedBytes is a guess at the result's length, which saves copies.
+func (t *Template) Render(variables map[string]Value, now func() time.Time, expectedBytes int) (s string, err error) {
 	defer catch(&err)
 	var out strings.Builder
+	out.Grow(min(expectedBytes, MaxOutput))
 	f := &frame{run: &run{out: &out, steps: t.steps, now: now}}
 	for n, v := range variables {
 		f.set(n, v)
@@ -141,9 +142,16 @@ type frame struct {
 	parent *frame
 	names  []string
 	values []Value
+	// A turn of a loop sets two names, which then need no allocation of their own.
+	firstNames  [2]string
+	firstValues [2]Value
 }
 
-func (f *frame) inner() *frame { return &frame{run: f.run, parent: f} }
+func (f *frame) inner() *frame {
+	in := &frame{run: f.run, parent: f}
+	in.names, in.values = in.firstNames[:0], in.firstValues[:0]
+	return in
+}
 
 func (f *frame) set(name string, v Value) {
 	if i := slices.Index(f.names, name); i >= 0 {

@@ -15,7 +15,7 @@ func render(source string, vars map[string]Value) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return t.Render(vars, clock)
+	return t.Render(vars, clock, 0)
 }
 
 func TestRenderingIsBounded(t *testing.T) {
@@ -38,7 +38,7 @@ func TestRenderingIsBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 			tmpl.steps = MaxSteps / 8 // to be done sooner
-			if out, err := tmpl.Render(nil, clock); err == nil {
+			if out, err := tmpl.Render(nil, clock, 0); err == nil {
 				t.Errorf("rendered %d bytes, want an error", len(out))
 			}
 		})
@@ -113,7 +113,7 @@ func TestTemplatesRenderConcurrently(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for range 50 {
-				out, err := tmpl.Render(map[string]Value{"l": shared}, clock)
+				out, err := tmpl.Render(map[string]Value{"l": shared}, clock, 0)
 				if err != nil || out != "1True1False2True" {
 					t.Errorf("got %q, %v", out, err)
 				}
@@ -156,8 +156,8 @@ func FuzzRender(f *testing.F) {
 		if err != nil {
 			return
 		}
-		one, err := tmpl.Render(map[string]Value{"s": "Hello", "n": NewList(int64(3), int64(1)), "d": &Dict{}}, clock)
-		again, errAgain := tmpl.Render(map[string]Value{"s": "Hello", "n": NewList(int64(3), int64(1)), "d": &Dict{}}, clock)
+		one, err := tmpl.Render(map[string]Value{"s": "Hello", "n": NewList(int64(3), int64(1)), "d": &Dict{}}, clock, 0)
+		again, errAgain := tmpl.Render(map[string]Value{"s": "Hello", "n": NewList(int64(3), int64(1)), "d": &Dict{}}, clock, 0)
 		if one != again || fmt.Sprint(err) != fmt.Sprint(errAgain) {
 			t.Errorf("two renderings differ: %q, %v and %q, %v", one, err, again, errAgain)
 		}

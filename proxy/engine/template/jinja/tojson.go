@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"unicode/utf16"
 	"unicode/utf8"
 )
@@ -18,6 +19,11 @@ import (
 // jsonWriter writes as json.dumps(ensure_ascii=False) does.
 type jsonWriter struct {
 	strings.Builder
+	jsonStyle
+}
+
+// jsonStyle is what the filter's arguments choose.
+type jsonStyle struct {
 	item, key string // separators
 	indent    string // of one level; with indented, each element is on its own line
 	indented  bool
@@ -27,14 +33,14 @@ type jsonWriter struct {
 
 func filterToJSON(_ *frame, v Value, a arguments) Value {
 	a.atMost(4, "ensure_ascii", "indent", "separators", "sort_keys")
-	w := &jsonWriter{item: ", ", key: ": ", sorted: truth(a.or(3, "sort_keys", false))}
+	style := jsonStyle{item: ", ", key: ": ", sorted: truth(a.or(3, "sort_keys", false))}
 	switch indent := a.or(1, "indent", nil).(type) {
 	case nil:
 	case int64:
-		w.indented, w.item = true, ","
-		w.indent = strings.Repeat(" ", int(min(max(indent, 0), 64)))
+		style.indented, style.item = true, ","
+		style.indent = strings.Repeat(" ", int(min(max(indent, 0), 64)))
 	case string:
-		w.indented, w.item, w.indent = true, ",", indent
+		style.indented, style.item, style.indent = true, ",", indent
 	default:
 		fail("tojson: indent is a %s, want an int", typeName(indent))
 	}
@@ -43,11 +49,49 @@ func filterToJSON(_ *frame, v Value, a arguments) Value {
 		if !ok || len(l.Items) != 2 {
 			fail("tojson: separators is a %s, want two strings", typeName(v))
 		}
-		w.item, w.key = needString(l.Items[0]), needString(l.Items[1])
+		style.item, style.key = needString(l.Items[0]), needString(l.Items[1])
 	}
-	w.ascii = truth(a.or(0, "ensure_ascii", false))
+	style.ascii = truth(a.or(0, "ensure_ascii", false))
+	if d, ok := v.(*Dict); ok && d.json != nil {
+		return d.json.textOf(d, style)
+	}
+	return style.textOf(v)
+}
+
+func (s jsonStyle) textOf(v Value) string {
+	w := &jsonWriter{jsonStyle: s}
 	w.value(v, 0)
 	return w.String()
+}
+
+// keptJSON is the text that tojson has last made of a dict.
+type keptJSON struct {
+	maxBytes int
+	last     atomic.Pointer[styledJSON]
+}
+
+type styledJSON struct {
+	style jsonStyle
+	text  Value
+}
+
+// KeepJSON has the dict remember what tojson makes of it, unless that is larger than the dict. The dict must not change afterwards.
+func (d *Dict) KeepJSON() { d.json = &keptJSON{maxBytes: Size(d)} }
+
+func (k *keptJSON) textOf(d *Dict, style jsonStyle) Value {
+	if last := k.last.Load(); last != nil && last.style == style {
+		return last.text
+	}
+	text := style.textOf(d)
+	if len(text)+len(style.item)+len(style.key)+len(style.indent) > k.maxBytes {
+		return text
+	}
+	last := &styledJSON{style, strings.Clone(text)}
+	for _, s := range []*string{&last.style.item, &last.style.key, &last.style.indent} {
+		*s = strings.Clone(*s) // it may be a part of a request's text
+	}
+	k.last.Store(last)
+	return last.text
 }
 
 func (w *jsonWriter) value(v Value, depth int) {

@@ -2,6 +2,7 @@ package jinja
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -44,10 +45,25 @@ type Dict struct {
 	keys   []string // as keyOf makes them
 	values []Value
 	index  map[string]int // nil while there are few keys, and after Delete
+	json   *keptJSON      // nil unless KeepJSON was called
 }
 
 // fewKeys is up to how many keys comparing them beats hashing.
 const fewKeys = 8
+
+// firstKeys is for how many keys a new dict has room. Few messages have more.
+const firstKeys = 3
+
+// NewDict returns an empty dict whose first keys need no further allocation.
+func NewDict() *Dict {
+	d := new(struct {
+		Dict
+		keyRoom   [firstKeys]string
+		valueRoom [firstKeys]Value
+	})
+	d.keys, d.values = d.keyRoom[:0], d.valueRoom[:0]
+	return &d.Dict
+}
 
 // Len is the number of keys.
 func (d *Dict) Len() int { return len(d.keys) }
@@ -73,14 +89,18 @@ func (d *Dict) key(n int) Value {
 func keyOf(v Value) (string, bool) {
 	switch v := v.(type) {
 	case string:
-		if v != "" && v[0] == 0 {
-			return "\x00s" + v, true
-		}
-		return v, true
+		return keyOfString(v), true
 	case int64:
 		return "\x00i" + strconv.FormatInt(v, 10), true
 	}
 	return "", false
+}
+
+func keyOfString(s string) string {
+	if s != "" && s[0] == 0 {
+		return "\x00s" + s
+	}
+	return s
 }
 
 func (d *Dict) find(key string) int {
@@ -94,11 +114,11 @@ func (d *Dict) find(key string) int {
 }
 
 // Get is the value of a key.
-func (d *Dict) Get(key string) (Value, bool) { return d.get(key) }
+func (d *Dict) Get(key string) (Value, bool) { return d.lookUp(keyOfString(key)) }
 
 // Value is the value of a key, nil if it is missing.
 func (d *Dict) Value(key string) Value {
-	v, _ := d.get(key)
+	v, _ := d.Get(key)
 	return v
 }
 
@@ -113,6 +133,10 @@ func (d *Dict) get(k Value) (Value, bool) {
 	if !ok {
 		return nil, false
 	}
+	return d.lookUp(key)
+}
+
+func (d *Dict) lookUp(key string) (Value, bool) {
 	if i := d.find(key); i >= 0 {
 		return d.values[i], true
 	}
@@ -120,13 +144,17 @@ func (d *Dict) get(k Value) (Value, bool) {
 }
 
 // Set sets the value of a key; a new one goes to the end.
-func (d *Dict) Set(key string, v Value) { d.set(key, v) }
+func (d *Dict) Set(key string, v Value) { d.store(keyOfString(key), v) }
 
 func (d *Dict) set(k, v Value) {
 	key, ok := keyOf(k)
 	if !ok {
 		fail("keys of type %s are not supported", typeName(k))
 	}
+	d.store(key, v)
+}
+
+func (d *Dict) store(key string, v Value) {
 	if i := d.find(key); i >= 0 {
 		d.values[i] = v
 		return
@@ -144,13 +172,48 @@ func (d *Dict) set(k, v Value) {
 
 // Delete takes a key out.
 func (d *Dict) Delete(key string) {
-	key, _ = keyOf(key)
-	i := d.find(key)
+	i := d.find(keyOfString(key))
 	if i < 0 {
 		return
 	}
 	d.keys, d.values = slices.Delete(d.keys, i, i+1), slices.Delete(d.values, i, i+1)
 	d.index = nil // the next new key rebuilds it
+}
+
+// Clone returns a dict with the same keys and values, in which keys may be set and deleted.
+func (d *Dict) Clone() *Dict {
+	return &Dict{keys: slices.Clone(d.keys), values: slices.Clone(d.values), index: maps.Clone(d.index)}
+}
+
+// Size estimates the memory that a value of ReadJSON or a part of one holds, in bytes. It errs on the high side.
+func Size(v Value) int {
+	const (
+		header    = 16  // of a string, and of a Value
+		container = 96  // a List or a Dict
+		indexed   = 128 // a key in Dict.index
+	)
+	switch v := v.(type) {
+	case string:
+		return 2*header + len(v) + len(v)/4 // allocations are rounded up
+	case BigInt:
+		return Size(string(v))
+	case *List:
+		size := container + header*cap(v.Items)
+		for _, item := range v.Items {
+			size += Size(item)
+		}
+		return size
+	case *Dict:
+		size := container + 2*header*(cap(v.keys)+firstKeys) + indexed*len(v.index)
+		for i, key := range v.keys {
+			size += len(key) + len(key)/4 + header + Size(v.values[i])
+		}
+		if v.json != nil {
+			size += container + v.json.maxBytes
+		}
+		return size
+	}
+	return header
 }
 
 // namespace is what namespace() makes, the one thing whose members a template sets.
