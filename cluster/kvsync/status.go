@@ -129,7 +129,7 @@ func newSourceMetrics(x *Service) prometheus.Collector {
 			emit("live", t.live)
 			emit("down", t.down)
 		})
-	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them.",
+	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them. Only with cluster ports; kvca_index_entries counts them on any node.",
 		func(t sourceTotals) float64 { return t.blocks })
 	return m
 }

@@ -48,15 +48,20 @@ func ReadRequest(body bodyfilter.Text, salt string) (*jinja.Dict, error) {
 // toolsScope keeps a list of tools apart from a message with the same text.
 var toolsScope = memo.KeyOf("tools")
 
+// unreadMessages gives each repetition of a message its own key, since a template can tell two equal messages apart by "sameas".
 func unreadMessages(list []byte, scope memo.Key) *jinja.List {
 	var messages []unread
 	bodyfilter.EachElement(list, func(text []byte) bool {
-		messages = append(messages, unread{text, 2, memo.KeyOfBytes(text).Within(scope)})
+		messages = append(messages, unread{text: text, depth: 2, key: memo.KeyOfBytes(text)}) // while the text is in the CPU's cache
 		return true
 	})
 	items := make([]jinja.Value, len(messages))
+	repetitions := make(map[memo.Key]uint64, len(messages))
 	for i := range messages {
-		items[i] = &messages[i]
+		m := &messages[i]
+		repetitions[m.key]++
+		m.key = m.key.Within(memo.Key{repetitions[m.key]}).Within(scope)
+		items[i] = m
 	}
 	return jinja.NewList(items...)
 }

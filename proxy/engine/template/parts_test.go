@@ -94,3 +94,11 @@ func TestPartsAreSharedOnlyWithinASalt(t *testing.T) {
 		}
 	}
 }
+
+func TestEqualMessagesAreNotTheSame(t *testing.T) {
+	tmpl := mustCompile(t, `{{ messages[0] is sameas messages[1] }}`)
+	const hello = `{"role":"user","content":"hello"}`
+	if got, err := tmpl.renderRemembering([]byte(`{"messages":[`+hello+`,`+hello+`]}`), ""); got != "False" {
+		t.Errorf("got %q, %v, want False", got, err)
+	}
+}
