@@ -282,36 +282,6 @@ func TestAnswerTeachesNodeThatLostAnnouncement(t *testing.T) {
 	}
 }
 
-func TestReleasedPeerDropsOnlyUnconfirmedBlocks(t *testing.T) {
-	c := newSteppedCluster(t)
-	origin, released, chain := c.nodes[0], c.nodes[1], path(1, 10)
-	hello := released.Hello()
-	hello.Features = 0
-	origin.Connect(hello)
-	origin.Locations().Announce(0, 0, chain, 0)
-	origin.Locations().Learn(0, 0, chain[:6], 0)
-	c.settle()
-	during := released.cfg.Map.Held(0)
-	origin.Locations().Retract(0, 0, chain, 0)
-	c.settle()
-	if after := released.cfg.Map.Held(0); during != 10 || after != 6 {
-		t.Errorf("the peer has %d blocks during the request and %d after it, want 10 and 6", during, after)
-	}
-}
-
-func TestLoadsFromRelayOfReleasedNodesCount(t *testing.T) {
-	n := newSteppedCluster(t).nodes[0]
-	want := ledger.Load{Novel: 100, Active: 2}
-	n.cfg.Ledger.SetRole(0, ledger.Follower)
-	frame := wire.AppendSubtotals(wire.AppendOrigin(nil, "n2", 1), true, 1)
-	n.Deliver("n1", wire.RelayOffer, wire.AppendRelayTerms(nil, wire.RelayTerms{}))
-	n.Deliver("n1", wire.RelayedSubtotals, wire.AppendFigure(frame, &wire.Figure{Key: ring.Key(backendID(0)), Load: want}))
-	unknown := valueOf(n.metrics.malformed.WithLabelValues("unknown_kind"))
-	if got := n.Loads().Load(0); got != want || unknown != 0 {
-		t.Errorf("the load is %+v after %v unknown frames, want %+v after none", got, unknown, want)
-	}
-}
-
 func TestRunThatOutboxDropsIsRepairedAtOnce(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {

@@ -170,11 +170,9 @@ func (bs *blockSync) sendBatch(p *Peer, l peerLink, b *batch) {
 		p.out.missed = b.lastAnnouncement
 	}
 	// A confirmation normally names only the number of its announcement. A peer that may have missed the announcement needs the hashes
-	// again, and one of a release without announcements gets plain runs.
+	// again.
 	form := byNumber
-	if !p.supports(link.Announcements) {
-		form = withoutSteps
-	} else if b.confirmsUpTo(p.out.missed) {
+	if b.confirmsUpTo(p.out.missed) {
 		form = withHashes
 	}
 	runs := b.encode(form)

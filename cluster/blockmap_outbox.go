@@ -118,9 +118,6 @@ const (
 	byNumber deltaForm = iota
 	// withHashes repeats the confirmed hashes, for a peer that may have missed the announcement.
 	withHashes
-	// withoutSteps is for releases that know no announcements. They learn each one, and drop what is
-	// retracted.
-	withoutSteps
 	deltaForms
 )
 
@@ -137,10 +134,6 @@ func (b *batch) eachRun(form deltaForm, maxHashes int, emit func(wire.Run)) {
 	for _, r := range b.runs {
 		end := wire.Run{Key: r.Key, Generation: r.Generation, Step: r.Step, Announcement: r.Announcement}
 		switch {
-		case form == withoutSteps:
-			r.Dropped = r.Dropped || r.Step == wire.Retracted
-			r.Step = wire.Learned
-			splitRun(r, maxHashes, emit)
 		case r.Step == wire.Confirmed && form == withHashes:
 			r.Step = wire.Learned
 			splitRun(r, maxHashes, emit)

@@ -224,7 +224,7 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 			bs.markFetched(p, u.plan)
 		}
 		// Paging misses the locations that are used meanwhile, and their deltas have only the new blocks.
-		if locations > 0 && p.supports(link.RecentRepairs) {
+		if locations > 0 {
 			u.needs.add(missedSince(u.started - checkpointMargin))
 		}
 	case more && u.added*escalateShare >= locations:
@@ -393,7 +393,7 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 		if !ok {
 			continue
 		}
-		horizons := plan.isRoutine() || !p.supports(link.RecentRepairs)
+		horizons := plan.isRoutine()
 		if plan.partial || !digestIsWhole || horizons != digestHasHorizons {
 			bs.digestBackends(bs.digest, plan.backends, horizons)
 		}
@@ -468,7 +468,8 @@ func (bs *blockSync) planRepair(p *Peer, turn repairTurn) (plan repairPlan, ok b
 	}
 	if u.needs.newBackends {
 		u.usesUnknown.Store(false)
-		if plan.backends, plan.partial = bs.newBackends(p, turn.full); len(plan.backends) > 0 {
+		plan.backends, plan.partial = bs.newBackends(p), true
+		if len(plan.backends) > 0 {
 			plan.covers.newBackends = true
 			return plan, true
 		}
@@ -500,17 +501,10 @@ func (bs *blockSync) expectsSameMap(u *repairState) bool {
 }
 
 // newBackends returns the backends to ask p for, so as to get those whose locations this node has
-// never fetched. Peers may have used them for long. partial is false if they are all backends.
-func (bs *blockSync) newBackends(p *Peer, full bool) (list []*backendState, partial bool) {
+// never fetched. Peers may have used them for long.
+func (bs *blockSync) newBackends(p *Peer) []*backendState {
 	fleet := p.fleet.Load()
-	missing := slices.DeleteFunc(bs.backends.all(), func(e *backendState) bool { return e.fetched.Load() || !fleet.has(e.key) })
-	switch {
-	case p.supports(link.PartialFleets):
-		return missing, true
-	case len(missing) == 0 || full: // the peer would send most of its map
-		return nil, false
-	}
-	return bs.backends.all(), false
+	return slices.DeleteFunc(bs.backends.all(), func(e *backendState) bool { return e.fetched.Load() || !fleet.has(e.key) })
 }
 
 // markFetched records the end of a snapshot from a peer that has the cluster's map.

@@ -158,7 +158,7 @@ func (c *Cluster) connect() (err error) {
 		Name: cfg.Node, Cluster: cfg.Cluster, Bind: cfg.Gossip, Advertise: cfg.Advertise, Join: cfg.Join, Resolver: cfg.Resolver,
 		Meta: member.Meta{
 			Link: c.linkAddress(), Boot: cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
-			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin, Roles: true,
+			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin,
 			Updates: cfg.allowsFallback(), Keys: cfg.KeyPolicy,
 		},
 		Mixed: cfg.MixedBlockSizes, MaxMembers: cfg.MaxNodes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
@@ -180,9 +180,7 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
-		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.Places | link.PartialFleets |
-			link.RecentRepairs,
-		Extensions: c.services.extensions(),
+		Extensions: link.Baseline,
 	}
 }
 

@@ -148,6 +148,5 @@
 // own load and the engines' metrics. Repair can bring back a location that one node dropped, until
 // it expires.
 //
-// A backend can get more requests than its limit while it has two owners, while its owner does not
-// answer, or if its owner or the routing node is of a release without such limits.
+// A backend can get more requests than its limit while it has two owners, or while its owner does not answer.
 package cluster

@@ -37,8 +37,8 @@ type Fleet interface {
 	Probe(id string)
 	// SetRole changes a learned backend's role to the one that its peer has.
 	SetRole(id string, role BackendRole) error
-	// SetRoleWaits names the members that keep the roles prefill and decode from taking effect: those whose version has no roles, and those
-	// that have another role for a backend. It is called when they change.
+	// SetRoleWaits names the members that keep the roles prefill and decode from taking effect.
+	// It is called when they change.
 	SetRoleWaits(w RoleWaits)
 }
 
@@ -54,7 +54,7 @@ type Backend struct {
 	Lockstep    string   `json:"lockstep,omitempty"`
 	Group       string   `json:"group,omitempty"`
 	BackendRole
-	// ServerName and InsecureSkipVerify say how the engine's certificate is checked. Releases up to 0.9.0 ignore them.
+	// ServerName and InsecureSkipVerify say how the engine's certificate is checked.
 	ServerName         string `json:"server_name,omitempty"`
 	InsecureSkipVerify bool   `json:"insecure_skip_verify,omitempty"`
 	// Events is the address of the engine's KV cache events. It is set only for backends added
@@ -206,7 +206,7 @@ func boundSources(sources []state.SourceSummary) []state.SourceSummary {
 type PeerFleet struct {
 	Node     string
 	Backends []Backend
-	// Sources is empty for a peer without discovery, and for versions up to 0.2.0.
+	// Sources is empty for a peer without discovery.
 	Sources []state.SourceSummary
 }
 

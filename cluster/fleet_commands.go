@@ -180,7 +180,7 @@ func (fs *fleetSync) newRemoval(fact member.Fact, rosters []liveRoster) *removal
 
 // hasReadItsFiles reports whether the roster is all that its node lists.
 func (r *liveRoster) hasReadItsFiles() bool {
-	return r.tellsRemoved && !r.undecided && !slices.ContainsFunc(r.sources, func(s state.SourceSummary) bool { return !s.Answered })
+	return !r.undecided && !slices.ContainsFunc(r.sources, func(s state.SourceSummary) bool { return !s.Answered })
 }
 
 func (r *liveRoster) listsToo(b Backend) bool { return !b.Learned && r.lists(b.ID) }

@@ -49,14 +49,13 @@ type liveRoster struct {
 	backends  []Backend
 	sources   []state.SourceSummary
 	undecided bool
-	// removed is rosterFrame.Removed. tellsRemoved is false for releases up to 0.11.0.
-	removed      []string
-	tellsRemoved bool
+	// removed is rosterFrame.Removed.
+	removed []string
 }
 
 // ownRoster returns this node's, as it was last sent.
 func (fs *fleetSync) ownRoster() liveRoster {
-	return liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided, removed: fs.rosterRemoved, tellsRemoved: true}
+	return liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided, removed: fs.rosterRemoved}
 }
 
 func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
@@ -66,7 +65,7 @@ func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
 		}
 		p.mu.Lock()
 		if p.hasRoster {
-			rosters = append(rosters, liveRoster{p.name, p, p.roster, p.sources, p.undecided, p.removed, p.removed != nil})
+			rosters = append(rosters, liveRoster{p.name, p, p.roster, p.sources, p.undecided, p.removed})
 		}
 		p.mu.Unlock()
 	}

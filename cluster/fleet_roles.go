@@ -9,7 +9,7 @@ import (
 // This file keeps the roles prefill and decode the same on all nodes. A learned backend takes its role from the peer's roster, which
 // is that peer's list of backends. A role has no effect while live members disagree on it.
 
-// BackendRole is a backend's configured part in split requests. Nodes without roles ignore it.
+// BackendRole is a backend's configured part in split requests.
 type BackendRole struct {
 	Role          string `json:"role,omitempty"`
 	KVTransfer    string `json:"kv_transfer,omitempty"`
@@ -18,14 +18,9 @@ type BackendRole struct {
 
 func (r BackendRole) name() string { return cmp.Or(r.Role, "both") }
 
-// RoleWaits names the live members that keep roles from taking effect. They would send whole requests
-// to prefill engines, which look idle to them while the other members keep such requests away.
-type RoleWaits struct {
-	// All run a version without roles.
-	All []string
-	// ByBackend have another role configured for the backend with that ID.
-	ByBackend map[string][]string
-}
+// RoleWaits names, by backend, the live members that have another role for it, and so keep its role from taking effect. They would send
+// whole requests to prefill engines, which look idle to them while the other members keep such requests away.
+type RoleWaits map[string][]string
 
 // peerRole is what one peer has configured for a backend.
 type peerRole struct {
@@ -36,8 +31,8 @@ type peerRole struct {
 // applyRoles gives learned backends their peers' roles, and tells the fleet which members disagree.
 func (fs *fleetSync) applyRoles() {
 	own := fs.cfg.Fleet.Backends()
-	unaware, others, confirmed := fs.compareRoles(own)
-	waits := RoleWaits{All: unaware, ByBackend: make(map[string][]string)}
+	others, confirmed := fs.compareRoles(own)
+	waits := make(RoleWaits)
 	for _, b := range own {
 		if b.Learned && len(others[b.ID]) > 0 && !confirmed[b.ID] {
 			b.BackendRole = others[b.ID][0].role
@@ -47,29 +42,24 @@ func (fs *fleetSync) applyRoles() {
 		}
 		for _, other := range others[b.ID] {
 			if other.role.name() != b.name() {
-				waits.ByBackend[b.ID] = append(waits.ByBackend[b.ID], other.peer)
+				waits[b.ID] = append(waits[b.ID], other.peer)
 			}
 		}
 	}
-	if !slices.Equal(waits.All, fs.roleWaits.All) || !maps.EqualFunc(waits.ByBackend, fs.roleWaits.ByBackend, slices.Equal) {
+	if !maps.EqualFunc(waits, fs.roleWaits, slices.Equal) {
 		fs.roleWaits = waits
 		fs.cfg.Fleet.SetRoleWaits(waits)
 	}
 }
 
-// compareRoles returns the live members without roles. By backend, it also returns what the rest have
-// configured differently, and whether any has the same.
-func (fs *fleetSync) compareRoles(own []Backend) (unaware []string, others map[string][]peerRole, confirmed map[string]bool) {
+// compareRoles returns, by backend, what the live members have configured differently, and whether any has the same.
+func (fs *fleetSync) compareRoles(own []Backend) (others map[string][]peerRole, confirmed map[string]bool) {
 	here := make(map[string]BackendRole, len(own))
 	for _, b := range own {
 		here[b.ID] = b.BackendRole
 	}
 	others, confirmed = make(map[string][]peerRole), make(map[string]bool)
 	for _, m := range *fs.live.Load() {
-		if !m.Meta.Roles {
-			unaware = append(unaware, m.Name)
-			continue
-		}
 		for _, b := range fs.rosterOf(m.Name) {
 			switch role, known := here[b.ID]; {
 			case !known, b.Learned:
@@ -80,5 +70,5 @@ func (fs *fleetSync) compareRoles(own []Backend) (unaware []string, others map[s
 			}
 		}
 	}
-	return unaware, others, confirmed
+	return others, confirmed
 }

@@ -47,7 +47,7 @@ type rosterFrame struct {
 	Ready bool `json:"ready,omitempty"`
 	// Syncing says that it is ready only because its time ran out, and still lacks the cluster's map.
 	Syncing bool `json:"syncing,omitempty"`
-	// Undecided says that the sender does not know its own backends yet, so that its list withdraws none. Releases up to 0.10.0 never say so.
+	// Undecided says that the sender does not know its own backends yet, so that its list withdraws none.
 	Undecided bool `json:"undecided,omitempty"`
 
 	Version  string            `json:"version,omitempty"`
@@ -55,10 +55,9 @@ type rosterFrame struct {
 	Backends []Backend         `json:"backends"`
 	// Sources are the sender's discovery sources, in the last part only.
 	Sources []state.SourceSummary `json:"sources,omitempty"`
-	// MoreSettings are in the last part only. Releases up to 0.5.0 skip them.
+	// MoreSettings are in the last part only.
 	MoreSettings map[string]string `json:"more_settings,omitempty"`
-	// Removed are the backends that the sender's files list and a command has removed, in the last part only. It is nil from releases up
-	// to 0.11.0.
+	// Removed are the backends that the sender's files list and a command has removed, in the last part only.
 	Removed []string `json:"removed,omitzero"`
 }
 
@@ -338,14 +337,13 @@ func (fs *fleetSync) followRoster(p *Peer) {
 	if !complete {
 		return
 	}
-	// A peer that stands in owns backends in place of the nodes that lack them.
-	fleet := &peerFleet{standsIn: p.supports(link.PartialFleets)}
+	fleet := new(peerFleet)
 	for _, b := range roster {
 		fleet.keys = append(fleet.keys, ring.Key(b.ID))
 	}
 	slices.Sort(fleet.keys)
 	old := p.fleet.Swap(fleet)
-	if old == nil || old.standsIn != fleet.standsIn || !slices.Equal(old.keys, fleet.keys) {
+	if old == nil || !slices.Equal(old.keys, fleet.keys) {
 		fs.owners.rebuildView()
 		if fs.loads.leftovers.count.Load() > 0 { // it may have got their backend just now
 			fs.loads.scheduleHeldSet(p)

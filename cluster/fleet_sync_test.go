@@ -60,25 +60,10 @@ func TestARoleWaitsUntilAllMembersHaveIt(t *testing.T) {
 		for _, n := range w.nodes[:2] {
 			n.fleet.SetRole("b0", BackendRole{Role: "prefill"})
 		}
-		w.nodes[0].awaitRole("prefill {[] map[b0:[n2]]}")
+		w.nodes[0].awaitRole("prefill map[b0:[n2]]")
 		w.nodes[2].kill()
-		w.nodes[0].awaitRole("prefill {[] map[]}")
-		learner.awaitRole("prefill {[] map[]}")
-	})
-}
-
-func TestAllRolesWaitForAMemberWithoutRoles(t *testing.T) {
-	inBubble(t, 42, func(w *world) {
-		w.start(2, 1, nil)
-		w.eventually("together", time.Minute, w.together)
-		n := w.nodes[0]
-		n.fleet.SetRole("b0", BackendRole{Role: "prefill"})
-		members := n.c.members.Members()
-		for i := range members {
-			members[i].Meta.Roles = false
-		}
-		n.c.manager.membersChanged(members)
-		n.awaitRole("prefill {[n1] map[]}")
+		w.nodes[0].awaitRole("prefill map[]")
+		learner.awaitRole("prefill map[]")
 	})
 }
 

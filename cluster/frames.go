@@ -51,10 +51,7 @@ func (d *dispatcher) handleFrame(l peerLink, kind byte, body []byte) {
 	case wire.HeldSet:
 		d.loads.handleHeldSet(p, &r)
 	case wire.Subtotals:
-		d.loads.handlePeerLoads(p, p, &r)
-	case wire.RelayOffer: // from a node of 0.2.0; this node sends its updates itself
-	case wire.RelayedSubtotals:
-		d.loads.handleRelayedLoads(p, &r)
+		d.loads.handlePeerLoads(p, &r)
 	case wire.Ages:
 		d.blocks.handleAges(p, &r)
 	case wire.Ack:

@@ -14,7 +14,7 @@ func (w *world) expectLeader(why string, leader *testNode, limit string) {
 			if n == leader {
 				wantPeer, wantValue = "", ""
 			}
-			if peer, value := n.c.LeadingSetting("limit", "follows"); peer != wantPeer || value != wantValue {
+			if peer, value := n.c.LeadingSetting("limit"); peer != wantPeer || value != wantValue {
 				return fmt.Sprintf("%s has %q of %q, want %q of %q", n.name, value, peer, wantValue, wantPeer)
 			}
 		}
@@ -22,16 +22,16 @@ func (w *world) expectLeader(why string, leader *testNode, limit string) {
 	})
 }
 
-func (n *testNode) setLimitAndFollow(limit string) {
+func (n *testNode) setLimit(limit string) {
 	n.c.SetSettings(map[string]string{"limit": limit})
-	n.c.SetMoreSettings(map[string]string{"follows": ""})
+	n.c.SetMoreSettings(map[string]string{"other": ""})
 }
 
 func TestLeadingSettingIsThatOfTheOldestLivingNode(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(3, 1, func(*Config) {})
 		for i, n := range w.nodes {
-			n.setLimitAndFollow(fmt.Sprint(i))
+			n.setLimit(fmt.Sprint(i))
 		}
 		w.expectLeader("the oldest leads", w.nodes[0], "0")
 		w.nodes[0].c.SetSettings(nil)
@@ -39,23 +39,8 @@ func TestLeadingSettingIsThatOfTheOldestLivingNode(t *testing.T) {
 		w.nodes[0].kill()
 		w.expectLeader("the next takes over", w.nodes[1], "1")
 		w.nodes[0].restart(1)
-		w.nodes[0].setLimitAndFollow("new")
+		w.nodes[0].setLimit("new")
 		w.eventually("linked", time.Minute, w.together)
 		w.expectLeader("a newcomer follows", w.nodes[1], "1")
-	})
-}
-
-func TestLeadingSettingIsThatOfAPeerThatCannotFollow(t *testing.T) {
-	inBubble(t, 12, func(w *world) {
-		w.start(2, 1, func(*Config) {})
-		older, released := w.nodes[0], w.nodes[1]
-		older.setLimitAndFollow("4")
-		released.c.SetSettings(map[string]string{"limit": "8"})
-		w.eventually("the older node yields", 5*time.Second, func() string {
-			if peer, value := older.c.LeadingSetting("limit", "follows"); peer != released.name || value != "8" {
-				return fmt.Sprintf("it has %q of %q", value, peer)
-			}
-			return ""
-		})
 	})
 }

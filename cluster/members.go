@@ -203,6 +203,9 @@ func (pm *peerManager) isWaiting(name string) bool {
 // peer's workers.
 type linkHandler struct{ c *Cluster }
 
+// outdatedRelease is what logs and status say of a node that is too old for a link.
+const outdatedRelease = "runs a release before 0.12.0, and gets no link: upgrade all nodes to 0.12.0 first"
+
 // Check refuses incompatible nodes. Membership does the same, but a link can arrive without it.
 func (h linkHandler) Check(peer *link.Hello) error {
 	if h.c.cfg.AgentsOnly {
@@ -216,7 +219,12 @@ func (h linkHandler) Check(peer *link.Hello) error {
 		faults.Want(!h.c.manager.isWaiting(name), "the cluster is at its limit of %d nodes, and %s waits for a place", h.c.cfg.MaxNodes, name)
 	}
 	faults.Want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
+	isOutdated := peer.Extensions&link.Baseline != link.Baseline
+	faults.Want(!isOutdated, "%s %s", peer.Node, outdatedRelease)
 	if p := h.c.peers.get(peer.Node); p != nil {
+		if isOutdated {
+			p.outdatedBoot.Store(peer.Boot)
+		}
 		l := p.connected()
 		faults.Want(l == nil || l.Boot() == peer.Boot, "another node named %q is linked with %s: give each a unique name", peer.Node, own.Node)
 	}

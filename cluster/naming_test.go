@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -51,16 +52,15 @@ func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
 	})
 }
 
-// A node of the first release says nothing of its CBR, tells everybody what it learns, and
-// asks everybody for what it lacks.
-func TestReleasedNodeGetsNoLocationsAndTeachesNone(t *testing.T) {
+// This peer tells every node what it learns, and asks every node for what it lacks.
+func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 3, nil)
 		n := w.nodes[0]
 		w.eventually("ready", 10*time.Second, w.together)
 		n.learn(0, path(1, 10))
 		hello := n.c.hello()
-		hello.Node, hello.Boot, hello.CBR = "a-released", 99, 0
+		hello.Node, hello.Boot, hello.CBR = "a-other", 99, hello.CBR+1
 		r, end := w.intrude(n, hello)
 		defer end()
 		var deltas atomic.Int64
@@ -100,5 +100,28 @@ func TestReleasedNodeGetsNoLocationsAndTeachesNone(t *testing.T) {
 		if got := n.matched(1, theirs); got != 0 {
 			t.Errorf("%d of its blocks are believed in", got)
 		}
+	})
+}
+
+func TestPeerBeforeTheLastReleaseIsRefusedAndStatusSaysWhy(t *testing.T) {
+	inBubble(t, 33, func(w *world) {
+		w.start(2, 1, nil)
+		w.eventually("together", 10*time.Second, w.together)
+		n, hello := w.nodes[0], w.nodes[1].c.hello()
+		if err := (linkHandler{n.c}).Check(&hello); err != nil {
+			t.Fatal(err)
+		}
+		hello.Extensions = 0b011 // as 0.11.0 has them
+		const remedy = "upgrade all nodes to 0.12.0 first"
+		if err := (linkHandler{n.c}).Check(&hello); err == nil || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("got %v, want a refusal with the remedy", err)
+		}
+		if got := n.c.Status().Members[1].Differs; !strings.Contains(got, remedy) {
+			t.Errorf("status says %q", got)
+		}
+		w.nodes[1].kill()
+		w.nodes[1].restart(1)
+		w.eventually("the upgraded node is linked", time.Minute, w.together)
+		w.eventually("status is clean", time.Minute, func() string { return n.c.Status().Members[1].Differs })
 	})
 }

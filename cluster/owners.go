@@ -246,8 +246,6 @@ func (v *View) setTerm(old *View, now time.Duration) {
 // listed them yet, and is assumed to have all.
 type peerFleet struct {
 	keys []uint64 // sorted
-	// standsIn is whether the peer owns backends in place of nodes that lack them.
-	standsIn bool
 }
 
 func (f *peerFleet) has(key uint64) bool {
@@ -265,10 +263,7 @@ func (v *View) backendOwner(key uint64) int {
 	if v.fleets[first].has(key) {
 		return first
 	}
-	return v.ring.IndexAmong(key, func(i int) bool {
-		f := v.fleets[i]
-		return f == nil || f.standsIn && f.has(key)
-	})
+	return v.ring.IndexAmong(key, func(i int) bool { return v.fleets[i].has(key) })
 }
 
 // OwnerName returns the name of the owner of a key by its id, among all nodes. That is a backend's

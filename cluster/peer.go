@@ -43,6 +43,8 @@ type Peer struct {
 	loadsLink atomic.Pointer[attached]
 	// loggedMalformed is whether a malformed frame of it was logged.
 	loggedMalformed atomic.Bool
+	// outdatedBoot is the boot of a process under this name that was refused for its release, or 0.
+	outdatedBoot atomic.Uint64
 	// ready is the peer's own report of its readiness.
 	ready atomic.Bool
 	// fleet is the set of backends in its roster.
@@ -94,7 +96,6 @@ type Peer struct {
 	sources                []state.SourceSummary
 	settings, moreSettings map[string]string
 	version                string
-	loadsVia               string // the node over whose link its last complete subtotals came
 	// unlistedLoads are its reports of the backends that this node does not list, by key.
 	unlistedLoads map[uint64]peerSubtotal
 
@@ -146,12 +147,6 @@ func (p *Peer) hasFactsOver(l peerLink) bool {
 func (p *Peer) hasLoadsOver(l peerLink) bool {
 	at := p.loadsLink.Load()
 	return at != nil && at.peerLink == l
-}
-
-// supports reports whether the peer is linked and has a feature.
-func (p *Peer) supports(feature link.Features) bool {
-	l := p.connected()
-	return l != nil && l.Hello().Features&feature != 0
 }
 
 // detach removes l if it is the current link, and reports whether it was.

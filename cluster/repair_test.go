@@ -2,15 +2,12 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/bench/simtest/longtest"
-	"kvca/cluster/link"
-	"kvca/cluster/wire"
 	"kvca/state"
 	"kvca/state/blockmap"
 )
@@ -95,41 +92,6 @@ func TestSnapshotIsFollowedByWhatWasUsedMeanwhile(t *testing.T) {
 	c.finishRepairs()
 	if got := n.matched(0, path(2, 10)); got != 10 {
 		t.Errorf("the node has %d of the 10 blocks", got)
-	}
-}
-
-func TestReleasedPeerIsAskedForOneSnapshotInItsOwnForm(t *testing.T) {
-	c, source, n := newPair(t)
-	hello := source.Hello()
-	hello.Features &^= link.RecentRepairs
-	n.Connect(hello)
-	source.cfg.Map.Learn(0, 0, path(1, 10), 0)
-	u := &n.peers.get(source.cfg.Node).repair
-	u.needs.whole = true
-	n.blocks.startRepairs(c.now)
-	frames := c.frames[[2]string{n.cfg.Node, source.cfg.Node}]
-	r := wire.NewReader(frames[slices.IndexFunc(frames, func(f queuedFrame) bool { return f.kind == wire.Digest })].body)
-	r.Digest(new(blockmap.Digest))
-	r.DigestScope()
-	c.settle()
-	if more := u.progress().outstanding; r.Rest() > 0 || more != (repairNeeds{}) || n.cfg.Map.Held(0) != 10 {
-		t.Errorf("the digest has %d more bytes, %d of 10 blocks came, and %+v is still needed", r.Rest(), n.cfg.Map.Held(0), more)
-	}
-}
-
-// A released node leaves what lies beyond the horizon out of its digest.
-func TestDigestOfReleasedPeerWithSameMapGetsNoPages(t *testing.T) {
-	c, source, n := newPair(t)
-	for _, node := range []*SimNode{source, n} {
-		node.cfg.Map.Learn(0, 0, path(1, 10), 0)
-		node.backends.withNumber(0).age.Store(1000)
-	}
-	c.now = time.Second
-	hello := source.Hello()
-	hello.Features &^= link.RecentRepairs
-	n.Connect(hello)
-	if answer := c.askForSnapshot(n, source); slices.ContainsFunc(answer, func(f queuedFrame) bool { return f.kind == wire.Page }) {
-		t.Error("pages were sent")
 	}
 }
 

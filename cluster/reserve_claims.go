@@ -157,7 +157,7 @@ func (l *Loads) claimAtHome(ctx context.Context, keys []uint64) (result wire.Cla
 }
 
 func (l *Loads) canBeHome(p *Peer) bool {
-	if p == nil || !p.supports(link.Claims) {
+	if p == nil || !p.Linked() {
 		return false
 	}
 	twoRoundTrips, _ := p.MinWait()

@@ -89,16 +89,11 @@ func (l *Loads) resendLoads(p *Peer) {
 	state.Wake(l.flushDue)
 }
 
-// handlePeerLoads applies a peer's loads, which came over the link of via. That is the peer itself, or a relay: a node of release 0.2.0
-// that passes them on. A peer that changes their route begins with a complete set, so changes that still come from a former relay are
-// outdated.
-func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
+// handlePeerLoads applies a peer's loads.
+func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
 	figures := *r
-	l.bookPeerLoads(p, via, r, n, complete)
-	if via != p {
-		return
-	}
+	l.bookPeerLoads(p, r, n, complete)
 	// A peer with a new link, or one that is no member here, may have booked this node's backends without asking it.
 	if complete || !l.owners.isLive(p.name) {
 		for range n {
@@ -114,18 +109,15 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 }
 
 // bookPeerLoads enters the n subtotals of a frame in the ledger. If they are complete, the peer has no other load.
-func (l *Loads) bookPeerLoads(p, via *Peer, r *wire.Reader, n int, complete bool) {
+func (l *Loads) bookPeerLoads(p *Peer, r *wire.Reader, n int, complete bool) {
 	l.listing.RLock()
 	defer l.listing.RUnlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var listed map[state.BackendNumber]bool
 	if complete {
-		p.loadsVia = via.name
 		clear(p.unlistedLoads)
 		listed = make(map[state.BackendNumber]bool)
-	} else if via != p && via.name != p.loadsVia {
-		return
 	}
 	if !l.applySubtotals(p, r, n, listed) {
 		p.Malformed(wire.Subtotals)
@@ -138,14 +130,14 @@ func (l *Loads) bookPeerLoads(p, via *Peer, r *wire.Reader, n int, complete bool
 // applySubtotals applies n figures and the batches, memories, prefills, models and windows behind them. It returns false if they are malformed.
 // It adds their backends to listed, unless that is nil.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[state.BackendNumber]bool) bool {
-	// Each list gets its own copy of the reader, which skips the list before it. A frame may end after any list.
+	// Each list gets its own copy of the reader, which skips the list before it. A frame may end after the batches, the prefills
+	// or the models.
 	batches := *figures
 	for range n {
 		batches.Figure()
 	}
-	hasBatches := batches.Rest() > 0
 	memories := batches
-	for i := 0; hasBatches && i < n; i++ {
+	for range n {
 		memories.Batch()
 	}
 	hasMemories := memories.Rest() > 0
@@ -153,9 +145,8 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 	for i := 0; hasMemories && i < n; i++ {
 		prefills.Memory()
 	}
-	hasPrefills := prefills.Rest() > 0
 	models := prefills
-	for i := 0; hasPrefills && i < n; i++ {
+	for i := 0; hasMemories && i < n; i++ {
 		models.Prefills(new(ledger.Memory))
 	}
 	hasModels := models.Rest() > 0
@@ -166,15 +157,10 @@ func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[
 	hasWindows := windows.Rest() > 0
 	for range n {
 		f := figures.Figure()
-		var batch ledger.Batch
-		if hasBatches {
-			batch = batches.Batch()
-		}
+		batch := batches.Batch()
 		var memory ledger.Memory
 		if hasMemories {
 			memory = memories.Memory()
-		}
-		if hasPrefills {
 			prefills.Prefills(&memory)
 		}
 		if hasModels {
@@ -202,19 +188,6 @@ func (l *Loads) setPeerLoad(p *Peer, s state.BackendNumber, report peerSubtotal)
 	l.cfg.Ledger.SetPeerMemory(p.holder, s, report.memory)
 	l.cfg.Ledger.SetPeerBatch(p.holder, s, report.batch, l.cfg.Now())
 	l.cfg.Ledger.SetPeerLoad(p.holder, s, report.load)
-}
-
-// handleRelayedLoads applies the loads that one node of 0.2.0 passes on for another. They count only
-// while their origin is linked, so that they end with its lease.
-func (l *Loads) handleRelayedLoads(relay *Peer, r *wire.Reader) {
-	name, boot := r.Origin()
-	if r.Bad() {
-		relay.Malformed(wire.RelayedSubtotals)
-	} else if p := l.peers.get(name); p != nil {
-		if conn := p.connected(); conn != nil && conn.Boot() == boot {
-			l.handlePeerLoads(p, relay, r)
-		}
-	}
 }
 
 // sendLoads sends a peer this node's changed loads, or all of them if it is new or missed a

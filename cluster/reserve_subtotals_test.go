@@ -34,10 +34,10 @@ func TestEveryNodeKnowsTheContextsOfABackend(t *testing.T) {
 	})
 }
 
-func TestSubtotalsCountWithAndWithoutBatches(t *testing.T) {
+func TestSubtotalsCountOnlyWithTheirBatches(t *testing.T) {
 	load, batch := ledger.Load{Novel: 100, Active: 2}, ledger.Batch{Requests: 2, ContextBytes: 9000}
-	released := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0)), Load: load})
-	current := wire.AppendBatch(released[:len(released):len(released)], batch)
+	head := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0)), Load: load})
+	current := wire.AppendBatch(head[:len(head):len(head)], batch)
 	n := newSteppedCluster(t).nodes[0]
 	n.cfg.Ledger.SetRole(0, ledger.Follower)
 	for _, c := range []struct {
@@ -46,8 +46,7 @@ func TestSubtotalsCountWithAndWithoutBatches(t *testing.T) {
 		want  ledger.Batch
 	}{
 		{"with batches", current, batch},
-		{"from 0.3.0", released, ledger.Batch{}},
-		{"with batches again", current, batch},
+		{"without batches", head, batch},
 		{"cut off in a batch", current[:len(current)-1], batch},
 	} {
 		n.Deliver("n1", wire.Subtotals, c.frame)
@@ -57,27 +56,17 @@ func TestSubtotalsCountWithAndWithoutBatches(t *testing.T) {
 	}
 }
 
-func TestReleasedNodesCanReadSubtotalsWithBatches(t *testing.T) {
-	n := newSteppedCluster(t).nodes[0]
-	want := ledger.Load{Novel: 100, Active: 2}
-	r := wire.NewReader(n.Loads().encodeSubtotals([]ledger.Subtotal{{Slot: 0, Load: want}, {Slot: 0, Load: want}}, true))
-	complete, count := r.Subtotals()
-	if first, second := r.Figure(), r.Figure(); !complete || count != 2 || first.Load != want || second != first || r.Bad() {
-		t.Errorf("complete %v, %d figures: %+v, %+v", complete, count, first, second)
-	}
-}
-
 func TestSubtotalsCountWithAndWithoutModels(t *testing.T) {
-	released := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0))})
+	head := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0))})
 	memory := ledger.Memory{Prompts: 7}
-	released = wire.AppendPrefills(wire.AppendMemory(wire.AppendBatch(released, ledger.Batch{}), memory), memory)
-	current := wire.AppendModels(released[:len(released):len(released)], &ledger.ModelLoads{{Key: 1, Requests: 2}})
+	head = wire.AppendPrefills(wire.AppendMemory(wire.AppendBatch(head, ledger.Batch{}), memory), memory)
+	current := wire.AppendModels(head[:len(head):len(head)], &ledger.ModelLoads{{Key: 1, Requests: 2}})
 	n := newSteppedCluster(t).nodes[0]
 	for _, c := range []struct {
 		name  string
 		frame []byte
 		want  int64
-	}{{"with models", current, 2}, {"from 0.8.0", released, 0}, {"cut off in a model", current[:len(current)-1], 0}} {
+	}{{"with models", current, 2}, {"without models", head, 0}, {"cut off in a model", current[:len(current)-1], 0}} {
 		n.Deliver("n1", wire.Subtotals, c.frame)
 		if got := n.cfg.Ledger.Occupancy(0); got.Prompts != 7 || got.Models.Except(0).Requests != c.want {
 			t.Errorf("%s: %+v, want %d requests of known models", c.name, got, c.want)
@@ -85,7 +74,7 @@ func TestSubtotalsCountWithAndWithoutModels(t *testing.T) {
 	}
 }
 
-func TestSubtotalsCarryWindowsBehindAllThatEarlierReleasesRead(t *testing.T) {
+func TestSubtotalsCountWithAndWithoutWindows(t *testing.T) {
 	n := newSteppedCluster(t).nodes[0]
 	book := n.cfg.Ledger
 	memory := ledger.Memory{Prompts: 7, Windows: ledger.Windows{Prompts: 5, Answers: 3}}
@@ -93,12 +82,12 @@ func TestSubtotalsCarryWindowsBehindAllThatEarlierReleasesRead(t *testing.T) {
 	book.Reserve(&order)
 	book.SetMemory(order.ID, memory)
 	frame := n.Loads().encodeSubtotals(book.Changes(nil), false)
-	released := frame[:len(frame)-len(wire.AppendWindows(nil, memory.Windows))]
+	head := frame[:len(frame)-len(wire.AppendWindows(nil, memory.Windows))]
 	for _, c := range []struct {
 		name  string
 		frame []byte
 		want  ledger.Windows // with the node's own
-	}{{"with windows", frame, ledger.Windows{Prompts: 10, Answers: 6}}, {"from 0.11.0", released, memory.Windows}} {
+	}{{"with windows", frame, ledger.Windows{Prompts: 10, Answers: 6}}, {"without windows", head, memory.Windows}} {
 		n.Deliver("n1", wire.Subtotals, c.frame)
 		if got := book.Occupancy(0); got.Prompts != 14 || got.Windows != c.want {
 			t.Errorf("%s: %+v, want the windows %+v", c.name, got, c.want)

@@ -26,8 +26,6 @@ type Service interface {
 
 // Hooks are the events that a service follows. Any of them may be nil. None may wait for I/O.
 type Hooks struct {
-	// Extensions are announced to each peer, which learns from them that it may send this service's frames.
-	Extensions link.Extensions
 	// Kinds are the kinds of frames that go to Handle. Handle runs on the link's reader, in
 	// order, and must not keep body.
 	Kinds  []byte
@@ -69,14 +67,6 @@ func (s services) handle(p *Peer, kind byte, body []byte) bool {
 		}
 	}
 	return false
-}
-
-// extensions returns what all services announce.
-func (s services) extensions() (all link.Extensions) {
-	for i := range s {
-		all |= s[i].Extensions
-	}
-	return all
 }
 
 func (s services) expire(p *Peer) {
@@ -155,9 +145,6 @@ func (h *Host) Generation(number state.BackendNumber) uint64 { return h.c.cfg.Ma
 // HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
 func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }
 
-// IsLinked reports whether a peer has a link.
-func (h *Host) IsLinked(p *Peer) bool { return p.connected() != nil }
-
 // DiffersIn reports whether a peer has reported another value for a setting of SetMoreSettings.
 func (h *Host) DiffersIn(p *Peer, setting string) bool {
 	_, more := h.c.facts.localSettings()
@@ -167,26 +154,12 @@ func (h *Host) DiffersIn(p *Peer, setting string) bool {
 	return reported && there != more[setting]
 }
 
-// Supports reports whether a peer is linked and knows an addition to the protocol.
-func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
-
-// HasExtension reports whether a peer is linked and has announced an extension. See Hooks.Extensions.
-func (h *Host) HasExtension(p *Peer, extension link.Extensions) bool {
-	l := p.connected()
-	return l != nil && l.Hello().Extensions&extension != 0
-}
-
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
 // BroadcastSessions adds a Sessions frame to the next flush, or from Hooks.Flush to the current one.
 // It keeps body.
 func (h *Host) BroadcastSessions(body []byte) { h.c.blocks.outbox.addSessions(body) }
-
-// BypassRelay does nothing.
-//
-// Deprecated: every flush goes straight to each peer.
-func (h *Host) BypassRelay() {}
 
 // ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
 func (h *Host) ScheduleFlush() { state.Wake(h.c.flushDue) }

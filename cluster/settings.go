@@ -38,7 +38,7 @@ func (f *factStore) replaceSettings(settings map[string]string) (changed bool) {
 
 // SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings, each is compared only
 // with peers that have one of its name, so that a new version may add some. It takes precedence over one of Config.Settings
-// with its name, which can so keep a value that earlier releases agree with. The caller must not change the map afterwards.
+// with its name, which can so keep the value that peers of release 0.12.0 expect. The caller must not change the map afterwards.
 func (c *Cluster) SetMoreSettings(settings map[string]string) {
 	c.facts.mu.Lock()
 	changed := !maps.Equal(settings, c.facts.moreSettings)
@@ -91,19 +91,13 @@ func (f *factStore) settingsDiffer(node string) bool {
 // difference is a setting that has another value at a peer.
 type difference struct {
 	name, here, there string
-	// doubtful says that the peer has not reported it, and is of a release that may never do so: one up to 0.5.0, which sends no
-	// moreSettings.
-	doubtful bool
 }
 
 func (d difference) String() string {
 	here, _, _ := strings.Cut(d.here, hiddenMark)
 	there, _, _ := strings.Cut(d.there, hiddenMark)
-	switch {
-	case here == there:
+	if here == there {
 		return "other " + d.name
-	case d.doubtful:
-		there = "unset or not reported by its version"
 	}
 	return fmt.Sprintf("%s %s, here %s", d.name, cmp.Or(there, "unset"), cmp.Or(here, "unset"))
 }
@@ -119,13 +113,8 @@ func (f *factStore) differences(p *Peer) (list []difference) {
 	names := maps.Clone(p.settings)
 	maps.Copy(names, local)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		there, reported := p.settings[name]
-		here, isInMore := more[name]
-		if _, isInTheirs := p.moreSettings[name]; isInMore && (isInTheirs || here == there) {
-			continue
-		}
-		if local[name] != there {
-			list = append(list, difference{name, cmp.Or(here, local[name]), there, !reported && p.moreSettings == nil})
+		if _, isInMore := more[name]; !isInMore && local[name] != p.settings[name] {
+			list = append(list, difference{name, local[name], p.settings[name]})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(more)) {
@@ -136,7 +125,7 @@ func (f *factStore) differences(p *Peer) (list []difference) {
 	return list
 }
 
-// DifferingSettings returns, for each linked peer that has any, the names of the settings that certainly differ from this node's.
+// DifferingSettings returns, for each linked peer that has any, the names of the settings that differ from this node's.
 func (c *Cluster) DifferingSettings() map[string][]string {
 	names := make(map[string][]string)
 	for _, p := range c.peers.all() {
@@ -144,9 +133,7 @@ func (c *Cluster) DifferingSettings() map[string][]string {
 			continue
 		}
 		for _, d := range c.facts.differences(p) {
-			if !d.doubtful {
-				names[p.name] = append(names[p.name], d.name)
-			}
+			names[p.name] = append(names[p.name], d.name)
 		}
 	}
 	return names
@@ -157,15 +144,14 @@ func (c *Cluster) DifferingSettings() map[string][]string {
 const AwaitsSettings = "awaits settings"
 
 // LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is
-// unset. peer is "" if this node leads. The argument follows names a setting of SetMoreSettings by which a node shows that it can take over
-// another's value. A peer without that setting leads, since it can't adapt. Apart from that the node that has run longest leads, so that a
-// newcomer changes nothing. A node with AwaitsSettings comes last.
-func (c *Cluster) LeadingSetting(name, follows string) (peer, value string) {
-	leader := settingHolder{name: c.cfg.Node, boot: c.cfg.Boot, follows: true}
+// unset. peer is "" if this node leads. The node that has run longest leads, so that a newcomer changes nothing. A node with
+// AwaitsSettings comes last.
+func (c *Cluster) LeadingSetting(name string) (peer, value string) {
+	leader := settingHolder{name: c.cfg.Node, boot: c.cfg.Boot}
 	_, more := c.facts.localSettings()
 	_, leader.awaits = more[AwaitsSettings]
 	for _, p := range c.peers.all() {
-		if other, isKnown := p.settingHolder(name, follows); isKnown && other.leads(leader) {
+		if other, isKnown := p.settingHolder(name); isKnown && other.leads(leader) {
 			leader = other
 			peer = other.name
 		}
@@ -177,7 +163,6 @@ func (c *Cluster) LeadingSetting(name, follows string) (peer, value string) {
 type settingHolder struct {
 	name, value string
 	boot        uint64
-	follows     bool
 	awaits      bool
 }
 
@@ -185,14 +170,11 @@ func (h settingHolder) leads(other settingHolder) bool {
 	if h.awaits != other.awaits {
 		return other.awaits
 	}
-	if h.follows != other.follows {
-		return other.follows
-	}
 	return cmp.Or(cmp.Compare(h.boot, other.boot), strings.Compare(h.name, other.name)) < 0
 }
 
-// settingHolder is not known for a peer without a link, or of a version that may have the setting and not report it.
-func (p *Peer) settingHolder(name, follows string) (h settingHolder, isKnown bool) {
+// settingHolder is not known for a peer without a link, or before its settings have come.
+func (p *Peer) settingHolder(name string) (h settingHolder, isKnown bool) {
 	if p.connected() == nil {
 		return h, false
 	}
@@ -200,7 +182,6 @@ func (p *Peer) settingHolder(name, follows string) (h settingHolder, isKnown boo
 	defer p.mu.Unlock()
 	h = settingHolder{name: p.name, boot: p.boot}
 	h.value, isKnown = p.settings[name]
-	_, h.follows = p.moreSettings[follows]
 	_, h.awaits = p.moreSettings[AwaitsSettings]
 	return h, isKnown || p.moreSettings != nil
 }

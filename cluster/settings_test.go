@@ -19,7 +19,7 @@ func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
 	})
 }
 
-// A changed default stands in the further settings. The first ones keep the earlier default, for the releases that have only those.
+// A changed default stands in the further settings. The first ones keep the earlier default, as release 0.12.0 does.
 func TestFurtherSettingTakesPrecedenceOverOneOfItsName(t *testing.T) {
 	type told struct{ first, further string }
 	inBubble(t, 12, func(w *world) {
@@ -29,14 +29,10 @@ func TestFurtherSettingTakesPrecedenceOverOneOfItsName(t *testing.T) {
 		for _, c := range []struct {
 			peer told
 			want string
-		}{{told{"5m", ""}, "ttl 5m, here 24h"}, {told{"10m", ""}, ""}, {told{"10m", "10m"}, "ttl 10m, here 24h"}, {told{"24h", "24h"}, ""}} {
+		}{{told{"10m", "10m"}, "ttl 10m, here 24h"}, {told{"24h", "24h"}, ""}} {
 			for i, ttl := range []told{byDefault, c.peer} {
-				more := map[string]string{"other": ""}
-				if ttl.further != "" {
-					more["ttl"] = ttl.further
-				}
 				w.nodes[i].c.SetSettings(map[string]string{"ttl": ttl.first})
-				w.nodes[i].c.SetMoreSettings(more)
+				w.nodes[i].c.SetMoreSettings(map[string]string{"ttl": ttl.further})
 			}
 			time.Sleep(5 * time.Second)
 			if got := w.nodes[0].c.Status().Members[1].Differs; got != c.want {

@@ -111,9 +111,12 @@ func (r *statusReader) configDifferences(m *member.Member, urls map[string]strin
 		list = append(list, fmt.Sprintf("block-size %d, here %d: locations are not shared", m.Meta.BlockSize, r.cfg.BlockSize))
 	}
 	if p := r.peers.get(m.Name); p != nil {
+		if p.outdatedBoot.Load() == m.Meta.Boot {
+			return outdatedRelease
+		}
 		list = append(list, p.otherURLs(urls)...)
 		if l := p.connected(); l != nil && l.Hello().CBR != r.cfg.CBR {
-			list = append(list, fmt.Sprintf("prompt hashing version %d, here %d: locations are not shared", max(l.Hello().CBR, 1), r.cfg.CBR))
+			list = append(list, fmt.Sprintf("prompt hashing version %d, here %d: locations are not shared", l.Hello().CBR, r.cfg.CBR))
 		}
 	}
 	if m.Meta.MaxProtocol != maxProtocol {

@@ -195,11 +195,8 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	var one sync.WaitGroup
 	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first")) })
 	simtest.Receive(t, inside)
-	if free, known := g.proxy.Room("m", g.pool.Fingerprint("m")); free != 5 || !known {
+	if free, known := g.proxy.Room("m", 0); free != 5 || !known {
 		t.Errorf("%d are free beside one that is under way, want 5", free)
-	}
-	if _, known := g.proxy.Room("m", g.pool.Fingerprint("m")+1); known {
-		t.Error("a pool of other backends is called for")
 	}
 	close(let)
 	one.Wait()

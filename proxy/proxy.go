@@ -214,16 +214,16 @@ func (q Queues) PeerDown(node string) {
 // ReleaseSessions serves all held turns, and holds no further one. Call it as a drain begins.
 func (p *Proxy) ReleaseSessions() { p.env.Waiting.ReleaseSessions() }
 
-// SessionRoom is the function of tenant.Queue.ShareSized for Services.SessionQueue. It lets one session of
+// SessionRoom is the function of tenant.Queue.Share for Services.SessionQueue. It lets one session of
 // so many bytes of CBR enter at a time.
-func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (free int, known bool) {
-	return p.env.Waiting.PlaceRoomForPeer(queuePool, backends, bytes)
+func (p *Proxy) SessionRoom(queuePool string, bytes int64) (free int, known bool) {
+	return p.env.Waiting.PlaceRoomForPeer(queuePool, bytes)
 }
 
-// Room returns the free slots of a pool. known is false if there is no queue or no such pool here, or if its
-// backends differ from the caller's. backends is their fingerprint; 0 skips that check.
-func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
-	return p.env.Waiting.RoomForPeer(pool, backends)
+// Room returns the free slots of a pool. known is false if there is no queue or no such pool here. It is the function of
+// tenant.Queue.Share for Services.Queue.
+func (p *Proxy) Room(pool string, _ int64) (free int, known bool) {
+	return p.env.Waiting.RoomForPeer(pool)
 }
 
 // QueueProblem says why the tenants' reserves have no effect, or returns "".

@@ -285,8 +285,7 @@ func TestRolesHaveNoEffectWhileTheyWait(t *testing.T) {
 		waits       backend.RoleWaits
 		sent, shown string
 	}{
-		{backend.RoleWaits{All: []string{"old"}}, "plain", "old"},
-		{backend.RoleWaits{ByBackend: map[string][]string{"p0": {"other"}}}, "plain", "other"},
+		{backend.RoleWaits{"p0": {"other"}}, "plain", "other"},
 		{backend.RoleWaits{}, "P D", ""},
 	} {
 		g.pool.SetRoleWaits(c.waits)

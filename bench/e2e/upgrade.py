@@ -1,6 +1,7 @@
 """upgrade.py EARLIER KVCA: three nodes with tenants go from one program to the other and back, node by node under load.
 
 Two nodes have the files, and the third has joined them. The clients stand for a load balancer that checks /readyz and repeats nothing.
+No request may fail, and neither a tenant's limit nor a fixed --max-active may double.
 """
 
 import hashlib
@@ -8,6 +9,7 @@ import http.client
 import json
 import os
 import random
+import re
 import sys
 import threading
 import time
@@ -15,6 +17,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 
 from engines import SGLANG_MODEL
@@ -27,6 +30,10 @@ CLIENTS = 9
 TURNS = 4
 # How long the load goes on after each restart.
 STAY_SECONDS = 3
+# This tenant's clients keep asking for more than twice its limit of concurrent requests.
+CAPPED, CAP, CAPPED_CLIENTS = "capped", 2, 5
+# With so many slots on each engine, most clients wait in the queue.
+SLOTS = 2
 
 
 class Node:
@@ -58,19 +65,19 @@ class Node:
         return False
 
 
-def make_nodes(bed: Testbed) -> list[Node]:
+def make_nodes(bed: Testbed, engines: list[int], max_active: str) -> list[Node]:
     """Start the engines, and write the nodes' files. A tenant's key is its name."""
-    tenants = [
+    tenants: list[dict[str, object]] = [
         {"name": t, "keys": ["sha256:" + hashlib.sha256(t.encode()).hexdigest()]}
-        for t in TENANTS
+        for t in (CAPPED, *TENANTS)
     ]
+    tenants[0]["limits"] = {"concurrent": CAP}
     (bed.scratch / "keys.yaml").write_text(json.dumps({"tenants": tenants}))
     (bed.scratch / "secret").write_text(os.urandom(32).hex())
     (bed.scratch / "hash.key").write_text(os.urandom(16).hex())
     secrets = ["--cluster-secret-file=secret", "--hash-key-file=hash.key"]
-    source = [*secrets, "--keys-file=keys.yaml", "--max-active=auto"]
-    for _ in range(2):
-        port = next(PORTS)
+    source = [*secrets, "--keys-file=keys.yaml", f"--max-active={max_active}"]
+    for port in engines:
         flags = [f"--listen={HOST}:{port}", f"--model={bed.model}"]
         engine = bed.start(bed.kvca, "simulate-engine", *flags)
         engine.wait_until(partial(fetch, port, "/v1/models"))
@@ -97,15 +104,59 @@ def converse(nodes: list[Node], done: threading.Event, client: int) -> Counter[s
     return ends
 
 
-def main() -> None:
-    earlier, current = (Path(path).resolve() for path in sys.argv[1:])
+def exceed_cap(
+    nodes: list[Node], done: threading.Event
+) -> tuple[Counter[str], list[tuple[float, float]]]:
+    """Ask as the capped tenant. Return the failures other than 429, and when each answered request began and ended."""
+    failures: Counter[str] = Counter()
+    spans = []
+    while not done.wait(0.05):
+        body = make_body(CHAT, [new_text(100)], False, tokens=20)
+        node = random.choice([n for n in nodes if n.is_ready()])
+        began = time.monotonic()
+        try:
+            answer = post(node.port, CHAT, body, CAPPED)
+        except (OSError, http.client.HTTPException) as error:
+            failures[repr(error)] += 1
+            continue
+        if answer.succeeded():
+            spans.append((began, time.monotonic()))
+        elif answer.status != HTTPStatus.TOO_MANY_REQUESTS:
+            failures[f"{answer.status} {answer.text[-200:]}"] += 1
+    return failures, spans
+
+
+def most_at_once(spans: list[tuple[float, float]]) -> int:
+    """Count in the middle of each request, since its ends include time outside the gateway."""
+    middles = [(began + ended) / 2 for began, ended in spans]
+    return max((sum(a <= at <= b for a, b in spans) for at in middles), default=0)
+
+
+def watch_engines(engines: list[int], done: threading.Event) -> int:
+    """Return the most requests that an engine has had at once."""
+    gauge = re.compile(r"^vllm:num_requests_(?:running|waiting)\b\S* (\S+)$", re.M)
+    most = 0
+    while not done.wait(0.05):
+        for port in engines:
+            counts = gauge.findall(fetch(port, "/metrics"))
+            most = max(most, round(sum(map(float, counts))))
+    return most
+
+
+def upgrade_and_roll_back(earlier: Path, current: Path, max_active: str) -> bool:
+    """Report whether no request has failed, and no limit has doubled."""
     with testbed(current.parent, current, SGLANG_MODEL) as bed:
-        nodes, done = make_nodes(bed), threading.Event()
+        engines = [next(PORTS), next(PORTS)]
+        nodes, done = make_nodes(bed, engines, max_active), threading.Event()
         processes = [node.restart(bed, earlier, nodes) for node in nodes]
         for node, process in zip(nodes, processes, strict=True):
             process.wait_until(partial(linked, node.admin, len(nodes)))
-        with ThreadPoolExecutor(CLIENTS) as pool:
+        with ThreadPoolExecutor(CLIENTS + CAPPED_CLIENTS + 1) as pool:
             clients = pool.map(partial(converse, nodes, done), range(CLIENTS))
+            capped = [
+                pool.submit(exceed_cap, nodes, done) for _ in range(CAPPED_CLIENTS)
+            ]
+            watcher = pool.submit(watch_engines, engines, done)
             try:
                 for program in (current, earlier):
                     for node in nodes:
@@ -116,9 +167,22 @@ def main() -> None:
             finally:
                 done.set()
             ends: Counter[str] = sum(clients, Counter())
+    ends = sum((client.result()[0] for client in capped), ends)
+    of_tenant = most_at_once([s for client in capped for s in client.result()[1]])
+    on_engine = watcher.result()
     answered = ends.pop("answered", 0)
-    print(f"upgrade and rollback: {answered} answered, failures: {dict(ends)}")
-    sys.exit(bool(ends) or not answered)
+    print(
+        f"upgrade and rollback with --max-active {max_active}: {answered} answered, failures: {dict(ends)}; "
+        f"at most {on_engine} requests on an engine, and {of_tenant} of a tenant with a limit of {CAP}"
+    )
+    keeps_slots = max_active == "auto" or SLOTS <= on_engine < 2 * SLOTS
+    return answered > 0 and not ends and keeps_slots and CAP <= of_tenant < 2 * CAP
+
+
+def main() -> None:
+    earlier, current = (Path(path).resolve() for path in sys.argv[1:])
+    passed = [upgrade_and_roll_back(earlier, current, m) for m in ("auto", str(SLOTS))]
+    sys.exit(not all(passed))
 
 
 if __name__ == "__main__":

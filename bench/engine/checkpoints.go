@@ -23,10 +23,6 @@ type Checkpoints struct {
 	// PromptsOnly gives vLLM's linear layers the rules of 0.32: they save no checkpoint in an answer, and old turns' states are evicted
 	// like any other block.
 	PromptsOnly bool
-	// ReleasePassed has no effect: a request always gives up the states and windows that it has passed.
-	//
-	// Deprecated: leave it out.
-	ReleasePassed bool
 }
 
 // UseCheckpoints gives the model such layers. It implies KeepCopies, since blocks that lack a checkpoint are computed again.

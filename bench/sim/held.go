@@ -152,7 +152,7 @@ func (h *heldTurns) admitNext() {
 				h.enter(j)
 			}
 			s.afterMessage(j, true, func() {
-				h.scheduler.Pending.Settle(model, a.ID)
+				h.scheduler.Pending.Settle(a.ID)
 				h.admitNext()
 			})
 		})

@@ -228,7 +228,7 @@ func (q *queue) bookAdmitted(j *job, a admission.Admission) {
 	losesHome := a.Demand.IsWorthReview() && q.estimate(j).Demand.LosesHome(a.Demand, a.Grant)
 	isBooked := !losesHome && q.book(j, a.Grant)
 	q.sim.afterMessage(j, true, func() {
-		q.scheduler.Pending.Settle(model, a.ID)
+		q.scheduler.Pending.Settle(a.ID)
 		if !isBooked {
 			q.sim.later(j, hop, func() { q.wait(j) })
 		}

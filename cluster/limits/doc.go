@@ -7,7 +7,7 @@
 // hands the limit out in slices (see state/quota), and a node admits requests from its slice. When
 // that runs short the node asks the owner, with one call in flight for each key. If the owner does
 // not answer in time, the node decides alone and marks the
-// decision as degraded. That also covers keys owned by older nodes, which skip these frames. A key
+// decision as degraded. A key
 // that the owner has called overdrawn stays refused, and a debt from degraded decisions goes to the
 // owner once it answers again.
 //

@@ -98,7 +98,7 @@ func NewQuotas() *Quotas {
 // peer is the state of quotas for one peer.
 type peer struct {
 	*cluster.Peer
-	// health is separate from that of reservations, because an older node answers those but ignores requests for quota.
+	// health is separate from that of reservations.
 	health     cluster.OwnerHealth
 	lastReport reportStamp
 }

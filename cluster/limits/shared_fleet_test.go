@@ -57,6 +57,16 @@ type sharedFleet struct {
 	most, mostMissed map[string]int
 }
 
+type fleetWithReserves struct {
+	tenant.NoFleet
+	node    *queueNode
+	percent map[string]float64
+}
+
+func (f fleetWithReserves) Reserves(string) []tenant.Reserves {
+	return []tenant.Reserves{{Slots: fleetSlots, Free: f.node.room(), Percent: f.percent}}
+}
+
 func onOneNodeAndThree(t *testing.T, reserves map[string]float64, test func(*sharedFleet)) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
@@ -65,11 +75,9 @@ func onOneNodeAndThree(t *testing.T, reserves map[string]float64, test func(*sha
 				w.Start(nodes, 1)
 				w.Eventually("together", 20*time.Second, w.Together)
 				for _, n := range w.Nodes {
-					n.queue.Share(n.transport, func(string, uint64) (int, bool) { return n.room(), true })
+					n.queue.Share(n.transport, func(string, int64) (int, bool) { return n.room(), true })
 					if reserves != nil {
-						n.queue.SetReserves(func(string) []tenant.Reserves {
-							return []tenant.Reserves{{Slots: fleetSlots, Free: n.room(), Percent: reserves}}
-						})
+						n.queue.SetFleet(fleetWithReserves{node: n, percent: reserves})
 					}
 				}
 				ctx, cancel := context.WithCancel(context.Background())
@@ -121,10 +129,10 @@ func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duratio
 	})
 	w.Lease = new(tenant.Lease)
 	slot, entered := n.queue.TryLease("p", w.Tenant, w.Lease, n.room)
-	var waited time.Duration
 	var err error
 	if !entered {
-		waited, err = n.queue.Enter(f.ctx, "p", w, n.room)
+		w.Admission = &slot
+		_, err = n.queue.Enter(f.ctx, "p", w, n.room)
 	}
 	f.locked(func() {
 		missed, _ := slices.BinarySearchFunc(f.freed[freedBefore:], time.Now().Add(-handover), time.Time.Compare)
@@ -135,9 +143,6 @@ func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duratio
 	}
 	n.Core.Loads().Reserve(context.Background(), &ledger.Order{ID: id, Candidates: []ledger.Candidate{{Slowness: 1}}})
 	slot.Release()
-	if waited > 0 {
-		n.queue.Booked("p")
-	}
 	f.run(w.Tenant, answer)
 	w.Lease.Release()
 	n.Core.Loads().Release(id)

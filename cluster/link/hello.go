@@ -19,11 +19,9 @@ type Hello struct {
 	BlockSize                int
 	// KeyCheck is equal where both hash blocks with the same key.
 	KeyCheck uint64
-	// CBR is the version of the canonical bytes that block hashes are computed from. The first
-	// released nodes send none, which reads as 0.
+	// CBR is the version of the canonical bytes that block hashes are computed from.
 	CBR uint8
-	// Features and Extensions are the additions to the protocol that the sender knows.
-	Features   Features
+	// Extensions are the additions to the protocol that the sender knows.
 	Extensions Extensions
 	// Role is what the sender is.
 	Role Role
@@ -31,49 +29,20 @@ type Hello struct {
 	nonce nonce
 }
 
-// Features is a set of additions to protocol 1. Releases up to 0.2.0 have none. All its bits are taken: a further
-// addition goes into Extensions.
-type Features uint8
-
-const (
-	// Announcements means that the node tells tentative runs from learned ones.
-	Announcements Features = 1 << iota
-	// Claims means that the node can be the home of a prompt.
-	Claims
-	// PartialFleets means that the node passes over owners that lack a backend, and answers a digest
-	// for some backends only.
-	PartialFleets
-	// TrafficReports means that the node answers queries for its recent traffic.
-	TrafficReports
-	// CacheSizes means that the node takes the sizes of caches that its peers have learned.
-	CacheSizes
-	// Recordings means that the node answers the polls of a recording.
-	Recordings
-	// RecentRepairs means that the node answers a digest with only the locations used since a time.
-	RecentRepairs
-	// Places means that the node takes the places of sessions, and the ranks of prefixes.
-	Places
-)
-
-// Extensions is a set of up to 64 further additions to protocol 1. Releases up to 0.9.0 have none, and skip the set.
-//
-// A node counts a frame of an unknown kind as an error, so send a new kind only to peers that have its extension.
+// Extensions is a set of up to 64 additions to protocol 1. A node counts a frame of an unknown kind as an error, so a new kind needs a
+// new extension, and goes only to peers that have it.
 type Extensions uint64
 
-const (
-	// Observations means that the node takes what its peers have read from engines.
-	Observations Extensions = 1 << iota
-	// SharedSettings means that the node offers its settings and tenants to peers that learn them.
-	SharedSettings
-	// AutoTurns means that the node knows --session-wait auto: it takes places when a peer has begun turns.
-	AutoTurns
-)
+// Baseline has the extensions of release 0.12.0. A node that lacks one of them is refused.
+const Baseline Extensions = 0b111
+
+// allFeatures is a byte of the hello in which peers of release 0.12.0 want every bit set.
+const allFeatures = 0xff
 
 // Role is what a side of a link is.
 type Role uint8
 
-// The roles. A node that knows no roles takes an agent for a node, and refuses it
-// since their hash keys differ.
+// The roles.
 const (
 	NodeRole Role = iota
 	AgentRole
@@ -84,7 +53,7 @@ const (
 // bytes each). Integers are little endian. This layout never changes, whatever the protocol's version.
 //
 // A tail follows. In an agent's hello, and in the answer to it, that is a role (u8) and a nonce. In a node's it is
-// the version of its CBR, its features (u8 each) and its extensions (uvarint), without the zeros at the end. A node
+// the version of its CBR, allFeatures (u8 each) and its extensions (uvarint). A node
 // skips what follows the fields that it knows. Its tail must stay within 32 bytes: all releases take a longer one
 // for a role and a nonce.
 const (
@@ -123,17 +92,10 @@ func (h *Hello) append(b []byte) []byte {
 	b = append(b, h.Cluster...)
 	b = append(b, uint8(len(h.Node)))
 	b = append(b, h.Node...)
-	switch {
-	case h.nonce != nonce{}:
+	if h.nonce != (nonce{}) {
 		return append(append(b, uint8(h.Role)), h.nonce[:]...)
-	case h.Extensions != 0:
-		return binary.AppendUvarint(append(b, h.CBR, byte(h.Features)), uint64(h.Extensions))
-	case h.Features != 0:
-		return append(b, h.CBR, byte(h.Features))
-	case h.CBR != 0:
-		return append(b, h.CBR)
 	}
-	return b
+	return binary.AppendUvarint(append(b, h.CBR, allFeatures), uint64(h.Extensions))
 }
 
 func decodeHello(b []byte) (*Hello, error) {
@@ -159,11 +121,8 @@ func decodeHello(b []byte) (*Hello, error) {
 		copy(h.nonce[:], b[1:])
 	case len(b) > 1:
 		h.CBR = b[0]
-		h.Features = Features(b[1])
 		extensions, _ := binary.Uvarint(b[2:]) // 0 if there is none
 		h.Extensions = Extensions(extensions)
-	case len(b) > 0:
-		h.CBR = b[0]
 	}
 	if err := h.validate(); err != nil {
 		return nil, fmt.Errorf("hello: %w", err)

@@ -2,7 +2,7 @@ package link
 
 import (
 	"bytes"
-	"math"
+	"slices"
 	"testing"
 )
 
@@ -16,31 +16,28 @@ func TestHelloCarriesEveryExtension(t *testing.T) {
 	}
 }
 
-// Releases up to 0.9.0 read the tail's first two bytes, and take a tail of 33 bytes for an agent's.
-func TestExtensionsLeaveTheHelloReadableForEarlierReleases(t *testing.T) {
+func TestHelloEndsAsThatOfTheLastRelease(t *testing.T) {
 	h := hello("a", 1)
-	head := h.append(nil)
 	h.CBR = 3
-	h.Features = Claims | Places
-	h.Extensions = math.MaxUint64
-	tail, ok := bytes.CutPrefix(h.append(nil), head)
-	if !ok || len(tail) > 32 || !bytes.HasPrefix(tail, []byte{3, byte(Claims | Places)}) {
-		t.Errorf("the tail is %x, want the CBR, the features, and 32 bytes at most", tail)
+	h.Extensions = Baseline
+	if got := h.append(nil); !bytes.HasSuffix(got, []byte{1, 'a', 3, 0xff, 7}) {
+		t.Errorf("got %x, want the name, the CBR, ff and 07 at its end", got)
 	}
 }
 
 func TestHelloOfAnotherReleaseHasTheExtensionsThatItNames(t *testing.T) {
 	h := hello("a", 1)
+	head := bytes.TrimSuffix(h.append(nil), []byte{0, allFeatures, 0})
 	for name, c := range map[string]struct {
 		tail []byte
 		want Extensions
 	}{
-		"0.9.0":           {[]byte{1, 0xff}, 0},
+		"none":            {[]byte{1, 0xff}, 0},
 		"a later release": {[]byte{1, 0xff, 0x81, 0x01, 7, 7}, 0x81},
 		"cut off":         {[]byte{1, 0xff, 0x81}, 0},
 	} {
-		got, err := decodeHello(append(h.append(nil), c.tail...))
-		if err != nil || got.Features != 0xff || got.Extensions != c.want {
+		got, err := decodeHello(slices.Concat(head, c.tail))
+		if err != nil || got.Extensions != c.want {
 			t.Errorf("%s: got %+v, %v, want extensions %#x", name, got, err, c.want)
 		}
 	}

@@ -39,7 +39,7 @@ type Fact struct {
 	Version uint64
 	Value   uint64
 	Origin  string // the publishing node, at most 256 bytes
-	Text    string // what the kind needs besides, at most 512 bytes; older nodes drop it
+	Text    string // what the kind needs besides, at most 512 bytes
 }
 
 const (

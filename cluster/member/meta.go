@@ -24,8 +24,6 @@ type Meta struct {
 	KeyCheck uint64
 	// Mixed means that the node accepts other block sizes. New sets it.
 	Mixed bool
-	// Roles means that the node knows backends with the roles prefill and decode.
-	Roles bool
 	// Zone is where the node runs, for display.
 	Zone string
 	// Client and Admin are its HTTP addresses, for display.
@@ -49,6 +47,9 @@ const (
 	// KeysUndeclared says nothing about the cluster. The node is starting, or serves every client on purpose.
 	KeysUndeclared
 )
+
+// rolesFlag is always set. Without it, peers of release 0.12.0 suspend the roles prefill and decode.
+const rolesFlag = 2
 
 // keyPolicyShift is where the two bits of a KeyPolicy stand in the flags.
 const keyPolicyShift = 3
@@ -76,7 +77,7 @@ func (m *Meta) fields() []*string {
 //
 // integers little-endian. It is at most memberlist.MetaMaxSize bytes, or an error.
 //
-// The flag bits are 1 for Mixed, 2 for Roles and 4 for Updates. Those of 8 and 16 hold Keys.
+// The flag bits are 1 for Mixed, 2 for rolesFlag and 4 for Updates. Those of 8 and 16 hold Keys.
 func (m *Meta) encode() ([]byte, error) {
 	b := make([]byte, 0, memberlist.MetaMaxSize)
 	b = append(b, metaLayout)
@@ -84,12 +85,9 @@ func (m *Meta) encode() ([]byte, error) {
 	b = append(b, m.MinProtocol, m.MaxProtocol)
 	b = binary.LittleEndian.AppendUint32(b, uint32(m.BlockSize))
 	b = binary.LittleEndian.AppendUint64(b, m.KeyCheck)
-	flags := byte(0)
+	flags := byte(rolesFlag)
 	if m.Mixed {
-		flags = 1
-	}
-	if m.Roles {
-		flags |= 2
+		flags |= 1
 	}
 	if m.Updates {
 		flags |= 4
@@ -123,7 +121,6 @@ func decodeMeta(b []byte) (Meta, error) {
 		BlockSize: int(binary.LittleEndian.Uint32(b[11:])),
 		KeyCheck:  binary.LittleEndian.Uint64(b[15:]),
 		Mixed:     b[23]&1 != 0,
-		Roles:     b[23]&2 != 0,
 		Updates:   b[23]&4 != 0,
 		Keys:      KeyPolicy(b[23]>>keyPolicyShift) & 3,
 	}

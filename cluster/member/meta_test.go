@@ -17,7 +17,7 @@ func TestMetaKeepsItsForm(t *testing.T) {
 			Client: text.Draw(t, "client"), Admin: text.Draw(t, "admin"),
 			Boot: rapid.Uint64().Draw(t, "boot"), KeyCheck: rapid.Uint64().Draw(t, "key"),
 			MinProtocol: 1, MaxProtocol: rapid.Byte().Draw(t, "max")/2 + 1,
-			BlockSize: rapid.IntRange(1, maxBlockSize).Draw(t, "size"), Mixed: rapid.Bool().Draw(t, "mixed"), Roles: rapid.Bool().Draw(t, "roles"),
+			BlockSize: rapid.IntRange(1, maxBlockSize).Draw(t, "size"), Mixed: rapid.Bool().Draw(t, "mixed"),
 		}
 		b, err := m.encode()
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 // A place is the room that one session has in a backend's cache, or waits for. It is open while the session's turn waits or runs, and
 // paused between turns. Its landmarks are hashes of some blocks of its prompt, which show what it shares with other sessions.
 
-// placesPerFrame keeps a frame below 16 KiB. A frame with fewer places ends a list of them, in all releases.
+// placesPerFrame keeps a frame below 16 KiB. A frame with fewer places ends a list of them.
 const placesPerFrame = 32
 
 // Places is a table of places that shares what it records. Register it with the cluster before its
@@ -50,7 +50,7 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
-		Extensions: link.AutoTurns, Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
+		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
 		// An empty frame tells the peer what this node can read.
 		LinkUp: func(p *cluster.Peer) { s.send(p, 0, s.encoder(nil)) },
 		LinkDown: func(p *cluster.Peer) {
@@ -68,8 +68,7 @@ const waitSetting, autoSetting = "session-wait", "session-wait auto"
 func (s *Places) AllTakePlaces() bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
 		differs := s.host.DiffersIn(p, waitSetting) || s.host.DiffersIn(p, autoSetting)
-		follows := s.host.HasExtension(p, link.AutoTurns) && s.host.SharesLocations(p) && !differs
-		return s.host.IsLinked(p) && !follows
+		return p.Linked() && (differs || !s.host.SharesLocations(p))
 	})
 }
 
@@ -149,7 +148,7 @@ func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
 
 // send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.
 func (s *Places) send(to *cluster.Peer, flags byte, frames placeFrames) {
-	if !s.host.Supports(to, link.Places) {
+	if !to.Linked() {
 		return
 	}
 	flags |= wire.TakesLandmarks

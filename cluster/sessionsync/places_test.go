@@ -124,20 +124,20 @@ func TestPeerOfAnEarlierReleaseGetsNoLandmarks(t *testing.T) {
 	}
 }
 
-func TestAllTakePlacesUnlessALinkedPeerIsOfAnEarlierRelease(t *testing.T) {
+func TestAllTakePlacesUnlessALinkedPeerNamesPromptsDifferently(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	if !a.AllTakePlaces() {
 		t.Error("a peer of this version takes no places")
 	}
-	earlier := b.core.Hello()
-	earlier.Extensions &^= link.AutoTurns
+	other := b.core.Hello()
+	other.CBR++
 	a.core.Disconnect("b")
 	if !a.AllTakePlaces() {
 		t.Error("a peer without a link keeps this node from holding")
 	}
-	a.core.Connect(earlier)
+	a.core.Connect(other)
 	if a.AllTakePlaces() {
-		t.Error("a peer of an earlier release takes places")
+		t.Error("a peer with other hashes takes places")
 	}
 }
 

@@ -64,12 +64,6 @@ func (s *Ranks) Record(entries []session.RankEntry) {
 	s.host.ScheduleFlush()
 }
 
-// takesRanks reports whether a peer knows such frames, and names prompts as this node does.
-// Ranks frames have no feature bit of their own: link.Places covers both them and Places frames.
-func (s *Ranks) takesRanks(p *cluster.Peer) bool {
-	return s.host.Supports(p, link.Places) && s.host.SharesLocations(p)
-}
-
 func (s *Ranks) flush() func(*cluster.Peer) {
 	s.mu.Lock()
 	pending := s.pending
@@ -83,7 +77,7 @@ func (s *Ranks) flush() func(*cluster.Peer) {
 		frames = append(frames, encodeRanks(entries))
 	}
 	return func(to *cluster.Peer) {
-		if !s.takesRanks(to) {
+		if !s.host.SharesLocations(to) {
 			return
 		}
 		for _, frame := range frames {
@@ -115,7 +109,7 @@ func (s *Ranks) handle(from *cluster.Peer, kind byte, body []byte) {
 func (s *Ranks) startSnapshot(to *cluster.Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.takesRanks(to) && s.snapshots[to] == nil {
+	if s.host.SharesLocations(to) && s.snapshots[to] == nil {
 		s.sendSnapshot(to, s.Recent(maxRankSnapshot))
 	}
 }
@@ -137,7 +131,7 @@ func (s *Ranks) sendSnapshot(to *cluster.Peer, rest []session.RankEntry) {
 		}
 		rest = rest[n:]
 	}
-	if len(rest) == 0 || !s.takesRanks(to) {
+	if len(rest) == 0 || !s.host.SharesLocations(to) {
 		delete(s.snapshots, to)
 		return
 	}

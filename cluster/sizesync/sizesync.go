@@ -98,9 +98,7 @@ func (s *Service) send(peers []*cluster.Peer, sizes map[uint64]size, now time.Du
 			frame = wire.AppendCacheSize(frame, wire.CacheSize{Backend: key, Tokens: sizes[key].tokens, Age: max(now-sizes[key].at, 0)})
 		}
 		for _, peer := range peers {
-			if s.host.Supports(peer, link.CacheSizes) {
-				peer.Send(link.Bulk, wire.CacheSizes, frame)
-			}
+			peer.Send(link.Bulk, wire.CacheSizes, frame)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (sentSizes) Wait(<-chan struct{}, time.Duration) bool { return false }
 func (sentSizes) RTT(string) time.Duration                 { return time.Millisecond }
 func (sentSizes) CloseLink(string)                         {}
 
-func TestLaterSizeWinsAndReleasedPeersGetNone(t *testing.T) {
+func TestLaterSizeWins(t *testing.T) {
 	var applied []int64
 	sizes := New(func(_ state.BackendNumber, tokens int64) { applied = append(applied, tokens) })
 	locations, _ := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
@@ -42,13 +42,10 @@ func TestLaterSizeWinsAndReleasedPeersGetNone(t *testing.T) {
 		t.Fatal(err)
 	}
 	node.Open(0, "gpu")
-	peers := []link.Hello{node.Hello(), node.Hello()}
+	peers := []link.Hello{node.Hello()}
 	peers[0].Node = "current"
-	peers[1].Node = "released"
-	peers[1].Features = 0
 	node.SetMembers(peers)
 	node.Connect(peers[0])
-	node.Connect(peers[1])
 
 	sizes.Publish(0, 100)
 	node.Beat()
@@ -58,10 +55,10 @@ func TestLaterSizeWinsAndReleasedPeersGetNone(t *testing.T) {
 	for _, body := range [][]byte{frame("gpu", 1, time.Second), frame("unknown", 2, 0), frame("gpu", 3, 0)[:9], frame("gpu", 200, 0)} {
 		node.Deliver("current", wire.CacheSizes, body)
 	}
-	for range 2 * repairTicks {
+	for range repairTicks {
 		node.Beat()
 	}
-	if !slices.Equal(applied, []int64{200}) || !slices.Equal(sent["current"], []int64{100, 200}) || sent["released"] != nil {
+	if !slices.Equal(applied, []int64{200}) || !slices.Equal(sent["current"], []int64{100, 200}) {
 		t.Errorf("applied %v, sent %v", applied, sent)
 	}
 	node.Deliver("current", wire.Digest, wire.AppendDigest(nil, 1, 0, new(blockmap.Digest)))

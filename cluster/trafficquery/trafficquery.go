@@ -1,13 +1,9 @@
 // Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends' figures and recordings.
 // It also carries aborts, crashes and the state that commands have set, which need an answer from each peer in the same way.
 // It sends nothing unless it is asked, and does not read the reports that it carries.
-//
-// A query for traffic is a number of seconds in two bytes. The other queries of that frame kind begin with two zero bytes and a word, such
-// as "\x00\x00abort". A release that does not know the word therefore reads a query for zero seconds, and answers without harm.
 package trafficquery
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"sync"
@@ -29,14 +25,11 @@ const (
 	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or JSON.
 	MaxQueryBytes = 32 << 10
 	minQueryBytes = 2
-	// backendsQuery asks for the backends' figures. An earlier version takes it as one for no seconds.
-	backendsQuery = "\x00\x00backends"
 )
 
 // Service is a cluster.Service that asks and answers. It is safe for concurrent use.
 type Service struct {
 	queryKind, reportKind byte
-	feature               link.Features
 	report                func(query []byte) []byte
 	host                  *cluster.Host
 	mailbox               func(*cluster.Peer) *cluster.Mailbox
@@ -52,24 +45,26 @@ type answer struct {
 	report []byte
 }
 
-// New returns a Service. report describes this node's last seconds, in less than link.MaxFrame bytes.
-func New(report func(seconds uint16) []byte) *Service {
-	return &Service{
-		queryKind: wire.TrafficQuery, reportKind: wire.TrafficReport, feature: link.TrafficReports, open: make(map[uint64]chan answer),
-		linked: make(chan struct{}, 1),
-		report: func(query []byte) []byte { return report(binary.LittleEndian.Uint16(query)) },
-	}
-}
+// Handlers answer the peers' queries by topic. A report has less than link.MaxFrame bytes. A topic without a handler gets an empty one.
+type Handlers map[wire.Topic]func(wire.Query) (report []byte)
 
-// WithBackends has the Service answer its peers' AskBackends with a report of less than link.MaxFrame bytes.
-// Call it before Register.
-func (s *Service) WithBackends(report func() []byte) *Service {
-	return s.withReport(backendsQuery, report)
+// New returns the Service for wire.Query.
+func New(handlers Handlers) *Service {
+	report := func(text []byte) []byte {
+		q := wire.ParseQuery(text)
+		if handle := handlers[q.Topic]; handle != nil {
+			return handle(q)
+		}
+		return nil
+	}
+	return &Service{
+		queryKind: wire.TrafficQuery, reportKind: wire.TrafficReport, report: report, open: make(map[uint64]chan answer), linked: make(chan struct{}, 1),
+	}
 }
 
 // NewRecordings returns the Service for a recording's polls. poll answers one in less than link.MaxFrame bytes.
 func NewRecordings(poll func(query []byte) []byte) *Service {
-	return &Service{queryKind: wire.RecordQuery, reportKind: wire.RecordBatch, feature: link.Recordings, report: poll, open: make(map[uint64]chan answer)}
+	return &Service{queryKind: wire.RecordQuery, reportKind: wire.RecordBatch, report: poll, open: make(map[uint64]chan answer)}
 }
 
 // Register implements cluster.Service.
@@ -103,18 +98,13 @@ func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// Ask is Query for the peers' last seconds.
-func (s *Service) Ask(ctx context.Context, seconds uint16) map[string][]byte {
-	return s.Query(ctx, binary.LittleEndian.AppendUint16(nil, seconds))
-}
-
-// AskBackends is Query for the figures of the peers' backends. An earlier version answers with its traffic.
-func (s *Service) AskBackends(ctx context.Context) map[string][]byte {
-	return s.Query(ctx, []byte(backendsQuery))
+// Ask is Query for a Service from New. The body must be somewhat shorter than MaxQueryBytes.
+func (s *Service) Ask(ctx context.Context, q wire.Query) map[string][]byte {
+	return s.Query(ctx, wire.AppendQuery(nil, q))
 }
 
 // Query returns each live peer's report, by name. The report is nil for a peer that
-// is of an earlier version, has no link, or does not answer within half a second.
+// has no link, or does not answer within half a second.
 func (s *Service) Query(ctx context.Context, query []byte) map[string][]byte {
 	peers := s.host.View().Peers()
 	answers := make(chan answer, len(peers))
@@ -128,7 +118,7 @@ func (s *Service) Query(ctx context.Context, query []byte) map[string][]byte {
 			continue // this node
 		}
 		reports[p.Name()] = nil
-		if opened && s.host.Supports(p, s.feature) && p.Send(link.Deltas, s.queryKind, query) {
+		if opened && p.Send(link.Deltas, s.queryKind, query) {
 			asked++
 		}
 	}
@@ -162,31 +152,22 @@ func (s *Service) closeQuery(id uint64) {
 	delete(s.open, id)
 }
 
-const (
-	// abortQuery stands before an abort. An earlier version takes it as a query for no seconds.
-	abortQuery = "\x00\x00abort"
-	// abortConfirmed is the report of a node that has taken an abort.
-	abortConfirmed = "aborted"
-)
+// abortConfirmed is the report of a node that has taken an abort.
+const abortConfirmed = "aborted"
 
-// WithAborts has the Service pass its peers' aborts to handle, which reports whether it has taken one. Call
-// it before Register.
-func (s *Service) WithAborts(handle func(abort []byte) bool) *Service {
-	other := s.report
-	s.report = func(query []byte) []byte {
-		abort, isAbort := bytes.CutPrefix(query, []byte(abortQuery))
-		if isAbort && handle(abort) {
+// ConfirmAborts returns the handler of wire.Abort. take reports whether the abort has had its effect.
+func ConfirmAborts(take func(abort []byte) bool) func(wire.Query) []byte {
+	return func(q wire.Query) []byte {
+		if take(q.Body) {
 			return []byte(abortConfirmed)
 		}
-		return other(query)
+		return nil
 	}
-	return s
 }
 
-// Abort sends the peers an abort that is somewhat shorter than MaxQueryBytes, and returns the names of those
-// that have not confirmed it within half a second. Earlier versions are among them.
+// Abort sends the peers an abort, and returns the names of those that have not confirmed it within half a second.
 func (s *Service) Abort(ctx context.Context, abort []byte) (silent []string) {
-	for node, report := range s.Query(ctx, append([]byte(abortQuery), abort...)) {
+	for node, report := range s.Ask(ctx, wire.Query{Topic: wire.Abort, Body: abort}) {
 		if string(report) != abortConfirmed {
 			silent = append(silent, node)
 		}
@@ -194,97 +175,22 @@ func (s *Service) Abort(ctx context.Context, abort []byte) (silent []string) {
 	return silent
 }
 
-// crashQuery stands before a report of engines that have failed under a request. Releases up to 0.7.0 take it as a query
-// for no seconds.
-const crashQuery = "\x00\x00crash"
-
-// WithCrashReports has the Service pass the reports of its peers' ReportCrash to handle. Call it before Register.
-func (s *Service) WithCrashReports(handle func(report []byte)) *Service {
-	return s.withPrefix(crashQuery, func(report []byte) []byte {
-		handle(report)
-		return nil
-	})
-}
-
-// ReportCrash sends the peers a report that is somewhat shorter than MaxQueryBytes. It returns when they have it, or after
-// half a second.
+// ReportCrash sends the peers a wire.Crash. It returns when they have it, or after half a second.
 func (s *Service) ReportCrash(ctx context.Context, report []byte) {
-	s.Query(ctx, append([]byte(crashQuery), report...))
+	s.Ask(ctx, wire.Query{Topic: wire.Crash, Body: report})
 }
 
-// engineStateQuery stands before the digest of what the asking node knows. An earlier version takes it as a query for
-// no seconds.
-const engineStateQuery = "\x00\x00state"
-
-// WithEngineState has the Service answer its peers' AskEngineState with a report of less than link.MaxFrame bytes. Call
-// it before Register.
-func (s *Service) WithEngineState(report func(digest []byte) []byte) *Service {
-	return s.withPrefix(engineStateQuery, report)
+// AskSeconds asks for wire.RecentTraffic.
+func (s *Service) AskSeconds(ctx context.Context, seconds uint16) map[string][]byte {
+	return s.Ask(ctx, wire.SecondsQuery(seconds))
 }
 
-// AskEngineState is Query for the adapters and weights that commands have set. An earlier version answers with its traffic.
+// AskEngineState asks for wire.EngineState.
 func (s *Service) AskEngineState(ctx context.Context, digest []byte) map[string][]byte {
-	return s.Query(ctx, append([]byte(engineStateQuery), digest...))
+	return s.Ask(ctx, wire.Query{Topic: wire.EngineState, Body: digest})
 }
 
-// An earlier version takes these as queries for no seconds.
-const (
-	// usageQuery asks what the tenants have used.
-	usageQuery = "\x00\x00usage"
-	// cacheQuery asks what became of the prompt tokens.
-	cacheQuery = "\x00\x00cache"
-)
-
-// WithUsage has the Service answer its peers' AskUsage with a report of less than link.MaxFrame bytes. Call it before Register.
-func (s *Service) WithUsage(report func() []byte) *Service { return s.withReport(usageQuery, report) }
-
-// WithCache is WithUsage for AskCache.
-func (s *Service) WithCache(report func() []byte) *Service { return s.withReport(cacheQuery, report) }
-
-// withReport has the Service answer one query with a report.
-func (s *Service) withReport(asked string, report func() []byte) *Service {
-	other := s.report
-	s.report = func(query []byte) []byte {
-		if string(query) == asked {
-			return report()
-		}
-		return other(query)
-	}
-	return s
-}
-
-// withPrefix has the Service answer the queries that begin with a prefix. report gets the rest of the query.
-func (s *Service) withPrefix(prefix string, report func(rest []byte) []byte) *Service {
-	other := s.report
-	s.report = func(query []byte) []byte {
-		if rest, found := bytes.CutPrefix(query, []byte(prefix)); found {
-			return report(rest)
-		}
-		return other(query)
-	}
-	return s
-}
-
-// AskUsage is Query for what the peers' tenants have used. An earlier version answers with its traffic.
-func (s *Service) AskUsage(ctx context.Context) map[string][]byte {
-	return s.Query(ctx, []byte(usageQuery))
-}
-
-// AskCache is Query for what became of the peers' prompt tokens. An earlier version answers with its traffic.
-func (s *Service) AskCache(ctx context.Context) map[string][]byte {
-	return s.Query(ctx, []byte(cacheQuery))
-}
-
-// requestsQuery stands before a search for recent requests. Releases up to 0.9.0 take it as a query for no seconds.
-const requestsQuery = "\x00\x00requests"
-
-// WithRequests has the Service answer its peers' AskRequests with a report of less than link.MaxFrame bytes. Call it before Register.
-func (s *Service) WithRequests(report func(search []byte) []byte) *Service {
-	return s.withPrefix(requestsQuery, report)
-}
-
-// AskRequests is Query for the peers' recent requests. The search must be somewhat shorter than MaxQueryBytes. An earlier
-// version answers with its traffic.
-func (s *Service) AskRequests(ctx context.Context, search []byte) map[string][]byte {
-	return s.Query(ctx, append([]byte(requestsQuery), search...))
+// Asker returns a function that asks for a topic whose query has no body.
+func (s *Service) Asker(topic wire.Topic) func(context.Context) map[string][]byte {
+	return func(ctx context.Context) map[string][]byte { return s.Ask(ctx, wire.Query{Topic: topic}) }
 }

@@ -7,6 +7,7 @@ import (
 
 	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
+	"kvca/cluster/wire"
 )
 
 type testNode struct {
@@ -17,12 +18,14 @@ type testNode struct {
 const slowQuery = 9 // n2 answers it too late
 
 func (n *testNode) NewServices() []cluster.Service {
-	n.service = New(func(seconds uint16) []byte {
+	traffic := func(q wire.Query) []byte {
+		seconds := q.Seconds()
 		if n.Name == "n2" && seconds == slowQuery {
 			time.Sleep(answerTimeout * 3 / 2)
 		}
 		return fmt.Appendf(nil, "%s/%d", n.Name, seconds)
-	}).WithBackends(func() []byte { return []byte(n.Name + "/backends") })
+	}
+	n.service = New(Handlers{wire.RecentTraffic: traffic, wire.BackendFigures: func(wire.Query) []byte { return []byte(n.Name + "/backends") }})
 	return []cluster.Service{n.service}
 }
 
@@ -31,14 +34,14 @@ func TestAskNamesASlowPeerAndDropsItsLateReport(t *testing.T) {
 		w.Start(3, 1)
 		w.Eventually("together", 10*time.Second, w.Together)
 		s := w.Nodes[0].service
-		if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), slowQuery)); got != "map[n1:n1/9 n2:]" {
+		if got := fmt.Sprintf("%s", s.AskSeconds(w.T.Context(), slowQuery)); got != "map[n1:n1/9 n2:]" {
 			t.Errorf("beside a slow peer: %s", got)
 		}
-		if got := fmt.Sprintf("%s", s.AskBackends(w.T.Context())); got != "map[n1:n1/backends n2:n2/backends]" {
+		if got := fmt.Sprintf("%s", s.Asker(wire.BackendFigures)(w.T.Context())); got != "map[n1:n1/backends n2:n2/backends]" {
 			t.Errorf("for the backends: %s", got)
 		}
 		for range 2 * maxQueries {
-			if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), 600)); got != "map[n1:n1/600 n2:n2/600]" {
+			if got := fmt.Sprintf("%s", s.AskSeconds(w.T.Context(), 600)); got != "map[n1:n1/600 n2:n2/600]" {
 				t.Errorf("afterwards: %s", got)
 			}
 		}

@@ -17,8 +17,7 @@ import (
 // MaxRun is the maximum number of hashes in a run (32 KiB).
 const MaxRun = 4096
 
-// Step says how certain the locations of a run are. Peers without link.Announcements know only
-// Learned.
+// Step says how certain the locations of a run are.
 type Step uint8
 
 const (
@@ -121,8 +120,7 @@ func (r *Reader) Digest(d *blockmap.Digest) (round uint64, limit int) {
 	return round, limit
 }
 
-// AppendDigestScope appends to a Digest frame the keys of the backends that it is about. Releases up
-// to 0.2.0 skip them.
+// AppendDigestScope appends to a Digest frame the keys of the backends that it is about.
 func AppendDigestScope(b []byte, keys []uint64) []byte { return appendHashes(b, keys) }
 
 // DigestScope reads the keys after a digest. Without any list, scoped is false: all backends are meant.
@@ -135,7 +133,6 @@ func (r *Reader) DigestScope() (keys []uint64, scoped bool) {
 
 // AppendDigestMaxIdle appends to a Digest frame, after its scope, for how long the requested locations
 // may have been idle. It also says that the digest has all locations, whatever the Ages frames told.
-// Only peers with link.RecentRepairs read it.
 func AppendDigestMaxIdle(b []byte, idle time.Duration) []byte {
 	return appendAmount(b, idle.Milliseconds()+1)
 }

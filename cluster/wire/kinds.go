@@ -1,9 +1,5 @@
 package wire
 
-import (
-	"time"
-)
-
 // Kinds of frames. A node skips kinds that it does not know.
 const (
 	// Reserve asks the owner of the candidates for a reservation.
@@ -58,18 +54,15 @@ const (
 	QueueMessage
 	// Sessions lists the last turns of sessions. It goes only to peers that share locations.
 	Sessions
-	// RelayOffer says that the sender passes updates on to all members. Only nodes of 0.2.0 send
-	// this and the next two kinds.
-	RelayOffer
-	// Relay has the kind and body of a Delta, Subtotals or Sessions frame, to apply and to pass on.
-	Relay
-	// RelayedSubtotals has the Subtotals of a third node.
-	RelayedSubtotals
+	// Three numbers are not in use.
+	_
+	_
+	_
 	// Claim asks a prompt's home node whether another request is placing that prompt.
 	Claim
 	// Claimed answers Claim.
 	Claimed
-	// TrafficQuery asks for the receiver's recent traffic, for the dashboard.
+	// TrafficQuery carries a Query.
 	TrafficQuery
 	// TrafficReport answers TrafficQuery.
 	TrafficReport
@@ -83,44 +76,16 @@ const (
 	Places
 	// Ranks lists which data-parallel ranks have computed a prefix.
 	Ranks
-	// SlotUsage carries the queue's message of that name, which earlier nodes would take for a malformed QueueMessage.
+	// SlotUsage carries the queue's message of that name.
 	SlotUsage
-	// UserSeen carries the queue's message of that name, for the same reason.
+	// UserSeen carries the queue's message of that name.
 	UserSeen
-	// Observation has what one probe of an engine has found. It goes only to peers with link.Observations.
+	// Observation has what one probe of an engine has found.
 	Observation
-	// SettingsOffer names the settings and tenants that the sender has. It goes only to peers with link.SharedSettings.
+	// SettingsOffer names the settings and tenants that the sender has.
 	SettingsOffer
 	// SettingsWant asks for a part of what SettingsOffer has named.
 	SettingsWant
 	// SettingsPart answers SettingsWant.
 	SettingsPart
 )
-
-// RelayTerms is the body of a RelayOffer frame.
-type RelayTerms struct {
-	// Members identifies the set of nodes that the relay reaches.
-	Members uint64
-	// WantsLoads asks for complete subtotals, which repair lost ones.
-	WantsLoads bool
-	// Lag is how long the relay's latest delta took to the slowest peer.
-	Lag time.Duration
-}
-
-// AppendRelayTerms appends a RelayOffer frame's body.
-func AppendRelayTerms(b []byte, t RelayTerms) []byte {
-	return appendAmount(append(appendU64(b, t.Members), flag(t.WantsLoads, 1)), int64(t.Lag))
-}
-
-// RelayTerms reads a RelayOffer frame. It caps the lag at an hour.
-func (r *Reader) RelayTerms() RelayTerms {
-	return RelayTerms{Members: r.U64(), WantsLoads: r.U8()&1 != 0, Lag: min(time.Duration(r.Amount()), time.Hour)}
-}
-
-// AppendOrigin appends the start of a RelayedSubtotals frame: the process whose Subtotals follow.
-func AppendOrigin(b []byte, node string, boot uint64) []byte {
-	return appendU64(AppendBytes(b, []byte(node)), boot)
-}
-
-// Origin reads the start of a RelayedSubtotals frame.
-func (r *Reader) Origin() (node string, boot uint64) { return string(r.Bytes()), r.U64() }

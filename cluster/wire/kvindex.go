@@ -173,7 +173,7 @@ func (r *Reader) KVAck() (id SourceID, epoch, seq uint64) {
 }
 
 // A block has one byte with a bit for each tier (such as GPU or CPU memory) that holds it, and its HitEnd above those. That says whether
-// the block is a checkpoint: in some models a cache hit can end only with one. Older nodes read only the tiers.
+// the block is a checkpoint: in some models a cache hit can end only with one.
 const (
 	allTiers   = 1<<kvindex.Tiers - 1
 	hitEndMask = 3
@@ -226,7 +226,7 @@ type Event struct {
 	Removed bool
 	Stored  kvindex.Stored
 	// HitEnd, unless it is EndsAnywhere, says whether the block Stored.Parent is a checkpoint. Such an
-	// event has no blocks of its own, so it changes nothing on an older node.
+	// event has no blocks of its own.
 	HitEnd kvindex.HitEnd
 }
 

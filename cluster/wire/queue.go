@@ -7,8 +7,7 @@ import (
 )
 
 // This file encodes the messages between the nodes at which requests wait and the node that schedules them. Package queuemsg describes
-// the fields. Optional parts follow the fixed ones, each announced by a flag. A message of an older release ends early, so the reader
-// checks for remaining bytes before each field that a later release has added.
+// the fields. Optional parts follow the fixed ones, each announced by a flag.
 
 // The flags of a queue message.
 const (
@@ -140,9 +139,7 @@ func appendNeed(b []byte, n *queuemsg.Need) []byte {
 
 func (r *Reader) need() queuemsg.Need {
 	n := queuemsg.Need{Rank: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
-	if r.Rest() > 0 {
-		n.Sequences = int64(r.bounded(queuemsg.MaxRequests))
-	}
+	n.Sequences = int64(r.bounded(queuemsg.MaxRequests))
 	return n
 }
 
@@ -202,32 +199,26 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
 	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)
 	m.Class, m.Weight, m.Waited, m.Left, m.Backends = r.U8(), r.F64(), r.longDuration(), r.longDuration(), r.U64()
-	if r.Rest() > 0 {
-		m.HeadStart = r.longDuration()
+	m.HeadStart = r.longDuration()
+	m.Size = r.Amount()
+	flags := r.U8()
+	m.Leased = flags&leasedBit != 0
+	m.Overdue = flags&overdueBit != 0
+	m.Urgent = flags&urgentBit != 0
+	if flags&needBit != 0 {
+		m.Need = r.need()
 	}
-	if r.Rest() > 0 {
-		m.Size = r.Amount()
+	if flags&userBit != 0 {
+		m.User = r.U64()
 	}
-	if r.Rest() > 0 {
-		flags := r.U8()
-		m.Leased = flags&leasedBit != 0
-		m.Overdue = flags&overdueBit != 0
-		m.Urgent = flags&urgentBit != 0
-		if flags&needBit != 0 {
-			m.Need = r.need()
-		}
-		if flags&userBit != 0 {
-			m.User = r.U64()
-		}
-		if flags&demandBit != 0 {
-			m.Demand = r.demand()
-		}
-		if flags&grantBit != 0 {
-			m.Grant = new(r.grantedEngines())
-		}
-		if flags&membersBit != 0 {
-			m.Members = r.U64()
-		}
+	if flags&demandBit != 0 {
+		m.Demand = r.demand()
+	}
+	if flags&grantBit != 0 {
+		m.Grant = new(r.grantedEngines())
+	}
+	if flags&membersBit != 0 {
+		m.Members = r.U64()
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()

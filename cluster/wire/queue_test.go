@@ -28,13 +28,7 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("sent %+v, read %+v", want, got)
 		}
-		older := whole[:len(whole)-len(appendAmount(appendDuration(nil, want.HeadStart), want.Size))-1]
-		r, want.HeadStart, want.Size, want.Leased = NewReader(older), 0, 0, false
-		want.Overdue = false
-		if got := r.QueueMessage(); got != want || r.Bad() {
-			t.Fatalf("an older node sent %+v, read %+v", want, got)
-		}
-		for n := range older {
+		for n := range whole {
 			if r := NewReader(whole[:n]); true {
 				if r.QueueMessage(); !r.Bad() {
 					t.Fatalf("%d of %d bytes read as a whole", n, len(whole))
@@ -64,24 +58,22 @@ func TestSlotUsageIsReadWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestNeedOfAWaiterFollowsWhatEarlierReleasesRead(t *testing.T) {
+func TestNeedThatIsCutOffIsMalformed(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Leased: true, Urgent: true}
-	released := len(AppendQueueMessage(nil, &want))
+	head := len(AppendQueueMessage(nil, &want))
 	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Rank: 3}
-	withoutSequences := want // as 0.7.0 sends it, one byte shorter
 	want.Need.Sequences = 8
 	whole := AppendQueueMessage(nil, &want)
-	byLength := map[int]queuemsg.Message{len(whole): want, len(whole) - 1: withoutSequences}
-	for n := released; n <= len(whole); n++ {
+	for n := head; n <= len(whole); n++ {
 		r := NewReader(whole[:n])
 		got := r.QueueMessage()
-		if want, isWhole := byLength[n]; r.Bad() == isWhole || isWhole && got != want {
+		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && got != want {
 			t.Errorf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
 		}
 	}
 }
 
-func TestUserFollowsAllThatEarlierReleasesRead(t *testing.T) {
+func TestUserFollowsTheFixedFields(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", Need: queuemsg.Need{Units: 3, Prompt: 7}, User: 42}
 	whole := AppendQueueMessage(nil, &want)
 	r, last := NewReader(whole), NewReader(whole[len(whole)-8:])
@@ -90,44 +82,37 @@ func TestUserFollowsAllThatEarlierReleasesRead(t *testing.T) {
 	}
 }
 
-func TestEngineFieldsFollowAllThatEarlierReleasesRead(t *testing.T) {
+func TestEngineFieldsFollowTheFixedFields(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42, Members: 7}
-	released := AppendQueueMessage(nil, &want)
+	head := AppendQueueMessage(nil, &want)
 	want.Limit = queuemsg.AutoLimit
 	want.Fingerprint = 9
 	want.GroupModel = "aya"
 	want.Engines = &queuemsg.Engines{Usable: []uint64{1, math.MaxUint64}, Down: []uint64{3}}
 	whole := AppendQueueMessage(nil, &want)
-	if !bytes.HasPrefix(whole, released) {
-		t.Errorf("%x does not begin with %x", whole, released)
+	if !bytes.HasPrefix(whole, head) {
+		t.Errorf("%x does not begin with %x", whole, head)
 	}
-	for n := len(released) + 1; n <= len(whole); n++ {
+	for n := len(head) + 1; n <= len(whole); n++ {
 		r := NewReader(whole[:n])
 		got := r.QueueMessage()
 		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && !reflect.DeepEqual(got, want) {
 			t.Errorf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
 		}
 	}
-	tooMany := binary.AppendUvarint(append(released, enginesBit), queuemsg.MaxEngines+1)
+	tooMany := binary.AppendUvarint(append(head, enginesBit), queuemsg.MaxEngines+1)
 	r := NewReader(append(tooMany, make([]byte, 8*queuemsg.MaxEngines+9)...))
 	if r.QueueMessage(); !r.Bad() {
 		t.Error("a list beyond the bound was read")
 	}
 }
 
-func TestLengthOfAPromptFollowsAllThatEarlierReleasesRead(t *testing.T) {
+func TestLengthOfAPromptFollowsTheFixedFields(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Limit: queuemsg.AutoLimit, GroupModel: "aya", Demand: &queuemsg.Demand{Prompt: 9000}}
-	released := AppendQueueMessage(nil, &want)
 	want.Demand.Length = 1200
 	whole := AppendQueueMessage(nil, &want)
 	if r := NewReader(whole); !reflect.DeepEqual(r.QueueMessage(), want) || r.Bad() {
 		t.Errorf("%x was not read as %+v", whole, want.Demand)
-	}
-	// Release 0.11.0 skips the flag that it does not know, and the bytes behind its last field.
-	asRead := bytes.Clone(whole[:len(released)])
-	asRead[len(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Demand: &queuemsg.Demand{Prompt: 9000}}))] &^= lengthBit
-	if !bytes.Equal(asRead, released) {
-		t.Errorf("release 0.11.0 reads %x, want %x", asRead, released)
 	}
 	r := NewReader(append(AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait}), lengthBit, 1))
 	if r.QueueMessage(); !r.Bad() {

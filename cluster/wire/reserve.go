@@ -291,7 +291,7 @@ func (r *Reader) Subtotals() (complete bool, n int) {
 }
 
 // AppendBatch appends the sender's part of one backend's batch. A Subtotals frame may end with one for
-// each of its figures, in their order. Releases up to 0.3.0 send none, and skip them.
+// each of its figures, in their order.
 func AppendBatch(b []byte, batch ledger.Batch) []byte {
 	return appendAmount(appendAmount(b, batch.Requests), batch.ContextBytes)
 }
@@ -302,7 +302,7 @@ func (r *Reader) Batch() ledger.Batch {
 }
 
 // AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one for each of
-// its figures behind the batches. Releases up to 0.6.0 send none, and skip them.
+// its figures behind the batches.
 func AppendMemory(b []byte, m ledger.Memory) []byte {
 	b = appendAmount(appendAmount(appendAmount(b, m.Prompts), m.Answers), m.ExtraSequences)
 	b = binary.AppendUvarint(b, uint64(len(m.Prefixes.All())))
@@ -332,7 +332,7 @@ func (r *Reader) Memory() ledger.Memory {
 }
 
 // AppendPrefills appends the fields of a memory that AppendMemory leaves out. A Subtotals frame may have them for each of its
-// figures behind the memories. Releases up to 0.7.0 send none, and skip them.
+// figures behind the memories.
 func AppendPrefills(b []byte, m ledger.Memory) []byte {
 	b = appendAmount(appendAmount(b, m.PendingSequences), m.LateRequests)
 	return appendWork(binary.AppendUvarint(b, m.PrefillingRanks), &m.Work)
@@ -346,8 +346,7 @@ func (r *Reader) Prefills(m *ledger.Memory) {
 	m.Work = r.work()
 }
 
-// AppendModels appends ledger.Memory.Models. A Subtotals frame may have them for each of its figures behind the prefills. Releases
-// up to 0.8.0 send none, and skip them.
+// AppendModels appends ledger.Memory.Models. A Subtotals frame may have them for each of its figures behind the prefills.
 func AppendModels(b []byte, models *ledger.ModelLoads) []byte {
 	b = binary.AppendUvarint(b, uint64(len(models.All())))
 	for _, m := range models.All() {
@@ -373,8 +372,7 @@ func (r *Reader) Models() *ledger.ModelLoads {
 	return &models
 }
 
-// AppendWindows appends ledger.Memory.Windows. A Subtotals frame may have them for each of its figures behind the models. Releases
-// up to 0.11.0 send none, and skip them.
+// AppendWindows appends ledger.Memory.Windows. A Subtotals frame may have them for each of its figures behind the models.
 func AppendWindows(b []byte, w ledger.Windows) []byte {
 	return appendAmount(appendAmount(b, w.Prompts), w.Answers)
 }

@@ -33,8 +33,7 @@ func (r *Reader) Session() Session {
 const (
 	// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
 	ReplacesOpen byte = 1
-	// TakesLandmarks says that the sender can read frames that have HasLandmarks. Release 0.4.0 can't, and ignores
-	// this flag.
+	// TakesLandmarks says that the sender can read frames that have HasLandmarks. It is always set.
 	TakesLandmarks byte = 2
 	// HasLandmarks says that each place is followed by its landmarks.
 	HasLandmarks byte = 4
@@ -46,8 +45,7 @@ type Place struct {
 	Backend uint64 // the backend's key
 }
 
-// unheldBit is set in the byte of a place's class if it is Unheld. A node takes such places only while all peers have link.AutoTurns. Any
-// other peer reads a class behind all others.
+// unheldBit is set in the byte of a place's class if it is Unheld.
 const unheldBit = 0x80
 
 // AppendPlace appends one element of a Places frame.

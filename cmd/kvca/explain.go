@@ -126,8 +126,7 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 	return w.Flush()
 }
 
-// writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has terms,
-// and nodes up to 0.3.0 tell none.
+// writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has terms.
 func writeCostTerms(w io.Writer, candidates []router.Candidate) {
 	if !slices.ContainsFunc(candidates, func(c router.Candidate) bool { return c.Terms != router.CostTerms{} }) {
 		return

@@ -184,7 +184,7 @@ func (r *recorder) countMiss(who string, missed bool) {
 	}
 	r.missed[who]++
 	if r.missed[who] == silentPolls {
-		r.note("warning: %s does not answer, so requests may be missing: is it down, or running an earlier version?", who)
+		r.note("warning: %s does not answer, so requests may be missing: is it down?", who)
 	}
 }
 

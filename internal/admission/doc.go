@@ -27,7 +27,7 @@
 //
 // Two requests with the choice of several engines could both take the last room of one. So could two that different nodes have
 // granted. Such a grant has a limit for each engine: the requests that it has reckoned with, and as many more as would fit if
-// they were like its own. The engine's owner checks that count and books in one step, as owners of all releases do.
+// they were like its own. The engine's owner checks that count and books in one step.
 //
 // # Words
 //

@@ -55,7 +55,7 @@ func (f *largeFleet) book(admitted []Admission) {
 		for _, e := range a.Grant {
 			f.free(rune(e.Key), 0)
 		}
-		f.scheduler.Pending.Settle(a.Pool, a.ID)
+		f.scheduler.Pending.Settle(a.ID)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestGrantThatIsNotUsedGivesItsRoomBackInALargePool(t *testing.T) {
 	a := f.expect("one:k")[0]
 	f.free('k', 100) // a new reading must keep the claim
 	f.expect("")
-	f.scheduler.Pending.Settle(a.Pool, a.ID)
+	f.scheduler.Pending.Settle(a.ID)
 	f.expect("two:k")
 }
 
@@ -309,7 +309,7 @@ func TestLargePoolGrantsOnlyRoomThatExistsAndLeavesNoneIdle(t *testing.T) {
 				}
 				key := rune(a.Grant[room].Key)
 				f.free(key, usable-f.engines[key].Prompts-100)
-				f.scheduler.Pending.Settle(a.Pool, a.ID)
+				f.scheduler.Pending.Settle(a.ID)
 			}
 		}
 		f.scheduler.MaxAdmissions = 1

@@ -66,11 +66,10 @@ func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int)
 	return p.inPool[pool], p.inGroup[group]
 }
 
-// Settle ends the grant of a waiter that shows in the load, or never will. Peers up to 0.6.0 give the number 0. That ends their
-// latest grant in the pool, so that a lost one expires however many follow it.
-func (p *Pending) Settle(pool string, waiter WaiterID) {
+// Settle ends the grant of a waiter that shows in the load, or never will.
+func (p *Pending) Settle(waiter WaiterID) {
 	for i, g := range slices.Backward(p.grants) {
-		if g.waiter == waiter || waiter == (WaiterID{Node: g.waiter.Node}) && g.pool == pool && !g.expires.IsZero() {
+		if g.waiter == waiter {
 			p.end(&g)
 			p.grants = slices.Delete(p.grants, i, i+1)
 			return

@@ -114,7 +114,7 @@ func TestPendingGrantTakesRoomUntilItIsSettled(t *testing.T) {
 	f.expect("one:a")
 	f.advance(2 * GrantTimeout)
 	f.expect("")
-	f.scheduler.Pending.Settle("a", one.ID)
+	f.scheduler.Pending.Settle(one.ID)
 	f.expect("two:a")
 }
 
@@ -126,18 +126,6 @@ func TestUnreportedGrantExpires(t *testing.T) {
 	f.advance(GrantTimeout - 1)
 	f.expect("")
 	f.advance(1)
-	f.expect("two:a")
-}
-
-func TestReportWithoutANumberSettlesAGrantOfItsNodeAndPool(t *testing.T) {
-	f := newFleet(t, 150)
-	f.add("one", "a", 100, func(w *Waiter) { w.ID.Node = "old" })
-	f.add("two", "a", 100)
-	f.expect("one:a")
-	f.scheduler.Pending.Settle("a", WaiterID{Node: "other"})
-	f.scheduler.Pending.Settle("b", WaiterID{Node: "old"})
-	f.expect("")
-	f.scheduler.Pending.Settle("a", WaiterID{Node: "old"})
 	f.expect("two:a")
 }
 
@@ -162,7 +150,7 @@ func TestEngineThatFailsWhenFullGetsOneGrantAtATime(t *testing.T) {
 	one := f.add("one", "a", 100)
 	f.add("two", "a", 100)
 	f.expectLimit(f.expect("one:a")[0], 'a', 2)
-	f.scheduler.Pending.Settle("a", one.ID)
+	f.scheduler.Pending.Settle(one.ID)
 	f.expect("two:a")
 }
 

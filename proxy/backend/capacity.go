@@ -105,3 +105,11 @@ func (b *Backend) learnedCapacity() router.Capacity {
 	}
 	return capacityOf(&b.config, &b.engine)
 }
+
+// CacheLayout reports what the engine's metrics say of its cache: whether several ranks have one
+// each, and the number of tokens that every hit is a multiple of (0 if unknown).
+func (b *Backend) CacheLayout() (severalRanks bool, hitAlignment int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.ranks().count > 1, b.engine.load.HitAlignment
+}

@@ -22,8 +22,10 @@ type (
 	Waiter = queue.Waiter
 	// Room returns how many more requests a pool can take. It must not block, panic or call the queue.
 	Room = queue.Room
-	// Slot is the room of an admitted request until it is booked.
-	Slot = queue.Admission
+	// NoFleet has no engines, groups or reserves.
+	NoFleet = queue.NoFleet
+	// Admission is the room of an admitted request until it is booked.
+	Admission = queue.Admission
 	// Lease is a tenant's hold on room, from a request's admission to the end of its answer.
 	Lease = queue.Lease
 	// Reserves are the parts of one model's slots that are kept for tenants.

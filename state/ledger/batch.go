@@ -15,7 +15,7 @@ import (
 // its backend still has its number. at reads a table, and gives the zero value beyond its end.
 
 // Batch is the requests on one backend whose contexts are known. An engine reads all contexts of
-// its batch in every step. Nodes up to 0.3.0 tell no contexts, so Requests may be below Load.Active.
+// its batch in every step. Requests may be below Load.Active.
 type Batch struct {
 	Requests int64
 	// ContextBytes is the sum of their contexts, in bytes of CBR.

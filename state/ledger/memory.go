@@ -20,14 +20,14 @@ type Memory struct {
 	// Prefixes lets the ledger count once what the requests of several nodes share. It is nil in a sum over nodes.
 	Prefixes *Prefixes
 	// PendingSequences is how many sequences Load.Novel is of. LateRequests have had no output long after that was due, on an
-	// engine without metrics. Releases up to 0.7.0 tell neither.
+	// engine without metrics.
 	PendingSequences, LateRequests int64
 	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence. Those releases don't tell it either.
 	PrefillingRanks uint64
 	Work            Work
-	// Models is booked only on backends that load models on demand. Releases up to 0.8.0 tell none.
+	// Models is booked only on backends that load models on demand.
 	Models *ModelLoads
-	// Windows is booked only on backends whose model may have sliding windows. Releases up to 0.11.0 tell none.
+	// Windows is booked only on backends whose model may have sliding windows.
 	Windows Windows
 }
 
@@ -141,13 +141,12 @@ type prefixBytes struct {
 const Priorities = 3
 
 // Work is what a backend does for each priority, and how quickly it streams. Nodes book it only under --max-active auto, beside
-// more than one priority. Releases up to 0.7.0 don't tell it.
+// more than one priority.
 //
 // Totals only grow. In a sum over nodes they count from each node's first report, so nodes may come and go.
 type Work struct {
 	ByPriority [Priorities]PriorityWork
-	// Events is the total of the timed streams' tokens, and Micros that of the time before each. Release 0.8.0 counts an event of
-	// several tokens as one.
+	// Events is the total of the timed streams' tokens, and Micros that of the time before each.
 	Events, Micros int64
 	// LogSteps is the total of a figure for each of those tokens: StepScale times the natural logarithm of the median time between
 	// the tokens around it, in microseconds.

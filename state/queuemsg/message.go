@@ -10,8 +10,7 @@
 // next, it also tells the scheduler of each change, before the load update that shows a slot as free.
 //
 // QueueNonEmpty and Admit have a fingerprint of the engines that the scheduler can use. A node with another one asks for them (AskEngines,
-// ListEngines), and then keeps telling which of them it can't use (LackEngines). These three only follow a fingerprint, so releases up to
-// 0.10.0, which send none, never get them.
+// ListEngines), and then keeps telling which of them it can't use (LackEngines).
 //
 // Any message may be lost. If the scheduler is silent for a second, a node schedules its own
 // waiters.
@@ -44,11 +43,9 @@ const (
 	QueueNonEmpty
 	// QueueEmpty is broadcast when the last waiter has gone.
 	QueueEmpty
-	// SlotUsage reports the sender's use of the group of pools that Message.Pool names. Releases up to
-	// 0.4.0 neither send nor read it.
+	// SlotUsage reports the sender's use of the group of pools that Message.Pool names.
 	SlotUsage
-	// UserSeen is broadcast when Message.User has sent a request to the group that Message.Pool names. Releases up to
-	// 0.8.0 neither send nor read it.
+	// UserSeen is broadcast when Message.User has sent a request to the group that Message.Pool names.
 	UserSeen
 	// AskEngines asks a scheduler for ListEngines.
 	AskEngines
@@ -57,11 +54,6 @@ const (
 	// LackEngines keeps the sender's waiters in the pool off the engines of Engines.Down, for a few seconds.
 	LackEngines
 )
-
-// Ops is more than any Op of release 0.4.0.
-//
-// Deprecated: use Op.Known.
-const Ops Op = 9
 
 // Known reports whether this version has the Op.
 func (o Op) Known() bool { return o >= Wait && o <= LackEngines }
@@ -74,48 +66,45 @@ type Message struct {
 	Op Op
 	// Pool names the pool of backends.
 	Pool string
-	// ID is the waiter's number on its node, for Wait, Leave, Admit and Started. Started may have 0 for any of them.
+	// ID is the waiter's number on its node, for Wait, Leave, Admit and Started.
 	ID uint64
 
 	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left
-	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends and their health; a
-	// scheduler that has others declines. QueueNonEmpty has it too, if so many are down for the scheduler that it matters.
+	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends and their health.
+	// QueueNonEmpty has it too, if many are down. It is sent as release 0.12.0 does, and decides nothing.
 	Tenant       string
 	Class        uint8
 	Weight       float64
 	Waited, Left time.Duration
 	Backends     uint64
-	// HeadStart moves the waiter ahead of its tenant's others. Older nodes neither send nor read it.
+	// HeadStart moves the waiter ahead of its tenant's others.
 	HeadStart time.Duration
-	// Size is how much room the waiter needs, in a unit of its pool's. Releases up to 0.3.0 have none.
+	// Size is how much room the waiter needs, in a unit of its pool's.
 	Size int64
-	// Leased says that the waiter's slot will show in SlotUsage. Releases up to 0.4.0 never set it.
+	// Leased says that the waiter's slot will show in SlotUsage.
 	Leased bool
 	// Overdue says that the client would probably leave before the end of its answer. That puts the waiter behind its tenant's others.
-	// Releases up to 0.6.0 neither send nor read it.
 	Overdue bool
 	// Need is set under --max-active auto. Urgent, for Admit, lets such a waiter use the headroom: the part of an engine that its class
 	// otherwise leaves free for earlier classes.
 	Need   Need
 	Urgent bool
-	// User is a hash of the name of the tenant's end user, or 0. Releases up to 0.7.0 neither send nor read it, and take
-	// the Class 10 of a flex request for 9.
+	// User is a hash of the name of the tenant's end user, or 0.
 	User uint64
 	// Demand, for Wait, completes the Need. Grant, for Admit, names the backends that have room; without one, the waiter's
-	// node has to find room itself. Releases up to 0.7.0 neither send nor read them.
+	// node has to find room itself.
 	Demand *Demand
 	Grant  *[]GrantedEngine
-	// Members, for Wait, is Backends without the health, and takes its place unless it is 0. Releases up to 0.9.0 neither send nor read it.
+	// Members, for Wait, is Backends without the health. It decides nothing either.
 	Members uint64
-	// Limit, for Wait, takes the place of Backends and Members unless it is 0: a scheduler with the same kind of limit accepts the
-	// waiter. Fingerprint stands for the scheduler's Engines.Usable, for QueueNonEmpty, Admit and ListEngines. Releases up to 0.10.0
-	// neither send nor read these and Engines.
+	// Limit, for Wait, is the kind of its limit. Only a scheduler with the same kind accepts the
+	// waiter. Fingerprint stands for the scheduler's Engines.Usable, for QueueNonEmpty, Admit and ListEngines.
 	Limit       Limit
 	Fingerprint uint64
 	// Engines is for ListEngines and LackEngines.
 	Engines *Engines
 	// GroupModel is the model after which the sender names the pool's group, for Wait, Admit and QueueNonEmpty. For the last two, Left is
-	// how long that name holds. Releases up to 0.10.0 neither send nor read it.
+	// how long that name holds.
 	GroupModel string
 
 	// Usage is for SlotUsage only.
@@ -144,7 +133,7 @@ type Engines struct {
 	Usable, Down []uint64
 }
 
-// Need is the size of a waiter, as package kvca/internal/room has it. Releases up to 0.6.0 have none.
+// Need is the size of a waiter, as package kvca/internal/room has it.
 type Need struct {
 	// Units is how many slots its lease holds, at most MaxRequests. With 0 the other fields are not sent.
 	Units int
@@ -152,7 +141,7 @@ type Need struct {
 	Prompt, Answer, Prefill int64
 	// Rank is its room.Priority: where its class stands among those on the same engines. It is no data-parallel rank.
 	Rank uint8
-	// Sequences counts its choices or inputs. It is 0 from releases up to 0.7.0, which stands for one.
+	// Sequences counts its choices or inputs. 0 stands for one.
 	Sequences int64
 }
 
@@ -167,14 +156,13 @@ const (
 type Demand struct {
 	// Prompt and Prefill are those of its Need on a backend that is no home and runs none of the prefixes.
 	Prompt, Prefill int64
-	// Length is that of its whole prompt, in bytes of CBR. Prompt is memory, and may be far more or less. Releases up to 0.11.0 neither send
-	// nor read it.
+	// Length is that of its whole prompt, in bytes of CBR. Prompt is memory, and may be far more or less.
 	Length   int64
 	Homes    []Home
 	Prefixes []Prefix
 	// MaySplit says that a prefill engine could compute the prompt.
 	MaySplit bool
-	// IsAgent says that the request is an agent's turn. Releases up to 0.10.0 neither send nor read it.
+	// IsAgent says that the request is an agent's turn.
 	IsAgent bool
 }
 

@@ -10,8 +10,7 @@ import (
 )
 
 // A Table also knows which LoRA adapters each backend has used last. A use is recorded and sent to
-// peers as a Turn of no bytes whose key is the adapter's. A node that does not know such keys keeps
-// one weightless session for each adapter.
+// peers as a Turn of no bytes whose key is the adapter's.
 
 const (
 	// MaxAdapters is how many adapters are remembered for one backend, in 16 bytes each.

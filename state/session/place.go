@@ -151,8 +151,7 @@ const (
 // Landmarks name the prefixes of a prompt at fixed lengths: eight for each doubling, from 4 KiB of CBR on. Two
 // prompts share a prefix as far as their landmarks are equal, which is at most a ninth short of the truth.
 //
-// The string has 32 bits of the chain's hash for each landmark. It is empty for a short prompt, and for a
-// place from a node of release 0.4.0.
+// The string has 32 bits of the chain's hash for each landmark. It is empty for a short prompt.
 type Landmarks string
 
 // LandmarksOf returns the landmarks of a chain whose blocks have blockSize bytes.

@@ -83,7 +83,7 @@ func (s *Settings) ForPeers() Learned {
 	for _, o := range Options() {
 		switch {
 		case !s.hasOwnValue(o):
-		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, which releases up to 0.11.0 can't read
+		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, which release 0.12.0 leaves out too
 		case o.IsLearned():
 			l.Values[o.Name] = textsOf(s.given[o.key()])
 		case slices.Contains(guardOptions, o.Name):

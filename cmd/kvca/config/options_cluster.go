@@ -262,11 +262,11 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 		"cbr-in/cbr-out":     hex.EncodeToString(fields[:4]),
 		"cbr-order defaults": strconv.Itoa(cbr.DefaultOrders),
 	}
-	// Releases up to 0.10.0 have this default, and would report another as a difference. Later ones go by MoreComparedWithPeers.
+	// Peers of release 0.12.0 have this value in their digest of these settings. The true one is in MoreComparedWithPeers.
 	if cmp.Or(s.origins["ttl"], byDefault) == byDefault {
 		settings["ttl"] = "10m0s"
 	}
-	// Releases up to 0.4.0 lack these, and would report even an empty one as a difference.
+	// These are left out unless they are set, as in release 0.12.0.
 	if len(s.Proxy.GroupShares) > 0 {
 		settings["group-share"] = joinPairs(s.Proxy.GroupShares)
 	}

@@ -269,10 +269,9 @@ func (s *Settings) MoreComparedWithPeers() map[string]string {
 		}
 		values[o.Name] = text
 	}
-	// This has a name of its own, so that auto equals the 30s that earlier releases report by default.
 	values["queue-wait of lower priorities"] = s.Access.Queue.MaxLowPriorityWait.String()
 	values["ttl"] = s.BlockMap.TTL.String()
-	// Releases up to 0.11.0 report 0s by default. Later ones tell auto from 0s by a name of its own.
+	// Peers of release 0.12.0 expect 0s for auto too, and tell the two apart by a second name.
 	if s.Proxy.SessionWait <= 0 {
 		values["session-wait auto"] = strconv.FormatBool(s.Proxy.SessionWait == router.AutoSessionWait)
 		values["session-wait"] = "0s"

@@ -22,6 +22,7 @@ import (
 	"kvca/cluster/sessionsync"
 	"kvca/cluster/sizesync"
 	"kvca/cluster/trafficquery"
+	"kvca/cluster/wire"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/probesync"
 	"kvca/proxy"
@@ -95,14 +96,7 @@ func (n *Node) openPeers() error {
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(proxy.Queues{Requests: n.services.Queue, Sessions: n.services.SessionQueue})
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.kv.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	n.kv.peers = p.kvsync
-	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) }).
-		WithBackends(func() []byte { return n.proxy.BackendReport() }).
-		WithUsage(func() []byte { return n.proxy.UsageReport() }).
-		WithCache(func() []byte { return n.proxy.CacheReport() }).
-		WithRequests(func(query []byte) []byte { return n.observers.history.RequestsReport(query) }).
-		WithEngineState(func(digest []byte) []byte { return n.proxy.EngineStateReport(digest) }).
-		WithCrashReports(func(report []byte) { n.proxy.HandleCrashReport(report) }).
-		WithAborts(func(abort []byte) bool { return n.proxy.HandleAbort(abort) })
+	p.traffic = trafficquery.New(n.queryHandlers())
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions
@@ -141,9 +135,26 @@ func (n *Node) openPeers() error {
 	return nil
 }
 
+// queryHandlers answer the peers' queries. The node's parts need not exist until the first one comes.
+func (n *Node) queryHandlers() trafficquery.Handlers {
+	return trafficquery.Handlers{
+		wire.RecentTraffic:  func(q wire.Query) []byte { return n.observers.history.Report(q.Seconds()) },
+		wire.RecentRequests: func(q wire.Query) []byte { return n.observers.history.RequestsReport(q.Body) },
+		wire.BackendFigures: func(wire.Query) []byte { return n.proxy.BackendReport() },
+		wire.TenantUsage:    func(wire.Query) []byte { return n.proxy.UsageReport() },
+		wire.CacheUsage:     func(wire.Query) []byte { return n.proxy.CacheReport() },
+		wire.EngineState:    func(q wire.Query) []byte { return n.proxy.EngineStateReport(q.Body) },
+		wire.Abort:          trafficquery.ConfirmAborts(func(abort []byte) bool { return n.proxy.HandleAbort(abort) }),
+		wire.Crash: func(q wire.Query) []byte {
+			n.proxy.HandleCrashReport(q.Body)
+			return nil
+		},
+	}
+}
+
 // askRequests asks the peers for their recent requests. A dead member counts as silent, since its requests are missing too.
 func (p *peers) askRequests(ctx context.Context, query []byte) map[string][]byte {
-	reports := p.traffic.AskRequests(ctx, query)
+	reports := p.traffic.Ask(ctx, wire.Query{Topic: wire.RecentRequests, Body: query})
 	for _, m := range p.Status().Members {
 		if _, asked := reports[m.Name]; !asked && m.State == member.Dead.String() {
 			reports[m.Name] = nil
@@ -313,7 +324,7 @@ func (p *peers) peerBackends() (list []proxy.PeerBackend, complete bool) {
 // becomes free, and the other's clients get no answer. So all nodes use the value of one of them.
 
 const (
-	// followsMaxActive is the compared setting by which a node tells that it can use a peer's value. Releases up to 0.7.0 can't.
+	// followsMaxActive is a compared setting without a value. Peers of release 0.12.0 let a node without it lead.
 	followsMaxActive = "follows max-active"
 	// followEvery is how soon a node notices another value.
 	followEvery = 250 * time.Millisecond
@@ -342,7 +353,7 @@ func (n *Node) leadingMaxActive(own int) (value int, peer string) {
 	if n.peers == nil {
 		return own, ""
 	}
-	peer, text := n.peers.LeadingSetting("max-active", followsMaxActive)
+	peer, text := n.peers.LeadingSetting("max-active")
 	value, err := config.ParseMaxActive(cmp.Or(text, "0"))
 	if peer == "" || err != nil {
 		return own, ""

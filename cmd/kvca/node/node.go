@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"kvca/bench/engine"
+	"kvca/cluster/wire"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
@@ -201,7 +202,7 @@ func (n *Node) assemble() (err error) {
 	}
 	if n.peers != nil {
 		n.services.Queue.Share(n.peers.queue, n.proxy.Room)
-		n.services.SessionQueue.ShareSized(n.peers.queue, n.proxy.SessionRoom)
+		n.services.SessionQueue.Share(n.peers.queue, n.proxy.SessionRoom)
 		if err = n.proxy.RegisterCluster(n.metrics, n.peers); err != nil {
 			return err
 		}
@@ -253,8 +254,8 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers
-		c.AskUsage = n.peers.traffic.AskUsage
-		c.AskCache = n.peers.traffic.AskCache
+		c.AskUsage = n.peers.traffic.Asker(wire.TenantUsage)
+		c.AskCache = n.peers.traffic.Asker(wire.CacheUsage)
 	}
 	return c
 }

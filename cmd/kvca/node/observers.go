@@ -40,7 +40,7 @@ func (n *Node) openObservers() error {
 		Queued:     func() int64 { return n.services.Queue.WaitingAll() + n.services.SessionQueue.WaitingAll() },
 	}
 	if n.peers != nil {
-		history.AskPeers = n.peers.traffic.Ask
+		history.AskPeers = n.peers.traffic.AskSeconds
 		history.AskRequests = n.peers.askRequests
 	}
 	w.history, w.tap = dashboard.NewHistory(history), tap.New()

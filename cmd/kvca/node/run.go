@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/cluster/wire"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
@@ -94,7 +95,7 @@ func (n *Node) diagnose(ctx context.Context) {
 		n.proxy.Diagnose(ctx, n.locations, nil)
 		return
 	}
-	n.proxy.Diagnose(ctx, n.locations, n.peers.traffic.AskBackends)
+	n.proxy.Diagnose(ctx, n.locations, n.peers.traffic.Asker(wire.BackendFigures))
 }
 
 // watchEngineState looks for engines that have lost adapters or weights, until ctx ends.

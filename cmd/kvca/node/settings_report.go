@@ -162,16 +162,16 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 	lines := make([]string, len(tenants))
 	for i, t := range tenants {
 		lines[i] = fmt.Sprintln(t.Name, t.Models, t.Class, t.Priority, t.Weight, t.ReservedPercent, t.Trusted, t.Limits, t.PerModel)
-		if len(t.CachedTokenWeights) > 0 { // without any, the digest is that of releases up to 0.6.0
+		if len(t.CachedTokenWeights) > 0 { // the text must stay that of release 0.12.0
 			lines[i] += fmt.Sprintln(t.CachedTokenWeights)
 		}
-		if t.TimePerToken > 0 { // without one, the digest is that of releases up to 0.7.0
+		if t.TimePerToken > 0 {
 			lines[i] += fmt.Sprintln(t.TimePerToken)
 		}
-		if t.QueueWait > 0 { // likewise
+		if t.QueueWait > 0 {
 			lines[i] += fmt.Sprintln("queue_wait", t.QueueWait)
 		}
-		if t.ClientTimeout > 0 { // likewise
+		if t.ClientTimeout > 0 {
 			lines[i] += fmt.Sprintln("client_timeout", t.ClientTimeout)
 		}
 	}

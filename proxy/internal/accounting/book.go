@@ -322,7 +322,7 @@ type flight struct {
 	InFlight    int64         `json:"in_flight,omitempty"`
 	Waiting     int64         `json:"waiting,omitempty"`
 	LongestWait time.Duration `json:"longest_wait,omitempty"`
-	// Releases up to 0.7.0 lack the rest. LongestNonFlexWait holds only beside FlexWaiting: see nonFlexWait.
+	// LongestNonFlexWait holds only beside FlexWaiting: see nonFlexWait.
 	FlexRunning        int64         `json:"flex_running,omitempty"`
 	FlexWaiting        int64         `json:"flex_waiting,omitempty"`
 	LongestNonFlexWait time.Duration `json:"longest_non_flex_wait,omitempty"`
@@ -498,17 +498,6 @@ func (all outcomes) add(o Outcome) {
 	o.Requests += all[o.Name].Requests
 	o.Stray += all[o.Name].Stray
 	all[o.Name] = o
-}
-
-// outcomesByResult stands in for those of a peer up to 0.6.0, which reports only results.
-func outcomesByResult(models tallies) outcomes {
-	all := make(outcomes)
-	for _, t := range models {
-		for result := Failed; result <= Abandoned; result++ {
-			all.add(Outcome{Name: resultNames[result], Requests: t.Counts[result]})
-		}
-	}
-	return all
 }
 
 // isValid reports whether a peer's outcomes are within all bounds.

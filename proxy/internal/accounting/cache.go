@@ -146,7 +146,7 @@ type cacheReport struct {
 	// Saved counts the cached tokens since the start.
 	Saved  int64                   `json:"saved"`
 	Models map[string]cacheHistory `json:"models"`
-	// Unseen is for how many seconds of the ten minutes none of the nodes was running. Releases up to 0.10.0 lack it.
+	// Unseen is for how many seconds of the ten minutes none of the nodes was running.
 	Unseen int64 `json:"unseen,omitempty"`
 }
 
@@ -249,7 +249,7 @@ func (b *Book) ownCache(inSteps bool) *cacheReport {
 	return r
 }
 
-// cacheMessage is the part of a peer's answer that CacheOverview reads. Releases up to 0.9.0 lack its member.
+// cacheMessage is the part of a peer's answer that CacheOverview reads.
 type cacheMessage struct {
 	Cache *cacheReport `json:"cache"`
 }
@@ -357,7 +357,7 @@ func sumsOf(c cacheCounts) CacheSums {
 }
 
 // CacheOverview adds the peers' reports, by their names, to this node's last ten minutes. withSeries needs reports from
-// CacheReport; without it, those from Report will do. A report that is nil, malformed or of an earlier version is missing.
+// CacheReport; without it, those from Report will do. A report that is nil or malformed is missing.
 func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheOverview {
 	o := &CacheOverview{WindowS: cacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
 	step, sum := b.stepAt(time.Now()), b.ownCache(withSeries)

@@ -28,7 +28,7 @@ type Overview struct {
 	Tenants []Row `json:"tenants"`
 	Models  []Row `json:"models"`
 	Total   Row   `json:"total"`
-	// Unanswered has what requests got in place of a whole answer, the commonest first. Releases up to 0.6.0 lack it.
+	// Unanswered has what requests got in place of a whole answer, the commonest first.
 	Unanswered []Outcome `json:"unanswered,omitempty"`
 	// Lacks names the peers whose requests are missing.
 	Lacks []string `json:"lacks,omitempty"`
@@ -98,7 +98,7 @@ func (r *Row) MakesProgress() bool {
 // Tokens is the sum of prompts and answers, estimates included.
 func (r *Row) Tokens() int64 { return r.PromptTokens + r.OutputTokens + r.EstimatedTokens }
 
-// report is what a node tells its peers. Its member tells it from the answer of an earlier version.
+// report is what a node tells its peers.
 type report struct {
 	Usage period `json:"usage"`
 	cacheMessage
@@ -118,8 +118,8 @@ func (b *Book) Report() []byte {
 	}
 }
 
-// Overview adds the peers' reports, by their names, to this node's last minute. A report that is nil,
-// malformed or of an earlier version is missing.
+// Overview adds the peers' reports, by their names, to this node's last minute. A report that is nil
+// or malformed is missing.
 func (b *Book) Overview(reports map[string][]byte) *Overview {
 	sum, o := b.lastMinute(), new(Overview)
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
@@ -127,9 +127,6 @@ func (b *Book) Overview(reports map[string][]byte) *Overview {
 		if json.Unmarshal(reports[node], &r) != nil || !r.Usage.Tenants.isValid() || !r.Usage.Models.isValid() || !r.Usage.Unanswered.isValid() {
 			o.Lacks = append(o.Lacks, node)
 			continue
-		}
-		if r.Usage.Unanswered == nil {
-			r.Usage.Unanswered = outcomesByResult(r.Usage.Models)
 		}
 		sum.add(r.Usage)
 	}
@@ -303,9 +300,8 @@ func (t tallies) of(name string, most int) *tally {
 
 // period has the same requests twice: by tenant and by model.
 type period struct {
-	Tenants tallies `json:"tenants"`
-	Models  tallies `json:"models"`
-	// Unanswered is nil in the report of a peer up to 0.6.0.
+	Tenants    tallies  `json:"tenants"`
+	Models     tallies  `json:"models"`
 	Unanswered outcomes `json:"unanswered"`
 }
 

@@ -55,8 +55,7 @@ const (
 	ErrorSlices
 	// EmptyAnswers are the Answers that lack the text which was asked for.
 	EmptyAnswers
-	// FoundTokens are those of ExpectedTokens that were cached. Nodes up to 0.4.0 don't count them, so
-	// SoughtTokens repeats ExpectedTokens.
+	// FoundTokens are those of ExpectedTokens that were cached. SoughtTokens repeats ExpectedTokens, for peers of release 0.12.0.
 	FoundTokens
 	SoughtTokens
 	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
@@ -73,7 +72,7 @@ const (
 	counters
 )
 
-// recentParts has the counter that holds another's part of the recent half. Earlier releases don't count these.
+// recentParts has the counter that holds another's part of the recent half.
 var recentParts = map[Counter]Counter{
 	FirstTokens: recentFirstTokens, FirstTokenLogs: recentFirstTokenLogs,
 	DecodedAnswers: recentDecodedAnswers, LaterTokenLogs: recentLaterTokenLogs,

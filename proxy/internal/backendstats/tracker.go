@@ -215,11 +215,11 @@ type report struct {
 	Backends     map[string]Tally `json:"backends"`
 	Trials       trial.Report     `json:"trials"`
 	RefusedFiles []string         `json:"refused_files,omitempty"`
-	// Refusals has the same files with their reasons. Earlier releases send and read only their flags.
+	// Refusals has the same files with their reasons.
 	Refusals RefusedFiles `json:"refusals,omitempty"`
 	Lag      Lag          `json:"lag,omitzero"`
 	Faults   NodeFaults   `json:"faults,omitzero"`
-	// SplitObstacles is by backend. Earlier releases send none.
+	// SplitObstacles is by backend.
 	SplitObstacles map[string]string `json:"split_obstacles,omitempty"`
 }
 
@@ -233,7 +233,7 @@ func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byt
 }
 
 // SetPeers replaces the peers' part of the last minute. reports has each one's Report by its name; one
-// that is nil, malformed or of an earlier version counts as missing.
+// that is nil or malformed counts as missing.
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
 	refusedFiles := make(map[string]RefusedFiles)

@@ -23,9 +23,6 @@ func requestProblems(s *Status) []Problem {
 		p.addGatewayWaits(s.Usage)
 	}
 	queue := problems{about: "queue"}
-	if s.Usage == nil && s.Queue.Waiting > 0 { // releases up to 0.5.0 don't say for how long
-		queue.add(Warning, "%s waiting in this node", plural(s.Queue.Waiting, "request"))
-	}
 	if s.Queue.Problem != "" {
 		queue.add(Warning, "%s", s.Queue.Problem)
 	}

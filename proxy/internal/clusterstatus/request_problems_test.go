@@ -51,11 +51,3 @@ func TestSummaryFollowsWhatClientsOfAPeerGot(t *testing.T) {
 		}
 	}
 }
-
-func TestSummaryCountsAPeerThatReportsOnlyResults(t *testing.T) {
-	s := calmStatus()
-	s.Usage = accounting.NewBook().Overview(map[string][]byte{"gw-2": []byte(`{"usage":{"tenants":{},"models":{"m":{"counts":[1,0,0,0,9]}}}}`)})
-	if text := Summarize(s).Text; !strings.HasSuffix(text, "most often abandoned (9)") {
-		t.Error(text)
-	}
-}

@@ -156,11 +156,11 @@ type Status struct {
 	Queue         queueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
-	// Summary says whether all is well. Releases up to 0.5.0 lack it.
+	// Summary says whether all is well.
 	Summary *Summary `json:"summary,omitempty"`
-	// Usage is what tenants have used of the models in the last minute, on all nodes. Releases up to 0.5.0 lack it.
+	// Usage is what tenants have used of the models in the last minute, on all nodes.
 	Usage *accounting.Overview `json:"usage,omitempty"`
-	// Cache is what became of the prompt tokens, as in /cache without the series. Releases up to 0.9.0 lack it.
+	// Cache is what became of the prompt tokens, as in /cache without the series.
 	Cache *accounting.CacheOverview `json:"cache,omitempty"`
 	// Groups has the groups of each model that has any.
 	Groups []GroupStatus `json:"groups,omitempty"`

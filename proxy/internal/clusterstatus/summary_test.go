@@ -72,10 +72,6 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 			s.Discovery = []state.SourceStatus{{Source: "k8s://b", State: state.SourceMissing, Error: "no service"}}
 		}, well},
 		"lost events": {func(s *Status) { s.Index = kvlookup.Status{Lost: []string{"m"}} }, "Fault: the KV events for m have stopped: the block map decides"},
-		"waiters at an earlier release": {func(s *Status) {
-			s.Usage = nil
-			s.Queue.Waiting = 6
-		}, "Warning: 6 requests waiting in this node"},
 		"no link to a slow node": {func(s *Status) {
 			s.Members[1].Link = "down"
 			s.SlowNodes = []string{"gw-2"}

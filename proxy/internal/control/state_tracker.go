@@ -106,7 +106,7 @@ func (t *StateTracker) view(backends ...*backend.Backend) (views []engineView) {
 	return views
 }
 
-// stateMessage is a node's record on its way to a peer. A node of an earlier version sends something without that member.
+// stateMessage is a node's record on its way to a peer.
 type stateMessage struct {
 	Record *stateRecord `json:"engine_state"`
 }

@@ -330,7 +330,7 @@ func (d *Detector) remember(key Key, all victims) {
 type report struct {
 	Key
 	Victims []reportedVictim `json:"victims"`
-	// Failed has Trail.FailedBackends. Releases up to 0.9.0 ignore it.
+	// Failed has Trail.FailedBackends.
 	Failed []string `json:"failed,omitempty"`
 }
 

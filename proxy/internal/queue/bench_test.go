@@ -33,7 +33,7 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 		defer close(ended)
 		q.Enter(ctx, "full", Waiter{}, func() int { return 0 })
 	}()
-	for q.Waiting("full") == 0 {
+	for waitingIn(q, "full") == 0 {
 		time.Sleep(time.Millisecond)
 	}
 	b.ReportAllocs()

@@ -82,9 +82,7 @@ func newQueueCluster(n, slots int, delay time.Duration) *queueCluster {
 	s.free.Store(int64(slots))
 	for i := range n {
 		q := New(Config{MaxWait: 20 * time.Second}, nil)
-		q.Share(end{s, i}, func(pool string, backends uint64) (int, bool) {
-			return s.room(), pool == "p" && (backends == 0 || backends == 1)
-		})
+		q.Share(end{s, i}, func(pool string, _ int64) (int, bool) { return s.room(), pool == "p" })
 		s.nodes = append(s.nodes, q)
 	}
 	for from := range n {
@@ -137,7 +135,7 @@ func (s *queueCluster) audit() error {
 			}
 		}
 		h := &q.cluster
-		if q.local.Len()+q.scheduler.List.Len()+len(h.localByID)+len(h.schedulers)+len(h.remote.waiters)+len(h.remote.announced)+len(h.admittedBy) > 0 {
+		if q.local.Len()+q.scheduler.List.Len()+len(h.localByID)+len(h.schedulers)+len(h.remote.waiters)+len(h.remote.announced) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
 				i, q.local.Len(), q.scheduler.List.Len(), len(h.localByID), len(h.schedulers), len(h.remote.waiters), len(h.remote.announced))
 		}
@@ -160,6 +158,7 @@ func (s *queueCluster) close(t *testing.T) {
 func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.Duration) (time.Duration, error) {
 	q := s.nodes[node]
 	w.Lease = new(Lease)
+	w.Admission = new(Admission)
 	waited, err := q.Enter(ctx, "p", w, s.room)
 	if err != nil {
 		return waited, err
@@ -168,9 +167,7 @@ func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.
 	s.mu.Lock()
 	s.least = min(s.least, free)
 	s.mu.Unlock()
-	if waited > 0 {
-		q.Booked("p")
-	}
+	w.Admission.Release()
 	time.Sleep(stay)
 	w.Lease.Release()
 	s.free.Add(1)
@@ -270,36 +267,29 @@ func TestCallersThatGoAndAreSilentAreDoneWithout(t *testing.T) {
 	}
 }
 
-func TestPoolsThatTheCallerDoesNotKnow(t *testing.T) {
-	for name, c := range map[string]struct {
-		pool     string
-		backends uint64
-	}{"unknown": {"mine", 1}, "other backends": {"p", 2}} {
-		t.Run(name, func(t *testing.T) {
-			simtest.Test(t, func(t *testing.T) {
-				s := newQueueCluster(2, 0, time.Millisecond)
-				var f fakePool
-				done := make(chan error, 1)
-				go func() {
-					_, err := s.nodes[1].Enter(t.Context(), c.pool, Waiter{Backends: c.backends}, f.room)
-					done <- err
-				}()
-				time.Sleep(100 * time.Millisecond)
-				f.free.Store(1)
-				time.Sleep(2 * pollRoomEvery)
-				synctest.Wait()
-				select {
-				case err := <-done:
-					if err != nil {
-						t.Error(err)
-					}
-				default:
-					t.Error("it waits on")
-				}
-				s.close(t)
-			})
-		})
-	}
+func TestNodeAdmitsItsOwnWaiterForAPoolThatTheSchedulerLacks(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		s := newQueueCluster(2, 0, time.Millisecond)
+		var f fakePool
+		done := make(chan error, 1)
+		go func() {
+			_, err := s.nodes[1].Enter(t.Context(), "mine", Waiter{Admission: new(Admission)}, f.room)
+			done <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		f.free.Store(1)
+		time.Sleep(2 * pollRoomEvery)
+		synctest.Wait()
+		select {
+		case err := <-done:
+			if err != nil {
+				t.Error(err)
+			}
+		default:
+			t.Error("it waits on")
+		}
+		s.close(t)
+	})
 }
 
 // Nodes are parted, fall silent and come back while requests come and go: every request
@@ -383,14 +373,15 @@ func TestSchedulerKnowsTheSizeOfARemoteWaiter(t *testing.T) {
 		s := newQueueCluster(2, 0, time.Millisecond)
 		defer s.close(t)
 		var free atomic.Int64
-		s.nodes[0].ShareSized(end{s, 0}, func(_ string, _ uint64, size int64) (int, bool) { return int(free.Load() / size), true })
+		s.nodes[0].Share(end{s, 0}, func(_ string, size int64) (int, bool) { return int(free.Load() / size), true })
 		free.Store(99)
 		time.AfterFunc(5*time.Second, func() { free.Store(100) })
-		waited, err := s.nodes[1].Enter(t.Context(), "p", Waiter{Size: 100}, func() int { return 0 })
+		w := Waiter{Size: 100, Admission: new(Admission)}
+		waited, err := s.nodes[1].Enter(t.Context(), "p", w, func() int { return 0 })
 		if err != nil || waited.Round(time.Second) != 5*time.Second {
 			t.Errorf("admitted after %v, error %v", waited, err)
 		}
-		s.nodes[1].Booked("p")
+		w.Admission.Release()
 	})
 }
 
@@ -399,55 +390,11 @@ func TestBookingEndsAtTheNodeThatAdmitted(t *testing.T) {
 		s := newQueueCluster(2, 1, time.Millisecond)
 		defer s.close(t)
 		q := s.nodes[1]
-		if _, err := q.Wait(t.Context(), "p", Waiter{Backends: 2}, s.room); err != nil { // the scheduler declines it
-			t.Fatal(err)
-		}
-		q.Booked("p")
+		s.nodes[0].Share(end{s, 0}, func(string, int64) (int, bool) { return 0, false }) // so it declines
+		s.admitAtPeer(t).Release()
 		time.Sleep(100 * time.Millisecond)
-		if _, ok := q.TryEnter("p", s.room); !ok {
+		if _, ok := q.TryLease("p", "", nil, s.room); !ok {
 			t.Error("the node still counts the request that it has admitted itself")
 		}
 	})
-}
-
-type fleetWithView struct {
-	Fleet
-	view View
-}
-
-func (f fleetWithView) View(string) View { return f.view }
-
-func TestNodeLeavesASchedulerThatLacksItsEngines(t *testing.T) {
-	for name, c := range map[string]struct {
-		scheduler View
-		isServed  bool
-	}{
-		"it lacks many":  {View{WithHealth: 2, LacksMany: true}, true},
-		"it lacks a few": {View{WithHealth: 2}, false},
-		"both lack them": {View{WithHealth: 1, LacksMany: true}, false},
-	} {
-		simtest.Test(t, func(t *testing.T) {
-			s := newQueueCluster(2, 1, time.Millisecond)
-			s.nodes[0].fleet = fleetWithView{s.nodes[0].fleet, c.scheduler}
-			s.nodes[1].fleet = fleetWithView{s.nodes[1].fleet, View{WithHealth: 1}}
-			defer s.close(t)
-			go s.nodes[0].Enter(t.Context(), "p", Waiter{}, func() int { return 0 }) // the backlog that it finds no room for
-			time.Sleep(time.Second)
-			visit := func() bool {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				defer cancel()
-				_, err := s.visit(ctx, 1, Waiter{}, 0)
-				return err == nil
-			}
-			if visit() {
-				t.Errorf("%s: a node has left its scheduler after a moment", name)
-			}
-			time.Sleep(disagreeFor)
-			for i := range 3 {
-				if isServed := visit(); isServed != c.isServed {
-					t.Errorf("%s: request %d is served within a second: %v, want %v", name, i, isServed, c.isServed)
-				}
-			}
-		})
-	}
 }

@@ -8,7 +8,7 @@
 // are added up before they are rounded up, and leave one slot to the other tenants. No request is admitted without a
 // free slot: a tenant whose reserve others have overrun gets the next ones. A request uses its tenant's reserve wherever
 // it runs in the group, also on a prefill engine or a draining backend. If the reserves add up to 100 %, none is added
-// or changed. While the scheduler is unreachable, or the cluster has nodes of 0.4.0 or earlier, reserves and weights
+// or changed. While the scheduler is unreachable, reserves and weights
 // hold only in part.
 //
 // A request waits on its own goroutine. A timer runs while any request waits: each tick drops

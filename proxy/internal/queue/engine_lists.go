@@ -99,7 +99,7 @@ type difference struct {
 	countsFrom time.Time
 }
 
-// compare takes the fingerprint of a peer's engines in a pool, which is 0 from releases up to 0.10.0.
+// compare takes the fingerprint of a peer's engines in a pool.
 func (c *comparisons) compare(node, pool string, theirs uint64, now time.Time) {
 	known := c.byPool[pool]
 	if p := c.cluster.schedulers[pool]; p != nil && p.node != node || p == nil && (known == nil || known.scheduler != node) {

@@ -44,9 +44,7 @@ func newSlotEngines(byNode ...queuemsg.Engines) *slotEngines {
 		n.engines.Store(&byNode[i])
 		s.lists = append(s.lists, n)
 		q.SetEngineLists(n)
-		q.Share(n, func(_ string, backends uint64) (int, bool) {
-			return n.room(), backends == 0 || backends == n.List("").Fingerprint
-		})
+		q.Share(n, func(string, int64) (int, bool) { return n.room(), true })
 	}
 	return s
 }
@@ -103,7 +101,7 @@ func (s *slotEngines) occupy(isBusy bool, keys ...uint64) uint64 {
 // run waits at a node, runs for a while, and returns the engine's key. It returns 0 if the wait has failed, or was in vain.
 func (s *slotEngines) run(ctx context.Context, node int, stay time.Duration) uint64 {
 	q, n := s.nodes[node], s.lists[node]
-	w := Waiter{Limit: n.limit, Backends: n.List("").Fingerprint, Admission: new(Admission), Lease: new(Lease), Tenant: "0"}
+	w := Waiter{Limit: n.limit, Admission: new(Admission), Lease: new(Lease), Tenant: "0"}
 	if _, err := q.Wait(ctx, "p", w, n.room); err != nil {
 		return 0
 	}
@@ -259,23 +257,6 @@ func TestListsAreSentOnlyAfterAChange(t *testing.T) {
 	})
 }
 
-func TestEarlierReleaseGetsNoMessageAboutEngines(t *testing.T) {
-	for _, earlier := range []int{0, 1} {
-		for isDeclined, engines := range map[bool]queuemsg.Engines{false: usable(1, 2), true: usable(1)} {
-			simtest.Test(t, func(t *testing.T) {
-				s := newSlotEngines(usable(1, 2), engines)
-				defer s.close(t)
-				s.nodes[earlier].SetEngineLists(nil)
-				s.lists[earlier].limit = 0
-				s.load(time.Second)
-				if declines := s.lists[0].sent[queuemsg.Decline].Load(); s.listMessages() > 0 || (declines > 0) != isDeclined {
-					t.Errorf("node %d is earlier, and node 1 has %v: %d such messages, and %d declines", earlier, engines, s.listMessages(), declines)
-				}
-			})
-		}
-	}
-}
-
 func TestLackHoldsForWaitersThatTheSchedulerHasAlready(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newSlotEngines(usable(1, 2), usable(1))
@@ -293,7 +274,6 @@ func TestNodeStaysWithASchedulerThatListsItsEngines(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newSlotEngines(usable(1), usable(1, 2))
 		defer s.close(t)
-		s.nodes[0].fleet = fleetWithView{s.nodes[0].fleet, View{WithHealth: 2, LacksMany: true}} // for earlier releases
 		s.load(disagreeFor + 2*lastingFallback)
 		if f := s.nodes[1].Fallback(); f != (Fallback{}) {
 			t.Errorf("it has left the queue: %+v", f)
@@ -339,7 +319,7 @@ func (silentPeers) Send(string, *queuemsg.Message) bool { return true }
 
 func TestFallbackIsReportedOnlyWhileItLasts(t *testing.T) {
 	for want, fault := range map[Fallback]func(*slotEngines){
-		{Scheduler: "0"}: func(s *slotEngines) { s.nodes[0].SetEngineLists(nil) },
+		{Scheduler: "0"}: func(s *slotEngines) { s.lists[1].limit = queuemsg.SlotLimit },
 		{Scheduler: "0", IsSilent: true}: func(s *slotEngines) {
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -20,8 +20,7 @@ const (
 type Fallback struct {
 	// Scheduler is the node that should admit them.
 	Scheduler string
-	// IsSilent says that it does not answer. Otherwise it has another limit, none of the engines, or is of an earlier release and has
-	// other engines.
+	// IsSilent says that it does not answer. Otherwise it has another limit, or none of the engines.
 	IsSilent bool
 }
 

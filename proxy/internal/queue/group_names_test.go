@@ -9,7 +9,7 @@ import (
 
 // namedFleet has one group, and adopts any name.
 type namedFleet struct {
-	noFleet
+	NoFleet
 	own, adopted string
 	until        time.Time
 }

@@ -13,20 +13,22 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// firstLetter puts the pools "p" and "p2" into one group.
-func firstLetter(pool string) string { return pool[:min(len(pool), 1)] }
+// groupsByLetter puts the pools "p" and "p2" into one group.
+type groupsByLetter struct{ NoFleet }
+
+func (groupsByLetter) Group(pool string) string { return pool[:min(len(pool), 1)] }
 
 func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
-		q.SetGroups(firstLetter)
+		q.SetFleet(groupsByLetter{})
 		var f fakePool
 		f.free.Store(1)
-		slot, ok := q.TryEnter("p2", f.room)
-		if _, second := q.TryEnter("p", f.room); !ok || second {
+		slot, ok := q.TryLease("p2", "", nil, f.room)
+		if _, second := q.TryLease("p", "", nil, f.room); !ok || second {
 			t.Fatalf("entered: %t and %t, want only the first", ok, second)
 		}
-		if _, ok := q.TryEnter("other", f.room); !ok {
+		if _, ok := q.TryLease("other", "", nil, f.room); !ok {
 			t.Error("another group has lost a slot")
 		}
 		waiter := enter(t, q, &f, Waiter{})
@@ -46,12 +48,12 @@ func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
 func TestPoolsOfAGroupDoNotGiveAwayOneSlotTwice(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
-		q.SetGroups(firstLetter)
+		q.SetFleet(groupsByLetter{})
 		var f fakePool
 		admitted := make(chan int, 8)
 		for i := range 8 {
 			go func() {
-				if _, err := q.Enter(t.Context(), "p"+strconv.Itoa(i), Waiter{Class: 7 - i/2}, f.room); err == nil {
+				if _, err := q.Enter(t.Context(), "p"+strconv.Itoa(i), Waiter{Class: 7 - i/2, Admission: new(Admission)}, f.room); err == nil {
 					admitted <- i
 				}
 			}()
@@ -75,9 +77,9 @@ func (schedulerLog) Broadcast(*queuemsg.Message)         {}
 func TestGroupHasOneScheduler(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q, asked := New(Config{}, nil), schedulerLog{}
-		q.SetGroups(firstLetter)
+		q.SetFleet(groupsByLetter{})
 		q.Share(asked, nil)
-		q.Enter(t.Context(), "p2", Waiter{}, new(fakePool).room)
+		q.Enter(t.Context(), "p2", Waiter{Admission: new(Admission)}, new(fakePool).room)
 		if len(asked) != 1 || !asked["p"] {
 			t.Errorf("asked for the schedulers of %v, want that of p", asked)
 		}
@@ -95,8 +97,8 @@ func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 		later := enter(t, q, &f, Waiter{})
 		leaves.Store(true)
 		<-first.done
-		if !errors.Is(first.err, ErrRequeue) || first.waited > time.Second+askRequeueEvery || q.Waiting("p") != 1 {
-			t.Fatalf("%v after %v, and %d wait", first.err, first.waited, q.Waiting("p"))
+		if !errors.Is(first.err, ErrRequeue) || first.waited > time.Second+askRequeueEvery || waitingIn(q, "p") != 1 {
+			t.Fatalf("%v after %v, and %d wait", first.err, first.waited, waitingIn(q, "p"))
 		}
 		again := enter(t, q, &f, Waiter{Since: arrived})
 		f.leave(q)
@@ -106,36 +108,29 @@ func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 	})
 }
 
-func TestWaitHoldsFreeRoomUntilBooked(t *testing.T) {
-	simtest.Test(t, func(t *testing.T) {
-		q := New(Config{}, nil)
-		var f fakePool
-		f.free.Store(1)
-		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
-			t.Fatal(err)
-		}
-		if _, ok := q.TryEnter("p", f.room); ok {
-			t.Error("a second request got the only slot")
-		}
-		q.Booked("p")
-		if _, ok := q.TryEnter("p", f.room); !ok {
-			t.Error("the slot stays taken after Booked")
-		}
-	})
+// admitAtPeer returns the room that node 0 gives a waiter of node 1.
+func (s *queueCluster) admitAtPeer(t *testing.T) *Admission {
+	w := Waiter{Admission: new(Admission)}
+	if _, err := s.nodes[1].Wait(t.Context(), "p", w, s.room); err != nil {
+		t.Fatal(err)
+	}
+	return w.Admission
 }
 
 // A request may wait 250 ms for a copy of its prompt, and as long for a peer.
-func TestSlotStaysTakenWhileRoutingWaits(t *testing.T) {
+func TestSlotOfAPeersWaiterStaysTakenUntilItIsBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := New(Config{}, nil)
-		var f fakePool
-		f.free.Store(1)
-		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
-			t.Fatal(err)
-		}
+		s := newQueueCluster(2, 1, time.Millisecond)
+		defer s.close(t)
+		admitted := s.admitAtPeer(t)
 		time.Sleep(500 * time.Millisecond)
-		if _, ok := q.TryEnter("p", f.room); ok {
+		if _, ok := s.nodes[0].TryLease("p", "", nil, s.room); ok {
 			t.Error("a second request got the slot of one that is being routed")
+		}
+		admitted.Release()
+		time.Sleep(2 * time.Millisecond)
+		if _, ok := s.nodes[0].TryLease("p", "", nil, s.room); !ok {
+			t.Error("the slot stays taken after the booking")
 		}
 	})
 }
@@ -151,11 +146,11 @@ func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * admission.GrantTimeout)
-		if _, ok := q.TryEnter("p", f.room); ok {
+		if _, ok := q.TryLease("p", "", nil, f.room); ok {
 			t.Fatal("a second request got the slot")
 		}
 		slot.Release()
-		if _, ok := q.TryEnter("p", f.room); !ok {
+		if _, ok := q.TryLease("p", "", nil, f.room); !ok {
 			t.Error("the slot is not free again")
 		}
 	})
@@ -163,20 +158,15 @@ func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
 
 func TestLostBookingExpiresInABusyPool(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := New(Config{}, nil)
-		var f fakePool
-		f.free.Store(2)
-		for i := range 21 {
-			if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
-				t.Fatal(err)
-			}
-			if i > 0 {
-				q.Booked("p")
-			}
+		s := newQueueCluster(2, 2, time.Millisecond)
+		defer s.close(t)
+		s.admitAtPeer(t)
+		for range 20 {
+			s.admitAtPeer(t).Release()
 			time.Sleep(admission.GrantTimeout / 10)
 		}
-		f.free.Store(1)
-		if _, ok := q.TryEnter("p", f.room); !ok {
+		s.free.Store(1)
+		if _, ok := s.nodes[0].TryLease("p", "", nil, s.room); !ok {
 			t.Error("the request that was never booked still holds a slot")
 		}
 	})

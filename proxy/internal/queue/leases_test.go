@@ -17,14 +17,14 @@ func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 		q := New(Config{MaxWaiting: 2}, nil)
 		var f fakePool
 		f.free.Store(4)
-		q.SetReserves(func(pool string) []waitlist.Reserves {
+		q.SetFleet(fleetWithReserves{reserves: func(pool string) []waitlist.Reserves {
 			if pool == "other" {
 				return nil
 			}
 			return []waitlist.Reserves{{Slots: 4, Free: f.room(), Percent: map[string]float64{"team": 25}}}
-		})
+		}})
 		for range 2 {
-			go q.Enter(t.Context(), "other", Waiter{Tenant: "important"}, new(fakePool).room)
+			go q.Enter(t.Context(), "other", Waiter{Tenant: "important", Admission: new(Admission)}, new(fakePool).room)
 		}
 		time.Sleep(time.Second)
 		ask := func(name string) *pendingEnter {
@@ -39,8 +39,8 @@ func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 		if g := ask("job"); g.waits() || !errors.Is(g.err, ErrFull) {
 			t.Errorf("the job has no slot, and got %+v", g)
 		}
-		if g := ask("team"); g.waits() || g.err != nil || q.Waiting("other") != 2 {
-			t.Errorf("the team has a reserve, and got %+v; %d wait elsewhere", g, q.Waiting("other"))
+		if g := ask("team"); g.waits() || g.err != nil || waitingIn(q, "other") != 2 {
+			t.Errorf("the team has a reserve, and got %+v; %d wait elsewhere", g, waitingIn(q, "other"))
 		}
 	})
 }
@@ -49,7 +49,7 @@ func TestLeaseOfAWaiterThatLeftIsGivenBack(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
-		gone := newEntry("p", Waiter{Tenant: "a", Lease: new(Lease)}, f.room)
+		gone := newEntry("p", Waiter{Tenant: "a", Lease: new(Lease), Admission: new(Admission)}, f.room)
 		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
 		}
@@ -113,14 +113,21 @@ func TestAdmissionsShowThatTheSchedulerIsAlive(t *testing.T) {
 		q.Share(promptScheduler{q}, nil)
 		var all sync.WaitGroup
 		for range 3 * announceTTL / (roundTrip / 2) {
-			all.Go(func() { q.Enter(t.Context(), "p", Waiter{}, new(fakePool).room) })
+			all.Go(func() { q.Enter(t.Context(), "p", Waiter{Admission: new(Admission)}, new(fakePool).room) })
 			time.Sleep(roundTrip / 2)
 		}
 		time.Sleep(roundTrip)
-		left := q.Waiting("p")
+		left := waitingIn(q, "p")
 		all.Wait()
 		if left > 0 {
 			t.Errorf("%d requests were taken from the scheduler", left)
 		}
 	})
 }
+
+type fleetWithReserves struct {
+	NoFleet
+	reserves func(pool string) []waitlist.Reserves
+}
+
+func (f fleetWithReserves) Reserves(pool string) []waitlist.Reserves { return f.reserves(pool) }

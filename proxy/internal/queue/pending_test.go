@@ -20,7 +20,7 @@ func admitOn(t *testing.T, s *queueCluster, node int) *Admission {
 
 // isLastSlotFree reports whether the scheduler would give away a pool's only free slot.
 func isLastSlotFree(s *queueCluster) bool {
-	slot, ok := s.nodes[0].TryEnter("p", func() int { return 1 })
+	slot, ok := s.nodes[0].TryLease("p", "", nil, func() int { return 1 })
 	slot.Release()
 	return ok
 }

@@ -25,26 +25,33 @@ type fakePool struct{ free atomic.Int64 }
 
 func (f *fakePool) room() int { return int(f.free.Load()) }
 
+// waitingIn returns the number of a pool's local waiters.
+func waitingIn(q *Queue, pool string) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.local.CountInPool(pool)
+}
+
 // pendingEnter is one call of Enter that is under way.
 type pendingEnter struct {
-	waited time.Duration
-	err    error
-	done   chan struct{}
-	cancel context.CancelFunc
+	waited    time.Duration
+	err       error
+	done      chan struct{}
+	cancel    context.CancelFunc
+	admission *Admission
 }
 
 // enter calls Enter on a goroutine of its own and lets it come to rest. Who is let in
 // takes a slot and, where it waited, says that it is booked.
 func enter(t *testing.T, q *Queue, f *fakePool, w Waiter) *pendingEnter {
 	ctx, cancel := context.WithCancel(t.Context())
-	g := &pendingEnter{done: make(chan struct{}), cancel: cancel}
+	w.Admission = new(Admission)
+	g := &pendingEnter{done: make(chan struct{}), cancel: cancel, admission: w.Admission}
 	go func() {
 		defer close(g.done)
 		if g.waited, g.err = q.Enter(ctx, "p", w, f.room); g.err == nil {
 			f.free.Add(-1)
-			if g.waited > 0 {
-				q.Booked("p")
-			}
+			w.Admission.Release()
 		}
 	}()
 	synctest.Wait()
@@ -86,7 +93,7 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 		time.Sleep(5 * time.Millisecond)
 		first := enter(t, q, &f, Waiter{Tenant: "b", Class: 1})
 		second := enter(t, q, &f, Waiter{Tenant: "c", Class: 1})
-		if n := q.Waiting("p"); n != 3 {
+		if n := waitingIn(q, "p"); n != 3 {
 			t.Fatalf("%d wait", n)
 		}
 		for i, g := range []*pendingEnter{first, second, late} {
@@ -98,8 +105,8 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 				t.Fatalf("%d is not in, or %v", i, g.err)
 			}
 		}
-		if late.waited != 5*time.Millisecond || q.Waiting("p") != 0 {
-			t.Errorf("waited %v, %d wait", late.waited, q.Waiting("p"))
+		if late.waited != 5*time.Millisecond || waitingIn(q, "p") != 0 {
+			t.Errorf("waited %v, %d wait", late.waited, waitingIn(q, "p"))
 		}
 	})
 }
@@ -117,7 +124,7 @@ func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 		f.free.Store(7)
 		time.Sleep(pollRoomEvery)
 		synctest.Wait()
-		if n := q.Waiting("p"); n != 3 || f.free.Load() != 0 {
+		if n := waitingIn(q, "p"); n != 3 || f.free.Load() != 0 {
 			t.Errorf("%d wait, %d free", n, f.free.Load())
 		}
 		for _, g := range all {
@@ -126,27 +133,25 @@ func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 	})
 }
 
-// Where nobody says Booked, a slot counts as taken until admission.GrantTimeout is over.
-func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
+// A slot whose booking a peer never reports counts as taken until admission.GrantTimeout is over.
+func TestSlotIsTakenWhileAPeerReportsNoBooking(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		q := New(Config{}, nil)
+		s := newQueueCluster(2, 0, time.Millisecond)
+		defer s.close(t)
 		ctx, cancel := context.WithCancel(t.Context())
-		var f fakePool
+		defer cancel()
 		for range 10 {
-			go q.Enter(ctx, "p", Waiter{}, f.room)
+			go s.nodes[1].Enter(ctx, "p", Waiter{Admission: new(Admission)}, s.room)
 		}
 		synctest.Wait()
-		f.free.Store(2)
+		s.free.Store(2)
 		for want := 8; want > 2; want -= 2 {
-			for range admission.GrantTimeout / pollRoomEvery {
-				time.Sleep(pollRoomEvery)
-				synctest.Wait()
-				if n := q.Waiting("p"); n != want {
-					t.Errorf("%d wait, want %d", n, want)
-				}
+			time.Sleep(admission.GrantTimeout / 2)
+			if n := waitingIn(s.nodes[1], "p"); n != want {
+				t.Errorf("%d wait, want %d", n, want)
 			}
+			time.Sleep(admission.GrantTimeout / 2)
 		}
-		cancel()
 	})
 }
 
@@ -155,7 +160,7 @@ func TestRoomInTheNickOfTime(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		looks := 0
-		waited, err := q.Enter(t.Context(), "p", Waiter{}, func() int { looks++; return min(looks-1, 1) })
+		waited, err := q.Enter(t.Context(), "p", Waiter{Admission: new(Admission)}, func() int { looks++; return min(looks-1, 1) })
 		if err != nil || waited > time.Microsecond {
 			t.Errorf("waited %v, %v", waited, err)
 		}
@@ -180,7 +185,7 @@ func TestOtherPoolsDoNotWait(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		g := enter(t, q, new(fakePool), Waiter{})
-		if waited, err := q.Enter(t.Context(), "other", Waiter{}, func() int { return 1 }); waited != 0 || err != nil {
+		if waited, err := q.Enter(t.Context(), "other", Waiter{Admission: new(Admission)}, func() int { return 1 }); waited != 0 || err != nil {
 			t.Errorf("waited %v, %v", waited, err)
 		}
 		g.cancel()
@@ -199,14 +204,14 @@ func TestWaitEnds(t *testing.T) {
 			{time.Time{}, 10 * time.Second}, {now.Add(2 * time.Second), 2 * time.Second}, {now.Add(time.Hour), 10 * time.Second}, {now, 0},
 		} {
 			go func() {
-				waited, err := q.Enter(t.Context(), "p", Waiter{Deadline: c.deadline}, f.room)
+				waited, err := q.Enter(t.Context(), "p", Waiter{Deadline: c.deadline, Admission: new(Admission)}, f.room)
 				if !errors.Is(err, ErrWaited) || waited < c.want || waited > c.want+pollRoomEvery {
 					t.Errorf("%v: waited %v, %v", c.deadline, waited, err)
 				}
 			}()
 		}
 		time.Sleep(11 * time.Second)
-		if n := q.Waiting("p"); n != 0 {
+		if n := waitingIn(q, "p"); n != 0 {
 			t.Errorf("%d wait", n)
 		}
 	})
@@ -219,8 +224,8 @@ func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 		gone, stays := enter(t, q, &f, Waiter{}), enter(t, q, &f, Waiter{})
 		gone.cancel()
 		synctest.Wait()
-		if gone.waits() || !errors.Is(gone.err, context.Canceled) || q.Waiting("p") != 1 {
-			t.Errorf("got %v, %d wait", gone.err, q.Waiting("p"))
+		if gone.waits() || !errors.Is(gone.err, context.Canceled) || waitingIn(q, "p") != 1 {
+			t.Errorf("got %v, %d wait", gone.err, waitingIn(q, "p"))
 		}
 		f.leave(q)
 		if stays.waits() || stays.err != nil {
@@ -228,7 +233,7 @@ func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if _, err := q.Enter(ctx, "p", Waiter{}, f.room); !errors.Is(err, context.Canceled) {
+		if _, err := q.Enter(ctx, "p", Waiter{Admission: new(Admission)}, f.room); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v", err)
 		}
 	})
@@ -239,7 +244,7 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
-		gone := newEntry("p", Waiter{}, f.room)
+		gone := newEntry("p", Waiter{Admission: new(Admission)}, f.room)
 		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
 		}
@@ -379,7 +384,8 @@ func TestCrowdIsServed(t *testing.T) {
 				time.Sleep(time.Duration(i*7%100) * time.Millisecond)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(50+i*13%400)*time.Millisecond)
 				defer cancel()
-				waited, err := q.Enter(ctx, "p", Waiter{Tenant: fmt.Sprint(i % 5), Class: i % 3, Bytes: int64(i)}, f.room)
+				w := Waiter{Tenant: fmt.Sprint(i % 5), Class: i % 3, Bytes: int64(i), Admission: new(Admission)}
+				_, err := q.Enter(ctx, "p", w, f.room)
 				switch {
 				case errors.Is(err, ErrFull):
 					full.Add(1)
@@ -387,9 +393,7 @@ func TestCrowdIsServed(t *testing.T) {
 					left.Add(1)
 				default:
 					f.free.Add(-1)
-					if waited > 0 {
-						q.Booked("p")
-					}
+					w.Admission.Release()
 					time.Sleep(10 * time.Millisecond)
 					f.free.Add(1)
 					q.Freed("p")
@@ -401,8 +405,8 @@ func TestCrowdIsServed(t *testing.T) {
 		if served.Load() == 0 || full.Load() == 0 || left.Load() == 0 || served.Load()+full.Load()+left.Load() != 300 {
 			t.Errorf("served %d, full %d, left %d: want some of each", served.Load(), full.Load(), left.Load())
 		}
-		if q.Waiting("p") != 0 || f.free.Load() != 4 {
-			t.Errorf("%d wait, %d free", q.Waiting("p"), f.free.Load())
+		if waitingIn(q, "p") != 0 || f.free.Load() != 4 {
+			t.Errorf("%d wait, %d free", waitingIn(q, "p"), f.free.Load())
 		}
 	})
 }

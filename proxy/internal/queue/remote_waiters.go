@@ -44,7 +44,7 @@ func (r *remoteWaiters) announce(now time.Time) {
 		if now.Sub(r.announced[pool]) >= announceEvery {
 			r.announced[pool] = now
 			m := &queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: pool, Fingerprint: r.cluster.fingerprint(pool)}
-			if view := r.cluster.view(pool); view.LacksMany {
+			if view := r.cluster.queue.fleet.View(pool); view.LacksMany {
 				m.Backends = view.WithHealth
 			}
 			r.cluster.peers.Broadcast(r.cluster.addGroupModel(m, now))
@@ -102,32 +102,30 @@ func (r *remoteWaiters) handleWait(id admission.WaiterID, m *queuemsg.Message, n
 	e.Size = m.Size
 	e.isLeased = m.Leased
 	e.room = func() int {
-		if free, known := r.cluster.room(e.pool, 0, e.Size); known {
+		if free, known := r.cluster.room(e.pool, e.Size); known {
 			return free
 		}
 		return math.MaxInt // there is nothing to wait for any more
-	}
-	if !r.cluster.queue.hasEngines {
-		e.Demand = nil
 	}
 	r.waiters[id] = e
 	r.cluster.schedule(e, r.cluster.lacks.byPeer[peerPool{id.Node, m.Pool}].left, now)
 	return true
 }
 
-// canSchedule reports whether this node can judge the room for a Wait. The sender's engines matter only if it can't tell which it lacks.
+// canSchedule reports whether this node can judge the room for a Wait.
 func (r *remoteWaiters) canSchedule(m *queuemsg.Message) bool {
-	if m.Limit == 0 || r.cluster.lists == nil {
-		return r.cluster.hasSameBackends(m)
+	if r.cluster.lists == nil {
+		_, known := r.cluster.room(m.Pool, m.Size)
+		return known
 	}
-	return r.cluster.lists.CanSchedule(m.Pool, m.Limit)
+	return m.Limit != 0 && r.cluster.lists.CanSchedule(m.Pool, m.Limit)
 }
 
 // handleLeave removes a remote waiter. If it was already admitted, its room is freed.
-func (r *remoteWaiters) handleLeave(id admission.WaiterID, pool string) bool {
+func (r *remoteWaiters) handleLeave(id admission.WaiterID) bool {
 	e := r.waiters[id]
 	if e == nil {
-		r.cluster.queue.scheduler.Pending.Settle(pool, id)
+		r.cluster.queue.scheduler.Pending.Settle(id)
 		return true
 	}
 	delete(r.waiters, id)

@@ -39,7 +39,7 @@ func TestLinksWaitForNoRoundAndFillOnlyABoundedInbox(t *testing.T) {
 		close(inRound)
 		<-goOn
 	})
-	q.Share(peers, func(string, uint64) (int, bool) {
+	q.Share(peers, func(string, int64) (int, bool) {
 		hangOnce()
 		return 1, true
 	})
@@ -68,7 +68,7 @@ func TestBurstBeyondOneRoundIsAdmittedWithoutAPoll(t *testing.T) {
 		q, pool := New(Config{}, nil), new(fakePool)
 		var waiters sync.WaitGroup
 		for range burst {
-			waiters.Go(func() { q.Wait(context.Background(), "p", Waiter{}, pool.room) })
+			waiters.Go(func() { q.Wait(context.Background(), "p", Waiter{Admission: new(Admission)}, pool.room) })
 		}
 		time.Sleep(time.Millisecond)
 		began := time.Now()

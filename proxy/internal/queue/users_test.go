@@ -24,8 +24,8 @@ func (p *directPeer) Broadcast(m *queuemsg.Message) {
 func linkedQueues() (a, b *Queue, fromA *directPeer) {
 	a, b = New(Config{}, nil), New(Config{}, nil)
 	fromA = &directPeer{to: b}
-	a.ShareSized(fromA, nil)
-	b.ShareSized(&directPeer{to: a}, nil)
+	a.Share(fromA, nil)
+	b.Share(&directPeer{to: a}, nil)
 	return a, b, fromA
 }
 

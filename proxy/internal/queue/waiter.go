@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"cmp"
 	"time"
 
 	"kvca/internal/admission"
@@ -42,16 +41,12 @@ type Waiter struct {
 	Bytes int64
 	// IgnoresBounds keeps a full queue from refusing it. The caller bounds such waiters.
 	IgnoresBounds bool
-	// Limit is the kind of limit under which it waits, or 0. With one, a node that has EngineLists schedules the waiter whichever
-	// backends the two have, and ignores Backends and Members.
+	// Limit is the kind of limit under which it waits. A node with EngineLists schedules the waiter whichever backends the two have, and
+	// declines one whose Limit is 0.
 	Limit queuemsg.Limit
-	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
-	// backends under the pool's name declines to schedule the waiter.
-	Backends uint64
-	// Members is a fingerprint that leaves out the backends' health, and takes the place of Backends unless it is 0. It needs a
-	// Fleet with HealthViews.
-	Members uint64
-	// Size is how much room it needs, for the function of ShareSized.
+	// Backends and Members are those of queuemsg.Message.
+	Backends, Members uint64
+	// Size is how much room it needs, for the function of Share.
 	Size int64
 	// Demand lets the scheduler work out what the request needs on each engine, and grant it those with room. It has the request's homes:
 	// the engines that have its prompt cached or its model loaded. Without one, the waiter goes when its Room allows.
@@ -81,11 +76,9 @@ type Waiter struct {
 	// Lease gets the units of an admitted request. Without one, the queue can't know for how long they are
 	// held, so the tenant is charged alike for each request.
 	Lease *Lease
-	// Admission, unless it is nil, gets the room of an admitted request. The caller releases it in place of calling Booked. Room
-	// that this node has given then stays taken however long the booking takes.
+	// Admission must not be nil. It gets the room of an admitted request, and the caller releases it. Room
+	// that this node has given stays taken however long the booking takes.
 	Admission *Admission
-	// Slot is the released name of Admission.
-	Slot *Admission
 }
 
 func (w Waiter) clamped() Waiter {
@@ -125,7 +118,6 @@ type entry struct {
 }
 
 func newEntry(pool string, w Waiter, room Room) *entry {
-	w.Admission = cmp.Or(w.Admission, w.Slot)
 	return &entry{Waiter: w.clamped(), pool: pool, room: room, isLeased: w.Lease != nil, done: make(chan error, 1)}
 }
 
@@ -184,23 +176,20 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	return m
 }
 
-// waiterOf is the reverse of waitMessage. A waiter of a release up to 0.7.0 has the same need on every engine.
+// waiterOf is the reverse of waitMessage.
 func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 	n := &m.Need
-	demand := admission.Demand{Need: room.Need{Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: room.Priority(n.Rank)}}
+	var demand *admission.Demand
 	if d := m.Demand; d != nil {
-		demand = admission.Demand{Need: demand.Need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
-		demand.Need.Prompt = d.Prompt
-		demand.Need.Prefill = d.Prefill
-		demand.Need.Length = room.Length(d.Length)
-		demand.Need.IsAgent = d.IsAgent
-	}
-	if demand.Need.Length == 0 {
-		demand.Need.Length = leastLength(&demand)
+		need := room.Need{
+			Prompt: d.Prompt, Answer: n.Answer, Prefill: d.Prefill, Length: room.Length(d.Length), Sequences: n.Sequences,
+			Rank: room.Priority(n.Rank), IsAgent: d.IsAgent,
+		}
+		demand = &admission.Demand{Need: need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 	}
 	return Waiter{
 		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
-		Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left), Units: n.Units, Demand: &demand,
+		Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left), Units: n.Units, Demand: demand,
 	}.clamped()
 }
 
@@ -215,7 +204,7 @@ type Admission struct {
 	isUrgent  bool
 }
 
-// Grant is nil if the request has to find room itself: it has not waited, or its scheduler is of a release up to 0.7.0.
+// Grant is nil if the request has to find room itself: it has not waited, or has no Demand.
 func (a *Admission) Grant() admission.Grant {
 	if a.grant == nil {
 		return nil
@@ -239,7 +228,7 @@ func (a *Admission) Release() {
 	case a.scheduler != "":
 		q.cluster.reportBooking(a.scheduler, a.pool, a.waiter)
 	case a.waiter != 0:
-		q.scheduler.Pending.Settle(a.pool, admission.WaiterID{Number: a.waiter})
+		q.scheduler.Pending.Settle(admission.WaiterID{Number: a.waiter})
 	default:
 		q.scheduler.Pending.AddEntered(a.pool, a.group, -1)
 	}

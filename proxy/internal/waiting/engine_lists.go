@@ -136,7 +136,7 @@ func (l engineLists) List(name string) queue.EngineList {
 func (l engineLists) CanSchedule(name string, limit queuemsg.Limit) bool {
 	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() != 0
 	if !l.isForPlaces {
-		hasLimit = limit == l.roomLimit(l.parse(name)) && fleet{l.Service}.Matches(name, 0)
+		hasLimit = limit == l.roomLimit(l.parse(name)) && l.hasPool(name)
 	}
 	return hasLimit && len(l.List(name).Usable) > 0
 }

@@ -63,10 +63,10 @@ func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	return 0
 }
 
-// PlaceRoomForPeer is the function of queue.Queue.ShareSized. Its results are like those of RoomForPeer.
-func (s *Service) PlaceRoomForPeer(name string, backends uint64, bytes int64) (free int, known bool) {
+// PlaceRoomForPeer is the function of queue.Queue.Share. Its results are like those of RoomForPeer.
+func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bool) {
 	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
-	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 || backends != 0 && backends != s.cfg.Fleet.Fingerprint(pool.Model) {
+	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 {
 		return 0, false
 	}
 	return s.placeRoom(pool, bytes), true

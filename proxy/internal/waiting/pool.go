@@ -159,10 +159,9 @@ func (s *Service) room(p Pool, need room.Need) int {
 	return s.cfg.Router.RoomFor(request, v.backends, most)
 }
 
-// RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here, or if the
-// model's backends differ from the peer's. backends is their fingerprint; 0 skips that check.
-func (s *Service) RoomForPeer(name string, backends uint64) (free int, known bool) {
-	if !(fleet{s}).Matches(name, backends) {
+// RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here.
+func (s *Service) RoomForPeer(name string) (free int, known bool) {
+	if !s.hasPool(name) {
 		return 0, false
 	}
 	return s.room(ParsePool(name), room.Need{}), true

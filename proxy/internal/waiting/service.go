@@ -142,7 +142,7 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 	delete(s.waiters, changed)
 }
 
-// fleet is the queue's view of a Service: it implements queue.Fleet, queue.HealthViews, queue.GroupNames and admission.ChangeLog.
+// fleet is the queue's view of a Service: it implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
 type fleet struct{ *Service }
 
 // changeLog is where the scheduler stands in the changes of the fleet. The queue's lock guards it.
@@ -168,7 +168,7 @@ func (s fleet) ReadEngine(pool string, key uint64) (admission.Engine, bool) {
 
 func (s fleet) View(pool string) queue.View {
 	v := s.viewOf(ParsePool(pool))
-	return queue.View{Members: v.members, WithHealth: v.withHealth(), LacksMany: fewDown*len(v.down) > len(v.backends)}
+	return queue.View{WithHealth: v.withHealth(), LacksMany: fewDown*len(v.down) > len(v.backends)}
 }
 
 // Group returns the same name for all pools that have backends in common.
@@ -192,13 +192,12 @@ func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admi
 	return engines, len(engines) > len(to)
 }
 
-// Matches reports whether this node would find the same room in a pool as a peer with that fingerprint. It takes 0 for any.
-func (s fleet) Matches(pool string, backends uint64) bool {
+// hasPool reports whether this node has backends in a pool, and a limit for them.
+func (s *Service) hasPool(pool string) bool {
 	p := ParsePool(pool)
 	members, _ := s.cfg.Fleet.Model(p.Model)
-	sameFleet := len(members) > 0 && (backends == 0 || s.viewOf(p).matches(backends))
 	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
-	return s.isLimited(p.Model) && sameFleet && hasOnly
+	return s.isLimited(p.Model) && len(members) > 0 && hasOnly
 }
 
 func (s fleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }
@@ -243,12 +242,6 @@ func (v *view) isLarge() bool { return len(v.backends) > admission.MaxSmallPool 
 
 // withHealth is the same on the nodes that would find the same room in the pool.
 func (v *view) withHealth() uint64 { return v.members + v.downSum }
-
-// matches reports whether a peer's fingerprint with health is that of this view. Releases up to 0.8.0 count the slots of all
-// models together, and their waiters would seldom find such a backend empty if they had to schedule themselves.
-func (v *view) matches(withHealth uint64) bool {
-	return withHealth == v.withHealth() || v.hasSlotsPerModel && withHealth == v.withHealth()-perModelMark
-}
 
 // roomForNeed returns the result of count, which reads all engines. A large pool's view keeps it for similar needs. That is exact enough
 // to tell whether a request may pass a full queue, or waiters of other pools.

@@ -36,30 +36,6 @@ func TestRequestThatLeavesAsItIsAdmittedEndsItsLease(t *testing.T) {
 	}
 }
 
-func TestSchedulerDeclinesAPeerThatFindsOtherRoom(t *testing.T) {
-	for name, change := range map[string]func(*Service){
-		"an unhealthy engine": func(s *Service) { s.cfg.Fleet.All()[1].SetStanding(router.Unhealthy) },
-		"auto":                func(s *Service) { s.Apply(Settings{MaxActive: router.AutoMaxActive}) },
-	} {
-		s := newService(t, 3)
-		ofPeer := s.cfg.Fleet.Fingerprint("m") // as earlier releases send it too
-		_, before := s.RoomForPeer("m", ofPeer)
-		change(s)
-		if _, after := s.RoomForPeer("m", ofPeer); !before || after {
-			t.Errorf("%s: it schedules the peer before: %t, and after: %t", name, before, after)
-		}
-	}
-}
-
-func TestEarlierReleasesScheduleNoWaiterForAModelsOwnSlots(t *testing.T) {
-	s := newService(t, 2)
-	s.cfg.Fleet.All()[1].Describe(router.Capacity{SlotsPerModel: true})
-	own, earlier := s.viewOf(Pool{Model: "m"}).withHealth(), s.cfg.Fleet.Fingerprint("m")
-	if own == earlier || !(fleet{s}).Matches("m", own) || !(fleet{s}).Matches("m", earlier) {
-		t.Errorf("the fingerprints are %x and %x: want different ones, which this node both takes", own, earlier)
-	}
-}
-
 func TestRetryKeepsItsPoolWhileAnotherEngineIsDown(t *testing.T) {
 	s := newService(t, 5)
 	s.Apply(Settings{MaxActive: 4})

@@ -36,7 +36,7 @@ type Request struct {
 	observe.Prompt
 	Unanswered    string // Refused, Abandoned or Failed; "" after a whole answer
 	Model, Policy string
-	Backend       string        // of the last attempt; "" without one, and from earlier nodes
+	Backend       string        // of the last attempt; "" without one
 	KVEvents      bool          // the KV index has answered
 	Began         time.Duration // on the clock of Batch.Now
 	TTFT          time.Duration // 0 unless it was streamed
@@ -64,8 +64,7 @@ type Cursor struct {
 type Batch struct {
 	Cursor Cursor        // for the next poll
 	Now    time.Duration // since the node's start
-	// Requests were answered. The others have a list of their own, which earlier readers ignore. Only
-	// in the batches of earlier nodes is it nil.
+	// Requests were answered. The others have a list of their own.
 	Requests, Unanswered []*Request
 	Lost                 int
 	More                 bool

@@ -70,7 +70,7 @@ func TestAutoFollowsTheGauge(t *testing.T) {
 	b := g.Members[0]
 	b.SetUsage(0.85, 3)
 	b.SetBypass(3)
-	g.CorrectRoom(b, 0)
+	g.LearnRoom(b, router.EngineMetrics{Known: true})
 	if g.FullError(routertest.OfRank(room.Last, routertest.Text(1, 90_000))) != nil {
 		t.Error("foreign requests shut the gateway out")
 	}

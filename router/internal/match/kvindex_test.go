@@ -144,7 +144,7 @@ func TestAFallbackIsSaidAndDecidedByTheMap(t *testing.T) {
 }
 
 func TestSlowerTiersCountForLess(t *testing.T) {
-	g := routertest.New(t, 2, func(c *router.Config) { c.Cost.Move = 0 })
+	g := routertest.New(t, 2, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 	req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 20, kvindex.SSD: 100}, {kvindex.GPU: 80}})
 	if at := g.Serve(req); at != "b" {

@@ -91,7 +91,7 @@ type Turns struct {
 	HoldsAreShort bool
 	// ClientsLeft says that turns are stopped because held clients have left.
 	ClientsLeft bool
-	// PeerDiffers says that no turns can be taken, because a peer has another --session-wait or is of an earlier release.
+	// PeerDiffers says that no turns can be taken, because a peer has another --session-wait.
 	PeerDiffers bool
 }
 

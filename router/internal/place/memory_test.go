@@ -15,7 +15,7 @@ func TestSessionsEnterByTheMemoryThatAutoHasBooked(t *testing.T) {
 			b := g.Members[0]
 			b.SetUsage(usage, 1)
 			b.SetBypass(1)
-			g.CorrectRoom(b, 0)
+			g.LearnRoom(b, router.EngineMetrics{Known: true})
 		}
 	}
 	for name, c := range map[string]struct {

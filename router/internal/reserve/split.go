@@ -43,9 +43,6 @@ type SplitConfig struct {
 	// discards a leg that outlasts most of the engine's lease, and the prompt is then computed
 	// twice. Default 15 s, half of vLLM's lease.
 	MaxPrefill time.Duration
-
-	// Deprecated: Stall has no effect. CostConfig.Interference does its job.
-	Stall float64
 }
 
 // DefaultSplit splits where the cost says so.

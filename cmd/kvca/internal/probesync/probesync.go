@@ -43,7 +43,7 @@ func New(node string, take func(id string, o backend.PeerObservation) error) *Se
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.peerKey = cluster.PeerState(host, func(p *cluster.Peer) *uint64 { return new(ring.Key(p.Name())) })
-	return cluster.Hooks{Extensions: link.Observations, Kinds: []byte{wire.Observation}, Handle: s.handle}
+	return cluster.Hooks{Kinds: []byte{wire.Observation}, Handle: s.handle}
 }
 
 // Publish is backend.PoolConfig.OnObservation. It waits for no flush, because peers compare the engine's load with the bookings that
@@ -58,12 +58,12 @@ func (s *Service) Publish(id string, observation []byte) {
 	}
 }
 
-// peersBehind lists the linked peers that take observations and follow this node in a key's order, the nearest first.
+// peersBehind lists the linked peers that follow this node in a key's order, the nearest first.
 func (s *Service) peersBehind(key uint64) (behind []*cluster.Peer) {
 	score := func(p *cluster.Peer) uint64 { return ring.Score(key, *s.peerKey(p)) }
 	own := ring.Score(key, s.nodeKey)
 	for _, p := range s.host.Peers() {
-		if score(p) < own && s.host.HasExtension(p, link.Observations) {
+		if score(p) < own && p.Linked() {
 			behind = append(behind, p)
 		}
 	}

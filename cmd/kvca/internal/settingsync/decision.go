@@ -56,7 +56,7 @@ type decision struct {
 	Support support `json:"support"`
 	// Yields says that a node of a better rank may take over while the source is live. That source has only come first, or has resigned.
 	Yields bool `json:"yields,omitempty"`
-	// Stamp is version.Stamp. Only nodes of 0.11.0 go by it.
+	// Stamp is version.Stamp.
 	Stamp int64 `json:"stamp"`
 }
 

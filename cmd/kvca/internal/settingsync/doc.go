@@ -22,5 +22,5 @@
 // makes a decision for it, and the others take the better of two decisions (decision.go). Every node also holds a history, which merges
 // without conflicts (history.go). rule.go applies the rule to both. Nothing is stored on disk, and no clock is compared.
 //
-// Nodes offer each other digests (frames.go), and fetch what they lack in parts (transfer.go). earlier.go deals with nodes of 0.11.0.
+// Nodes offer each other digests (frames.go), and fetch what they lack in parts (transfer.go).
 package settingsync

@@ -41,13 +41,40 @@ func (b blob) isValid() bool {
 
 // offer is what a node tells its peers whenever it changes.
 type offer struct {
-	// Settings and Tenants are for nodes of 0.11.0, which send no Reports.
 	Settings *version `json:"settings,omitempty"`
 	Tenants  *version `json:"tenants,omitempty"`
 	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it has no tenants to offer.
-	KeysRequired bool           `json:"keys_required,omitempty"`
-	Reports      *[kinds]report `json:"reports,omitempty"`
+	KeysRequired bool          `json:"keys_required,omitempty"`
+	Reports      [kinds]report `json:"reports"`
 }
+
+// version describes a document in an offer. No node reads it: it keeps the offer as release 0.12.0 sends it.
+type version struct {
+	blob
+	// Source is the node that has the document from its own flags and files. Boot is when that node started, in Unix nanoseconds.
+	Source string `json:"source"`
+	Boot   uint64 `json:"boot"`
+	Rank   uint8  `json:"rank"`
+	// Stamp orders copies. It is when the source put the document in force, in Unix milliseconds.
+	Stamp int64 `json:"stamp"`
+	// IsOriginal says that the holder is the source. Any other holder has a copy.
+	IsOriginal bool `json:"original,omitempty"`
+}
+
+// versionOf returns nil, this node's own document, or else the one that it has learned. s.mu is held.
+func (s *Service) versionOf(kind Kind) *version {
+	k := &s.kinds[kind]
+	if own := k.own; own != nil && (!s.cfg.Learns[kind] || k.inForce != nil && k.inForce.Digest == own.Digest) {
+		return &version{blob: own.blob, Source: own.node, Boot: own.boot, Rank: versionRanks[own.rank], Stamp: own.stamp, IsOriginal: true}
+	}
+	if d := k.inForce; d != nil && s.cfg.Learns[kind] {
+		return &version{blob: d.blob, Source: d.Source, Rank: versionRanks[d.Rank], Stamp: d.Stamp}
+	}
+	return nil
+}
+
+// versionRanks has the values of version.Rank.
+var versionRanks = [...]uint8{Configured: 0, LearnsWithBackends: 1, Apart: 0, Joined: 2}
 
 // report is what a node tells of one kind of document.
 type report struct {
@@ -70,9 +97,6 @@ func (r *report) isValid() bool {
 	return (r.History == blob{} || r.History.isValid()) && (d == nil || d.isValid() && d.Source != "" && d.Rank <= Joined && len(d.Lineage) <= sha256.Size)
 }
 
-// version returns nil if the offer has no such document.
-func (o *offer) version(kind Kind) *version { return [kinds]*version{o.Settings, o.Tenants}[kind] }
-
 // readOffer returns nil for a malformed frame.
 func readOffer(body []byte) *offer {
 	o := new(offer)
@@ -80,10 +104,7 @@ func readOffer(body []byte) *offer {
 		return nil
 	}
 	for kind := range Kind(kinds) {
-		if v := o.version(kind); v != nil && (!v.isValid() || v.Source == "") {
-			return nil
-		}
-		if o.Reports != nil && !o.Reports[kind].isValid() {
+		if !o.Reports[kind].isValid() {
 			return nil
 		}
 	}

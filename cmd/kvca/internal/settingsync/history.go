@@ -54,7 +54,7 @@ type counter struct {
 // nodeFile describes a node's own document. The later Change wins.
 type nodeFile struct {
 	Digest string `json:"digest"`
-	// Engines are short digests, sorted. A node of 0.11.0 has none.
+	// Engines are short digests, sorted.
 	Engines []string `json:"engines,omitempty"`
 	Change  uint64   `json:"c"`
 }

@@ -24,9 +24,8 @@ type candidate struct {
 	node string
 	boot uint64
 	rank Rank
-	// engines has the short digests of the node's engines, sorted. isEarlier says that it runs 0.11.0, and so does not tell them.
-	engines   []string
-	isEarlier bool
+	// engines has the short digests of the node's engines, sorted.
+	engines []string
 	// isBlank says that the document sets nothing. That two nodes have it says nothing about them.
 	isBlank bool
 	// isPartial is Own.IsPartial.
@@ -113,7 +112,7 @@ func (r *record) noteRole(c *candidate) {
 		h.raiseRole(d.Lineage, c.node, outsider)
 	case hasHadDocument, r.isRelated(c) && (!c.isPartial || d.Rank != Configured):
 		h.raiseRole(d.Lineage, c.node, source)
-	case r.knowsEngines(c):
+	case r.knowsEngines():
 		h.raiseRole(d.Lineage, c.node, outsider)
 	}
 }
@@ -121,9 +120,9 @@ func (r *record) noteRole(c *candidate) {
 // allowsRank is false for a node that keeps its rules to itself, unless the cluster's source is of that sort too.
 func (r *record) allowsRank(rank Rank) bool { return rank < Apart || rank <= r.inForce.Rank }
 
-// knowsEngines reports whether both the candidate's node and the source have told their engines.
-func (r *record) knowsEngines(c *candidate) bool {
-	return !c.isEarlier && len(r.history.Files[r.inForce.Source].Engines) > 0
+// knowsEngines reports whether the source has told its engines.
+func (r *record) knowsEngines() bool {
+	return len(r.history.Files[r.inForce.Source].Engines) > 0
 }
 
 // isRelated reports whether a candidate shares an engine or a key with the source. Two joined nodes use the same engines.

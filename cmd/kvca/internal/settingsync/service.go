@@ -60,20 +60,14 @@ type Service struct {
 
 type peerState struct {
 	*cluster.Peer
-	offer      *offer            // nil while there is no link
-	awaitsMore bool              // its link has come up, and its offer has not come yet
-	isOffered  bool              // it has this node's current offer
-	withheld   [kinds]blob       // the history that it has failed to send over this link
-	candidates [kinds]*candidate // its last own documents, if it runs 0.11.0
+	offer      *offer      // nil while there is no link
+	awaitsMore bool        // its link has come up, and its offer has not come yet
+	isOffered  bool        // it has this node's current offer
+	withheld   [kinds]blob // the history that it has failed to send over this link
 }
 
-// report returns the zero value for a node of 0.11.0. The peer must have an offer.
-func (p *peerState) report(kind Kind) report {
-	if p.offer.Reports == nil {
-		return report{}
-	}
-	return p.offer.Reports[kind]
-}
+// report needs a peer that has made an offer.
+func (p *peerState) report(kind Kind) report { return p.offer.Reports[kind] }
 
 // kindState is what a node has of one kind of document.
 type kindState struct {
@@ -117,7 +111,7 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.peerOf = cluster.PeerState(host, func(p *cluster.Peer) *peerState { return &peerState{Peer: p} })
 	return cluster.Hooks{
-		Extensions: link.SharedSettings, Kinds: []byte{wire.SettingsOffer, wire.SettingsWant, wire.SettingsPart},
+		Kinds:  []byte{wire.SettingsOffer, wire.SettingsWant, wire.SettingsPart},
 		Handle: s.handle, LinkUp: s.linkUp, LinkDown: s.linkDown, Resync: s.resync,
 	}
 }
@@ -252,7 +246,11 @@ func (s *Service) followOffers() (isDone bool) {
 	isDone = true
 	// Tenants come last. Until a node has them it serves no client of a cluster with keys, so none is served by half of its rules.
 	for _, kind := range []Kind{Settings, Tenants} {
-		isDone = s.mergeHistories(kind) && s.adoptBest(kind) && s.decide(kind) && isDone
+		if s.mergeHistories(kind) && s.adoptBest(kind) {
+			s.decide(kind)
+		} else {
+			isDone = false
+		}
 		s.updateOffer()
 		s.applyInForce(kind)
 	}
@@ -298,15 +296,12 @@ func (s *Service) adopt(kind Kind, theirs *decision, holder *peerState) (isDone 
 	return true
 }
 
-// decide applies the rule to this node's document and to those of nodes of 0.11.0. It reports whether it has had them all. s.mu is held.
-func (s *Service) decide(kind Kind) (isDone bool) {
+// decide applies the rule to this node's document. s.mu is held.
+func (s *Service) decide(kind Kind) {
 	if !s.isDeciding {
-		return true
+		return
 	}
 	k := &s.kinds[kind]
-	if !s.adoptEarlier(kind) || !s.considerEarlier(kind) {
-		return false
-	}
 	if k.own != nil {
 		k.own.engines = s.engines
 		k.consider(k.own, s.reach(kind))
@@ -314,7 +309,7 @@ func (s *Service) decide(kind Kind) (isDone bool) {
 	k.hasDecided = true
 	k.download = nil
 	if k.inForce == nil {
-		return true
+		return
 	}
 	s.passOverOthers(kind)
 	switch {
@@ -324,7 +319,6 @@ func (s *Service) decide(kind Kind) (isDone bool) {
 	default:
 		k.inForce.Support = max(k.inForce.Support, byPeer)
 	}
-	return true
 }
 
 // editGrace is how long the source leaves another node's edit open. An operator edits both files, and the source reads its own up to
@@ -337,13 +331,13 @@ type openEdit struct {
 	count uint64 // in history.Edits
 }
 
-// passOverOthers passes over the other nodes' documents if this node is the source. That proves that the source has outlived them. A
-// source of 0.11.0 can't, so its peers do it. s.mu is held.
+// passOverOthers passes over the other nodes' documents if this node is the source. That proves that the source has outlived them.
+// s.mu is held.
 func (s *Service) passOverOthers(kind Kind) {
 	k := &s.kinds[kind]
 	before := k.openEdits
 	k.openEdits = make(map[openEdit]time.Time)
-	if live, isLive := s.sourceNamed(kind, k.inForce.Source); !isLive || live.Node != s.cfg.Node && !live.isEarlier {
+	if live, isLive := s.sourceNamed(kind, k.inForce.Source); !isLive || live.Node != s.cfg.Node {
 		return
 	}
 	for _, node := range slices.Sorted(maps.Keys(k.history.Files)) {
@@ -497,7 +491,7 @@ func (s *Service) offeringPeers() iter.Seq[*peerState] {
 // updateOffer tells the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
 	o := offer{Settings: s.versionOf(Settings), Tenants: s.versionOf(Tenants), KeysRequired: s.tellsKeys}
-	o.Reports = &[kinds]report{s.ownReport(Settings), s.ownReport(Tenants)}
+	o.Reports = [kinds]report{s.ownReport(Settings), s.ownReport(Tenants)}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
 	if string(text) == string(s.offer) {
 		return
@@ -525,7 +519,7 @@ func (s *Service) ownReport(kind Kind) report {
 
 // sendOffer leaves a frame that can't be sent to resync. s.mu is held.
 func (s *Service) sendOffer(p *cluster.Peer) {
-	s.peerOf(p).isOffered = s.host.HasExtension(p, link.SharedSettings) && p.Send(link.Deltas, wire.SettingsOffer, s.offer)
+	s.peerOf(p).isOffered = p.Send(link.Deltas, wire.SettingsOffer, s.offer)
 }
 
 func (s *Service) resync(p *cluster.Peer, _ bool, _ time.Duration) {
@@ -539,7 +533,7 @@ func (s *Service) resync(p *cluster.Peer, _ bool, _ time.Duration) {
 func (s *Service) linkUp(p *cluster.Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.peerOf(p).awaitsMore = s.host.HasExtension(p, link.SharedSettings)
+	s.peerOf(p).awaitsMore = true
 }
 
 func (s *Service) linkDown(p *cluster.Peer) {
@@ -575,10 +569,7 @@ func (s *Service) handleOffer(from *cluster.Peer, body []byte) (ok bool) {
 		s.keysRequired.Store(true)
 	}
 	if !s.host.HasSecureLinks() { // anyone could have sent tenants
-		o.Tenants = nil
-		if o.Reports != nil {
-			o.Reports[Tenants] = report{}
-		}
+		o.Reports[Tenants] = report{}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

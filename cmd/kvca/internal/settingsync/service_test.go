@@ -3,7 +3,6 @@ package settingsync
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -122,41 +121,6 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 		w.Eventually("without settings", 0, learner.has(Settings, nil))
 		source.service.SetOwn(Settings, Own{Text: []byte("other")})
 		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("other")))
-	})
-}
-
-// offerAsEarlier makes n0 pose as a source of 0.11.0, in a run that began at boot.
-func offerAsEarlier(n *testNode, boot uint64, text string) {
-	s := n.service
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	doc := &document{blob: blobOf([]byte(text)), text: []byte(text)}
-	s.kinds[Settings].document = doc
-	frame, _ := json.Marshal(offer{Settings: &version{blob: doc.blob, Source: n.Name, Boot: boot, IsOriginal: true}})
-	s.host.Peer("n1").Send(link.Deltas, wire.SettingsOffer, frame)
-}
-
-func TestSourceOfTheEarlierReleaseIsFollowedAndItsDocumentHandedOnInItsForm(t *testing.T) {
-	simcluster.Test(t, 1, func() *testNode { return new(testNode) }, func(w *simcluster.World[*testNode]) {
-		w.Start(2, 1)
-		source, learner := w.Nodes[0], w.Nodes[1]
-		ctx, stop := context.WithCancel(w.T.Context())
-		var running sync.WaitGroup
-		defer running.Wait()
-		defer stop()
-		learner.service.StartDeciding()
-		running.Go(func() { learner.service.Run(ctx) })
-		w.Eventually("together", 5*time.Second, w.Together)
-		time.Sleep(3 * time.Second) // until n0 has sent its own offer
-		for _, text := range []string{"first", "second", "first"} {
-			offerAsEarlier(source, 1, text)
-			w.Eventually("learned", time.Second, learner.has(Settings, []byte(text)))
-		}
-		learner.service.mu.Lock()
-		defer learner.service.mu.Unlock()
-		if v := readOffer(learner.service.offer).Settings; v == nil || v.blob != blobOf([]byte("first")) || v.Source != "n0" || v.IsOriginal {
-			t.Errorf("it offers %+v", v)
-		}
 	})
 }
 

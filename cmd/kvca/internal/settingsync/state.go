@@ -74,11 +74,10 @@ func (s *Service) IsCurrent() bool {
 
 // Source is a live node whose own document is meant for the whole cluster.
 type Source struct {
-	// File is Own.File. A node of 0.11.0 does not tell it.
+	// File is Own.File.
 	Node, File string
 
-	digest    string
-	isEarlier bool
+	digest string
 }
 
 // ownSource returns this node, if it is a source. s.mu is held.
@@ -92,16 +91,12 @@ func (s *Service) ownSource(kind Kind) (own Source, isSource bool) {
 
 // liveSources returns those among this node and its linked peers. s.mu is held.
 func (s *Service) liveSources(kind Kind) (list []Source) {
-	k := &s.kinds[kind]
 	if own, isSource := s.ownSource(kind); isSource {
 		list = append(list, own)
 	}
 	for peer := range s.offeringPeers() {
 		if r := peer.report(kind); r.Own != "" {
 			list = append(list, Source{Node: peer.Name(), File: r.File, digest: r.Own})
-		}
-		if v := peer.earlierVersion(kind); v != nil && v.IsOriginal && k.inForce != nil && k.isSource(v.asCandidate(nil, nil)) {
-			list = append(list, Source{Node: peer.Name(), digest: v.Digest, isEarlier: true})
 		}
 	}
 	return list

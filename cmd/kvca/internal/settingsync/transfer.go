@@ -58,7 +58,7 @@ func (d *download) askForRest(kind Kind) {
 // fetchDocument is fetch for a document, which the node may have already. s.mu is held.
 func (s *Service) fetchDocument(kind Kind, wanted blob, from *peerState) *document {
 	k := &s.kinds[kind]
-	for _, known := range []*document{k.document, documentOf(k.own), documentOf(from.candidates[kind])} {
+	for _, known := range []*document{k.document, documentOf(k.own)} {
 		if known != nil && known.blob == wanted {
 			return known
 		}

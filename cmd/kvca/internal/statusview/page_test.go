@@ -45,7 +45,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 		{status: `{"usage":{"tenants":[{"name":"a","tpot_ms":170,"share":0.1,"room_share":0.7,"due_share":0.75}]}}`, want: "TPOT WAITING SHARE DUE a 0 0 - - 170 ms 0 70% 75%"},
 		{status: `{"usage":{"tenants":[{"name":"a"}],"models":[{"name":"m"}]}}`, want: "MODEL REQUESTS", detail: true},
 		{status: `{"queue":{"problem":"set --max-active"}}`, want: "Warning: set --max-active"},
-		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "gw-2: no answer, or an earlier version. MODEL REQUESTS"},
+		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "gw-2: no answer. MODEL REQUESTS"},
 		{
 			status: `{"backends":[{"id":"a","capacity":{"kind":{"value":"slots","from":"engine"},"slots":{"value":2,"from":"configured"},"loaded_models":{"value":["m"],"from":"engine"}}}]}`,
 			want:   "a slots (engine) - 2 (configured) - - m", detail: true,

@@ -329,7 +329,7 @@ func usageColumns(title string) []column[proxy.UsageRow] {
 	}
 }
 
-// usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant. Releases up to 0.5.0 report none.
+// usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant.
 func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
 	if u == nil {
 		return
@@ -357,7 +357,7 @@ func (p *page) tenants(u *proxy.UsageOverview, most int) {
 
 func (p *page) lackingNodes(names []string) {
 	if len(names) > 0 {
-		p.text("This lacks the requests of %s: no answer, or an earlier version.", strings.Join(names, ", "))
+		p.text("This lacks the requests of %s: no answer.", strings.Join(names, ", "))
 	}
 }
 
@@ -424,7 +424,7 @@ func linkRow(m *state.Member, divergence map[string]int64) string {
 	return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%d\t%s", m.Name, rtt, lag, diverged, m.Owned, m.Held, m.Client)
 }
 
-// capacities adds what the router knows of each backend, and from where. Nodes up to 0.2.0 tell none of it.
+// capacities adds what the router knows of each backend, and from where.
 func (p *page) capacities(s *proxy.Status) {
 	if !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
 		return
