@@ -2,9 +2,6 @@ package cluster
 
 import "kvca/cluster/member"
 
-// KeysSetting is the name in Config.Settings that a node has while it checks API keys.
-const KeysSetting = "keys-file"
-
 // SetKeyPolicy replaces Config.KeyPolicy. It does not wait. The policy is gossiped, so a peer hears of keys even while its links are blocked.
 func (c *Cluster) SetKeyPolicy(p member.KeyPolicy) { c.members.SetKeyPolicy(p) }
 

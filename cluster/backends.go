@@ -11,13 +11,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file keeps the table of this node's backends, and tells the cluster when one comes, goes or loses its cache. A key is the hash of
-// its id, which is the same on all nodes. A mirror is the block map's estimate of one backend's cache.
-//
-// The block map is this node's record of which backend holds which block of a prompt, and a location is one such entry. A new generation of
-// a backend voids its locations. A backend's owner is the node that others ask before they book a request on it in the ledger of loads.
-// This node's role says whether it is that owner, follows another, or has just taken over and is still learning the load.
-
 // backendState is one backend as this node knows it.
 type backendState struct {
 	id     string
@@ -128,7 +121,7 @@ func (c *Cluster) Open(s state.BackendNumber, id string) {
 	if owner := c.owners.view.Load().peer(s); owner != nil && c.cfg.Ledger.Own(s).Active > 0 {
 		c.loads.scheduleHeldSet(owner)
 	}
-	c.FleetChanged()
+	c.services.changed()
 	for _, s := range c.services {
 		notify(s.BackendOpened, e.key)
 	}
@@ -148,7 +141,7 @@ func (c *Cluster) Close(s state.BackendNumber) {
 		}
 	}
 	c.cfg.Ledger.SetRole(s, ledger.Owner)
-	c.FleetChanged()
+	c.services.changed()
 }
 
 // Restarted starts a new generation of a backend on all nodes, because its engine lost its cache.

@@ -13,7 +13,7 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file sends changes of the block map to the peers, and applies theirs. A run is a path of block hashes on one backend, and a delta is
+// blockSync sends changes of the block map to the peers, and applies theirs. A run is a path of block hashes on one backend, and a delta is
 // the numbered frame with the runs of one flush. A peer that has missed a delta is dirty until it repairs. A mirror is the block map's
 // estimate of one backend's cache: its locations, bounded by the cache's size. A generation counts how often the backend has lost its
 // cache.

@@ -10,7 +10,7 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file tells the peers of a request as soon as it is routed, so that they send a copy of its prompt to the same backend.
+// A node tells its peers of a request as soon as it is routed, so that they send a copy of its prompt to the same backend.
 //
 // Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2 s.
 //

@@ -19,18 +19,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file assembles one node's part of the cluster, and runs its two loops: the beat does periodic work, and a flush sends what has
-// changed. Gossip finds the members, a link is the connection to one of them, and that member is then a peer. A service is a further
-// feature that shares state over the links. A fact is a small versioned entry that reaches all nodes.
-//
-// Each backend has an owner, the node that books requests on it. The ledger has these reservations. A held set lists all that this node has
-// at one owner, and a subtotal is this node's load on one backend. A peer's load counts during its lease, which ends shortly after its last
-// frame. A claim says that a request is about to place a new prompt on a backend.
-//
-// The block map says which backend holds which block of a prompt. Its changes go to the peers as numbered deltas, and a peer that sees a
-// gap in the numbers repairs: it fetches what it lacks. An announcement tells of blocks that a backend is about to compute. While a link is
-// down, the fallback sends loads and blocks by gossip.
-
 // The versions of the protocol between nodes that this one speaks.
 const (
 	minProtocol = 1
@@ -47,7 +35,6 @@ type Cluster struct {
 	loads     *Loads
 	blocks    *blockSync
 	facts     *factStore
-	fleet     *fleetSync
 	readiness *readiness
 	fallback  *gossipFallback
 	status    *statusReader
@@ -64,7 +51,6 @@ type shared struct {
 	peers        peerTable
 	backends     backendTable
 	flushDue     chan struct{}                   // wakes flushLoop
-	fleetChanged chan struct{}                   // wakes fleetSync
 	live         atomic.Pointer[[]member.Member] // the other live members
 	keysRequired atomic.Bool                     // see Cluster.KeysRequired
 }
@@ -98,7 +84,6 @@ func newCluster(cfg Config) *Cluster {
 	s := &shared{cfg: cfg, metrics: newMetrics(cfg.Registerer), waiter: clockWaiter{}, flushDue: make(chan struct{}, 1)}
 	s.peers = peerTable{log: cfg.Logger, metrics: s.metrics, byName: make(map[string]*Peer)}
 	s.backends.byKey = make(map[uint64]*backendState)
-	s.fleetChanged = make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
 	c.loads = &Loads{shared: s, owners: c.owners, leftovers: newLeftovers(), catchUp: &catchUp{shared: s}}
@@ -112,25 +97,17 @@ func newCluster(cfg Config) *Cluster {
 		outbox:    outbox{full: make(chan struct{}, 1), unsent: make(map[uint64]int)},
 		announced: ownAnnouncements{open: make(map[chainOnBackend][]ownAnnouncement)},
 	}
-	c.facts = &factStore{
-		shared: s, blocks: c.blocks, generations: make(map[string]uint64),
-		drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), settings: s.cfg.Settings, digests: make(map[string]uint64),
-	}
-	c.fleet = &fleetSync{
-		shared: s, owners: c.owners, loads: c.loads, facts: c.facts, readiness: c.readiness,
-		refused: make(map[string]Backend), passWanted: make(chan chan struct{}),
-	}
-	c.readiness.applyPeers = c.fleet.applyNow
+	c.facts = &factStore{shared: s, blocks: c.blocks, generations: make(map[string]uint64)}
 	c.fallback = &gossipFallback{shared: s, owners: c.owners, loads: c.loads, blocks: c.blocks}
-	c.frames = &dispatcher{shared: s, loads: c.loads, blocks: c.blocks, facts: c.facts, fleet: c.fleet}
+	c.frames = &dispatcher{shared: s, loads: c.loads, blocks: c.blocks, facts: c.facts}
 	c.manager = &peerManager{
 		shared: s, owners: c.owners, loads: c.loads, facts: c.facts, readiness: c.readiness, fallback: c.fallback, frames: c.frames,
 		departed: make(departedPeers),
 	}
-	c.status = &statusReader{shared: s, owners: c.owners, loads: c.loads, facts: c.facts, readiness: c.readiness}
+	c.status = &statusReader{shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness}
 	c.live.Store(new([]member.Member))
 	c.owners.rebuildView()
-	host := &Host{Now: cfg.Now, Logger: cfg.Logger, Registerer: cfg.Registerer, OwnerBudget: cfg.OwnerBudget, c: c}
+	host := &Host{Node: cfg.Node, Boot: cfg.Boot, Now: cfg.Now, Logger: cfg.Logger, Registerer: cfg.Registerer, OwnerBudget: cfg.OwnerBudget, c: c}
 	for _, s := range cfg.Services {
 		c.services = append(c.services, s.Register(host))
 	}
@@ -225,11 +202,15 @@ func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
 // Run takes part in the cluster until ctx ends, and waits for all its goroutines.
 func (c *Cluster) Run(ctx context.Context) error {
 	c.frames.workers.begin(ctx)
-	c.facts.publishSettings()
 	c.loads.catchUp.beginAtStart()
 	var work sync.WaitGroup
-	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beatLoop, c.flushLoop, c.fleet.syncLoop, c.readiness.awaitSync} {
+	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beatLoop, c.flushLoop, c.readiness.awaitSync} {
 		work.Go(func() { part(ctx) })
+	}
+	for _, s := range c.services {
+		if s.Run != nil {
+			work.Go(func() { s.Run(ctx) })
+		}
 	}
 	work.Wait()
 	c.frames.workers.Wait()

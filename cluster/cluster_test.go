@@ -244,44 +244,13 @@ func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 	})
 }
 
-func TestBackendsAndDrainsAreLearned(t *testing.T) {
-	inBubble(t, 9, func(w *world) {
-		w.start(1, 3, nil)
-		n0 := w.nodes[0]
-		n := &testNode{w: w, name: "learner", host: w.net.Host("learner"), edit: func(c *Config) { c.LearnBackends = true }}
-		w.nodes = append(w.nodes, n)
-		n.run(0)
-		w.eventually("learned", 5*time.Second, func() string {
-			if got := n.fleet.Backends(); len(got) != 3 || !got[0].Learned {
-				return fmt.Sprintf("%+v", got)
-			}
-			return ""
-		})
-		n0.c.Drained("b1", true)
-		w.eventually("drained", 2*time.Second, func() string {
-			n.fleet.mu.Lock()
-			defer n.fleet.mu.Unlock()
-			if !n.fleet.drained["b1"] {
-				return "not drained"
-			}
-			return ""
-		})
-		n0.fleet.Remove("b2")
-		w.eventually("removed", 2*time.Second, func() string {
-			if got := n.fleet.Backends(); len(got) != 2 {
-				return fmt.Sprintf("%+v", got)
-			}
-			return ""
-		})
-	})
-}
-
 func TestANameIsOneNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 10, func(w *world) {
 		w.start(2, 3, nil)
 		w.eventually("together", 5*time.Second, w.together)
-		double := &testNode{w: w, name: "n0", host: w.net.Host("double"), edit: func(c *Config) { c.LearnBackends = true }}
+		w.learns = true
+		double := &testNode{w: w, name: "n0", host: w.net.Host("double")}
 		w.nodes = append(w.nodes, double)
 		double.run(0)
 		time.Sleep(20 * time.Second)
@@ -293,58 +262,6 @@ func TestANameIsOneNodes(t *testing.T) {
 		if n := w.nodes[1].c.loads.count.degraded.Load(); n != 0 {
 			t.Errorf("%d degraded decisions", n)
 		}
-	})
-}
-
-func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
-	longtest.SkipIfShort(t)
-	inBubble(t, 11, func(w *world) {
-		learns := func(c *Config) { c.LearnBackends = c.Node != "n0" }
-		w.start(1, 3, learns)
-		for _, name := range []string{"n1", "n2"} {
-			n := &testNode{w: w, name: name, host: w.net.Host(name), edit: learns}
-			w.nodes = append(w.nodes, n)
-			n.run(0)
-		}
-		learned := func() string {
-			for _, n := range w.nodes[1:] {
-				if got := len(n.fleet.Backends()); got != 3 {
-					return fmt.Sprintf("%s knows %d backends", n.name, got)
-				}
-			}
-			return ""
-		}
-		w.eventually("learned", 5*time.Second, learned)
-		w.nodes[0].kill()
-		time.Sleep(time.Minute)
-		w.nodes[1].c.FleetChanged()
-		time.Sleep(time.Second)
-		if why := learned(); why != "" {
-			t.Errorf("a minute after the giver died %s", why)
-		}
-		w.nodes[0].restart(2)
-		w.eventually("what the giver has no more is gone", 10*time.Second, func() string {
-			for _, n := range w.nodes[1:] {
-				if got := len(n.fleet.Backends()); got != 2 {
-					return fmt.Sprintf("%s knows %d backends", n.name, got)
-				}
-			}
-			return ""
-		})
-	})
-}
-
-func TestStatusTellsWhichSettingsDiffer(t *testing.T) {
-	inBubble(t, 12, func(w *world) {
-		w.start(2, 1, func(c *Config) { c.Settings = map[string]string{"policy": "cost", "ttl": c.Node} })
-		w.eventually("told", 5*time.Second, func() string {
-			for _, m := range w.nodes[0].c.Status().Members[1:] {
-				if m.Differs != "ttl n1, here n0" {
-					return fmt.Sprintf("it says %q", m.Differs)
-				}
-			}
-			return w.together()
-		})
 	})
 }
 

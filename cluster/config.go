@@ -20,11 +20,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// Nodes find each other by gossip, and each pair keeps a TCP connection, a link. Over links they share loads, which the Ledger holds, and
-// locations, which the Map holds. A location says that a backend has one block of a prompt cached, and a delta carries new ones. Each
-// backend has an owner: the node that the others ask before they book a request there. An agent is a process that sends an engine's KV
-// cache events over a link.
-
 // Config describes this node and the state that it shares.
 type Config struct {
 	// Node is this node's name: stable over restarts, since ownership follows it,
@@ -71,8 +66,6 @@ type Config struct {
 	// ledger.MaxHolders.
 	MaxNodes int
 
-	// LearnBackends adds the backends that other nodes were given.
-	LearnBackends bool
 	// KeyPolicy tells the peers whether this node's clients need API keys. SetKeyPolicy changes it.
 	KeyPolicy member.KeyPolicy
 	// OwnerBudget is the timeout for an owner that has recently missed calls; a healthy owner gets
@@ -82,17 +75,11 @@ type Config struct {
 	// FlushEvery is the minimum interval between two flushes of loads and deltas. Shorter costs more
 	// CPU; longer makes peers decide on older data. Default 5 ms.
 	FlushEvery time.Duration
-	// Version is the program's version, for display.
-	Version string
-	// Settings are values, by flag name, that should be equal on all nodes. Status reports
-	// differences. SetSettings changes them.
-	Settings map[string]string
 	// Client and Admin are this node's HTTP addresses, for display.
 	Client, Admin string
 
 	Ledger *ledger.Ledger
 	Map    *blockmap.Map
-	Fleet  Fleet
 	// FleetKnown is closed once the node's first backends are open. Until then the node can't have
 	// their locations, so it waits with being ready. Default: they are open before Run.
 	FleetKnown <-chan struct{}
@@ -123,7 +110,6 @@ const (
 func (c *Config) validate() error {
 	faults := state.Faults{c.validateCore()}
 	faults.Want(c.Link != nil, "cluster: Link is nil, want an open listener")
-	faults.Want(c.Fleet != nil, "cluster: Fleet is nil, want the pool of backends")
 	return errors.Join(faults...)
 }
 

@@ -1,6 +1,11 @@
 // Package cluster makes many nodes act as one gateway, without a leader or an external store. Its
 // core covers members, links, the owners of backends, reservations and the block map. Other
-// features register as a [Service]: see the packages limits, kvsync and sessionsync.
+// features register as a [Service]: see the packages fleetsync, limits, kvsync and sessionsync.
+//
+// Gossip finds the members. A link is the TCP connection to one of them, which is then a peer, and a lane is one of its queues of frames.
+// A backend's owner is the node that books requests on it. The ledger has all nodes' loads, and a hold is one reservation in it. A held
+// set lists a node's holds at one owner, and a subtotal is a node's own load on one backend. The block map says which backend has which
+// block of a prompt: a location is one such entry, and a mirror the part for one backend.
 //
 // # Parts
 //
@@ -15,8 +20,7 @@
 //	block map  blockmap*.go  blockSync       tentative and learned locations, and their repair
 //	           readiness.go  readiness       a new node's first sync
 //	backends   backends.go   backendTable    this node's backends, by backend number and by key
-//	           fleet*.go     fleetSync       backends learned from peers and operators
-//	           facts.go      factStore       generations and drains; with settings.go, the nodes' settings
+//	           facts.go      factStore       generations, and the facts of services
 //
 // A flush (Cluster.flush in cluster.go) batches the updates, normally for 5 ms. Calls to an owner or a home, their answers and full
 // buffers go out at once. A home is the node at which requests claim a new prompt; rendezvous hashing of the prompt's hash picks it.
@@ -109,8 +113,6 @@
 //
 // # Backends
 //
-// A backend that was learned from a peer stays while that peer is down, and goes when the peer removes it or restarts without it.
-//
 // Frames name a backend by the key of its id, since its number differs between nodes. A backend's
 // generation counts the losses of its cache. It travels with each run and as a fact, and the
 // highest wins.
@@ -118,7 +120,7 @@
 // # Concurrency
 //
 // Run owns and waits for all goroutines: membership, the links, beatLoop (periodic work, every
-// 50 ms), flushLoop, fleetSync, readiness, and one worker for each [Mailbox] of each peer. Readers
+// 50 ms), flushLoop, readiness, each Hooks.Run, and one worker for each [Mailbox] of each peer. Readers
 // pass slow frames to those workers. A link's reader itself applies a delta of up to 4 KiB (smallDelta) if the peer's
 // inbox is idle, so a reservation can wait behind such deltas, but not while a larger one or a page is applied.
 //
@@ -139,7 +141,6 @@
 //   - 2 MiB of open announcements, and 4 MiB of each peer's.
 //   - Without a link, gossip carries the hashes of about 25 MB of new prompt text a second from each of three nodes.
 //   - 256 departed peers are remembered, so that their return is no first link.
-//   - A peer's list has 16,384 backends.
 //
 // # What is not promised
 //

@@ -11,7 +11,7 @@ import (
 	"kvca/state"
 )
 
-// This file keeps peers informed while their link, the direct connection between two nodes, is down. A location says that a backend holds a
+// The fallback keeps peers informed while their link, the direct connection between two nodes, is down. A location says that a backend holds a
 // block of a prompt, and a run is a path of such blocks. An announcement is a run that is tentative until the engine answers. A load, or
 // subtotal, is one node's own requests on one backend. A lease is the 1.5 s for which that counts.
 //

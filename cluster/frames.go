@@ -11,13 +11,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// A frame is one message on the link, which is the connection to a peer. Package wire describes each kind. d.loads gets those about
-// reservations of backends and their loads. d.blocks gets those about the block map, which says which backend holds which block of a
-// prompt. d.fleet gets a Roster, the peer's list of backends, and d.facts gets small versioned entries such as a drain.
-//
-// A Delta has the peer's latest changes to the block map. A node that has missed some "repairs": it sends a Digest, which sums up its map,
-// and gets what differs in Pages. A wire.Run is consecutive blocks of one prompt.
-
 // dispatcher passes each frame of a peer to the part that handles it: at once on the link's reader, or through a Mailbox on one of
 // the peer's workers.
 type dispatcher struct {
@@ -25,7 +18,6 @@ type dispatcher struct {
 	loads   *Loads
 	blocks  *blockSync
 	facts   *factStore
-	fleet   *fleetSync
 	workers workers
 }
 
@@ -66,11 +58,16 @@ func (d *dispatcher) handleFrame(l peerLink, kind byte, body []byte) {
 			return
 		}
 		d.enqueue(p, p.inbox, kind, body)
-	case wire.Page, wire.PageEnd, wire.Roster, wire.Facts:
+	case wire.Page, wire.PageEnd, wire.Facts:
 		d.enqueue(p, p.inbox, kind, body)
 	default:
-		if !d.services.handle(p, kind, body) {
+		switch s := d.services.ofKind(kind); {
+		case s == nil:
 			d.metrics.malformed.WithLabelValues("unknown_kind").Inc()
+		case s.FollowsFacts:
+			d.enqueue(p, p.inbox, kind, body)
+		default:
+			s.Handle(p, kind, body)
 		}
 	}
 }
@@ -99,9 +96,8 @@ func (d *dispatcher) applyQueued(p *Peer, m queuedFrame, run *wire.Run) {
 		if d.facts.handleFacts(&r) > 0 {
 			p.Malformed(m.kind)
 		}
-	case wire.Roster:
-		d.fleet.handleRoster(p, m.body)
-		d.fleet.followRoster(p)
+	default:
+		d.services.ofKind(m.kind).Handle(p, m.kind, m.body)
 	}
 	if r.Bad() {
 		p.Malformed(m.kind)

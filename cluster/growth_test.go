@@ -63,10 +63,8 @@ func TestJoiningNodeGetsOneMapAndNewBackendNone(t *testing.T) {
 	for _, configured := range []int{4, 0} { // without backends the node learns its peers'
 		inBubble(t, 101, func(w *world) {
 			w.net.SetStreams(time.Millisecond, 0)
-			w.start(4, 4, func(c *Config) {
-				c.Registerer = prometheus.NewRegistry()
-				c.LearnBackends = true
-			})
+			w.learns = true
+			w.start(4, 4, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
 			w.eventually("together", 10*time.Second, w.together)
 			joiner := w.nodes[3]
 			joiner.kill()

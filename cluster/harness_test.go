@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -37,6 +38,8 @@ type world struct {
 	epoch time.Time
 	boot  uint64
 	ids   uint64
+	// learns makes the nodes that start from here on learn their peers' backends.
+	learns bool
 }
 
 // testNode is one node over all runs of its process.
@@ -57,20 +60,31 @@ type testNode struct {
 	edit  func(*Config)
 }
 
+// Backend is what the core's tests need of a backend.
+type Backend struct {
+	ID, URL, Health string
+	Learned         bool
+}
+
+// TestFleet is testFleet, for NewFleetSync.
+type TestFleet interface {
+	Backends() []Backend
+	Add(b Backend) error
+	Remove(id string) error
+	Drain(id string, on bool) error
+}
+
+// NewFleetSync returns the real service of package fleetsync. That imports this package, so fleetsync_test.go sets the function.
+var NewFleetSync func(f TestFleet, learns bool) Service
+
 // testFleet is a pool with nothing behind it.
 type testFleet struct {
 	mu      sync.Mutex
 	n       *testNode
 	list    []Backend
 	drained map[string]bool
-	probed  map[string]int
-	refuse  func(id string) error // nil: a drain succeeds
 	next    state.BackendNumber
 	numbers map[string]state.BackendNumber
-
-	roleWaits RoleWaits
-	suspected []string
-	commands  []string
 }
 
 func (f *testFleet) Backends() []Backend {
@@ -105,43 +119,11 @@ func (f *testFleet) Remove(id string) error {
 	return nil
 }
 
-func (f *testFleet) Drop(id string) error { return f.Remove(id) }
-
 func (f *testFleet) Drain(id string, on bool) error {
-	f.mu.Lock()
-	refuse := f.refuse
-	f.mu.Unlock()
-	if refuse != nil {
-		return refuse(id)
-	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.drained[id] = on
 	return nil
-}
-
-func (f *testFleet) SetRole(id string, role BackendRole) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for i := range f.list {
-		if f.list[i].ID == id {
-			f.list[i].BackendRole = role
-		}
-	}
-	f.n.c.FleetChanged()
-	return nil
-}
-
-func (f *testFleet) SetRoleWaits(w RoleWaits) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.roleWaits = w
-}
-
-func (f *testFleet) Probe(id string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.probed[id]++
 }
 
 func (f *testFleet) number(id string) state.BackendNumber {
@@ -193,12 +175,12 @@ func (n *testNode) run(backends int) {
 		w.t.Fatal(err)
 	}
 	n.l, n.m = ledger.New(), m
-	n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, numbers: map[string]state.BackendNumber{}}
+	n.fleet = &testFleet{n: n, drained: map[string]bool{}, numbers: map[string]state.BackendNumber{}}
 	epoch := time.Now()
 	cfg := Config{
 		Node: n.name, Cluster: "test", Boot: w.boot, BlockSize: 512, HashKey: chain.DeriveKey("test"),
 		Gossip: fmt.Sprintf("%s:%d", n.host.IP(), gossipPort), Link: link,
-		Ledger: n.l, Map: m, Fleet: n.fleet, Logger: w.log,
+		Ledger: n.l, Map: m, Services: []Service{NewFleetSync(n.fleet, w.learns)}, Logger: w.log,
 		Now:  func() time.Duration { return time.Since(epoch) },
 		Rand: rand.New(rand.NewPCG(w.boot, 5)).Uint64, Transport: n.host.Packet(gossipPort), Dial: n.host.Dial,
 	}
@@ -429,4 +411,26 @@ func path(seed uint64, n int) []uint64 {
 		list[i] = ring.Mix(seed<<20 + uint64(i))
 	}
 	return list
+}
+
+func (n *testNode) ids() []string {
+	var ids []string
+	for _, b := range n.fleet.Backends() {
+		ids = append(ids, b.ID)
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// have waits until every live node has exactly these backends.
+func (w *world) have(t *testing.T, want ...string) {
+	t.Helper()
+	w.eventually(fmt.Sprint(want), 5*time.Second, func() string {
+		for _, n := range w.nodes {
+			if n.alive && !slices.Equal(n.ids(), want) {
+				return fmt.Sprintf("%s has %v", n.name, n.ids())
+			}
+		}
+		return ""
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -169,7 +170,8 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 	inBubble(t, 26, func(w *world) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
-		w.start(1, 2, func(c *Config) { c.LearnBackends = true })
+		w.learns = true
+		w.start(1, 2, nil)
 		n := w.nodes[0]
 		hello := n.c.hello()
 		hello.Node, hello.Boot = "a-rogue", 99
@@ -190,7 +192,7 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 			facts = wire.AppendBytes(facts, one)
 		}
 		facts = wire.AppendBytes(facts, msgpackFact(t, byte(member.Drain), "b1", 1, ""))
-		roster, err := json.Marshal(rosterFrame{First: true, Last: true, Backends: list})
+		roster, err := json.Marshal(map[string]any{"first": true, "last": true, "backends": list})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -210,8 +212,8 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 		if got := valueOf(n.c.metrics.malformed.WithLabelValues("malformed")); got != 2 {
 			t.Errorf("%v frames are counted, want the roster and the facts", got)
 		}
-		if got := len(n.c.facts.changes()); got != 0 {
-			t.Errorf("%d changes of operators are kept that are none", got)
+		if slices.ContainsFunc(n.c.members.Facts(), func(f member.Fact) bool { return f.Kind == member.Fleet }) {
+			t.Error("an operator's change with an invalid ID is kept")
 		}
 		if said := log.count("unreadable frame"); said != 1 {
 			t.Errorf("said %d times, want once", said)

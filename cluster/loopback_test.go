@@ -31,11 +31,11 @@ func loopback(b testing.TB, count, backends int) []*testNode {
 			b.Fatal(err)
 		}
 		n := &testNode{w: w, name: fmt.Sprintf("n%d", i), l: ledger.New(), m: m}
-		n.fleet = &testFleet{n: n, drained: map[string]bool{}, probed: map[string]int{}, numbers: map[string]state.BackendNumber{}}
+		n.fleet = &testFleet{n: n, drained: map[string]bool{}, numbers: map[string]state.BackendNumber{}}
 		epoch := time.Now()
 		cfg := Config{
 			Node: n.name, Cluster: "bench", Boot: uint64(i + 1), BlockSize: 512, HashKey: chain.DeriveKey("bench"),
-			Gossip: "127.0.0.1:0", Link: link, Join: join, Ledger: n.l, Map: m, Fleet: n.fleet,
+			Gossip: "127.0.0.1:0", Link: link, Join: join, Ledger: n.l, Map: m, Services: []Service{NewFleetSync(n.fleet, w.learns)},
 			Logger: slog.New(slog.DiscardHandler), Now: func() time.Duration { return time.Since(epoch) }, Rand: rand.Uint64,
 		}
 		n.c, err = New(cfg)

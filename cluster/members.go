@@ -13,10 +13,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A lease is the time for which a node's load counts after its last frame. A holder number is a node's number in this node's ledger. A
-// boot identifies one run of a node's process. A link is the connection to a peer, and a frame is one message on it. The ledger has the
-// reservations of all nodes. Each backend has an owner, the node that books requests on it, and the view says which node that is.
-
 // peerManager follows the other nodes as they come and go. Gossip reports a node as a member, and it gets a Peer. Its link
 // then starts a lease, during which its reservations count. The Peer is removed once member, link and lease are all gone.
 type peerManager struct {
@@ -67,7 +63,7 @@ func (pm *peerManager) updatePeers() {
 	}
 	pm.leftOut = leftOut
 	pm.live.Store(&others)
-	state.Wake(pm.fleetChanged)
+	pm.services.changed()
 	pm.links.SetPeers(targets)
 	pm.owners.rebuildView()
 	state.Wake(pm.readiness.progress)
@@ -96,11 +92,33 @@ func (pm *peerManager) linkUp(l peerLink) {
 	pm.loads.syncHeldSet(p, pm.cfg.Now())
 	p.resyncDue.Store(true)
 	pm.services.resync(p, pm.cfg.Now())
-	state.Wake(pm.fleetChanged)
+	pm.services.changed()
 	for _, s := range pm.services {
 		notify(s.LinkUp, p)
 	}
 	pm.frames.startWorkers(p)
+	if !pm.services.describePeers() {
+		p.repair.describe(true, true)
+	}
+}
+
+// describe updates the owners, and what a new node may copy from the peer.
+func (pm *peerManager) describe(p *Peer, d Description) {
+	p.ready.Store(d.IsReady)
+	slices.Sort(d.Keys)
+	if old := p.fleet.Swap(&peerFleet{keys: d.Keys}); old == nil || !slices.Equal(old.keys, d.Keys) {
+		pm.owners.rebuildView()
+		if pm.loads.leftovers.count.Load() > 0 { // it may have got their backend just now
+			pm.loads.scheduleHeldSet(p)
+		}
+	}
+	// A peer that has the whole block map is a source, from which a new node can copy it.
+	isSource := d.IsReady && !d.IsSyncing
+	if isSource && !pm.readiness.synced.Load() {
+		p.repair.requestNewBackends() // it may have had fewer, or no map, when it was last asked
+	}
+	p.repair.describe(d.IsReady, isSource)
+	state.Wake(pm.readiness.progress)
 }
 
 // linkDown ends a link. What the peer holds counts until its lease is over. The blocks that it has announced as being computed are dropped,
@@ -116,7 +134,7 @@ func (pm *peerManager) linkDown(l peerLink) {
 	p.announced.removeAll(pm.cfg.Map)
 	p.out.endLink()
 	p.calls.abandon()
-	state.Wake(pm.fleetChanged) // a peer that has left the members counted as live by this link
+	pm.services.changed() // a peer that has left the members counted as live by this link
 	for _, s := range pm.services {
 		notify(s.LinkDown, p)
 	}

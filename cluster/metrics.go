@@ -6,11 +6,6 @@ import (
 	"kvca/state/collect"
 )
 
-// This file declares the metrics of a node's work with its peers. A reservation books a request on a backend, and is decided by that
-// backend's owner, one of the nodes. A location says that a backend has one block of a prompt cached, and the block map holds them all. A
-// delta sends a peer new locations, in runs along one prompt, and a repair copies those that it has missed. A claim asks one node, the
-// prompt's home, whether the same new prompt is being routed elsewhere.
-
 // metrics are the core's. Membership, links and services have their own.
 type metrics struct {
 	ownerCall    prometheus.Histogram
@@ -74,8 +69,6 @@ func (r *statusReader) registerState(reg prometheus.Registerer) {
 	node := collect.One(func() *statusReader { return r })
 	node.Gauge("kvca_cluster_ready", "1 once the initial sync with peers has finished or timed out.",
 		func(r *statusReader) float64 { return collect.Bool(r.readiness.ready.Load()) })
-	node.Gauge("kvca_cluster_lacks_backends", "1 while a new node is not ready because it lacks the backends that its peers have.",
-		func(r *statusReader) float64 { return collect.Bool(r.readiness.lacksBackends.Load()) })
 	node.Gauge("kvca_cluster_owned_backends", "Backends that this node owns.",
 		func(r *statusReader) float64 { return float64(r.owners.countOwned()) })
 	peers := collect.Rows(r.peers.all, func(p *Peer) []string { return []string{p.name} }, "peer")

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -14,17 +13,8 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/state"
 	"kvca/state/ledger"
 )
-
-// This file has what a node keeps about each other node, the table of them, and when an owner counts as too slow to ask. A hold is one
-// reservation, and a held set lists all of a node's holds at one owner. A subtotal is one node's own load on one backend. A roster is a
-// node's list of backends.
-//
-// Each backend has an owner: the node that other nodes call to reserve it for a request. The ledger is a node's table of all nodes' loads.
-// A link is the connection to a peer, and a lane is one of its queues of frames. The flush sends the collected updates every few
-// milliseconds.
 
 // lease is how long a node's load counts after its last frame, and how long its
 // link may be silent.
@@ -37,7 +27,7 @@ type Peer struct {
 
 	// link is the link now, nil while there is none.
 	link atomic.Pointer[attached]
-	// factsLink is the last link over which all facts were sent. A roster follows them, so a peer that has the roster has the facts too.
+	// factsLink is the last link over which all facts were sent.
 	factsLink atomic.Pointer[attached]
 	// loadsLink is the last link over which all its subtotals came, and nil once its lease has ended.
 	loadsLink atomic.Pointer[attached]
@@ -47,7 +37,7 @@ type Peer struct {
 	outdatedBoot atomic.Uint64
 	// ready is the peer's own report of its readiness.
 	ready atomic.Bool
-	// fleet is the set of backends in its roster.
+	// fleet is the set of backends in its Description.
 	fleet atomic.Pointer[peerFleet]
 	// needsSubtotals makes the next flush send all subtotals.
 	needsSubtotals atomic.Bool
@@ -87,20 +77,8 @@ type Peer struct {
 	sentHolds bool
 	// held collects the parts of an incoming held set.
 	held []ledger.Held
-	// roster is its last complete list of backends; partialRoster collects the next.
-	roster, partialRoster  []Backend
-	hasRoster              bool     // a list has come
-	syncing                bool     // see rosterFrame.Syncing
-	undecided              bool     // see rosterFrame.Undecided
-	removed                []string // see rosterFrame.Removed
-	sources                []state.SourceSummary
-	settings, moreSettings map[string]string
-	version                string
 	// unlistedLoads are its reports of the backends that this node does not list, by key.
 	unlistedLoads map[uint64]peerSubtotal
-
-	// rosterLink is the link over which the last list was sent. It belongs to fleetSync.
-	rosterLink peerLink
 
 	// Scratch of the link's reader.
 	run   wire.Run
@@ -137,10 +115,20 @@ func (p *Peer) connected() peerLink {
 	return nil
 }
 
-// hasFactsOver reports whether all facts were sent over a link.
-func (p *Peer) hasFactsOver(l peerLink) bool {
-	at := p.factsLink.Load()
-	return at != nil && at.peerLink == l
+// LinkID stands for one link. The zero value is none.
+type LinkID struct{ link peerLink }
+
+// Link returns the present link, and whether all facts have been sent over it.
+func (p *Peer) Link() (id LinkID, hasFacts bool) {
+	l, at := p.connected(), p.factsLink.Load()
+	return LinkID{l}, l != nil && at != nil && at.peerLink == l
+}
+
+// Boot identifies the run of the peer's process that was linked last.
+func (p *Peer) Boot() uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.boot
 }
 
 // hasLoadsOver reports whether all its subtotals have come over a link, and still count.
@@ -171,8 +159,8 @@ func (p *Peer) sendHoldFrame(kind byte, body []byte) {
 	}
 }
 
-// silence returns for how long the peer has sent nothing.
-func (p *Peer) silence(now time.Duration) time.Duration {
+// Silence returns for how long the peer has sent nothing.
+func (p *Peer) Silence(now time.Duration) time.Duration {
 	if l := p.connected(); l != nil {
 		return l.Silence()
 	}
@@ -346,23 +334,4 @@ func (t *OwnerHealth) RecordAnswer() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.misses = 0
-}
-
-// otherURLs describes the backends that have one ID and different URLs here and at a peer.
-func (p *Peer) otherURLs(own map[string]string) []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	var ids []string
-	for _, b := range p.roster {
-		if url, known := own[b.ID]; known && url != b.URL {
-			ids = append(ids, b.ID)
-		}
-	}
-	switch len(ids) {
-	case 0:
-		return nil
-	case 1:
-		return []string{fmt.Sprintf("backend %s has another URL", ids[0])}
-	}
-	return []string{fmt.Sprintf("backend %s and %d more have other URLs", ids[0], len(ids)-1)}
 }

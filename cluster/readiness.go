@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kvca/cluster/member"
-	"kvca/state"
 )
 
 const (
@@ -23,21 +22,19 @@ const (
 // the block map that a node lacks.
 type readiness struct {
 	*shared
-	started       time.Duration
-	ready         atomic.Bool
-	synced        atomic.Bool   // the node is a source; it may be ready before that
-	hasBackends   atomic.Bool   // a peer's backends have been learned
-	lacksBackends atomic.Bool   // see Cluster.SetLacksBackends
-	progress      chan struct{} // wakes awaitSync
-	// applyPeers is Cluster.ApplyPeers.
-	applyPeers func(context.Context)
+	started  time.Duration
+	ready    atomic.Bool
+	synced   atomic.Bool   // the node is a source; it may be ready before that
+	progress chan struct{} // wakes awaitSync
 }
 
 // awaitSync marks the node ready once it is synced or readyAfter has passed, and returns when it is
 // synced or syncedAfter has passed.
 func (r *readiness) awaitSync(ctx context.Context) {
 	if r.awaitSynced(ctx, readyAfter) {
-		r.applyPeers(ctx) // a balancer's first request must find the drains in force
+		for _, s := range r.services {
+			notify(s.BeforeReady, ctx) // a balancer's first request must find the drains in force
+		}
 		r.becomeSynced()
 		r.becomeReady("the initial sync is complete")
 		return
@@ -81,7 +78,7 @@ func (r *readiness) awaitSynced(ctx context.Context, limit time.Duration) bool {
 func (r *readiness) isSynced() bool {
 	askedAll := isClosed(r.members.Joined())
 	live := r.activePeers() // the view may lag behind membership
-	if len(live) > 0 && r.cfg.LearnBackends && !r.hasBackends.Load() {
+	if len(live) > 0 && r.services.holdSync() {
 		return false
 	}
 	askedSource := false
@@ -136,7 +133,7 @@ func isClosed(c <-chan struct{}) bool {
 // becomeSynced makes the node a source.
 func (r *readiness) becomeSynced() {
 	r.synced.Store(true)
-	state.Wake(r.fleetChanged)
+	r.services.changed()
 }
 
 // activePeers returns the other live members that are not Waiting, or none while this node is. A member is Waiting if the cluster is full
@@ -155,7 +152,7 @@ func (s *shared) activePeers() (list []member.Member) {
 
 func (r *readiness) becomeReady(why string) {
 	r.ready.Store(true)
-	state.Wake(r.fleetChanged)
+	r.services.changed()
 	if len(r.activePeers()) == 0 {
 		message := "serving without peers until another node joins"
 		if slices.ContainsFunc(r.members.Members(), func(m member.Member) bool { return m.Name == r.cfg.Node && m.Waiting }) {

@@ -15,7 +15,7 @@ import (
 	"kvca/state/ring"
 )
 
-// This file is the routing node's side of a reservation: it books the request, and tells the backend's owner of each later change. An order
+// In a reservation, the routing node books the request, and tells the backend's owner of each later change. An order
 // (ledger.Order) lists the candidate backends with their costs, and a score is a cost plus the load. A hold is one reservation, and a held
 // set lists all of this node's holds at one owner.
 //

@@ -11,7 +11,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file makes one call to the owner of some backends, which chooses among them and books the request. The bound is the score (cost plus
+// A call goes to the owner of some backends, which chooses among them and books the request. The bound is the score (cost plus
 // load) above which it refuses. The answer carries figures: the current loads of those backends, without this node's own share. A held set
 // is the periodic list of all of this node's reservations at one owner.
 //

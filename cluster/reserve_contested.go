@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/cluster/wire"
 	"kvca/state/ledger"
 )
 
@@ -19,7 +20,7 @@ import (
 
 const (
 	// rosterMargin is how long a list of backends may take from its turn to be sent until the peers act on it.
-	rosterMargin = 2 * rosterEvery
+	rosterMargin = 2 * wire.RosterEvery
 	// flushesPerStep is the time in which a node takes one share of the free slots without their owner. Peers normally hear of that
 	// after one flush, and later on a busy host.
 	flushesPerStep = 4
@@ -28,7 +29,7 @@ const (
 )
 
 // newOwnerWait returns how long a node with so many backends gives away no slot of one that it has just got.
-func newOwnerWait(backends int) time.Duration { return rosterPause(backends) + rosterMargin }
+func newOwnerWait(backends int) time.Duration { return wire.RosterPause(backends) + rosterMargin }
 
 // markNew starts that wait for a backend.
 func (l *Loads) markNew(e *backendState) {

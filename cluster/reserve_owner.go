@@ -6,7 +6,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file is the owner's side of a reservation. The owner chooses among the backends that a peer offers, books the request in its
+// The owner chooses among the backends that a peer offers, books the request in its
 // ledger, and keeps that copy up to date. A hold is one reservation, and a held set lists all of a peer's holds here. A figure is the
 // current load of one backend without the share of the asking peer, which knows that best.
 //

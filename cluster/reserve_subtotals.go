@@ -10,12 +10,8 @@ import (
 )
 
 // Each flush broadcasts this node's subtotals: its own load on each backend where that has changed. From them every node knows the load
-// of the whole cluster. This file encodes and applies those frames. A figure is one backend's key with its load. Further lists follow the
+// of the whole cluster. A figure is one backend's key with its load. Further lists follow the
 // figures, each with one element a backend: the running batch, the KV memory, the prefills and the models.
-//
-// The flush sends a node's collected updates every few milliseconds. The ledger is its table of all nodes' loads, in which a holder is a
-// node's number. A held set lists this node's reservations on all backends that one peer owns. A lease is the time for which a peer's loads
-// count after its last frame.
 
 // changedLoads returns a Subtotals frame with the changes since the last call, or nil. Only the
 // flush calls it.

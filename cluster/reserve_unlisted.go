@@ -11,7 +11,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file keeps the load on backends that this node does not list, since a request counts on its engine until it ends. The ledger has
+// A node keeps the load on backends that this node does not list, since a request counts on its engine until it ends. The ledger has
 // rows only for listed backends, so such loads wait here under the backend's key. Say nodes read an edit of their files a second apart:
 //
 //   - gw-1 drops e first, while 8 of its requests run there. It goes on reporting them, so gw-2 sends e no further 8.
@@ -146,10 +146,10 @@ type peerSubtotal struct {
 	memory ledger.Memory
 }
 
-// keepUnlisted keeps a peer's report of a backend that this node does not list, for at most maxRoster backends. p.mu is held.
+// keepUnlisted keeps a peer's report of a backend that this node does not list, for at most wire.MaxRoster backends. p.mu is held.
 func (p *Peer) keepUnlisted(key uint64, report peerSubtotal) {
 	delete(p.unlistedLoads, key)
-	if report.load.Active <= 0 || len(p.unlistedLoads) >= maxRoster {
+	if report.load.Active <= 0 || len(p.unlistedLoads) >= wire.MaxRoster {
 		return
 	}
 	if p.unlistedLoads == nil {

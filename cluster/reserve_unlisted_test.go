@@ -17,7 +17,7 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 			others := slices.Delete(slices.Clone(w.nodes), sender, sender+1)
 			drop := func(n *testNode) {
 				number := n.fleet.number(id)
-				n.fleet.Drop(id)
+				n.fleet.Remove(id)
 				n.loads.Reset(number)
 			}
 			// count looks at once, and until held sets and the owner's handover have had their time.

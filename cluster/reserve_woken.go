@@ -10,7 +10,7 @@ import (
 	"kvca/cluster/member"
 )
 
-// This file keeps a node that wakes from a hang from giving away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s.
+// A node that wakes from a hang must not give away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s.
 // The others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first: it
 // books no backend with a limit, for itself or for a peer, until it has each peer's present loads. A node that starts does the same.
 

@@ -9,13 +9,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster/link"
+	"kvca/cluster/member"
 	"kvca/state"
 )
-
-// The core is the rest of this package: it shares the backends' loads and the block map, whose locations say which backend holds which
-// block. A link is the connection to one peer, and carries frames in several queues, called lanes. A flush sends the updates that have
-// gathered. A peer's lease runs out when it has been silent for link.Lease. A backend's key names it on all nodes, and its number only on
-// this one. Its generation grows when it loses its cache. An agent is a process beside an engine that sends its KV events.
 
 // Service is a feature that keeps its own state in step between nodes, over the cluster's links.
 // The core knows a service only through its hooks. See [Config.Services].
@@ -30,6 +26,22 @@ type Hooks struct {
 	// order, and must not keep body.
 	Kinds  []byte
 	Handle func(from *Peer, kind byte, body []byte)
+	// FollowsFacts makes Handle run on the peer's worker instead, behind the facts and deltas that came before the frame.
+	FollowsFacts bool
+	// DescribesPeers says that the service calls Host.Describe. Without such a service, each peer counts as ready and has all backends.
+	DescribesPeers bool
+	// Run is the service's own goroutine, which may wait. Cluster.Run waits for it.
+	Run func(ctx context.Context)
+	// Changed follows any change of the members, the links, this node's backends or its readiness.
+	Changed func()
+	// Fact gets each new fact of another node, on the membership's goroutine.
+	Fact func(member.Fact)
+	// HoldsSync reports whether a node with peers still lacks something for its initial sync. See Host.NoteSyncProgress.
+	HoldsSync func() bool
+	// BeforeReady runs after the initial sync, and may wait until ctx ends.
+	BeforeReady func(ctx context.Context)
+	// Status adds to the cluster's status, whose first member is this node.
+	Status func(*state.ClusterStatus)
 	// LinkUp and LinkDown follow a peer's link.
 	LinkUp, LinkDown func(*Peer)
 	// Expired releases what a peer holds here: its lease ran out, or it restarted. The core
@@ -58,15 +70,30 @@ type Hooks struct {
 // services are the hooks of all registered services.
 type services []Hooks
 
-// handle passes a frame to the service that registered its kind, and reports whether one did.
-func (s services) handle(p *Peer, kind byte, body []byte) bool {
+// ofKind returns the service that has registered a kind of frame, or nil.
+func (s services) ofKind(kind byte) *Hooks {
 	for i := range s {
 		if slices.Contains(s[i].Kinds, kind) {
-			s[i].Handle(p, kind, body)
-			return true
+			return &s[i]
 		}
 	}
-	return false
+	return nil
+}
+
+func (s services) changed() {
+	for i := range s {
+		if s[i].Changed != nil {
+			s[i].Changed()
+		}
+	}
+}
+
+func (s services) holdSync() bool {
+	return slices.ContainsFunc(s, func(h Hooks) bool { return h.HoldsSync != nil && h.HoldsSync() })
+}
+
+func (s services) describePeers() bool {
+	return slices.ContainsFunc(s, func(h Hooks) bool { return h.DescribesPeers })
 }
 
 func (s services) expire(p *Peer) {
@@ -109,6 +136,8 @@ func notify[T any](hook func(T), arg T) {
 // Host is what the core offers to a service. It is safe for concurrent use.
 type Host struct {
 	// These are the node's, as in Config, with defaults applied.
+	Node        string
+	Boot        uint64
 	Now         func() time.Duration
 	Logger      *slog.Logger
 	Registerer  prometheus.Registerer
@@ -134,6 +163,52 @@ func (h *Host) Backend(key uint64) (id string, number state.BackendNumber, ok bo
 	return "", 0, false
 }
 
+// BackendRef stands for one backend from Cluster.Open to Cluster.Close. One that is opened again has another.
+type BackendRef struct{ state *backendState }
+
+// BackendRef returns that of the backend with a key, or the zero value.
+func (h *Host) BackendRef(key uint64) BackendRef { return BackendRef{h.c.backends.withKey(key)} }
+
+// LiveMembers lists the other live members that have a Peer. The list must not be changed.
+func (h *Host) LiveMembers() []member.Member { return *h.c.live.Load() }
+
+// ActiveMembers lists the other live members that don't wait for a place in the cluster, or none while this node does.
+func (h *Host) ActiveMembers() []member.Member { return h.c.activePeers() }
+
+// HasJoined reports whether the first round of attempts to join is over.
+func (h *Host) HasJoined() bool { return isClosed(h.c.members.Joined()) }
+
+// IsStarting reports whether Config.FleetKnown is still open.
+func (h *Host) IsStarting() bool { return h.c.cfg.FleetKnown != nil && !isClosed(h.c.cfg.FleetKnown) }
+
+// Readiness reports whether this node is ready, and whether it has the cluster's block map.
+func (h *Host) Readiness() (isReady, isSynced bool) {
+	return h.c.readiness.ready.Load(), h.c.readiness.synced.Load()
+}
+
+// NoteSyncProgress has Hooks.HoldsSync asked again.
+func (h *Host) NoteSyncProgress() { state.Wake(h.c.readiness.progress) }
+
+// NoteKeysRequired makes Cluster.KeysRequired true.
+func (h *Host) NoteKeysRequired() { h.c.keysRequired.Store(true) }
+
+// PublishFact sends a fact to all nodes.
+func (h *Host) PublishFact(fact member.Fact) { h.c.facts.publish(fact) }
+
+// Facts returns all facts, also those that Hooks.Fact has yet to get.
+func (h *Host) Facts() []member.Fact { return h.c.members.Facts() }
+
+// Description is what the core needs to know of a peer.
+type Description struct {
+	// Keys are those of its backends. Only a node that has a backend owns it.
+	Keys []uint64
+	// IsSyncing says that it is ready only because its time ran out, and still lacks the cluster's map.
+	IsReady, IsSyncing bool
+}
+
+// Describe replaces a peer's description, and keeps d.Keys. A new node is not synced before its peers are described.
+func (h *Host) Describe(p *Peer, d Description) { h.c.manager.describe(p, d) }
+
 // BackendKey returns the key of the backend with a number, if it is open.
 func (h *Host) BackendKey(number state.BackendNumber) (key uint64, ok bool) {
 	return h.c.backends.keyAt(number)
@@ -144,15 +219,6 @@ func (h *Host) Generation(number state.BackendNumber) uint64 { return h.c.cfg.Ma
 
 // HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
 func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }
-
-// DiffersIn reports whether a peer has reported another value for a setting of SetMoreSettings.
-func (h *Host) DiffersIn(p *Peer, setting string) bool {
-	_, more := h.c.facts.localSettings()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	there, reported := p.moreSettings[setting]
-	return reported && there != more[setting]
-}
 
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }

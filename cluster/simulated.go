@@ -48,7 +48,7 @@ type SimNode struct {
 	theirs, ours blockmap.Digest
 }
 
-// NewSimNode returns a simulated node. It ignores the sockets, keys and fleet of cfg; add backends
+// NewSimNode returns a simulated node. It ignores the sockets and keys of cfg; add backends
 // with Open.
 func NewSimNode(cfg Config, env Environment) (*SimNode, error) {
 	if err := cfg.validateCore(); err != nil {
@@ -84,9 +84,6 @@ func (s *SimNode) Connect(peer link.Hello) {
 	l := &simLink{s: s, hello: peer, heard: s.cfg.Now()}
 	s.linksByPeer[peer.Node] = l
 	s.manager.linkUp(l)
-	if p := s.peers.get(peer.Node); p != nil {
-		p.repair.describe(true, true) // in place of a roster
-	}
 }
 
 // Disconnect ends the link to a peer, if there is one.

@@ -163,13 +163,11 @@ func (x *Service) tooMany(al *agentLink, id wire.SourceID) bool {
 
 // modelOf returns a backend's first model, for display.
 func (x *Service) modelOf(backend string) string {
-	if x.cfg.Fleet == nil {
+	if x.cfg.ModelsOf == nil {
 		return ""
 	}
-	for _, b := range x.cfg.Fleet.Backends() {
-		if b.ID == backend && len(b.Models) > 0 {
-			return b.Models[0]
-		}
+	if models := x.cfg.ModelsOf(backend); len(models) > 0 {
+		return models[0]
 	}
 	return ""
 }

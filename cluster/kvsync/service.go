@@ -37,8 +37,8 @@ type Config struct {
 	EngineHash func(backend string) (*enginehash.Chain, int)
 	// Agents returns the current credentials of agents. Default: no agent is accepted.
 	Agents func() agent.Credentials
-	// Fleet supplies the model name for a source whose agent does not give one. It is optional.
-	Fleet cluster.Fleet
+	// ModelsOf returns a backend's configured models, for a source whose agent does not name one. It is optional.
+	ModelsOf func(id string) []string
 }
 
 // Service shares a node's KV index with its peers. See the package documentation.

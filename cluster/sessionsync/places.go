@@ -25,6 +25,9 @@ const placesPerFrame = 32
 // it sends them all every two seconds, and they go with its link. Paused places expire by themselves.
 type Places struct {
 	session.Places
+	// DiffersIn reports whether a peer has another value for a setting. Without it no peer has. Set it before the first use.
+	DiffersIn func(p *cluster.Peer, setting string) bool
+
 	host *cluster.Host
 	peer func(*cluster.Peer) *placesPeer
 
@@ -67,7 +70,7 @@ const waitSetting, autoSetting = "session-wait", "session-wait auto"
 // unseen, and evict the sessions that have waited for them.
 func (s *Places) AllTakePlaces() bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
-		differs := s.host.DiffersIn(p, waitSetting) || s.host.DiffersIn(p, autoSetting)
+		differs := s.DiffersIn != nil && (s.DiffersIn(p, waitSetting) || s.DiffersIn(p, autoSetting))
 		return p.Linked() && (differs || !s.host.SharesLocations(p))
 	})
 }

@@ -173,31 +173,15 @@ func Config(tb testing.TB, name string, boot uint64, services ...cluster.Service
 	var draws atomic.Uint64
 	return cluster.Config{
 		Node: name, Cluster: "test", Boot: boot, BlockSize: 512, HashKey: chain.DeriveKey("test"),
-		Ledger: ledger.New(), Map: m, Fleet: fixedFleet{}, Services: services,
+		Ledger: ledger.New(), Map: m, Services: services,
 		Now:  func() time.Duration { return time.Since(epoch) },
 		Rand: func() uint64 { return ring.Mix(boot<<32 + draws.Add(1)) },
 	}
 }
 
-// fixedFleet lists the same backends on every node, so the cluster calls none of its other methods.
-type fixedFleet struct {
-	cluster.Fleet
-	size int
-}
-
-func (f fixedFleet) Backends() (list []cluster.Backend) {
-	for i := range f.size {
-		list = append(list, cluster.Backend{ID: BackendID(i)})
-	}
-	return list
-}
-
 // Serve runs the node. Each node has the backends in different slots.
 func (n *Node) Serve(tb testing.TB, cfg cluster.Config, backends int) {
 	cfg.Services = append(cfg.Services, &n.observer)
-	if _, ok := cfg.Fleet.(fixedFleet); ok {
-		cfg.Fleet = fixedFleet{size: backends}
-	}
 	var err error
 	if n.Core, err = cluster.New(cfg); err != nil {
 		tb.Fatal(err)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/events"
 	"kvca/router"
@@ -67,9 +68,9 @@ type poolAdapter struct {
 }
 
 // Backends lists all backends with their local health.
-func (f *poolAdapter) Backends() []cluster.Backend {
+func (f *poolAdapter) Backends() []fleetsync.Backend {
 	all := f.pool.Backends()
-	list := make([]cluster.Backend, 0, len(all))
+	list := make([]fleetsync.Backend, 0, len(all))
 	for _, b := range all {
 		c := b.Config()
 		entry := toPeer(&c)
@@ -85,12 +86,20 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 	return list
 }
 
+// modelsOf returns a backend's configured models.
+func (f *poolAdapter) modelsOf(id string) []string {
+	if b := f.pool.Get(id); b != nil {
+		return b.Config().Models
+	}
+	return nil
+}
+
 // maxGuardedBytes bounds the names of one backend's models in a roster.
 const maxGuardedBytes = 512
 
 // describeGuard tells peers which models this node gets from a backend by files that they can't learn. It tells nothing while those files
 // don't help this node either.
-func describeGuard(entry *cluster.Backend, s backend.Status) {
+func describeGuard(entry *fleetsync.Backend, s backend.Status) {
 	entry.IsGuarded = !isShutOut(&s) && s.Health != healthDraining
 	room := maxGuardedBytes
 	for _, model := range s.BaseModels {
@@ -101,7 +110,7 @@ func describeGuard(entry *cluster.Backend, s backend.Status) {
 }
 
 // Add adds a backend that a peer reported.
-func (f *poolAdapter) Add(b cluster.Backend) error { return f.pool.Add(fromPeer(&b)) }
+func (f *poolAdapter) Add(b fleetsync.Backend) error { return f.pool.Add(fromPeer(&b)) }
 
 // Drop removes a backend that an operator removed at a peer.
 func (f *poolAdapter) Drop(id string) error { return f.pool.Drop(id) }
@@ -123,10 +132,8 @@ func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 // Suspect tests the scheduler of a backend that a peer finds unhealthy.
 func (f *poolAdapter) Suspect(id string) { f.pool.Suspect(id) }
 
-var _ cluster.Suspecter = (*poolAdapter)(nil)
-
 // commandNames has the names under which peers tell each other the effects of their control requests.
-var commandNames = map[backend.Effect]string{backend.Occupies: cluster.CommandRunning, backend.Pauses: cluster.CommandPaused}
+var commandNames = map[backend.Effect]string{backend.Occupies: fleetsync.CommandRunning, backend.Pauses: fleetsync.CommandPaused}
 
 // FollowCommand notes that a control request which a peer has sent occupies or pauses a backend. Any command that commandNames lacks ends
 // that.
@@ -142,10 +149,8 @@ func (f *poolAdapter) FollowCommand(id, command string) {
 	}
 }
 
-var _ cluster.CommandFollower = (*poolAdapter)(nil)
-
 // SetRole applies the role that a peer has for a learned backend.
-func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
+func (f *poolAdapter) SetRole(id string, role fleetsync.BackendRole) error {
 	if b := f.pool.Get(id); b != nil {
 		c := b.Config()
 		c.Role, c.KVTransfer, c.BootstrapPort = role.Role, role.KVTransfer, role.BootstrapPort
@@ -155,7 +160,7 @@ func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
 }
 
 // FollowSettings applies the settings that a peer has for a learned backend, if they can change in place.
-func (f *poolAdapter) FollowSettings(theirs cluster.Backend) (inPlace bool, err error) {
+func (f *poolAdapter) FollowSettings(theirs fleetsync.Backend) (inPlace bool, err error) {
 	b := f.pool.Get(theirs.ID)
 	if b == nil {
 		return false, backend.ErrUnknown
@@ -169,8 +174,6 @@ func (f *poolAdapter) FollowSettings(theirs cluster.Backend) (inPlace bool, err 
 	return true, f.pool.Change(next)
 }
 
-var _ cluster.SettingsFollower = (*poolAdapter)(nil)
-
 // ApplyFiles makes a backend what the node's files say.
 func (f *poolAdapter) ApplyFiles(id string) error { return f.reloader.applyListed(id) }
 
@@ -179,26 +182,24 @@ func (*poolAdapter) IsSameServer(url, other string) bool {
 	return backend.Config{URL: url}.Address() == backend.Config{URL: other}.Address()
 }
 
-var _ cluster.FileFleet = (*poolAdapter)(nil)
-
 // SetRoleWaits suspends the roles that some members don't know.
-func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }
+func (f *poolAdapter) SetRoleWaits(w fleetsync.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }
 
 // Below are the forms that a backend's settings take outside the pool: for peers, and for GET /config.
 
 // toPeer returns the settings that pass between nodes. Keys and the names of files never do.
-func toPeer(c *backend.Config) cluster.Backend {
-	return cluster.Backend{
+func toPeer(c *backend.Config) fleetsync.Backend {
+	return fleetsync.Backend{
 		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 		Zone: c.Zone, Group: c.Group, Lockstep: c.Lockstep, Events: c.Events,
 		ServerName: c.ServerName, InsecureSkipVerify: c.InsecureSkipVerify,
-		BackendRole: cluster.BackendRole{Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort},
+		BackendRole: fleetsync.BackendRole{Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort},
 		Learned:     c.Learned,
 	}
 }
 
 // fromPeer is the reverse of toPeer. A backend that the peer drains begins drained.
-func fromPeer(b *cluster.Backend) backend.Config {
+func fromPeer(b *fleetsync.Backend) backend.Config {
 	return backend.Config{
 		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots,
 		Zone: b.Zone, Group: b.Group, Lockstep: b.Lockstep, Events: b.Events,

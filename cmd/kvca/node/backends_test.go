@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"kvca/bench/engine"
-	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 )
@@ -51,7 +51,7 @@ func throughJSON[T any](t *testing.T, value any) (received T) {
 
 func TestEachBackendFieldIsSharedOrDeclaredLocal(t *testing.T) {
 	for name, c := range configsWithOneField() {
-		sent := throughJSON[cluster.Backend](t, toPeer(&c))
+		sent := throughJSON[fleetsync.Backend](t, toPeer(&c))
 		switch isLocal := slices.Contains(localFields, name); {
 		case isLocal && !reflect.ValueOf(sent).IsZero():
 			t.Errorf("%s is declared local, and peers get %+v", name, sent)

@@ -14,6 +14,7 @@ import (
 
 	"kvca/cluster"
 	"kvca/cluster/agent"
+	"kvca/cluster/fleetsync"
 	"kvca/cluster/kvsync"
 	"kvca/cluster/limits"
 	"kvca/cluster/link"
@@ -45,6 +46,7 @@ import (
 // closed.
 type peers struct {
 	*cluster.Cluster
+	*fleetsync.Service
 	quotas              *limits.Quotas
 	queue               *limits.QueueTransport
 	kvsync              *kvsync.Service
@@ -94,7 +96,7 @@ func (n *Node) openPeers() error {
 	p.link = l.Addr().String()
 	s := n.settings
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(proxy.Queues{Requests: n.services.Queue, Sessions: n.services.SessionQueue})
-	p.kvsync = kvsync.New(kvsync.Config{Index: n.kv.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
+	p.kvsync = kvsync.New(kvsync.Config{Index: n.kv.index, EngineHash: s.Index.HashesOf, Agents: agents, ModelsOf: p.fleet.modelsOf})
 	n.kv.peers = p.kvsync
 	p.traffic = trafficquery.New(n.queryHandlers())
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
@@ -108,16 +110,20 @@ func (n *Node) openPeers() error {
 	s.Router.OnCacheLearned = sizes.Publish
 	p.probes = probesync.New(s.Proxy.Node, func(id string, o backend.PeerObservation) error { return p.fleet.pool.TakeObservation(id, o) })
 	n.learner = newLearner(n)
+	p.Service = fleetsync.New(fleetsync.Config{
+		Fleet: p.fleet, LearnBackends: s.LearnsBackends(), Version: s.Proxy.Version, Settings: n.reporter.comparedSettings(),
+	})
+	places.DiffersIn = p.Settings.DiffersIn
 	cfg := cluster.Config{
-		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
+		Node: s.Proxy.Node, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
-		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
-		Settings: n.reporter.comparedSettings(), KeyPolicy: n.learner.keyPolicy(),
-		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
+		MixedBlockSizes: c.MixedBlockSizes, OwnerBudget: c.OwnerBudget,
+		KeyPolicy: n.learner.keyPolicy(),
+		Client:    n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
-		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
+		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
-		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.learner.sync},
+		Services: []cluster.Service{p.Service, places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.learner.sync},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	}
 	if n.network != nil {
@@ -238,7 +244,7 @@ func (p *peers) leave() {
 }
 
 // Added tells all nodes to add a backend.
-func (p *peers) Added(c backend.Config) error { return p.Cluster.Added(toPeer(&c)) }
+func (p *peers) Added(c backend.Config) error { return p.Service.Added(toPeer(&c)) }
 
 // Limits lists the limits that are in use.
 func (p *peers) Limits(most int) []quota.Status { return p.quotas.Status(most) }
@@ -353,7 +359,7 @@ func (n *Node) leadingMaxActive(own int) (value int, peer string) {
 	if n.peers == nil {
 		return own, ""
 	}
-	peer, text := n.peers.LeadingSetting("max-active")
+	peer, text := n.peers.Settings.LeadingSetting("max-active")
 	value, err := config.ParseMaxActive(cmp.Or(text, "0"))
 	if peer == "" || err != nil {
 		return own, ""

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/proxy/timing"
@@ -98,7 +98,7 @@ func (f localFleet) serves(model string) bool {
 }
 
 // shortfall says what a peer can serve and this node can't, or returns "".
-func (f localFleet) shortfall(peer cluster.PeerFleet) string {
+func (f localFleet) shortfall(peer fleetsync.PeerFleet) string {
 	inService := 0
 	healthy := make(map[uint64]bool) // by source
 	for _, b := range peer.Backends {
@@ -124,7 +124,7 @@ func (f localFleet) shortfall(peer cluster.PeerFleet) string {
 // lostModel names a peer's model that this node lacks because one of its sources is wrong, or
 // returns "". A source that was taken out on purpose leaves no broken one behind, so it passes.
 // healthy has the keys of the peer's sources with a healthy backend.
-func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) string {
+func (f localFleet) lostModel(peer fleetsync.PeerFleet, healthy map[uint64]bool) string {
 	lost := slices.IndexFunc(peer.Sources, func(s state.SourceSummary) bool {
 		shared := slices.ContainsFunc(f.sources, func(own state.SourceStatus) bool { return discovery.SourceKey(own.Source) == s.Key })
 		// A source without a healthy backend may be scaled to zero. It counts only if this node lacks it, since a node that has it
@@ -146,12 +146,12 @@ func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) s
 }
 
 // guardedModel names a model that a peer gets from an engine by a key or a certificate which this node lacks, or returns "".
-func (f localFleet) guardedModel(peer cluster.PeerFleet) string {
+func (f localFleet) guardedModel(peer fleetsync.PeerFleet) string {
 	for _, own := range f.backends {
 		if !own.Learned || !isShutOut(&own) {
 			continue
 		}
-		i := slices.IndexFunc(peer.Backends, func(b cluster.Backend) bool { return b.ID == own.ID })
+		i := slices.IndexFunc(peer.Backends, func(b fleetsync.Backend) bool { return b.ID == own.ID })
 		if i < 0 || !peer.Backends[i].IsGuarded {
 			continue
 		}

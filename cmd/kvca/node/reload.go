@@ -16,7 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
@@ -312,7 +312,7 @@ func (r *reloader) applyListed(id string) error {
 
 // tellListed tells the cluster which backends the node's flags and files list.
 func (n *Node) tellListed() {
-	var list []cluster.Backend
+	var list []fleetsync.Backend
 	for _, c := range slices.Concat(n.discovery.Listed(), n.current.Load().Backends) {
 		list = append(list, toPeer(&c))
 	}

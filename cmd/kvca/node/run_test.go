@@ -13,7 +13,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
-	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
@@ -25,23 +25,23 @@ func TestShortfallBesideAPeer(t *testing.T) {
 		return state.SourceStatus{Source: spec, State: s}
 	}
 	key := discovery.SourceKey
-	peerWith := func(health string) cluster.PeerFleet {
-		return cluster.PeerFleet{
-			Backends: []cluster.Backend{{Health: health, Source: key("k8s://a")}, {Health: health, Source: key("k8s://b")}},
+	peerWith := func(health string) fleetsync.PeerFleet {
+		return fleetsync.PeerFleet{
+			Backends: []fleetsync.Backend{{Health: health, Source: key("k8s://a")}, {Health: health, Source: key("k8s://b")}},
 			Sources:  []state.SourceSummary{{Key: key("k8s://a"), Models: []string{"A"}}, {Key: key("k8s://b"), Models: []string{"B"}}, {Key: key("k8s://unused")}},
 		}
 	}
 	serving := func(models string, sources ...state.SourceStatus) localFleet {
 		return localFleet{[]backend.Status{{Health: healthHealthy, Models: strings.Fields(models)}}, sources}
 	}
-	atZero := cluster.PeerFleet{Sources: []state.SourceSummary{{Key: key("k8s://b"), State: state.SourceOK, Models: []string{"B"}}}}
+	atZero := fleetsync.PeerFleet{Sources: []state.SourceSummary{{Key: key("k8s://b"), State: state.SourceOK, Models: []string{"B"}}}}
 	down := localFleet{backends: []backend.Status{{Health: "unhealthy"}}}
 	for name, c := range map[string]struct {
 		own   localFleet
-		peer  cluster.PeerFleet
+		peer  fleetsync.PeerFleet
 		ready bool
 	}{
-		"first install":            {localFleet{}, cluster.PeerFleet{}, true},
+		"first install":            {localFleet{}, fleetsync.PeerFleet{}, true},
 		"scaling to zero":          {localFleet{}, peerWith(healthDraining), true},
 		"wrong service":            {localFleet{}, peerWith(healthHealthy), false},
 		"mistyped at zero":         {serving("A", source("k8s://bb", state.SourceMissing)), atZero, false},

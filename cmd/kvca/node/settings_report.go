@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"kvca/cluster"
+	"kvca/cluster/fleetsync"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/filewatch"
@@ -151,7 +151,7 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 func (r *settingsReporter) comparedSettings() map[string]string {
 	settings := r.node.current.Load().ComparedWithPeers()
 	if tenants := r.node.tenants.Load(); tenants != nil {
-		settings[cluster.KeysSetting] = digestOfTenants(tenants.Tenants())
+		settings[fleetsync.KeysSetting] = digestOfTenants(tenants.Tenants())
 	}
 	return settings
 }
@@ -187,8 +187,8 @@ func (r *settingsReporter) secretSettings() map[string]string {
 		d = tenants.Digests(r.digestSecret())
 	}
 	return map[string]string{
-		"keys":        cluster.HiddenValue(strconv.Itoa(d.KeyCount), d.Keys),
-		"cache salts": cluster.HiddenValue("", d.Salts),
+		"keys":        fleetsync.HiddenValue(strconv.Itoa(d.KeyCount), d.Keys),
+		"cache salts": fleetsync.HiddenValue("", d.Salts),
 	}
 }
 
@@ -216,8 +216,8 @@ func (r *settingsReporter) fleetSettings() map[string]string {
 	}
 	backends := r.listedBackends()
 	return map[string]string{
-		"backends": cluster.HiddenValue(strconv.Itoa(len(backends)), digestOfBackends(backends)),
-		"discover": cluster.HiddenValue("", digestOf(sourcesWithoutFiles(s))),
+		"backends": fleetsync.HiddenValue(strconv.Itoa(len(backends)), digestOfBackends(backends)),
+		"discover": fleetsync.HiddenValue("", digestOf(sourcesWithoutFiles(s))),
 	}
 }
 
@@ -240,7 +240,7 @@ func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 		r.node.learner.watchConflict()
 		if isDue {
 			compared = time.Now()
-			r.differences.update(compared, r.node.peers.DifferingSettings())
+			r.differences.update(compared, r.node.peers.Settings.DifferingSettings())
 		}
 	}
 }
@@ -268,17 +268,17 @@ func (r *settingsReporter) publish(withFleet bool) {
 		r.published = current
 		learner.offerSettings(current.settings)
 		learner.offerTenants(current.settings)
-		r.node.peers.SetSettings(r.comparedSettings())
+		r.node.peers.Settings.SetSettings(r.comparedSettings())
 		r.reloaded = current.settings.MoreComparedWithPeers()
 		maps.Copy(r.reloaded, r.secretSettings())
 		r.reloaded[followsMaxActive] = ""
 	}
 	more := maps.Clone(r.reloaded)
 	if !mayLead {
-		more[cluster.AwaitsSettings] = ""
+		more[fleetsync.AwaitsSettings] = ""
 	}
 	maps.Copy(more, r.fleetSettings())
-	r.node.peers.SetMoreSettings(more)
+	r.node.peers.Settings.SetMoreSettings(more)
 }
 
 // differenceGrace is how long nodes may differ without a finding. A reload takes up to 4 s, and its news 2 s more.

@@ -1,4 +1,4 @@
-package cluster
+package fleetsync
 
 import (
 	"bytes"
@@ -29,7 +29,7 @@ func (w *world) have(t *testing.T, want ...string) {
 	t.Helper()
 	w.eventually(fmt.Sprint(want), 5*time.Second, func() string {
 		for _, n := range w.nodes {
-			if n.alive && !slices.Equal(n.ids(), want) {
+			if n.Alive && !slices.Equal(n.ids(), want) {
 				return fmt.Sprintf("%s has %v", n.name, n.ids())
 			}
 		}
@@ -41,7 +41,7 @@ func TestAnOperatorsChangesReachEveryNode(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		w.start(3, 2, nil)
-		learner := &testNode{w: w, name: "learner", host: w.net.Host("learner"), edit: func(c *Config) { c.LearnBackends = true }}
+		learner := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
 		w.nodes = append(w.nodes, learner)
 		learner.run(0)
 		w.have(t, "b0", "b1")
@@ -202,7 +202,7 @@ func TestABackendTooLongForAFactIsRefused(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "at most 512") {
 			t.Errorf("told: %v", err)
 		}
-		if _, known := w.nodes[0].c.facts.changes()["x"]; known {
+		if _, known := w.nodes[0].c.orders.changes()["x"]; known {
 			t.Error("a fact was made of it")
 		}
 	})

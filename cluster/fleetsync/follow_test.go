@@ -1,4 +1,4 @@
-package cluster
+package fleetsync
 
 import (
 	"fmt"
@@ -53,7 +53,7 @@ func (n *testNode) awaitRole(want string) {
 func TestARoleWaitsUntilAllMembersHaveIt(t *testing.T) {
 	inBubble(t, 41, func(w *world) {
 		w.start(3, 1, nil)
-		learner := &testNode{w: w, name: "learner", host: w.net.Host("learner"), edit: func(c *Config) { c.LearnBackends = true }}
+		learner := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
 		w.nodes = append(w.nodes, learner)
 		learner.run(0)
 		w.have(t, "b0")

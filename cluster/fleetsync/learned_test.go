@@ -1,25 +1,13 @@
-package cluster
+package fleetsync
 
 import (
 	"fmt"
 	"slices"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
-
-func (f *testFleet) FollowGroup(id, group string) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.list[slices.IndexFunc(f.list, func(b Backend) bool { return b.ID == id })].Group = group
-	return nil
-}
-
-func (f *testFleet) FollowLockstep(id, name string) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.list[slices.IndexFunc(f.list, func(b Backend) bool { return b.ID == id })].Lockstep = name
-	return nil
-}
 
 func TestOnlyALearnedBackendTakesItsPeersGroupAndLockstep(t *testing.T) {
 	inBubble(t, 35, func(w *world) {
@@ -42,13 +30,8 @@ func TestOnlyALearnedBackendTakesItsPeersGroupAndLockstep(t *testing.T) {
 	})
 }
 
-// countingFleet changes all settings in place but the URL and the slots, which it ignores.
-type countingFleet struct {
-	*testFleet
-	calls int
-}
-
-func (f *countingFleet) FollowSettings(theirs Backend) (bool, error) {
+// FollowSettings changes all settings in place but the URL and the slots, which it ignores.
+func (f *testFleet) FollowSettings(theirs Backend) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls++
@@ -62,11 +45,8 @@ func (f *countingFleet) FollowSettings(theirs Backend) (bool, error) {
 	return true, nil
 }
 
-func (w *world) addLearner(edit func(*Config)) *testNode {
-	n := &testNode{w: w, name: "learner", host: w.net.Host("learner"), edit: func(c *Config) {
-		c.LearnBackends = true
-		edit(c)
-	}}
+func (w *world) addLearner() *testNode {
+	n := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
 	w.nodes = append(w.nodes, n)
 	n.run(0)
 	return n
@@ -98,7 +78,7 @@ func (n *testNode) hasLearned(count int, isRight func(Backend) bool) func() stri
 func TestLearnedBackendWaitsUntilItsSourcesAgree(t *testing.T) {
 	inBubble(t, 36, func(w *world) {
 		w.start(3, 2, nil)
-		learner := w.addLearner(func(*Config) {}) // its fleet is no SettingsFollower
+		learner := w.addLearner()
 		move := func(b *Backend) { b.URL = "http://moved/" + b.ID }
 		hasMoved := func(b Backend) bool { return b.URL == "http://moved/"+b.ID }
 		hasStayed := func(b Backend) bool { return !hasMoved(b) }
@@ -120,11 +100,8 @@ func TestThousandsOfLearnedBackendsChangeOnceEach(t *testing.T) {
 	const count = 2000
 	inBubble(t, 37, func(w *world) {
 		w.start(1, count, nil)
-		fleet := new(countingFleet)
-		learner := w.addLearner(func(c *Config) {
-			fleet.testFleet = c.Fleet.(*testFleet)
-			c.Fleet = fleet
-		})
+		learner := w.addLearner()
+		fleet := learner.fleet
 		w.eventually("learned", 5*time.Second, learner.hasLearned(count, func(Backend) bool { return true }))
 		for _, weight := range []float64{2, 3, 2} {
 			w.nodes[0].editBackends(func(b *Backend) {
@@ -139,5 +116,92 @@ func TestThousandsOfLearnedBackendsChangeOnceEach(t *testing.T) {
 		if fleet.calls != 3*count {
 			t.Errorf("three changes of %d backends took %d calls", count, fleet.calls)
 		}
+	})
+}
+
+func TestBackendsAndDrainsAreLearned(t *testing.T) {
+	inBubble(t, 9, func(w *world) {
+		w.start(1, 3, nil)
+		n0 := w.nodes[0]
+		n := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
+		w.nodes = append(w.nodes, n)
+		n.run(0)
+		w.eventually("learned", 5*time.Second, func() string {
+			if got := n.fleet.Backends(); len(got) != 3 || !got[0].Learned {
+				return fmt.Sprintf("%+v", got)
+			}
+			return ""
+		})
+		n0.c.Drained("b1", true)
+		w.eventually("drained", 2*time.Second, func() string {
+			n.fleet.mu.Lock()
+			defer n.fleet.mu.Unlock()
+			if !n.fleet.drained["b1"] {
+				return "not drained"
+			}
+			return ""
+		})
+		n0.fleet.Remove("b2")
+		w.eventually("removed", 2*time.Second, func() string {
+			if got := n.fleet.Backends(); len(got) != 2 {
+				return fmt.Sprintf("%+v", got)
+			}
+			return ""
+		})
+	})
+}
+
+func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
+	longtest.SkipIfShort(t)
+	inBubble(t, 11, func(w *world) {
+		learns := func(c *Config) { c.LearnBackends = true }
+		w.start(1, 3, nil)
+		for _, name := range []string{"n1", "n2"} {
+			n := &testNode{w: w, name: name, edit: learns}
+			w.nodes = append(w.nodes, n)
+			n.run(0)
+		}
+		learned := func() string {
+			for _, n := range w.nodes[1:] {
+				if got := len(n.fleet.Backends()); got != 3 {
+					return fmt.Sprintf("%s knows %d backends", n.name, got)
+				}
+			}
+			return ""
+		}
+		w.eventually("learned", 5*time.Second, learned)
+		w.nodes[0].kill()
+		time.Sleep(time.Minute)
+		w.nodes[1].c.FleetChanged()
+		time.Sleep(time.Second)
+		if why := learned(); why != "" {
+			t.Errorf("a minute after the giver died %s", why)
+		}
+		w.nodes[0].restart(2)
+		w.eventually("what the giver has no more is gone", 10*time.Second, func() string {
+			for _, n := range w.nodes[1:] {
+				if got := len(n.fleet.Backends()); got != 2 {
+					return fmt.Sprintf("%s knows %d backends", n.name, got)
+				}
+			}
+			return ""
+		})
+	})
+}
+
+func TestStatusTellsWhichSettingsDiffer(t *testing.T) {
+	inBubble(t, 12, func(w *world) {
+		w.start(2, 1, nil)
+		for _, n := range w.nodes {
+			n.c.Settings.SetSettings(map[string]string{"policy": "cost", "ttl": n.name})
+		}
+		w.eventually("told", 5*time.Second, func() string {
+			for _, m := range w.nodes[0].Core.Status().Members[1:] {
+				if m.Differs != "ttl n1, here n0" {
+					return fmt.Sprintf("it says %q", m.Differs)
+				}
+			}
+			return w.together()
+		})
 	})
 }

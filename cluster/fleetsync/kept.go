@@ -1,16 +1,19 @@
-package cluster
+package fleetsync
 
 import (
 	"cmp"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/member"
+	"kvca/cluster/wire"
 	"kvca/state"
 )
 
-// This file decides which learned backends stay when the node that has listed them is gone, or does not know its backends yet.
+// lists decides which learned backends stay when the node that has listed them is gone, or does not know its backends yet.
 //
 // Say gw-1 lists a and b, and gw-2 has learned them:
 //
@@ -20,6 +23,13 @@ import (
 //   - A live node lists only d. It may have other engines altogether, so a and b stay, and status says that they have no live source.
 //
 // Nodes may keep different versions of a list, as after a partition. The one whose node was heard last wins everywhere.
+type lists struct {
+	now  func() time.Duration
+	live []backendList // of the live peers, at the last pass
+	kept []backendList // see keepLists
+	// unlisted has the learned backends that no live peer lists. Any goroutine may read it.
+	unlisted atomic.Pointer[[]UnlistedBackends]
+}
 
 // ListOrigin names a list of backends whose node is gone.
 type ListOrigin struct {
@@ -35,42 +45,12 @@ type ListOrigin struct {
 // backendList is what one node has from its settings, or from one discovery source.
 type backendList struct {
 	ListOrigin
-	backends []*Backend // in a roster, which never changes
-	peer     *Peer      // nil unless the list is a live peer's
+	backends []*Backend    // in a roster, which never changes
+	peer     *cluster.Peer // nil unless the list is a live peer's
 }
 
-// maxKeptLists bounds the kept lists. maxRoster bounds their backends together. The oldest lists go first.
+// maxKeptLists bounds the kept lists. wire.MaxRoster bounds their backends together. The oldest lists go first.
 const maxKeptLists = 1024
-
-// liveRoster is the last roster of a node that is linked or a live member.
-type liveRoster struct {
-	node      string
-	peer      *Peer // nil for this node
-	backends  []Backend
-	sources   []state.SourceSummary
-	undecided bool
-	// removed is rosterFrame.Removed.
-	removed []string
-}
-
-// ownRoster returns this node's, as it was last sent.
-func (fs *fleetSync) ownRoster() liveRoster {
-	return liveRoster{node: fs.cfg.Node, backends: fs.roster, sources: fs.rosterSources, undecided: fs.rosterUndecided, removed: fs.rosterRemoved}
-}
-
-func (fs *fleetSync) liveRosters() (rosters []liveRoster) {
-	for _, p := range fs.peers.all() {
-		if p.connected() == nil && fs.liveMember(p.name) == nil {
-			continue
-		}
-		p.mu.Lock()
-		if p.hasRoster {
-			rosters = append(rosters, liveRoster{p.name, p, p.roster, p.sources, p.undecided, p.removed})
-		}
-		p.mu.Unlock()
-	}
-	return rosters
-}
 
 // isListed reports whether a roster has a backend from its node's settings or discovery. Every node has one that an operator has added,
 // so that says nothing of the node's own list. changes are the operators' additions and removals.
@@ -125,18 +105,17 @@ func (r *liveRoster) ownLists(changes map[string]member.Fact) []backendList {
 	return lists
 }
 
-// updateLists sets liveLists and keptLists.
-func (fs *fleetSync) updateLists(rosters []liveRoster) {
-	candidates := slices.Clone(fs.keptLists)
-	for _, list := range fs.liveLists { // most of these are still live, and so replace themselves
-		list.HeardAt = time.Now().Add(-list.peer.silence(fs.cfg.Now())).UnixMilli()
+// update sets live and kept, and reports whether the kept lists have changed.
+func (l *lists) update(own liveRoster, rosters []liveRoster, changes map[string]member.Fact) (hasChanged bool) {
+	candidates := slices.Clone(l.kept)
+	for _, list := range l.live { // most of these are still live, and so replace themselves
+		list.HeardAt = time.Now().Add(-list.peer.Silence(l.now())).UnixMilli()
 		list.peer = nil
 		candidates = append(candidates, list)
 	}
-	changes := fs.facts.changes()
 	proven, unproven := newKnownLists(), newKnownLists()
-	fs.liveLists = nil
-	for _, r := range append(slices.Clip(rosters), fs.ownRoster()) {
+	l.live = nil
+	for _, r := range append(slices.Clip(rosters), own) {
 		if r.peer != nil {
 			candidates = append(candidates, groupBackends(r.backends, func(b *Backend) ListOrigin { return b.KeptFrom })...)
 		}
@@ -147,15 +126,14 @@ func (fs *fleetSync) updateLists(rosters []liveRoster) {
 			unproven.addNode(&r, lists, changes)
 		}
 		if r.peer != nil {
-			fs.liveLists = append(fs.liveLists, lists...)
+			l.live = append(l.live, lists...)
 		}
 	}
 	candidates = slices.DeleteFunc(candidates, func(list backendList) bool { return list.IsUnproven && unproven.replaces(&list) })
 	kept := keepLists(candidates, proven)
-	if !slices.EqualFunc(kept, fs.keptLists, func(a, b backendList) bool { return a.ListOrigin == b.ListOrigin }) {
-		state.Wake(fs.fleetChanged) // the roster tells of them
-	}
-	fs.keptLists = kept
+	hasChanged = !slices.EqualFunc(kept, l.kept, func(a, b backendList) bool { return a.ListOrigin == b.ListOrigin })
+	l.kept = kept
+	return hasChanged
 }
 
 // keepLists returns those of the candidates that neither a live node nor a newer candidate replaces. It adds them to known.
@@ -173,7 +151,7 @@ func keepLists(candidates []backendList, known *knownLists) (kept []backendList)
 	})
 	backends := 0
 	for _, list := range candidates {
-		if known.replaces(&list) || len(kept) == maxKeptLists || backends+len(list.backends) > maxRoster {
+		if known.replaces(&list) || len(kept) == maxKeptLists || backends+len(list.backends) > wire.MaxRoster {
 			continue
 		}
 		known.addList(&list, nil)
@@ -232,9 +210,8 @@ func (k *knownLists) replaces(list *backendList) bool {
 }
 
 // addKept adds the kept backends to those that live peers list. Only an operator's drain holds for them, since no source could end another.
-func (fs *fleetSync) addKept(given map[string]Backend) {
-	drains := fs.facts.drains()
-	for _, list := range fs.keptLists {
+func (l *lists) addKept(given map[string]Backend, drains map[string]member.Fact) {
+	for _, list := range l.kept {
 		for _, listed := range list.backends {
 			if _, isLive := given[listed.ID]; isLive {
 				continue
@@ -274,18 +251,10 @@ type UnlistedBackends struct {
 	IDs []string
 }
 
-// Unlisted returns the learned backends that have no live source, sorted by the node that has listed them. The caller must not change them.
-func (c *Cluster) Unlisted() []UnlistedBackends {
-	if list := c.fleet.unlisted.Load(); list != nil {
-		return *list
-	}
-	return nil
-}
-
-// noteUnlisted stores what Cluster.Unlisted returns. given is that of readRosters.
-func (fs *fleetSync) noteUnlisted(given map[string]Backend) {
+// noteUnlisted stores what Service.Unlisted returns. given is that of readRosters.
+func (l *lists) noteUnlisted(own []Backend, given map[string]Backend) {
 	byNode := make(map[string]UnlistedBackends)
-	for _, b := range fs.roster {
+	for _, b := range own {
 		if origin := given[b.ID].KeptFrom; b.Learned && origin.Node != "" {
 			ids := append(byNode[origin.Node].IDs, b.ID)
 			byNode[origin.Node] = UnlistedBackends{Node: origin.Node, Since: time.UnixMilli(origin.HeardAt), IDs: ids}
@@ -295,5 +264,5 @@ func (fs *fleetSync) noteUnlisted(given map[string]Backend) {
 	for _, unlisted := range list {
 		slices.Sort(unlisted.IDs)
 	}
-	fs.unlisted.Store(&list)
+	l.unlisted.Store(&list)
 }

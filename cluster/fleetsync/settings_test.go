@@ -1,4 +1,4 @@
-package cluster
+package fleetsync
 
 import (
 	"testing"
@@ -12,9 +12,9 @@ func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
 		w.eventually("linked", 5*time.Second, w.together)
 		for _, policy := range []string{"p2c", "cost"} {
 			for _, n := range w.nodes {
-				n.c.SetSettings(map[string]string{"policy": policy})
+				n.c.Settings.SetSettings(map[string]string{"policy": policy})
 			}
-			w.eventually("agreed on "+policy, 5*time.Second, func() string { return w.nodes[0].c.Status().Members[1].Differs })
+			w.eventually("agreed on "+policy, 5*time.Second, func() string { return w.nodes[0].Core.Status().Members[1].Differs })
 		}
 	})
 }
@@ -31,11 +31,11 @@ func TestFurtherSettingTakesPrecedenceOverOneOfItsName(t *testing.T) {
 			want string
 		}{{told{"10m", "10m"}, "ttl 10m, here 24h"}, {told{"24h", "24h"}, ""}} {
 			for i, ttl := range []told{byDefault, c.peer} {
-				w.nodes[i].c.SetSettings(map[string]string{"ttl": ttl.first})
-				w.nodes[i].c.SetMoreSettings(map[string]string{"ttl": ttl.further})
+				w.nodes[i].c.Settings.SetSettings(map[string]string{"ttl": ttl.first})
+				w.nodes[i].c.Settings.SetMoreSettings(map[string]string{"ttl": ttl.further})
 			}
 			time.Sleep(5 * time.Second)
-			if got := w.nodes[0].c.Status().Members[1].Differs; got != c.want {
+			if got := w.nodes[0].Core.Status().Members[1].Differs; got != c.want {
 				t.Errorf("beside %+v: got %q, want %q", c.peer, got, c.want)
 			}
 		}

@@ -1,4 +1,4 @@
-package cluster
+package fleetsync
 
 import (
 	"fmt"
@@ -14,7 +14,7 @@ func (w *world) expectLeader(why string, leader *testNode, limit string) {
 			if n == leader {
 				wantPeer, wantValue = "", ""
 			}
-			if peer, value := n.c.LeadingSetting("limit"); peer != wantPeer || value != wantValue {
+			if peer, value := n.c.Settings.LeadingSetting("limit"); peer != wantPeer || value != wantValue {
 				return fmt.Sprintf("%s has %q of %q, want %q of %q", n.name, value, peer, wantValue, wantPeer)
 			}
 		}
@@ -23,8 +23,8 @@ func (w *world) expectLeader(why string, leader *testNode, limit string) {
 }
 
 func (n *testNode) setLimit(limit string) {
-	n.c.SetSettings(map[string]string{"limit": limit})
-	n.c.SetMoreSettings(map[string]string{"other": ""})
+	n.c.Settings.SetSettings(map[string]string{"limit": limit})
+	n.c.Settings.SetMoreSettings(map[string]string{"other": ""})
 }
 
 func TestLeadingSettingIsThatOfTheOldestLivingNode(t *testing.T) {
@@ -34,7 +34,7 @@ func TestLeadingSettingIsThatOfTheOldestLivingNode(t *testing.T) {
 			n.setLimit(fmt.Sprint(i))
 		}
 		w.expectLeader("the oldest leads", w.nodes[0], "0")
-		w.nodes[0].c.SetSettings(nil)
+		w.nodes[0].c.Settings.SetSettings(nil)
 		w.expectLeader("an unset value leads too", w.nodes[0], "")
 		w.nodes[0].kill()
 		w.expectLeader("the next takes over", w.nodes[1], "1")
