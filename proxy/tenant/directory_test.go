@@ -227,9 +227,9 @@ func TestVariableInTheKeysFileIsLogged(t *testing.T) {
 	}
 }
 
-func TestTenantsWithoutAValidKeyAreWarnedOf(t *testing.T) {
+func TestTenantsWhoseKeysHaveAllExpiredAreWarnedOf(t *testing.T) {
 	_, log := openLogged(t, "tenants:\n- {name: empty}\n- {name: late, keys: [{hash: "+someHash(1)+", expires: 2001-01-01}]}\n- {name: fine, keys: ["+someHash(2)+"]}\nanonymous: {}\n")
-	if got := log.take(); !strings.Contains(got, `tenants="empty, late"`) {
+	if got := log.take(); !strings.Contains(got, "tenants=late") {
 		t.Errorf("logged %s", got)
 	}
 }
