@@ -1,55 +1,36 @@
 package main
 
 import (
-	"archive/tar"
 	"bytes"
-	"compress/gzip"
-	"crypto/md5"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
+
+	"github.com/goreleaser/nfpm/v2"
+	"github.com/goreleaser/nfpm/v2/deb"
+	"github.com/goreleaser/nfpm/v2/files"
 )
 
-// This file builds the Debian package. It first "stages" the package's files in a folder, and then packs that folder. A `release` is
-// one run of make release.
-//
-// The package has two kinds of documentation: the man page kvca.1, and the "documents", which are the repository's Markdown pages and
-// example files below /usr/share/doc/kvca.
+// debDescription is the package's summary, and its longer text.
+const debDescription = `LLM gateway that routes by KV cache
+In front of a fleet of inference servers (vLLM, SGLang, TGI, llama.cpp) it
+sends each request to the server that most likely still holds the KV cache of
+its prompt. Several nodes route as one, without an external store.`
 
-// debControl is what a package says of itself, with its version and architecture.
-const debControl = `Package: kvca
-Version: %s
-Section: net
-Priority: optional
-Architecture: %s
-Maintainer: KVCA maintainers <kvca@packages.invalid>
-Depends: adduser
-Recommends: ca-certificates, logrotate
-Description: LLM gateway that routes by KV cache
- In front of a fleet of inference servers (vLLM, SGLang, TGI, llama.cpp) it
- sends each request to the server that most likely still holds the KV cache of
- its prompt. Several nodes route as one, without an external store.`
-
-// pack makes a Debian package.
+// pack makes a Debian package. It first lays its files out in a folder, the stage.
 func (r *release) pack(p platform) error {
 	stage := filepath.Dir(r.program(p))
 	if err := r.stage(stage); err != nil {
 		return err
 	}
 	version := r.debVersion()
-	scripts, err := readScripts(r.root)
-	if err != nil {
-		return err
-	}
-	d := &debPackage{control: fmt.Sprintf(debControl, version, p.arch), scripts: scripts, date: r.date}
-	add := func(name, from string, mode int64) {
+	d := &debPackage{version: version, arch: p.arch, scripts: debScripts(r.root), date: r.date}
+	add := func(name, from string, mode fs.FileMode) {
 		d.files = append(d.files, packedFile{name: name, from: from, mode: mode})
 	}
 	add("usr/bin/kvca", filepath.Join(stage, "kvca"), 0o755)
@@ -86,17 +67,10 @@ func rotationRule(root string) packedFile {
 	return packedFile{name: "usr/share/kvca/kvca.logrotate", from: filepath.Join(root, "deploy/kvca.logrotate"), mode: 0o644}
 }
 
-// readScripts returns the scripts that dpkg runs, by their names.
-func readScripts(root string) (map[string]string, error) {
-	scripts := make(map[string]string)
-	for _, script := range []string{"postinst", "prerm", "postrm"} {
-		text, err := os.ReadFile(filepath.Join(root, "deploy/debian", script))
-		if err != nil {
-			return nil, err
-		}
-		scripts[script] = string(text)
-	}
-	return scripts, nil
+// debScripts returns the scripts that dpkg runs.
+func debScripts(root string) nfpm.Scripts {
+	script := func(name string) string { return filepath.Join(root, "deploy/debian", name) }
+	return nfpm.Scripts{PostInstall: script("postinst"), PreRemove: script("prerm"), PostRemove: script("postrm")}
 }
 
 // debVersion is the version as Debian orders them: one that does not begin with a
@@ -210,7 +184,7 @@ func (r *release) stageDocuments(stage string) ([]packedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	var files []packedFile
+	var packed []packedFile
 	for _, name := range names {
 		folder := r.root
 		if path.Ext(name) == ".md" {
@@ -219,9 +193,9 @@ func (r *release) stageDocuments(stage string) ([]packedFile, error) {
 				return nil, err
 			}
 		}
-		files = append(files, packedFile{name: debDocs + debDocument(name), from: filepath.Join(folder, name), mode: 0o644})
+		packed = append(packed, packedFile{name: debDocs + debDocument(name), from: filepath.Join(folder, name), mode: 0o644})
 	}
-	return files, nil
+	return packed, nil
 }
 
 // relink copies a page below stage, with links to where the package has their targets.
@@ -244,138 +218,41 @@ func (r *release) relink(name, stage string) error {
 	return os.WriteFile(to, []byte(text), 0o644)
 }
 
-// debPackage is a Debian package, as deb(5) has it: an ar archive of the format's version, an
-// archive of what is said of the package, and one of its files.
+// debPackage is what differs between KVCA's Debian packages.
 type debPackage struct {
-	control string            // all fields but Installed-Size, a line each
-	scripts map[string]string // by the names that dpkg has for them
-	files   []packedFile
-	date    time.Time // of everything in it
+	version, arch string
+	scripts       nfpm.Scripts
+	files         []packedFile
+	date          time.Time // of everything in it
 }
 
 // packedFile is a file of a package.
 type packedFile struct {
 	name   string // where it is installed, from the root without a slash
 	from   string
-	mode   int64
+	mode   fs.FileMode
 	config bool // dpkg leaves it as it is where an administrator has changed it
 }
 
 // write makes the package. The same content gives the same bytes.
 func (d *debPackage) write(name string) error {
-	data, facts, err := d.data()
-	if err != nil {
-		return err
+	info := &nfpm.Info{
+		Name: "kvca", Version: d.version, VersionSchema: "none", Arch: d.arch, Section: "net", Priority: "optional",
+		Maintainer: "KVCA maintainers <kvca@packages.invalid>", Description: debDescription, MTime: d.date,
+		Overridables: nfpm.Overridables{Depends: []string{"adduser"}, Recommends: []string{"ca-certificates", "logrotate"}, Scripts: d.scripts},
 	}
-	for script, text := range d.scripts {
-		facts[script] = text
-	}
-	facts["control"] = fmt.Sprintf("%s\nInstalled-Size: %s\n", strings.TrimSpace(d.control), facts["control"])
-	control := newTarball(d.date)
-	control.folder("./")
-	for _, fact := range slices.Sorted(maps.Keys(facts)) {
-		mode := int64(0o644)
-		if d.scripts[fact] != "" {
-			mode = 0o755
-		}
-		control.file("./"+fact, mode, []byte(facts[fact]))
-	}
-	packedControl, err := control.close()
-	if err != nil {
-		return err
-	}
-	var out bytes.Buffer
-	out.WriteString("!<arch>\n")
-	for _, part := range []struct {
-		name    string
-		content []byte
-	}{{"debian-binary", []byte("2.0\n")}, {"control.tar.gz", packedControl}, {"data.tar.gz", data}} {
-		fmt.Fprintf(&out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", part.name, d.date.Unix(), 0, 0, "100644", len(part.content))
-		out.Write(part.content)
-		if len(part.content)%2 == 1 {
-			out.WriteByte('\n')
-		}
-	}
-	return os.WriteFile(name, out.Bytes(), 0o644)
-}
-
-// data packs the files. facts are the texts of dpkg's control files by name: "md5sums" has the checksums, and "conffiles" the
-// configuration files. "control" has only the installed size in KiB, from which write makes the whole file.
-func (d *debPackage) data() (packed []byte, facts map[string]string, err error) {
-	var sums, configs strings.Builder
-	t, size, made := newTarball(d.date), 0, make(map[string]bool)
-	slices.SortFunc(d.files, func(a, b packedFile) int { return strings.Compare(a.name, b.name) })
 	for _, f := range d.files {
-		content, err := os.ReadFile(f.from)
-		if err != nil {
-			return nil, nil, err
-		}
-		t.parents(f.name, made)
-		t.file("./"+f.name, f.mode, content)
-		size += (len(content) + 1023) / 1024
+		content := &files.Content{Source: f.from, Destination: "/" + f.name, FileInfo: &files.ContentFileInfo{Mode: f.mode, MTime: d.date}}
 		if f.config {
-			configs.WriteString("/" + f.name + "\n")
-			continue
+			content.Type = files.TypeConfig
 		}
-		fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(content), f.name)
+		info.Contents = append(info.Contents, content)
 	}
-	packed, err = t.close()
-	return packed, map[string]string{"md5sums": sums.String(), "conffiles": configs.String(), "control": fmt.Sprint(size)}, err
-}
-
-// tarball is a compressed archive of root's files, all of one time. The first error stays.
-type tarball struct {
-	date time.Time
-	out  bytes.Buffer
-	z    *gzip.Writer
-	t    *tar.Writer
-	err  error
-}
-
-func newTarball(date time.Time) *tarball {
-	b := &tarball{date: date}
-	b.z, b.err = gzip.NewWriterLevel(&b.out, gzip.BestCompression)
-	b.t = tar.NewWriter(b.z)
-	return b
-}
-
-func (b *tarball) add(h *tar.Header, content []byte) {
-	h.ModTime, h.Uname, h.Gname, h.Format = b.date, "root", "root", tar.FormatGNU
-	if b.err == nil {
-		b.err = b.t.WriteHeader(h)
+	var packed bytes.Buffer
+	if err := deb.Default.Package(nfpm.WithDefaults(info), &packed); err != nil {
+		return fmt.Errorf("pack %s: %w", name, err)
 	}
-	if b.err == nil {
-		_, b.err = b.t.Write(content)
-	}
-}
-
-func (b *tarball) file(name string, mode int64, content []byte) {
-	b.add(&tar.Header{Typeflag: tar.TypeReg, Name: name, Mode: mode, Size: int64(len(content))}, content)
-}
-
-func (b *tarball) folder(name string) {
-	b.add(&tar.Header{Typeflag: tar.TypeDir, Name: name, Mode: 0o755}, nil)
-}
-
-// parents adds the folders that a file is in, once each.
-func (b *tarball) parents(name string, made map[string]bool) {
-	var missing []string
-	for dir := path.Dir(name); !made[dir]; dir = path.Dir(dir) {
-		made[dir] = true
-		missing = append(missing, dir)
-	}
-	for _, dir := range slices.Backward(missing) {
-		b.folder("./" + strings.TrimPrefix(dir+"/", "./"))
-	}
-}
-
-func (b *tarball) close() ([]byte, error) {
-	for _, end := range []func() error{b.t.Close, b.z.Close} {
-		if b.err == nil {
-			b.err = end()
-		}
-	}
-	return b.out.Bytes(), b.err
+	return os.WriteFile(name, packed.Bytes(), 0o644)
 }
 
 // filesBelow are all files below a folder of the repository, by their paths from the

@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 )
@@ -44,15 +43,12 @@ func (r debRoot) install(version, settings string, asConffile bool) {
 	dir := r.TempDir()
 	write(r.T, filepath.Join(dir, "settings"), settings)
 	d := &debPackage{
-		control: strings.Replace(strings.Replace(debControl, "%s", version, 1), "%s", "all", 1), date: time.Unix(1790000000, 0),
-		files: []packedFile{{name: "etc/kvca/kvca.yaml", from: filepath.Join(dir, "settings"), mode: 0o644, config: true}}, scripts: map[string]string{},
+		version: version, arch: "all", date: time.Unix(1790000000, 0),
+		files: []packedFile{{name: "etc/kvca/kvca.yaml", from: filepath.Join(dir, "settings"), mode: 0o644, config: true}},
 	}
-	var err error
 	if !asConffile {
 		d.files = []packedFile{exampleSettings(d.files[0].from), rotationRule("../..")}
-		if d.scripts, err = readScripts("../.."); err != nil {
-			r.Fatal(err)
-		}
+		d.scripts = debScripts("../..")
 	}
 	if err := d.write(filepath.Join(dir, "kvca.deb")); err != nil {
 		r.Fatal(err)
