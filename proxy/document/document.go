@@ -20,6 +20,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // Kind is the shape of a value.
@@ -256,24 +258,14 @@ func (c converter) fields(values []*ast.MappingValueNode) []Field {
 	return list
 }
 
-// byteOrderMark is the byte order mark in UTF-8, which Notepad and PowerShell put before a text.
-var byteOrderMark = []byte("\xef\xbb\xbf")
+var errZeroBytes = errors.New("has zero bytes, as UTF-16 without a byte order mark has: save it as UTF-8")
 
-// errUTF16 reports the encoding that PowerShell 5's > writes.
-var errUTF16 = errors.New("is UTF-16: save it as UTF-8, in PowerShell by Set-Content -Encoding utf8")
-
-// Plain strips a byte order mark and converts line ends to \n. It refuses UTF-16.
-func Plain(text []byte) ([]byte, error) {
-	head := text[:min(len(text), 4)]
-	switch {
-	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), bytes.HasPrefix(head, []byte{0xfe, 0xff}):
-		return nil, errUTF16
-	case len(head) >= 2 && (head[0] == 0) != (head[1] == 0):
-		return nil, errUTF16
-	}
-	text = bytes.TrimPrefix(text, byteOrderMark)
-	if bytes.IndexByte(text, '\r') >= 0 {
-		text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"), []byte("\n"))
+// Plain returns a file's text in UTF-8, with \n at the lines' ends. It returns that text with an error too.
+func Plain(file []byte) ([]byte, error) {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // it replaces what it can't decode
+	text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"), []byte("\n"))
+	if bytes.IndexByte(text, 0) >= 0 {
+		return text, errZeroBytes
 	}
 	return text, nil
 }

@@ -38,7 +38,8 @@ func TestFilesAsProgramsSaveThem(t *testing.T) {
 	want, _ := Read([]byte(text))
 	for name, saved := range map[string]string{
 		"byte order mark": "\xef\xbb\xbf" + text, "mark and comment": "\xef\xbb\xbf# ours\n" + text,
-		"Windows": strings.ReplaceAll(text, "\n", "\r\n"), "old Mac": strings.ReplaceAll(text, "\n", "\r"),
+		"PowerShell": string(encode(strings.ReplaceAll(text, "\n", "\r\n"), true)),
+		"Windows":    strings.ReplaceAll(text, "\n", "\r\n"), "old Mac": strings.ReplaceAll(text, "\n", "\r"),
 		"from a web page": strings.ReplaceAll(text, " ", "\u00a0"), "Latin-1 in a comment": text + "# caf\xe9\n", "with a header": "---\n" + text + "...\n",
 	} {
 		got, faults := Read([]byte(saved))
@@ -50,13 +51,12 @@ func TestFilesAsProgramsSaveThem(t *testing.T) {
 
 func TestCausesThatCannotBeSeenAreNamed(t *testing.T) {
 	for want, text := range map[string][]byte{
-		"is UTF-16: save it as UTF-8": encode("listen: :80\n", true),
-		"is UTF-16":                   encode("listen: :80\n", false),
-		"a second document":           []byte("a: b\n---\nc: d\n"),
-		"nests 40 deep":               []byte(strings.Repeat("[", 40)),
-		"invalid YAML":                []byte("a: ["),
-		"indent by spaces":            []byte("a:\n\tb: c\n"),
-		"lines: remove them":          []byte("```yaml\na: b\n```\n"),
+		"as UTF-16 without":  encode("listen: :80\n", false),
+		"a second document":  []byte("a: b\n---\nc: d\n"),
+		"nests 40 deep":      []byte(strings.Repeat("[", 40)),
+		"invalid YAML":       []byte("a: ["),
+		"indent by spaces":   []byte("a:\n\tb: c\n"),
+		"lines: remove them": []byte("```yaml\na: b\n```\n"),
 	} {
 		if _, faults := Read(text); len(faults) != 1 || !strings.Contains(faults[0].Error(), want) {
 			t.Errorf("%.20q: got %v, want %q", text, faults, want)

@@ -7,9 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
-
 	"kvca/proxy/document"
 )
 
@@ -98,10 +95,8 @@ var (
 	anonymousName = regexp.MustCompile(`(?im)(?:^|[{,])[ \t]*["']?anon\w*["']?[ \t]*(?:[:{]|$)`) // with its usual typos
 )
 
-// searchText also takes UTF-16, which PowerShell writes.
 func searchText(raw []byte) searchedText {
-	decoded, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), raw) // it replaces what it can't decode
-	text, _ := document.Plain(decoded)                                        // nil for UTF-16 without a byte order mark
+	text, _ := document.Plain(raw) // what can be read of a damaged file counts
 	found := searchedText{text: text, keys: make(map[digest]mention), disabled: make(map[digest]bool), anonymous: -1}
 	active := bytes.Clone(text) // with spaces for comments and notes
 	for _, at := range proseOrQuoted.FindAllSubmatchIndex(text, -1) {

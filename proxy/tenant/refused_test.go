@@ -35,7 +35,7 @@ func servedKeys(d *Directory) string {
 func TestRefusedFileRevokesWhatHasLeftItsText(t *testing.T) {
 	edit := func(pairs ...string) string { return withKeys(strings.NewReplacer(pairs...).Replace(fileInForce)) }
 	withTypo := func(pairs ...string) string { return edit(append(pairs, "[a]", "[a")...) }
-	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(edit("  - $k3\n", "", "\n", "\r\n"))
+	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(withTypo("  - $k3\n", "", "\n", "\r\n"))
 	cutAt := func(text, key string) string { return text[:strings.Index(text, Hash(key))+20] }
 	for _, c := range []struct{ name, text, want string }{
 		{"only a typo", withTypo(), "k1 k2 k3 k4 -"},

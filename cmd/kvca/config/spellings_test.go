@@ -124,7 +124,7 @@ func TestCertificatesMayBeSavedByAnyEditor(t *testing.T) {
 
 func TestTraceHeadersAreCheckedWhereAVariableNamesTheCollector(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1") // the check sends nothing
-	for text, want := range map[string]string{"\xef\xbb\xbfa: b\r\n": "<nil>", "a=b\n": "NAME: VALUE", "\xff\xfea\x00": "UTF-16"} {
+	for text, want := range map[string]string{"\xef\xbb\xbfa: b\r\n": "<nil>", "a=b\n": "NAME: VALUE", "\xff\xfea\x00:\x00b\x00": "<nil>", "a\x00": "UTF-16"} {
 		_, err := Check(Sources{Flags: map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "trace-headers-file": {simtest.WriteFile(t, "headers", text)}}})
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
