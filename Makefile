@@ -239,6 +239,11 @@ sim: build ## [measure] Play traces in virtual time against other routers' rules
 gpu-fleet: ## [measure] Replay nine published runs on 48 B200 in the simulator, and compare the figures; takes half a minute.
 	$(GO) run ./bench/run gpu-fleet -out gpu-fleet.txt
 
+.PHONY: bench-features
+bench-features: build ## [measure] Time each feature through each interface beside the plain chat; ARGS='-rows ^split -seed 2' selects.
+	.ci/testdata >/dev/null
+	$(GO) run ./bench/run features $(or $(ARGS),-out features.txt)
+
 .PHONY: bench-peers
 bench-peers: build ## [measure] Install other routers, and compare their CPU per request with KVCA's.
 	$(GO) run ./bench/run peers-install

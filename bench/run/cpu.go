@@ -114,9 +114,9 @@ func (c *cpuRun) startAll(ctx context.Context, r *rig, names []string) ([]*conte
 		usage, err := testbed.UsageOf(g.PID)
 		list = append(list, &contender{
 			Gateway: g, version: testbed.GatewayVersion(ctx, name, &r.env), idle: usage,
-			requests: c.newRequests(), cost: map[workload][]float64{}, latency: map[workload]time.Duration{},
+			requests: c.newRequests(name), cost: map[workload][]float64{}, latency: map[workload]time.Duration{},
 		})
-		if err == nil && name == "kvca" {
+		if err == nil && (name == "kvca" || name == testbed.Production) {
 			err = fillBlockMap(ctx, g.Addr, c.seed)
 		}
 		if err != nil {
@@ -129,11 +129,15 @@ func (c *cpuRun) startAll(ctx context.Context, r *rig, names []string) ([]*conte
 	return list, nil
 }
 
-func (c *cpuRun) newRequests() map[workload]load.Requests {
+func (c *cpuRun) newRequests(gateway string) map[workload]load.Requests {
 	requests := map[workload]load.Requests{}
 	for _, w := range c.workloads {
 		c.seed++
-		requests[w] = w.requests(c.seed)
+		if gateway == testbed.Production {
+			requests[w] = w.requests(testbed.ProductionAlias, c.seed).WithKey(testbed.TenantKey(0))
+		} else {
+			requests[w] = w.requests(model, c.seed)
+		}
 	}
 	return requests
 }
@@ -432,6 +436,10 @@ func checkCost(out *report.Writer, list []*contender, w workload) {
 		out.Goal(ratio, 1, "%v takes less than every cache-aware peer", w)
 		out.Goal(ratio, goal, "%v takes %.2f times %s; at most %.1f", w, ratio, cheapest, goal)
 	}
+	if cost := costOf(list, testbed.Production, w); cheapest != "" && cost > 0 && w.shape == largeShape {
+		ratio := cost / costOf(list, cheapest, w)
+		out.Goal(ratio, 1, "%v with tenants, salts, an alias and an access log takes %.2f times the plain turn of %s; less than 1", w, ratio, cheapest)
+	}
 }
 
 // costOf is the median cost of the first gateway of that name, 0 if it was not measured.
@@ -501,7 +509,7 @@ type workload struct {
 func (w workload) String() string { return string(w.kind) + ", " + w.shape.name }
 
 // requests returns a source for loops of as many clients as connections.
-func (w workload) requests(seed uint64) load.Requests {
+func (w workload) requests(model string, seed uint64) load.Requests {
 	if w.kind == growingPrompts {
 		return load.Growing(model, w.shape.bytes, w.shape.stream, connections, seed)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"math"
+	"strings"
 	"testing"
 
 	"kvca/bench/report"
@@ -30,5 +31,18 @@ func TestCostIsComparedRoundByRound(t *testing.T) {
 	earlier := &contender{cost: map[workload][]float64{w: {100, 200}}}
 	if ratio, margin := compareCost(own, earlier); math.Abs(ratio-1.149) > 0.001 || math.Abs(margin-0.1) > 0.001 {
 		t.Errorf("got %.4f ± %.4f, want 1.149 ± 0.100", ratio, margin)
+	}
+}
+
+func TestProductionIsComparedWithThePeersPlainTurn(t *testing.T) {
+	w := workload{growingPrompts, largeShape}
+	var list []*contender
+	for name, cost := range map[string]float64{"kvca": 100, testbed.Production: 300, "smg": 500, "sglang-router": 200} {
+		list = append(list, &contender{Gateway: &testbed.Gateway{Name: name}, cost: map[workload][]float64{w: {cost}}})
+	}
+	var out report.Writer
+	checkCost(&out, list, w)
+	if want := "an access log takes 1.50 times the plain turn of sglang-router"; !strings.Contains(out.String(), want) {
+		t.Errorf("want %q in:\n%s", want, &out)
 	}
 }

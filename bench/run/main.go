@@ -36,6 +36,7 @@ type command struct {
 var commands = []command{
 	{"cpu", "CPU of a request, beside other gateways or over cluster sizes", runCPU},
 	{"peers-install", "installs the other gateways that are Python packages", runPeersInstall},
+	onRig("features", "CPU of each feature through each interface, as a multiple of the plain chat's", features),
 	onRig("routing", "latency of a decision, without HTTP", routing),
 	onRig("affinity", "follow-ups kept, and how evenly backends are used", affinity),
 	onRig("memory", "resident memory under distinct prompts", memory),

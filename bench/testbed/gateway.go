@@ -3,6 +3,7 @@ package testbed
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -93,6 +94,11 @@ func (r *Gateway) DrainBackend(ctx context.Context, id string, on bool) error {
 	return err
 }
 
+// Profile returns a CPU profile of kvca, of less than 10 s.
+func (r *Gateway) Profile(ctx context.Context, d time.Duration) ([]byte, error) {
+	return r.get(ctx, fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", d.Seconds()))
+}
+
 // Explained has the fields of an /explain answer that are used.
 type Explained struct {
 	Backend       string `json:"backend"`
@@ -160,6 +166,7 @@ type recipe func(e *Env, port, second int) (args []string, err error)
 
 var recipes = map[string]recipe{
 	"kvca":             kvca,
+	Production:         kvcaProduction,
 	"plain":            plainRecipe,
 	"nginx":            nginx,
 	"smg":              smg,
@@ -176,7 +183,7 @@ func Peers() []string { return []string{"smg", "sglang-router", "vllm-router"} }
 
 // GatewayNames are all gateways, in the order in which tables list them.
 func GatewayNames() []string {
-	return []string{"kvca", "plain", "nginx", "vllm-router-hash", "sglang-router", "smg", "vllm-router"}
+	return []string{"kvca", Production, "plain", "nginx", "vllm-router-hash", "sglang-router", "smg", "vllm-router"}
 }
 
 // ChooseGateways reads a list of names: "all", or names with commas between them.
@@ -209,6 +216,29 @@ func kvcaPolicy(policy string) recipe {
 		args, err := kvca(e, port, admin)
 		return append(args, "--policy", policy), err
 	}
+}
+
+// Production names kvca with tenants, their salts, an alias and an access log. Its clients send TenantKey(0), and name ProductionAlias for
+// the model "fake".
+const Production, ProductionAlias = "kvca-production", "alias"
+
+func kvcaProduction(e *Env, port, admin int) ([]string, error) {
+	keys := filepath.Join(e.Dir, "keys.yaml")
+	args, err := kvca(e, port, admin)
+	args = append(args, "--keys-file", keys, "--alias", ProductionAlias+"=fake", "--access-log", filepath.Join(e.Dir, "access.log"))
+	return args, errors.Join(err, os.WriteFile(keys, append(KeysFile(10), "anonymous: {}\n"...), 0o600)) // StartGateway's probe has no key
+}
+
+// TenantKey is the API key of a tenant of KeysFile.
+func TenantKey(i int) string { return fmt.Sprint("key-", i) }
+
+// KeysFile has the tenants team-0, team-1 and so on. By default each gets a cache salt of its own.
+func KeysFile(tenants int) []byte {
+	text := []byte("tenants:\n")
+	for i := range tenants {
+		text = fmt.Appendf(text, "  - {name: team-%d, keys: [\"sha256:%x\"]}\n", i, sha256.Sum256([]byte(TenantKey(i))))
+	}
+	return text
 }
 
 func plainRecipe(e *Env, port, _ int) ([]string, error) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 )
 
 // This file runs the child processes of tests and benchmarks, finds free ports for them, and reads what they use of the machine.
@@ -206,4 +207,14 @@ func UsageOf(pid int) (sum Usage, err error) {
 		return sum, fmt.Errorf("process %d has ended", pid)
 	}
 	return sum, nil
+}
+
+// CPUOf returns the CPU time of one process. It is exact, where UsageOf counts in steps of 10 ms.
+func CPUOf(pid int) (time.Duration, error) {
+	const schedulerClock = 2
+	var t unix.Timespec
+	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &t); err != nil { // the id that clock_getcpuclockid returns
+		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
+	}
+	return time.Duration(t.Nano()), nil
 }

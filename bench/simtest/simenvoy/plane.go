@@ -1,4 +1,4 @@
-// Package simenvoy plays Envoy in front of the endpoint picker. Only tests import it.
+// Package simenvoy plays Envoy in front of the endpoint picker. Only tests and benchmarks import it.
 package simenvoy
 
 import (
