@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/simenvoy"
+	"kvca/bench/simenvoy"
 	"kvca/proxy/picker"
 )
 
@@ -26,7 +26,7 @@ func behindDataPlane(t *testing.T, name string, test func(*virtualFleet, *dataPl
 		f.must(err)
 		defer server.Close()
 		go server.Serve(f.listen("picker"))
-		envoy, err := simenvoy.New(f.network.Host("envoy"), "picker:80", f.Errorf)
+		envoy, err := simenvoy.New(f.network.Host("envoy").Dial, "picker:80", f.Errorf)
 		f.must(err)
 		defer envoy.Close()
 		plane := &dataPlane{Plane: envoy, server: server}

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	grpcstatus "google.golang.org/grpc/status"
 
+	"kvca/bench/simenvoy"
 	"kvca/bench/simtest/longtest"
-	"kvca/bench/simtest/simenvoy"
 	"kvca/proxy/backend"
 	"kvca/proxy/picker"
 )

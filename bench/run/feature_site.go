@@ -11,6 +11,7 @@ import (
 	"io"
 	"log"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -21,13 +22,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 	"golang.org/x/net/websocket"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"kvca/bench/engine"
-	"kvca/bench/simtest/simenvoy"
+	"kvca/bench/simenvoy"
 	"kvca/bench/testbed"
 )
 
@@ -265,12 +263,15 @@ func (s *site) openDoor(at testbed.Place) (flags string, err error) {
 		return " --tls-cert DIR/tls.pem --tls-key DIR/tls.pem", errors.Join(err, s.writeFile("tls.pem", text))
 	case pickerDoor:
 		picker := at.Link // a single node leaves this port free
-		conn, err := grpc.NewClient("passthrough:"+picker, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		dial := func(ctx context.Context, address string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", address)
+		}
+		plane, err := simenvoy.New(dial, picker, log.Printf)
 		if err != nil {
 			return "", err
 		}
-		s.atClose(func() { conn.Close() })
-		envoy := httptest.NewServer(&simenvoy.Plane{Picker: extproc.NewExternalProcessorClient(conn), Engines: transport, Errorf: log.Printf})
+		s.atClose(plane.Close)
+		envoy := httptest.NewServer(plane)
 		s.atClose(envoy.Close)
 		s.url = envoy.URL
 		return " --picker " + picker, nil

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simenvoy"
 	"kvca/bench/simtest"
-	"kvca/bench/simtest/simenvoy"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/cmd/kvca/node"
@@ -169,7 +169,7 @@ func (w *world) startEnvoy(g *gateway) (stop func()) {
 		return func() {}
 	}
 	host := w.network.Host("envoy")
-	plane, err := simenvoy.New(host, w.address(g.name)+pickerPort, func(format string, args ...any) { w.fail(promiseAnswer, format, args...) })
+	plane, err := simenvoy.New(host.Dial, w.address(g.name)+pickerPort, func(format string, args ...any) { w.fail(promiseAnswer, format, args...) })
 	w.must(err)
 	port, err := host.Listen(0)
 	w.must(err)

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simenvoy"
 	"kvca/bench/simtest"
 	"kvca/bench/simtest/longtest"
-	"kvca/bench/simtest/simenvoy"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/nodetest"
 	"kvca/cmd/kvca/node"
@@ -90,7 +90,7 @@ func TestNodeThatCannotGetTheKeysRefusesAtEveryDoor(t *testing.T) {
 		if status, _ := b.call(http.MethodPost, ":8082"+chatPath, "", strings.NewReader(chatBody("m", "hi"))); status != 503 {
 			t.Errorf("the trusted listener answers %d", status)
 		}
-		plane, err := simenvoy.New(w.network.Host("b"), ip+":9002", t.Errorf)
+		plane, err := simenvoy.New(w.network.Host("b").Dial, ip+":9002", t.Errorf)
 		if err != nil {
 			t.Fatal(err)
 		}

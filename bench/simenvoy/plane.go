@@ -18,8 +18,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/types/known/structpb"
-
-	"kvca/bench/simtest"
 )
 
 // DestinationHeader is where the picker names the engines' addresses.
@@ -43,14 +41,14 @@ type Plane struct {
 	conn *grpc.ClientConn
 }
 
-// New makes a plane on a host, for the picker at HOST:PORT. The caller serves it, and closes it.
-func New(host *simtest.Host, picker string, errorf func(string, ...any)) (*Plane, error) {
+// New makes a plane for the picker at HOST:PORT. The caller serves it, and closes it.
+func New(dialTCP func(ctx context.Context, address string) (net.Conn, error), picker string, errorf func(string, ...any)) (*Plane, error) {
 	conn, err := grpc.NewClient("passthrough:"+picker, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<10)), grpc.WithStaticStreamWindowSize(1<<20), grpc.WithContextDialer(host.Dial))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<10)), grpc.WithStaticStreamWindowSize(1<<20), grpc.WithContextDialer(dialTCP))
 	if err != nil {
 		return nil, err
 	}
-	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return host.Dial(ctx, address) }
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return dialTCP(ctx, address) }
 	engines := &http.Transport{DialContext: dial, DisableKeepAlives: true}
 	return &Plane{Picker: extproc.NewExternalProcessorClient(conn), Engines: engines, Errorf: errorf, conn: conn}, nil
 }
