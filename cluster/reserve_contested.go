@@ -10,7 +10,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// Normally only a backend's owner gives away its free slots. This file has the two situations in which several nodes could each give
+// Normally only a backend's owner gives away its free slots. In two situations several nodes could each give
 // away the same ones. Take an engine with 8 free slots, and four nodes at which requests wait:
 //
 //   - The engine is new. Each node takes itself for the owner until it has the others' lists of backends, so it would get 32 requests.

@@ -13,8 +13,6 @@ import (
 	"kvca/state"
 )
 
-// This file decides whether another node may be in the cluster, and keeps the recent refusals for status, each with a remedy.
-
 // refusalMemory is for how long a refused caller is reported. A node that tries to join calls every few seconds.
 const refusalMemory = 15 * time.Second
 

@@ -6,8 +6,8 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file encodes the messages between the nodes at which requests wait and the node that schedules them. Package queuemsg describes
-// the fields. Optional parts follow the fixed ones, each announced by a flag.
+// Package queuemsg describes the fields of the queue's messages.
+// Optional parts follow the fixed ones, each announced by a flag.
 
 // The flags of a queue message.
 const (

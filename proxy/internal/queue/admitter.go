@@ -8,9 +8,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file is the work of one round: it applies the peers' messages, drops the waiters whose time has run out, and admits those that have
-// room. A pool is the set of backends for which a request waits, and a group is the pools that have backends in common.
-//
 // Two requests of the pools aya and llama have ended, and both pools are of one group. The round asks the scheduler once for that group.
 // It names a waiter of this node and one of gw-2. The first is woken, and gw-2 gets a message for the second.
 //

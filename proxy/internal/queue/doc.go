@@ -1,6 +1,10 @@
 // Package queue holds requests while their pool of backends is full. It is the lock, the timers and the peers' messages around
 // package kvca/internal/admission, which decides who is next and on which engines.
 //
+// A pool is the set of backends for which a request waits. An Admission is the room that a request was given, until it is booked: until it
+// shows in a backend's load. Room counts in units. Under --max-active auto an engine has 10,000, and under a fixed limit each request holds
+// one. A tenant's weight is its share of the room that tenants compete for.
+//
 // All models and adapters of a backend share its slots. A retry that finds no slot waits again, in class 0 and for
 // another MaxWait. A full queue refuses no request for which a slot is free, or whose tenant is below its reserve.
 //

@@ -10,9 +10,8 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file keeps one order for the waiters of nodes that list or reach different engines. The scheduler is the node that admits them.
-//
-// For example, the scheduler can use the engines A and B, and gw-2 can use B and C. The scheduler's announcements and admissions carry
+// Nodes may list or reach different engines. For example, the
+// scheduler can use the engines A and B, and gw-2 can use B and C. The scheduler's announcements and admissions carry
 // a fingerprint of {A, B}. gw-2 has another one, so it asks for the list, and finds two differences:
 //
 //   - It lacks A, and tells the scheduler. Its waiters keep their turn there, but are admitted only onto B.

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file notices that a node stays outside the shared queue. In fallback a node admits its own waiters, and tries the scheduler again
+// In fallback a node admits its own waiters, and tries the scheduler again
 // after fallbackFor. That bridges a reload or a pause. If it lasts, the node's clients get only the room that the scheduler's leave.
 
 const (

@@ -6,7 +6,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file lets nodes agree on a group's name, which decides its scheduler. A group is the pools that have backends in common, and is
+// Nodes must agree on a group's name, which decides its scheduler. A group is
 // named after its first model. A node that lacks an engine may lack that model.
 //
 // For example, one engine serves the models aya and llama, and all others only llama. gw-2 lacks that engine, so it calls the group llama,

@@ -8,13 +8,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file counts each tenant's leases on all nodes, so that weights and reserves hold over the cluster. A lease is the room that an
-// admitted request holds until its answer ends. A pool is the set of backends for which a request waits, and a group is the pools that
-// have backends in common. The scheduler is the node that admits a group's waiters.
-//
-// A tenant's weight is its share of the room that tenants compete for, and its reserve is room that is kept for it alone. Room is counted
-// in units. Under a fixed --max-active a lease holds one unit. Under auto it holds its share of an engine, which has 10,000 units.
-
 const (
 	// A node broadcasts its leases every reportEvery. A report that is not renewed ends after reportTTL.
 	reportEvery = time.Second

@@ -9,7 +9,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file is the scheduler's side of the shared queue. Say a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and
+// Say a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and
 // the waiter joins this node's own in Queue.scheduler. When its turn comes, gw-2 gets Admit. Meanwhile this node announces that the pool
 // has waiters, so that no arrival at a third node overtakes it. cluster.go has gw-2's side.
 

@@ -11,8 +11,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file decides when a round runs, and on which goroutine. What a round does is in admitter.go.
-//
 // A request ends and finds no round running, so its goroutine runs one. Meanwhile 50 requests arrive and a peer sends 20 messages. All
 // of them go into the inbox, and no caller waits. The first goroutine returns to its request after its round, and a new one handles the 70
 // events in a single round.

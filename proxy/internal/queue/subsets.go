@@ -10,7 +10,7 @@ import (
 	"kvca/state/ring"
 )
 
-// This file lets the scheduler admit some waiters onto only a part of their pool's engines. Such a part is a subset. It stands in the
+// The scheduler admits some waiters onto only a part of their pool's engines. Such a part is a subset. It stands in the
 // scheduler as one more pool of the same group, so its waiters keep their place in the common order, and block no engine that they can't
 // use. Its name never leaves this node. engine_lists.go decides which waiters get one.
 

@@ -8,8 +8,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file finds out whether several end users share a group of engines. An end user is a person behind a tenant's key, as the request
-// names them.
+// An end user is a person behind a tenant's key, as the request names them.
 
 const (
 	// userMemory is for how long after its last request an end user counts as a rival of the others.

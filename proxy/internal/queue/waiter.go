@@ -9,14 +9,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file describes a request that waits in the queue, and the Admission that ends its wait. A pool is the set of backends for which it
-// waits. The scheduler decides which waiter is next, and its grant names the engines that have room. A request is booked once it shows in
-// a backend's load.
-//
-// One node schedules a pool for all nodes. So a waiter is in two lists: Queue.local has this node's waiters, for the bounds and deadlines,
-// and the scheduler has those of all nodes. A scheduler at another node gets the waiter as a message. A lease is a tenant's hold on room
-// from the admission to the end of the answer, and tenants' weights share the time of leases.
-
 // The bounds of a tenant's weight.
 const (
 	MinWeight = 0.01

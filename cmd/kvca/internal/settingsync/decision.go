@@ -5,8 +5,6 @@ import (
 	"strings"
 )
 
-// This file has the decisions, which say whose document is in force, and orders them.
-
 // Kind names one of the documents that nodes pass on.
 type Kind uint8
 

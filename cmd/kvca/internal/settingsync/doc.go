@@ -20,7 +20,7 @@
 //
 // Every node holds the latest decision with its document, whether it learns or not. Only the node that has a document in its files
 // makes a decision for it, and the others take the better of two decisions (decision.go). Every node also holds a history, which merges
-// without conflicts (history.go). rule.go applies the rule to both. Nothing is stored on disk, and no clock is compared.
+// without conflicts (history.go). rule.go applies the rule to both, without I/O or a clock. Nothing is stored on disk, and no clock is compared.
 //
 // Nodes offer each other digests (frames.go), and fetch what they lack in parts (transfer.go).
 package settingsync

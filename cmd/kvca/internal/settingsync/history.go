@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// This file has what a cluster remembers of one kind of document. Histories merge in any order to the same result, since every entry
+// A history is what a cluster remembers of one kind of document. Histories merge in any order to the same result, since every entry
 // only grows.
 
 // The bounds of a history. Beyond them the entries go that were changed longest ago.

@@ -6,8 +6,6 @@ import (
 	"slices"
 )
 
-// This file applies the rule of the package comment. It does no I/O and reads no clock.
-
 // keySet has the short digests of API keys.
 type keySet map[string]bool
 

@@ -19,8 +19,6 @@ import (
 	"kvca/state"
 )
 
-// This file is the service itself: it exchanges offers with the peers, and takes the steps from an offer to a document in force.
-
 // Config describes this node.
 type Config struct {
 	// Node is its name. Boot tells its runs apart, and is its start in Unix nanoseconds.

@@ -5,8 +5,6 @@ import (
 	"time"
 )
 
-// This file tells the node what is in force, and which sources differ from that.
-
 // State describes the document that a node has learned.
 type State struct {
 	// Source is the node whose document it is, or "" if none was learned.

@@ -9,8 +9,6 @@ import (
 	"kvca/cluster/wire"
 )
 
-// This file fetches documents and histories from peers in parts, and answers their requests for this node's.
-
 const (
 	// retryEvery is how long a node waits for a part before it asks again. A full lane drops frames.
 	retryEvery = time.Second
