@@ -80,9 +80,6 @@ func (x *Service) Register(host *cluster.Host) cluster.Hooks {
 	if x.cfg.Index == nil {
 		return cluster.Hooks{Kinds: kinds, Handle: func(*cluster.Peer, byte, []byte) {}}
 	}
-	if host.Registerer != nil {
-		host.Registerer.MustRegister(newSourceMetrics(x))
-	}
 	x.peer = cluster.PeerState(host, func(node *cluster.Peer) *peer {
 		p := &peer{Peer: node}
 		p.receivers.box = node.NewMailbox(inboxBytes, func(body []byte) { x.handlePart(p, body) })

@@ -11,7 +11,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file reports the sources of the KV index in status and metrics. A source has the blocks of one rank of one backend.
+// This file reports the sources of the KV index, and counts their streams. A source has the blocks of one rank of one backend.
 //
 // This node has a source by a Feed of its own (own), which reads the engine's events, or by an offer of a peer or an agent. Of several
 // offers it receives one (chosen). That stream begins with a full copy of the source and goes on with its changes. copied says that the
@@ -102,34 +102,5 @@ func newStreamMetrics(f collect.Factory) (m streamMetrics) {
 	m.agents = f.Gauge("kvca_agents", "Agents that are linked with this node.")
 	m.dropped = f.CounterBy("kvca_agent_dropped_total",
 		"Frames of agents that were dropped, by reason.", "reason", agentDrops...)
-	return m
-}
-
-// sourceTotals sums the sources that arrive in one way.
-type sourceTotals struct {
-	via                string
-	live, down, blocks float64
-}
-
-func (x *Service) totals() []sourceTotals {
-	rows := []sourceTotals{{via: ViaFeed}, {via: ViaAgent}, {via: ViaPeer}}
-	for _, s := range x.Sources() {
-		t := &rows[slices.IndexFunc(rows, func(t sourceTotals) bool { return t.via == s.Via })]
-		t.live += collect.Bool(s.Live)
-		t.down += collect.Bool(!s.Live)
-		t.blocks += float64(s.Blocks)
-	}
-	return rows
-}
-
-func newSourceMetrics(x *Service) prometheus.Collector {
-	m := collect.Rows(x.totals, func(t sourceTotals) []string { return []string{t.via} }, "via")
-	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node receives them and whether lookups use them.", "state",
-		func(t sourceTotals, emit collect.Emit) {
-			emit("live", t.live)
-			emit("down", t.down)
-		})
-	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them. Only with cluster ports; kvca_index_entries counts them on any node.",
-		func(t sourceTotals) float64 { return t.blocks })
 	return m
 }

@@ -76,12 +76,21 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 			}
 			by := map[bool]string{true: "events", false: "peer gw-0"}[all]
 			nodes[1].eventually(t, "told by "+by, func() bool { return nodes[1].status(t).Index.Sources[0].By == by })
+			via, _, _ := strings.Cut(by, " ")
+			nodes[1].repeatUntil(t, `kvca_index_source_blocks{via="`+via+`"}`, func() {})
 			out, errs, code := kvca(t, "", "status", "--details", "--admin", nodes[1].AdminURL())
 			if code != 0 || !strings.Contains(out, "precise index") || !strings.Contains(out, by) {
 				t.Errorf("status: %q, errors %q", out, errs)
 			}
 		})
 	}
+}
+
+func TestMetricsCountTheSourcesOfANodeWithoutACluster(t *testing.T) {
+	t.Parallel()
+	r := run(t, map[string][]string{"simulate": {"2"}, "simulate-speed": {"100"}, "simulate-events": {"true"}})
+	r.repeatUntil(t, `kvca_index_source_blocks{via="events"}`, func() { r.Chat(t, conversation(4000, false)) })
+	r.eventually(t, "counting both sources", func() bool { return r.scrape(t)[`kvca_index_sources{state="live",via="events"}`] == 2 })
 }
 
 func TestAClearedCacheIsForgotten(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -101,8 +102,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-// registerState adds the metrics of the index's size, and of the sources that this node reads
-// itself. The cluster counts the others.
+// registerState adds the metrics of the index's size and its sources, and of the events that this node reads itself.
 func (c *Client) registerState(reg prometheus.Registerer) error {
 	size := collect.One(c.cfg.Index.Stats)
 	size.Gauge("kvca_index_entries", "Entries of the KV index: blocks, once for each source that holds them.",
@@ -140,5 +140,38 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		func(s Source) float64 { return float64(s.Damaged) })
 	events.Counter("kvca_events_dropped_total", "Batches that this node had no room for; they are requested again.",
 		func(s Source) float64 { return float64(s.Dropped) })
-	return errors.Join(reg.Register(size), reg.Register(events))
+	return errors.Join(reg.Register(size), reg.Register(events), reg.Register(c.sourceMetrics()))
+}
+
+// sourceTotals sums the sources that arrive in one way.
+type sourceTotals struct {
+	via                string // the first word of Source.By
+	live, down, blocks float64
+}
+
+func (c *Client) sourceTotals() []sourceTotals {
+	rows := []sourceTotals{{via: byEvents}, {via: "agent"}, {via: "peer"}}
+	for _, s := range c.cfg.Sources() {
+		used := s.State == "live" || s.By == byEvents && s.State == "degraded" // such a feed lacks only a replay
+		for i := range rows {
+			if t := &rows[i]; strings.HasPrefix(s.By, t.via) {
+				t.live += collect.Bool(used)
+				t.down += collect.Bool(!used)
+				t.blocks += float64(s.Blocks)
+			}
+		}
+	}
+	return rows
+}
+
+func (c *Client) sourceMetrics() prometheus.Collector {
+	m := collect.Rows(c.sourceTotals, func(t sourceTotals) []string { return []string{t.via} }, "via")
+	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node receives them and whether lookups use them.", "state",
+		func(t sourceTotals, emit collect.Emit) {
+			emit("live", t.live)
+			emit("down", t.down)
+		})
+	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them.",
+		func(t sourceTotals) float64 { return t.blocks })
+	return m
 }
