@@ -1,6 +1,8 @@
 package main
 
 import (
+	"time"
+
 	"kvca/bench/engine"
 	"kvca/bench/testbed"
 )
@@ -100,8 +102,12 @@ func (s setup) instantly() setup {
 	return s
 }
 
+// indexHits pauses, since a turn must not overtake the events of the one before.
 func indexHits(feed eventFeed) setup {
-	return setup{flags: "--token-budget 250ms", feed: feed, most: metric("kvca_index_tokens_total"), some: metric("kvca_index_predicted_tokens_total")}
+	return setup{
+		flags: "--token-budget 250ms", feed: feed, pause: 20 * time.Millisecond,
+		most: metric("kvca_index_tokens_total"), some: metric("kvca_index_predicted_tokens_total"),
+	}
 }
 
 // metric is a name, and labels as name and value in turns.

@@ -34,6 +34,7 @@ type setup struct {
 	// In flags, DIR is the site's folder, which has keys.yaml, and TOKENIZER that of -tokenizer.
 	flags              string
 	nodeCount, clients int
+	pause              time.Duration // of a client between two turns
 	door               door
 	header             [2]string // that clients send
 	model              string    // that clients name, if it is not the engines'
@@ -109,7 +110,6 @@ func (s *site) writeFile(name string, text []byte) error {
 }
 
 func (r *featureRun) openSite(ctx context.Context, cfg setup, size int) (*site, error) {
-	cfg.clients = max(cfg.clients, 1)
 	s := &site{setup: cfg, kvca: r.env.Kvca, tokenizer: r.tokenizer}
 	if err := s.open(ctx, &r.env, size); err != nil {
 		s.close()

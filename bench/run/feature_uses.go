@@ -66,14 +66,13 @@ const (
 )
 
 var (
-	chatAPI      = api{"/v1/chat/completions", `"messages":[`, lastQuestion, questionAndAnswer, "[DONE]", `"finish_reason"`}
-	agentAPI     = api{chatAPI.path, readTool + `"messages":[`, lastQuestion, toolUse, "[DONE]", ""}
-	messagesAPI  = api{"/v1/messages", `"max_tokens":1000,"messages":[`, lastQuestion, questionAndAnswer, "message_stop", ""}
-	responsesAPI = api{"/v1/responses", `"store":false,"input":[`, lastQuestion, questionAndAnswer, "response.completed", ""}
-	idsAPI       = api{"/v1/completions", `"prompt":[`, `1]`, tokenIDs, "[DONE]", ""}
-	textAPI      = api{idsAPI.path, `"prompt":"`, `"`, func(r *rand.Rand, n int) string { return strings.Trim(quotedText(r, n), `"`) }, "[DONE]", ""}
-
-	embeddingsAPI = api{"/v1/embeddings", `"dimensions":8,"input":[`, `"."]`, func(r *rand.Rand, n int) string { return quotedText(r, n) + "," }, "", `"embedding"`}
+	chatAPI       = api{"/v1/chat/completions", `"messages":[`, lastQuestion, questionAndAnswer, "[DONE]", `"finish_reason"`}
+	agentAPI      = api{chatAPI.path, readTool + `"messages":[`, lastQuestion, toolUse, "[DONE]", ""}
+	messagesAPI   = api{"/v1/messages", `"max_tokens":1000,"messages":[`, lastQuestion, questionAndAnswer, "message_stop", ""}
+	responsesAPI  = api{"/v1/responses", `"store":false,"input":[`, lastQuestion, questionAndAnswer, "response.completed", ""}
+	idsAPI        = api{"/v1/completions", `"prompt":[`, `1]`, tokenIDs, "[DONE]", ""}
+	textAPI       = api{idsAPI.path, `"prompt":"`, `"`, func(r *rand.Rand, n int) string { return strings.Trim(quotedText(r, n), `"`) }, "[DONE]", ""}
+	embeddingsAPI = api{"/v1/embeddings", `"dimensions":8,"input":"`, `"`, textAPI.item, "", `"embedding"`}
 )
 
 // nextBody returns the client's next turn, of about size bytes.

@@ -120,8 +120,8 @@ func (r *featureRun) measure(ctx context.Context, name string, f feature, size i
 	own, plain := r.newTrial(s, f.use, size), r.newTrial(r.plain, plainUse, size)
 	var costs, chats, ratios []float64
 	for round := -1; round < featureRounds; round++ { // the first warms up
-		cost, errOwn := own.run(ctx, r.slice, s.clients)
-		chat, errPlain := plain.run(ctx, r.slice, s.clients)
+		cost, errOwn := own.run(ctx, r.slice, f.setup)
+		chat, errPlain := plain.run(ctx, r.slice, f.setup)
 		if err := errors.Join(errOwn, errPlain); err != nil {
 			return 0, 0, 0, err
 		}
@@ -131,7 +131,7 @@ func (r *featureRun) measure(ctx context.Context, name string, f feature, size i
 	}
 	if r.profiles != "" {
 		err = s.profile(ctx, r.profiles, name, func(d time.Duration) error {
-			_, err := own.run(ctx, d, s.clients)
+			_, err := own.run(ctx, d, f.setup)
 			return err
 		})
 	}
@@ -158,8 +158,9 @@ func (r *featureRun) newTrial(s *site, u use, size int) *trial {
 	return t
 }
 
-// run lets so many clients have whole conversations for about d, and returns the CPU microseconds of one use.
-func (t *trial) run(ctx context.Context, d time.Duration, clients int) (float64, error) {
+// run lets the clients of a setup have whole conversations for about d, and returns the CPU microseconds of one use.
+func (t *trial) run(ctx context.Context, d time.Duration, like setup) (float64, error) {
+	clients := max(like.clients, 1)
 	before, errBefore := t.site.cpu()
 	usesBefore, end := t.uses.Load(), time.Now().Add(d)
 	errs := make([]error, clients)
@@ -171,6 +172,7 @@ func (t *trial) run(ctx context.Context, d time.Duration, clients int) (float64,
 				errs[i] = t.use.do(ctx, c)
 				cancel()
 				t.uses.Add(1)
+				time.Sleep(like.pause)
 			}
 		})
 	}
