@@ -172,3 +172,13 @@ func TestParityOfAFormatStringDoesNotPanic(t *testing.T) {
 		}
 	}
 }
+
+func TestAddedStringsAreJoinedBeforeAnotherOperand(t *testing.T) {
+	tmpl, err := Compile(`{{ 'a' + '<' + 'b' + ('<' | safe) + '<' }}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := tmpl.Render(nil, nil, 0); got != "a&lt;b<&lt;" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}

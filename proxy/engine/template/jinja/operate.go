@@ -35,6 +35,52 @@ var operators = map[string]func(f *frame, a, b Value) Value{
 	"**": power,
 }
 
+// binaryExpr is a chain of operators of one precedence, such as a + b - c.
+type binaryExpr struct {
+	first expr
+	terms []term
+}
+
+// term is an operator and its right operand.
+type term struct {
+	operand expr
+	do      func(f *frame, a, b Value) Value
+	isAdd   bool
+}
+
+// eval joins a run of added strings in one go. Templates write '<|start|>' + content + '<|end|>' + '\n', which would copy a message three times.
+func (e *binaryExpr) eval(f *frame) Value {
+	left := e.first.eval(f)
+	added, addedBytes := make([]string, 0, 8), 0 // what left, a string, still lacks
+	for _, t := range e.terms {
+		f.run.step(1)
+		right := t.operand.eval(f)
+		x, isLeftText := left.(string)
+		if y, isRightText := right.(string); t.isAdd && isLeftText && isRightText {
+			added = append(added, y)
+			addedBytes += len(y)
+			f.run.chargeBytes(len(x) + addedBytes)
+			continue
+		}
+		left = t.do(f, withAdded(left, added, addedBytes), right)
+		added, addedBytes = added[:0], 0
+	}
+	return withAdded(left, added, addedBytes)
+}
+
+func withAdded(left Value, added []string, addedBytes int) Value {
+	if addedBytes == 0 {
+		return left
+	}
+	var b strings.Builder
+	b.Grow(len(left.(string)) + addedBytes)
+	b.WriteString(left.(string))
+	for _, s := range added {
+		b.WriteString(s)
+	}
+	return b.String()
+}
+
 func subtractInt(x, y int64) (int64, bool) { d := x - y; return d, (x < y) == (d < 0) || x == y }
 
 func floorInt(x, y int64) (int64, bool) {

@@ -176,18 +176,14 @@ func compared(first expr, chain []comparison) expr {
 
 // binary reads operands of one precedence, grouped to the left.
 func (p *parser) binary(operand func() expr, ops ...string) expr {
-	left := operand()
-	for {
-		op, ok := p.operator(ops...)
-		if !ok {
-			return left
-		}
-		a, b, do := left, operand(), operators[op]
-		left = exprFunc(func(f *frame) Value {
-			f.run.step(1)
-			return do(f, a.eval(f), b.eval(f))
-		})
+	e := &binaryExpr{first: operand()}
+	for op, ok := p.operator(ops...); ok; op, ok = p.operator(ops...) {
+		e.terms = append(e.terms, term{operand: operand(), do: operators[op], isAdd: op == "+"})
 	}
+	if len(e.terms) == 0 {
+		return e.first
+	}
+	return e
 }
 
 func (p *parser) sum() expr     { return p.binary(p.concat, "+", "-") }
