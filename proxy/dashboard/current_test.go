@@ -89,8 +89,8 @@ func TestAnExactIDComesFirstAndALongAnswerIsNoDelay(t *testing.T) {
 	b := openQuick(t, f, 1440)
 	b.awaitLive()
 	b.do(chromedp.SendKeys(chromedp.CSS("#request-search"), "job-7"))
-	b.await(`$('#requests-note').textContent.includes('of 222 matches')`)
-	b.expect("in the first row", map[string]string{`$('#request-list .id').textContent`: "job-7", `$('#request-list tbody tr').lastChild.textContent`: "–"})
+	b.await(`$('#requests-note').textContent.includes('of 222 matches') && $('#request-list .id').textContent === 'job-7'`)
+	b.expect("in the first row", map[string]string{`$('#request-list tbody tr').lastChild.textContent`: "–"})
 }
 
 func TestAnUnfinishedRequestIsFoundAndFollowed(t *testing.T) {

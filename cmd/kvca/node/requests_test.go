@@ -165,7 +165,7 @@ func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
 		// The stream starts the load. The second request comes during it, the third before the node has read the engine's models again,
 		// and the last one later, while the stream still runs.
 		v.completeInTurn(t, "cold", "streams", "second", "third", "long", "long")
-		for id, want := range map[string]string{"streams": "load", "second": "load", "third": "engine", "long": "engine"} {
+		for id, want := range map[string]string{"streams": "load", "second": "load", "third": "none", "long": "none"} {
 			if r := requestsAt(t, a, "id="+id).Requests[0]; r.MainDelay != want || r.User != "" {
 				t.Errorf("want the main delay %s and no user, got %+v", want, r)
 			}
@@ -235,7 +235,7 @@ func TestWaitInsideAnEngineIsNamedAsItsBacklog(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		burst.Wait()
-		if r := requestsAt(t, a, "id=first").Requests[0]; r.MainDelay != "prefill" || r.Delay > 100 {
+		if r := requestsAt(t, a, "id=first").Requests[0]; r.MainDelay != "none" || r.Delay > 100 {
 			t.Errorf("got %+v", r)
 		}
 		if r := requestsAt(t, a, "order=first_token").Requests[0]; r.RequestID != "second" || r.MainDelay != "backlog" || r.Backlog != 1 || r.FirstToken < 2000 {

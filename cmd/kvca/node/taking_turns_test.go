@@ -147,7 +147,7 @@ func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 		if waiting, _ := metricTotal(f.T, "kvca_sessions_waiting", n); waiting == 0 || demand < waiting {
 			f.Errorf("an autoscaler sees a demand of %v and %v held turns", demand, waiting)
 		}
-		if r := f.slowestRequests(n, "")[0]; r.MainDelay != "queue" || r.Held < r.Delay/2 {
+		if r := f.slowestRequests(n, "")[0]; r.MainDelay != "held" || r.Held < r.Delay/2 {
 			f.Errorf("the slowest request is %+v", r)
 		}
 	})
@@ -346,7 +346,7 @@ func TestHeldTurnIsFoundWhileItIsHeld(t *testing.T) {
 		f.keepSending(patientAgents("", 10))
 		f.awaitHeldTurns(n)
 		for stage, isRight := range map[string]func(r dashboard.Request) bool{
-			"held":    func(r dashboard.Request) bool { return r.Held > 20_000 && r.MainDelay == "queue" && r.Backend == "" },
+			"held":    func(r dashboard.Request) bool { return r.Held > 20_000 && r.MainDelay == "held" && r.Backend == "" },
 			"running": func(r dashboard.Request) bool { return r.Backend == "e1" },
 		} {
 			var list dashboard.RequestList
