@@ -1,9 +1,7 @@
 package tokenizer
 
 import (
-	"cmp"
 	"math/bits"
-	"slices"
 )
 
 // wholeWords has the short words that merge into a single token, which most words of a text do. It is an open hash table with the words
@@ -24,10 +22,11 @@ const maxWholeWord = 11
 
 // newWholeWords leaves a quarter of the slots empty, or more.
 func newWholeWords(b *bpe, vocab map[string]uint32) wholeWords {
-	width := bits.Len(uint(len(vocab) + len(vocab)/3 + 1))
+	names := frequentNames(vocab)
+	width := bits.Len(uint(len(names) + len(names)/3 + 1))
 	t := wholeWords{make([]wholeWord, 1<<width), uint(64 - width)}
 	var ids []uint32
-	for _, name := range namesByID(vocab) {
+	for _, name := range names {
 		word, ok := bytesOf(name)
 		if !ok || word == "" || len(word) > maxWholeWord {
 			continue
@@ -40,20 +39,17 @@ func newWholeWords(b *bpe, vocab map[string]uint32) wholeWords {
 	return t
 }
 
-// namesByID puts the frequent tokens first, which thus get the slots that their hashes name.
-func namesByID(vocab map[string]uint32) []string {
-	type token struct {
-		name string
-		id   uint32
-	}
-	tokens := make([]token, 0, len(vocab))
+// frequentTokens is how many tokens the table may have. Trying all of a large vocabulary would add half to the time of loading it.
+const frequentTokens = 49_000
+
+// frequentNames returns the first tokens by their ids, which follow their frequency. The most frequent thus get the slots that their
+// hashes name. An id without a token has "".
+func frequentNames(vocab map[string]uint32) []string {
+	names := make([]string, min(len(vocab)+1, frequentTokens))
 	for name, id := range vocab {
-		tokens = append(tokens, token{name, id})
-	}
-	slices.SortFunc(tokens, func(a, b token) int { return cmp.Compare(a.id, b.id) })
-	names := make([]string, len(tokens))
-	for i, t := range tokens {
-		names[i] = t.name
+		if int64(id) < int64(len(names)) {
+			names[id] = name
+		}
 	}
 	return names
 }
