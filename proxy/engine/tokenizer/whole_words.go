@@ -22,7 +22,7 @@ const maxWholeWord = 11
 
 // newWholeWords leaves a quarter of the slots empty, or more.
 func newWholeWords(b *bpe, vocab map[string]uint32) wholeWords {
-	names := frequentNames(vocab)
+	names := namesByID(vocab)
 	width := bits.Len(uint(len(names) + len(names)/3 + 1))
 	t := wholeWords{make([]wholeWord, 1<<width), uint(64 - width)}
 	var ids []uint32
@@ -39,13 +39,10 @@ func newWholeWords(b *bpe, vocab map[string]uint32) wholeWords {
 	return t
 }
 
-// frequentTokens is how many tokens the table may have. Trying all of a large vocabulary would add half to the time of loading it.
-const frequentTokens = 49_000
-
-// frequentNames returns the first tokens by their ids, which follow their frequency. The most frequent thus get the slots that their
-// hashes name. An id without a token has "".
-func frequentNames(vocab map[string]uint32) []string {
-	names := make([]string, min(len(vocab)+1, frequentTokens))
+// namesByID puts the frequent tokens first, which thus get the slots that their hashes name. An id without a token has "", and
+// ids beyond the vocabulary's size are left out.
+func namesByID(vocab map[string]uint32) []string {
+	names := make([]string, len(vocab))
 	for name, id := range vocab {
 		if int64(id) < int64(len(names)) {
 			names[id] = name
