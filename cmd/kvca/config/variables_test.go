@@ -7,7 +7,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"kvca/bench/simtest"
@@ -71,7 +70,7 @@ func TestCheckRefusesAVariableAsAnEnginesKey(t *testing.T) {
 }
 
 func TestClusterSecretStaysWhenItsFileBecomesAVariable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		path := simtest.WriteFile(t, "secret", "# $OLD_SECRET\n"+strings.Repeat("x", 32)+"\n")
 		file := NewClusterSecretFile(path)
 		source, err := secret.Open(file, nil)
