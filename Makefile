@@ -127,11 +127,11 @@ slow: ## [sets] Check a release, or a change to routing or admission.
 measure: ## [sets] Measure speed, and print the goals; takes hours.
 	for target in bench bench-cluster operate admission scale sim; do $(MAKE) $$target || exit 1; done
 
-# Simulations and readers of recordings run one goroutine at a time, and bench/run measures other processes. The race detector
+# Simulations and readers of recordings run one goroutine at a time, and bench/lab/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
-UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/(plan|admissiontest|scaletest|recording)
+UNRACED := kvca/bench/(lab/run|sim|sim/(rival|trace|plan|recording))|kvca/cmd/kvca/test/(admissiontest|scaletest)
 # The cluster and the queues have the most goroutines, so CI runs their long tests under the detector too.
-WHOLLY_RACED := kvca/cluster(/.*)?|kvca/internal/(admission|waitlist)|kvca/proxy/(internal/queue|tenant)
+WHOLLY_RACED := kvca/cluster(/.*)?|kvca/router/queue(/admission|/waitlist)?|kvca/proxy/tenant
 RACE_TEST = CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^TestStudy'
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
@@ -140,14 +140,14 @@ race race-short: export GORACE ?= atexit_sleep_ms=100
 .PHONY: race
 race: ## [long] Run all Go tests under the race detector; needs a C compiler.
 	$(RACE_TEST) $$($(GO) list ./... | grep -vxE '$(UNRACED)')
-	$(RACE_TEST) -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
+	$(RACE_TEST) -run '^TestAPlanComparesWithOtherRouters' ./bench/sim/plan
 
 .PHONY: race-short
 race-short: ## [checks] Run the quick tests under the race detector, and all tests of the cluster and the queues.
 	$(RACE_TEST) -short $$($(GO) list ./... | grep -vxE '$(UNRACED)|$(WHOLLY_RACED)')
 	$(RACE_TEST) $$($(GO) list ./... | grep -xE '$(WHOLLY_RACED)')
 
-SDK_TESTS := cmd/kvca/internal/clients
+SDK_TESTS := cmd/kvca/test/clients
 
 .PHONY: sdk-check
 sdk-check: ## [checks] Test a node with the Go SDKs of OpenAI and Anthropic.
@@ -167,7 +167,7 @@ lint: ## [checks] Lint the Python, shell and JavaScript files; needs Python and 
 
 .PHONY: docs
 docs: ## [daily] Regenerate the manual's tables, and check its links.
-	$(GO) test ./proxy/internal/finding ./cmd/kvca -run '^TestManual' -update
+	$(GO) test ./proxy/status/finding ./cmd/kvca -run '^TestManual' -update
 
 .PHONY: format
 format: tools ## [checks] Check the formatting of the Go files; changes nothing.
@@ -202,85 +202,85 @@ $(TOOLS)/staticcheck:
 $(TOOLS)/gofumpt:
 	GOBIN=$(TOOLS) $(GO) install $(GOFUMPT)
 
-RESULTS := bench/results
+RESULTS := bench/lab/results
 
 # The KV index's benchmarks are slow to set up: go test -run '^$' -bench . ./state/kvindex runs them.
 .PHONY: bench
 bench: build ## [measure] Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
 	bin/kvca --version > $(RESULTS)/go.txt
 	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router/... | grep -v /kvindex) | tee -a $(RESULTS)/go.txt
-	$(GO) run ./bench/run routing -out routing.txt
-	$(GO) run ./bench/run cpu -slice 1200ms -gateways plain,kvca -out cpu.txt
-	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
-	$(GO) run ./bench/run memory -out memory.txt
-	$(GO) run ./bench/run fleet -out fleet.txt
-	$(GO) run ./bench/run leavers -out leavers.txt
+	$(GO) run ./bench/lab/run routing -out routing.txt
+	$(GO) run ./bench/lab/run cpu -slice 1200ms -gateways plain,kvca -out cpu.txt
+	$(GO) run ./bench/lab/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
+	$(GO) run ./bench/lab/run memory -out memory.txt
+	$(GO) run ./bench/lab/run fleet -out fleet.txt
+	$(GO) run ./bench/lab/run leavers -out leavers.txt
 
 .PHONY: bench-cluster
 bench-cluster: build ## [measure] Measure a cluster's CPU, traffic, affinity and recovery from faults.
-	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
-	$(GO) run ./bench/run traffic -out cluster-traffic.txt
-	$(GO) run ./bench/run bystander -out cluster-bystander.txt
-	$(GO) run ./bench/run unlinked -out cluster-unlinked.txt
-	$(GO) run ./bench/run ready -out cluster-ready.txt
-	$(GO) run ./bench/run drills -out cluster-drills.txt
-	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
-	$(GO) run ./bench/run idle -out cluster-idle.txt
+	$(GO) run ./bench/lab/run cpu -nodes 3,8,16 -out cluster-cpu.txt
+	$(GO) run ./bench/lab/run traffic -out cluster-traffic.txt
+	$(GO) run ./bench/lab/run bystander -out cluster-bystander.txt
+	$(GO) run ./bench/lab/run unlinked -out cluster-unlinked.txt
+	$(GO) run ./bench/lab/run ready -out cluster-ready.txt
+	$(GO) run ./bench/lab/run drills -out cluster-drills.txt
+	$(GO) run ./bench/lab/run affinity -nodes 1,3,8 -out cluster-affinity.txt
+	$(GO) run ./bench/lab/run idle -out cluster-idle.txt
 
-# A folder with other recorded traces than those in bench/trace/testdata.
+# A folder with other recorded traces than those in bench/sim/trace/testdata.
 TRACES ?=
 
 .PHONY: sim
 sim: build ## [measure] Play traces in virtual time against other routers' rules; takes about 50 minutes.
-	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
-	$(GO) run ./bench/run world -out world.txt
+	$(GO) run ./bench/lab/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
+	$(GO) run ./bench/lab/run world -out world.txt
 
 .PHONY: gpu-fleet
 gpu-fleet: ## [measure] Replay nine published runs on 48 B200 in the simulator, and compare the figures; takes half a minute.
-	$(GO) run ./bench/run gpu-fleet -out gpu-fleet.txt
+	$(GO) run ./bench/lab/run gpu-fleet -out gpu-fleet.txt
 
 .PHONY: bench-features
 bench-features: build ## [measure] Time each feature through each interface beside the plain chat; ARGS='-rows ^split -seed 2' selects.
 	.ci/testdata >/dev/null
-	$(GO) run ./bench/run features $(or $(ARGS),-out features.txt)
+	$(GO) run ./bench/lab/run features $(or $(ARGS),-out features.txt)
 
 .PHONY: bench-peers
 bench-peers: build ## [measure] Install other routers, and compare their CPU per request with KVCA's.
-	$(GO) run ./bench/run peers-install
-	$(GO) run ./bench/run cpu -slice 1200ms -gateways all -out cpu-peers.txt
+	$(GO) run ./bench/lab/run peers-install
+	$(GO) run ./bench/lab/run cpu -slice 1200ms -gateways all -out cpu-peers.txt
 
 # The order of faults, whom they meet, and the model's kind of attention; the report names it.
 SEED ?= 1
 
 .PHONY: soak
 soak: build ## [long] Two million distinct prompts, a network partition, and an hour of fault injection.
-	$(GO) run ./bench/run memory -count 2000000 -bytes 3072 -out soak.txt
-	$(GO) run ./bench/run partition -out cluster-partition.txt
-	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
+	$(GO) run ./bench/lab/run memory -count 2000000 -bytes 3072 -out soak.txt
+	$(GO) run ./bench/lab/run partition -out cluster-partition.txt
+	$(GO) run ./bench/lab/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 
 .PHONY: soak-short
 soak-short: build ## [checks] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
-	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
+	$(GO) run ./bench/lab/run endure -time 90s -seed $(SEED)
 
 .PHONY: soak-joined
 soak-joined: build ## [long] Two minutes of restarts, edits and revoked keys in a full cluster with a joined node; SEED=N for another order.
-	$(GO) run ./bench/run endure -joined -max-active 4 -rate 200 -time 2m -seed $(SEED)
+	$(GO) run ./bench/lab/run endure -joined -max-active 4 -rate 200 -time 2m -seed $(SEED)
 
 .PHONY: operate
 operate: build ## [measure] Test rolling restarts, rate limits over eight nodes, and a saturated node.
-	$(GO) run ./bench/run rolling -out rolling.txt
-	$(GO) run ./bench/run limits -out limits.txt
-	$(GO) run ./bench/run saturate -out saturate.txt
+	$(GO) run ./bench/lab/run rolling -out rolling.txt
+	$(GO) run ./bench/lab/run limits -out limits.txt
+	$(GO) run ./bench/lab/run saturate -out saturate.txt
 
 .PHONY: plans
 plans: build ## [long] Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
-	$(GO) run ./bench/run plans -out plans.txt
+	$(GO) run ./bench/lab/run plans -out plans.txt
 
 REPEATS ?= 20
 
 .PHONY: restarts
 restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
-	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
+	$(GO) run ./bench/lab/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The releases that this version is compared with, the last one first.
 EARLIER ?= 42a45537
@@ -296,7 +296,7 @@ $(TOOLS)/releases/%/kvca:
 	$(GO) -C $(@D) build -ldflags "-s -w -X main.version=$*" -o kvca ./cmd/kvca
 
 # $(call compare_names,TREE) fails if a name of that release is gone.
-compare_names = $(GO) run ./bench/internal/compat -release $1/kvca -release-tree $1
+compare_names = $(GO) run ./bench/lab/compat -release $1/kvca -release-tree $1
 
 .PHONY: interfaces
 interfaces: build $(LAST_TREE)/kvca ## [checks] Compare flags, routes and metrics with the last release.
@@ -307,8 +307,8 @@ mixed: build $(EARLIER_TREES:=/kvca) ## [long] Compare the names with each relea
 	set -e; for tree in $(EARLIER_TREES); do \
 	  $(call compare_names,$$tree); \
 	  cp $$tree/kvca bin/kvca-earlier; \
-	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; \
-	  unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/versus exec python3 -B bench/e2e/upgrade.py bin/kvca-earlier bin/kvca'; done
+	  $(GO) run ./bench/lab/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; \
+	  unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py bin/kvca-earlier bin/kvca'; done
 
 # Checks play the same seeds each time, unless FROM names others.
 FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)
@@ -316,22 +316,22 @@ REGRESSION_TEST = $(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestRegressi
 
 .PHONY: regressions
 regressions: build $(LAST_TREE)/kvca ## [long] Compare routing and admission with the last release. RUN=Routing or Admission selects a part.
-	$(REGRESSION_TEST) ./cmd/kvca/internal/routingtest -seed $(FIXED_FROM) -release $(LAST_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
-	$(REGRESSION_TEST) ./cmd/kvca/internal/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE) -workers $$(getconf _NPROCESSORS_ONLN)
+	$(REGRESSION_TEST) ./cmd/kvca/test/routingtest -seed $(FIXED_FROM) -release $(LAST_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
+	$(REGRESSION_TEST) ./cmd/kvca/test/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE) -workers $$(getconf _NPROCESSORS_ONLN)
 
 .PHONY: surroundings
 surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing name servers, and with proxies before engines; takes 20 minutes, needs root.
-	$(GO) build -o bin/bench ./bench/run
-	python3 bench/surroundings/check.py balancers
-	python3 bench/surroundings/check.py restarts 180
-	python3 bench/surroundings/check.py names
-	python3 bench/surroundings/check.py nginx
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" envoy
-	ENVOY="$(VERSUS_TOOLS)/envoy/bin/envoy" python3 bench/surroundings/check.py envoy
+	$(GO) build -o bin/bench ./bench/lab/run
+	python3 bench/lab/surroundings/check.py balancers
+	python3 bench/lab/surroundings/check.py restarts 180
+	python3 bench/lab/surroundings/check.py names
+	python3 bench/lab/surroundings/check.py nginx
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" envoy
+	ENVOY="$(VERSUS_TOOLS)/envoy/bin/envoy" python3 bench/lab/surroundings/check.py envoy
 
 .PHONY: kube
 kube: build ## [long] The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
-	GO="$(GO)" bash deploy/check/internal/lab/run.sh -test.run '$(RUN)'
+	GO="$(GO)" bash deploy/check/lab/run.sh -test.run '$(RUN)'
 
 CASES ?= 5000
 
@@ -346,19 +346,19 @@ FROM ?= 0
 
 .PHONY: combinations
 combinations: ## [long] Test whole gateways with random features, traffic and faults, for TIME=2m.
-	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/test/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 SEEDS ?= 100
 
 .PHONY: admission
 admission: ## [measure] Measure --max-active auto on SEEDS=100 random fleets and workloads.
 	@echo "kvca $(VERSION)"
-	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/internal/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestAutoKeepsItsBounds$$' ./cmd/kvca/test/admissiontest -seed $(FROM) -seeds $(SEEDS) -workers $$(getconf _NPROCESSORS_ONLN) $(ARGS)
 
 .PHONY: scale
 scale: build ## [measure] Measure 1,000 engines and 64 nodes; takes an hour and 10 GB. RUN=Queue, Nodes, Regions or Real selects a part.
 	@echo "kvca $(VERSION)"
-	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestScale.*$(RUN)' ./cmd/kvca/internal/scaletest -large -kvca "$(CURDIR)/bin/kvca" $(ARGS)
+	$(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestScale.*$(RUN)' ./cmd/kvca/test/scaletest -large -kvca "$(CURDIR)/bin/kvca" $(ARGS)
 
 FUZZTIME ?= 60s
 
@@ -370,15 +370,15 @@ fuzz: ## [long] Fuzz the decoders, each for FUZZTIME.
 
 .PHONY: e2e
 e2e: ## [long] Test with real clients, engines, routers and Envoy, where they can be installed.
-	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
+	OUT=$(RESULTS)/e2e.txt bash bench/lab/e2e/run.sh
 
-RECORDINGS := $(CURDIR)/bench/e2e/.work/recordings
+RECORDINGS := $(CURDIR)/bench/lab/e2e/.work/recordings
 
 .PHONY: cache-fidelity
 cache-fidelity: ## [long] Compare the simulated cache's hits with those of real vLLM; takes three minutes. ARGS='--seeds 7 8' plays others.
 	rm -rf "$(RECORDINGS)"
-	bash bench/e2e/run.sh record-cache "$(RECORDINGS)" $(ARGS)
-	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/engine -recordings "$(RECORDINGS)"
+	bash bench/lab/e2e/run.sh record-cache "$(RECORDINGS)" $(ARGS)
+	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/sim/engine -recordings "$(RECORDINGS)"
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
@@ -391,66 +391,66 @@ versus: ## [sets] Compare with other routers; RUN=list shows the choices.
 
 .PHONY: versus-tiny
 versus-tiny: build ## [versus] Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then RUN=dynamo; takes 100 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
-	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)"
+	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 	$(if $(ARGS),,$(MAKE) versus-dynamo)
 
 .PHONY: versus-dynamo
 versus-dynamo: build ## [versus] KVCA and Dynamo's real router before Dynamo's mock engines; takes 40 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" dynamo
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" dynamo
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-vllm
 versus-vllm: build ## [versus] KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes four hours.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-readme
 versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-leads
 versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes 65 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
 
 .PHONY: versus-bench
 versus-bench: build ## [versus] kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-plan
 versus-plan: build ## [versus] The fleet that kvca plan names, on real vLLM with a GPU's timing and linear attention; takes eight minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_plan.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_plan.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-tenants
 versus-tenants: build ## [versus] Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-admission
 versus-admission: build ## [versus] Unstreamed batches under --max-active auto and without a queue, on real vLLM, SGLang and llama.cpp; takes 20 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-ollama
 versus-ollama: build ## [versus] Real Ollama: two models on one server, and servers with different contexts; takes five minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" ollama small-models
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_contexts.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" ollama small-models
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_contexts.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-probes
 versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes five minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/probe_cost.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/probe_cost.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-pace
 versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 35 minutes.
-	bash bench/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts agents tool-calls --nodes 1 3 $(ARGS)'
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts agents tool-calls --nodes 1 3 $(ARGS)'
 
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0

@@ -25,7 +25,7 @@
 // A flush (Cluster.flush in cluster.go) batches the updates, normally for 5 ms. Calls to an owner or a home, their answers and full
 // buffers go out at once. A home is the node at which requests claim a new prompt; rendezvous hashing of the prompt's hash picks it.
 //
-// The router's names below are in router/internal: Reservation in reserve, Issuer and Ticket in ticket, and PrefillTimers in fleet.
+// The router's names below are in its stages: Reservation in reserve, Issuer and Ticket in ticket, and PrefillTimers in fleet.
 //
 // # One reservation
 //

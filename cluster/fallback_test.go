@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state"
 	"kvca/state/ring"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestOwnerIsNodeThatHasBackend(t *testing.T) {

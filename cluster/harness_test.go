@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"

@@ -18,10 +18,10 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/vmihailenco/msgpack/v5"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // rogue is a node that links with others and says what it likes.

@@ -3,7 +3,7 @@ package cluster
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/state/collect"
+	"kvca/internal/collect"
 )
 
 // metrics are the core's. Membership, links and services have their own.

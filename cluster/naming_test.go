@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/blockmap"
 	"kvca/state/ring"
 )

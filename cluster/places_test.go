@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // places makes a cluster that has a place for most nodes.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ring"

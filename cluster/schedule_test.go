@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // Random schedules: requests and faults in any order. Whatever happened, when it

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
+	"kvca/proxy/backend/bodyfilter"
 	"kvca/router"
 )
 

@@ -9,10 +9,10 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/retry"
+	"kvca/proxy/request/retry"
 	"kvca/router"
 )
 

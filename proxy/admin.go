@@ -6,10 +6,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/admin"
 	"kvca/proxy/backend"
-	"kvca/proxy/dashboard"
-	"kvca/proxy/internal/admin"
-	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/status/dashboard"
 	"kvca/proxy/tenant"
 	"kvca/state"
 	"kvca/state/blockmap"

@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/intake"
-	"kvca/proxy/internal/setup"
-	"kvca/proxy/observe"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/setup"
+	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )

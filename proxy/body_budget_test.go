@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
+	"kvca/proxy/backend/bodyfilter"
 )
 
 func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {

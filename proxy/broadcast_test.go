@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 	"kvca/router"
 )
 

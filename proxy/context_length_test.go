@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 )
 
 // cuttingServer is an Ollama with the model m, whose tokens have four bytes. It loads the model again for another num_ctx, drops the

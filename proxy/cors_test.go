@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/listen"
 	"kvca/router"
 )

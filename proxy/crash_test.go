@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 )
 
 // addFragile adds six engines that fail each request and then exit. It returns how many have exited.

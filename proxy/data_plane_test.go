@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simenvoy"
+	"kvca/bench/lab/simenvoy"
 	"kvca/proxy/picker"
 )
 

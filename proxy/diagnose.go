@@ -7,12 +7,12 @@ import (
 	"sync"
 	"time"
 
-	"kvca/proxy/internal/backendstats"
-	"kvca/proxy/internal/clusterstatus"
-	"kvca/proxy/internal/finding"
-	"kvca/proxy/internal/waiting"
+	"kvca/internal/timing"
+	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
-	"kvca/proxy/timing"
 	"kvca/router"
 	"kvca/state/blockmap"
 )

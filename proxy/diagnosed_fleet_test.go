@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 	"kvca/proxy/backend"
 )
 

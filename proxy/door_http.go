@@ -4,9 +4,9 @@ import (
 	"context"
 	"net/http"
 
-	"kvca/proxy/internal/intake"
-	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/relay"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/relay"
 )
 
 // A door is a way into the request path: it carries a request to a backend, and the answer to the client. request.run drives it. That calls

@@ -11,13 +11,13 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/answer"
-	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/dataplane"
-	"kvca/proxy/internal/intake"
-	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/relay"
+	"kvca/proxy/picker/dataplane"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/relay"
 	"kvca/router"
 )
 

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
+	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/tenant"
 )
 

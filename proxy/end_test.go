@@ -13,9 +13,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/observe"
+	"kvca/proxy/status/observe"
 )
 
 // abortedAnswer is an answer as vLLM 0.32 ends it at an abort. The client may have begun of it.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/answer"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/answer"
 )
 
 // answers is an engine with one answer.

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 )
 
 // statefulEngine takes adapters and weights as vLLM or SGLang does, and loses them when it restarts.

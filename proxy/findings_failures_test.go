@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 )
 
 // keepAsking sends eight different chats a second until the test ends, whatever becomes of them.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/internal/answer"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/request/answer"
 )
 
 const (

@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/retry"
-	"kvca/proxy/kvlookup"
-	"kvca/proxy/observe"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/retry"
+	"kvca/proxy/status/observe"
 	"kvca/router"
 )
 

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"time"
 
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/listen"
+	"kvca/proxy/request/apierror"
 )
 
 // NewHTTPServer makes the server for a listener, of clients or of admins: HTTP/1.1

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
-	"kvca/proxy/engine/tokens"
-	"kvca/proxy/kvlookup"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/kvindex/tokens"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"

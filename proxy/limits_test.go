@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/internal/setup"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/tenant"
 	"kvca/state/quota"
 )

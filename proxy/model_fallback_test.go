@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/tenant"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
 )
 

@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/admin/workers"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/control"
-	"kvca/proxy/internal/workers"
+	"kvca/proxy/backend/control"
 )
 
 // openOperatorPorts serves the hosts admin and trusted.

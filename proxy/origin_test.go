@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // askFrom posts a request that came to an address of the gateway.

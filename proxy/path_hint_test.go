@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/proxy/internal/setup"
+	"kvca/proxy/request/setup"
 )
 
 func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {

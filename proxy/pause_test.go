@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/local"
+	"kvca/proxy/request/local"
 )
 
 // updateTime is how long a weight update occupies an engine: four times the default of --lost-after.

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	grpcstatus "google.golang.org/grpc/status"
 
-	"kvca/bench/simenvoy"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/lab/simenvoy"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/picker"
 )

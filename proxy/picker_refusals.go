@@ -9,8 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/state/collect"
-	"kvca/state/ratelog"
+	"kvca/internal/collect"
+	"kvca/internal/ratelog"
 )
 
 // This file reports the gRPC streams that the endpoint picker has refused. A data plane is another proxy, such as Envoy, that carries the

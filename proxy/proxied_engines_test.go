@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 )
 
 // envoyReset answers as a sidecar does whose connection to its engine has failed.

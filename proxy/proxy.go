@@ -10,24 +10,24 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/collect"
 	"kvca/internal/lag"
-	"kvca/proxy/internal/accounting"
-	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/backendstats"
-	"kvca/proxy/internal/control"
-	"kvca/proxy/internal/feedback"
-	"kvca/proxy/internal/intake"
-	"kvca/proxy/internal/local"
-	"kvca/proxy/internal/panics"
-	"kvca/proxy/internal/prompt"
-	"kvca/proxy/internal/retry"
-	"kvca/proxy/internal/setup"
-	"kvca/proxy/internal/split"
-	"kvca/proxy/internal/waiting"
-	"kvca/proxy/observe"
+	"kvca/internal/panics"
+	"kvca/internal/timing"
+	"kvca/proxy/backend/control"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/feedback"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/local"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/retry"
+	"kvca/proxy/request/setup"
+	"kvca/proxy/request/split"
+	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
-	"kvca/proxy/timing"
-	"kvca/state/collect"
 	"kvca/state/queuemsg"
 )
 
@@ -111,7 +111,7 @@ func (p *Proxy) Knows(name string) bool {
 	return known
 }
 
-// `go doc kvca/proxy/internal/setup.Config` describes the fields of Config, and likewise for the other types.
+// `go doc kvca/proxy/request/setup.Config` describes the fields of Config, and likewise for the other types.
 type (
 	// Config holds a Proxy's settings, which Reconfigure replaces. Start from DefaultConfig.
 	Config = setup.Config

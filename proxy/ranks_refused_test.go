@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // shrinkingEngine is a vLLM whose metrics have four ranks, however many are left.

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 )
 

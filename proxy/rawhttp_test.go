@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/intake"
+	"kvca/proxy/request/intake"
 )
 
 // wire records what an engine is sent, byte by byte.

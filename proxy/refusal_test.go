@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/feedback"
+	"kvca/proxy/request/feedback"
 )
 
 func aborts(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/observe"
+	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
-	"kvca/proxy/internal/admin"
+	"kvca/proxy/admin"
 )
 
 func TestLongHeadersAreRefusedByTheirLimit(t *testing.T) {

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/stored"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/stored"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/quota"

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/internal/setup"
+	"kvca/proxy/request/setup"
 )
 
 const routePrefix = "/team-a/llama"

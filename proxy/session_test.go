@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestSessionIsFoundAsEachAgentNamesIt(t *testing.T) {

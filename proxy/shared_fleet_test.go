@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
-	"kvca/proxy/internal/retry"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/request/retry"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )

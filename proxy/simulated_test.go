@@ -14,12 +14,12 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/events"
-	"kvca/proxy/internal/answer"
-	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvindex/events"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/answer"
 	"kvca/router"
 	"kvca/state/kvindex"
 )

@@ -20,8 +20,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
 	"kvca/router"

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/intake"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/intake"
 )
 
 const (

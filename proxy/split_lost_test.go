@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
 )
 

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"testing"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 )
 
 func lacksPath(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) }

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 	"kvca/proxy/backend"
 	"kvca/router"
 )

@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/prompt"
-	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/prompt"
 	"kvca/router"
 )
 

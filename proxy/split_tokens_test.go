@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/proxy/internal/finding"
+	"kvca/bench/sim/engine"
+	"kvca/proxy/status/finding"
 	"kvca/router"
 )
 

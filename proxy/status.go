@@ -9,16 +9,16 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/proxy/internal/apierror"
-	"kvca/proxy/internal/backendstats"
-	"kvca/proxy/internal/booking"
-	"kvca/proxy/internal/clusterstatus"
-	"kvca/proxy/internal/finding"
-	"kvca/proxy/internal/trial"
+	"kvca/internal/collect"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/booking"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
+	"kvca/proxy/status/trial"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/blockmap"
-	"kvca/state/collect"
 	"kvca/state/ledger"
 )
 

@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
+	"kvca/proxy/status/finding"
 	"kvca/router"
 )
 

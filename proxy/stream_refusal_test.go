@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 )
 
 func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {

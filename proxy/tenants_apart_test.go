@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/bodyfilter"
+	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/tenant"
 )
 

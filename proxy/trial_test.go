@@ -18,11 +18,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/finding"
-	"kvca/proxy/internal/trial"
+	"kvca/proxy/status/finding"
+	"kvca/proxy/status/trial"
 )
 
 var (

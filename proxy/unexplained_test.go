@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/retry"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/request/retry"
 )
 
 // refusesIf answers 400 in words that the gateway does not know, and serves the other requests within a second.

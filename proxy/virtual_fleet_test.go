@@ -17,7 +17,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 	"kvca/router"

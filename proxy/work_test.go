@@ -13,11 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/answer"
-	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/booking"
-	"kvca/proxy/internal/intake"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/request/booking"
+	"kvca/proxy/request/intake"
 	"kvca/router"
 )
 

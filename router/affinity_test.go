@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
-	"kvca/router/internal/routertest"
+	"kvca/router/routertest"
 	"kvca/state/cbr"
 )
 

@@ -1,21 +1,21 @@
 package router
 
 import (
-	"kvca/router/internal/fleet"
-	"kvca/router/internal/match"
-	"kvca/router/internal/place"
-	"kvca/router/internal/plan"
-	"kvca/router/internal/policy"
-	"kvca/router/internal/query"
-	"kvca/router/internal/reserve"
-	"kvca/router/internal/tables"
-	"kvca/router/internal/ticket"
+	"kvca/router/fleet"
+	"kvca/router/match"
+	"kvca/router/place"
+	"kvca/router/plan"
+	"kvca/router/policy"
+	"kvca/router/query"
+	"kvca/router/reserve"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state"
 	"kvca/state/ledger"
 )
 
 // The stages declare these names. To read the fields and methods of a type, ask for its link, as in
-// go doc ./router/internal/query Request.
+// go doc ./router/query Request.
 
 // Loads is where work is booked.
 //
@@ -208,7 +208,7 @@ func ParseRole(name string) (Role, bool) { return fleet.ParseRole(name) }
 type Transfer = fleet.Transfer
 
 // AutoMaxActive is the argument of SetMaxActive that limits each backend by its KV memory, its outstanding prefill and its
-// slots, by the rules of package kvca/internal/room.
+// slots, by the rules of package kvca/router/queue/room.
 const AutoMaxActive = fleet.AutoMaxActive
 
 // RoomLimits returns all values of RoomStatus.Limit. Metrics have a series for each.
@@ -282,7 +282,7 @@ func DefaultTierWeights() TierWeights { return match.DefaultTierWeights() }
 // See [policy.CostConfig] for its fields.
 type CostConfig = policy.CostConfig
 
-// DefaultCost are the constants that the defaults use: good on all workloads of bench/study,
+// DefaultCost are the constants that the defaults use: good on all workloads of bench/lab/study,
 // not the best on any. The optimum is flat: with Interference from 0.2 to 0.4 and Busy from 0.15
 // to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig { return policy.DefaultCost() }

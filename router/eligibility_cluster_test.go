@@ -3,7 +3,7 @@ package router_test
 import (
 	"testing"
 
-	"kvca/router/internal/routertest"
+	"kvca/router/routertest"
 	"kvca/state/ledger"
 )
 

@@ -4,12 +4,12 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/internal/admission"
-	"kvca/internal/pace"
-	"kvca/internal/room"
 	"kvca/router"
-	"kvca/router/internal/fleet"
-	"kvca/router/internal/routertest"
+	"kvca/router/fleet"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/pace"
+	"kvca/router/queue/room"
+	"kvca/router/routertest"
 )
 
 func TestSlotCounterFollowsTheLoads(t *testing.T) {

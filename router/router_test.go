@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
-	"kvca/router/internal/routertest"
+	"kvca/router/routertest"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"time"
 
-	"kvca/router/internal/holding"
-	"kvca/router/internal/place"
-	"kvca/router/internal/query"
+	"kvca/router/holding"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/state/session"
 )
 

@@ -3,7 +3,7 @@ package router
 import (
 	"time"
 
-	"kvca/router/internal/ticket"
+	"kvca/router/ticket"
 )
 
 // This file takes the times of a booked request's tokens, and tells reports what would delay them.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
 )
 
@@ -261,7 +261,7 @@ type auditedLoad struct {
 func auditedLoads(t *testing.T, seed uint64) []auditedLoad {
 	open := func(name string, o trace.Options) *trace.Trace {
 		o.Seed = seed
-		tr, err := trace.Open("../trace/testdata/"+name+".jsonl.gz", o)
+		tr, err := trace.Open("trace/testdata/"+name+".jsonl.gz", o)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestEightNodesSpreadABurstOfUnequalPromptsByWork(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/trace"
+	"kvca/bench/sim/trace"
 )
 
 // This file simulates the clients, which send a trace's requests. A `job` is one request on its way. With "lanes", a fixed number of

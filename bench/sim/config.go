@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/rival"
-	"kvca/bench/trace"
-	"kvca/internal/waitlist"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/rival"
+	"kvca/bench/sim/trace"
 	"kvca/router"
+	"kvca/router/queue/waitlist"
 	sessions "kvca/state/session"
 )
 

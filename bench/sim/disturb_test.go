@@ -8,10 +8,10 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/engine"
-	"kvca/bench/rival"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/rival"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestRequestsOfAKilledBackendAreTriedElsewhere(t *testing.T) {

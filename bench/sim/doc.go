@@ -6,8 +6,8 @@
 // The decisions. The product's router, ledger, block map and cluster run as they
 // do in `kvca serve`, with a clock and a source of randomness that are the
 // simulation's (Router.Config.Now and Rand, cluster.SimNode). Requests and
-// sessions wait in the order of its queues (internal/waitlist). Rivals run the
-// rules of bench/rival. Engines are those of bench/engine. What is left out are HTTP and
+// sessions wait in the order of its queues (router/queue/waitlist). Rivals run the
+// rules of bench/sim/rival. Engines are those of bench/sim/engine. What is left out are HTTP and
 // the reading of bodies: the names of a trace stand for the hashes of a prompt.
 //
 // # How it runs

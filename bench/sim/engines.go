@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 )
 
 // This file connects the simulated engines to the simulation's clock. A `job` is one request on its way. The "agenda" is the

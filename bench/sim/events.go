@@ -3,9 +3,9 @@ package sim
 import (
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/trace"
-	"kvca/proxy/engine/kvevent"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/proxy/kvindex/kvevent"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/chain"

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // With events the product knows what the engines hold, on any number of nodes, also
@@ -18,7 +18,7 @@ func TestEventsTellWhatEnginesHold(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr, err := trace.Open("../trace/testdata/agents_5.jsonl.gz", trace.Options{Seed: 1, Lanes: 5})
+	tr, err := trace.Open("trace/testdata/agents_5.jsonl.gz", trace.Options{Seed: 1, Lanes: 5})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // A trainer updates the weights and empties the cache every two minutes, while episodes run that outgrow that cache. The last

@@ -3,9 +3,9 @@ package sim
 import (
 	"time"
 
-	"kvca/internal/admission"
-	"kvca/internal/waitlist"
 	"kvca/router"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/waitlist"
 )
 
 // This file runs --session-wait in the simulator: sessions' turns wait for a "place", which is room in a cache. The "product" is KVCA's

@@ -4,9 +4,9 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"kvca/bench/engine"
-	"kvca/bench/trace"
-	"kvca/proxy/engine/kvevent"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
+	"kvca/proxy/kvindex/kvevent"
 	"kvca/router"
 )
 

@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/internal/room"
+	"kvca/bench/sim/engine"
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/router/queue/room"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 )
 
 func TestScrapeHasThePrefillSinceTheLastOne(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
 )
 
 // growingChats take turns, and grow from 2,000 tokens to so many and a little more.

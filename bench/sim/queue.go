@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/admission"
-	"kvca/internal/room"
-	"kvca/internal/waitlist"
 	"kvca/router"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
 )
 
 // This file runs KVCA's queue in the simulator, in which requests wait for an engine (--max-active). The "product" is KVCA's own code.

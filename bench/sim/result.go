@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/trace"
+	"kvca/bench/sim/trace"
 )
 
 // This file counts what happens in a run of the simulator, and sums it up. The "product" is KVCA's own code, and a node is one gateway. A

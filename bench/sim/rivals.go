@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/rival"
-	"kvca/bench/trace"
+	"kvca/bench/sim/rival"
+	"kvca/bench/sim/trace"
 )
 
 // This file lets the models of other routers, the "rivals" of package rival, act as the simulation's gateway. A `job` is one request

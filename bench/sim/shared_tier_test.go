@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 )
 
 func TestSharedTierGivesEveryRouterItsHitsAtTheTiersSpeed(t *testing.T) {

@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/rival"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/rival"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/ring"
 )
 

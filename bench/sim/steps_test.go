@@ -4,8 +4,8 @@ import (
 	"math"
 	"testing"
 
-	"kvca/bench/engine"
-	"kvca/bench/trace"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/trace"
 )
 
 func TestStepsAndTheirPausesAddUpToTheRun(t *testing.T) {

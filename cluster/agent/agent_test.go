@@ -12,10 +12,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/kvindex"
 	"kvca/state/ring"
 )

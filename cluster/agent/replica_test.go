@@ -8,8 +8,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
 )

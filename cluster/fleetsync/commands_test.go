@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func (n *testNode) ids() []string {

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state"
 )
 

@@ -12,8 +12,8 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/internal/collect"
 	"kvca/state"
-	"kvca/state/collect"
 )
 
 // Config describes this node.

@@ -12,11 +12,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state/kvindex"
 	"kvca/state/ring"
 )

@@ -8,10 +8,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/agent"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state"
 	"kvca/state/ring"
 )

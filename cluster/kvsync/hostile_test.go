@@ -8,9 +8,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/kvindex"
 	"kvca/state/ring"
 )

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/simtest/simcluster"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state/kvindex"
 )
 

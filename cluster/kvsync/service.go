@@ -13,10 +13,10 @@ import (
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/state/collect"
+	"kvca/internal/collect"
+	"kvca/internal/ratelog"
 	"kvca/state/enginehash"
 	"kvca/state/kvindex"
-	"kvca/state/ratelog"
 	"kvca/state/ring"
 )
 

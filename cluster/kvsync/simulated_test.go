@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
 	"kvca/state/ring"

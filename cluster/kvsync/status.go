@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/state/collect"
+	"kvca/internal/collect"
 	"kvca/state/kvindex"
 )
 

@@ -25,7 +25,7 @@
 // # The queue
 //
 // A request waits at the node that received it. For each pool of backends one node, the scheduler,
-// decides which waiter is next. This package only carries the messages; proxy/internal/queue has the logic. A message that a request
+// decides which waiter is next. This package only carries the messages; router/queue has the logic. A message that a request
 // started or finished is sent after the load update that shows it, so the scheduler never acts on loads older than the message.
 //
 // # Bounds

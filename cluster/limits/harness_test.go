@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/link"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 )
 
 type world struct{ *simcluster.World[*testNode] }

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/quota"

@@ -14,8 +14,8 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/internal/collect"
 	"kvca/state"
-	"kvca/state/collect"
 	"kvca/state/quota"
 	"kvca/state/ring"
 )

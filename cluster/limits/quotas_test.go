@@ -11,8 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/quota"
 	"kvca/state/ring"
 )

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/proxy/tenant"
 	"kvca/state/ledger"
 )

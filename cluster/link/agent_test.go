@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // agents lets the agent a0 in, by the token "right".

@@ -10,8 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/socket"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/socket"
 )
 
 // caller is what a handler does for calls: a request with a number, and whoever

@@ -9,7 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestFramesAreReadHoweverTheyCome(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"kvca/internal/random"
-	"kvca/state/ratelog"
+	"kvca/internal/ratelog"
 )
 
 // This file keeps one link to each target, a node that membership reports as live. Of two nodes, the one with the lower name dials. A

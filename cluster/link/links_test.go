@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func pair(t *testing.T, h *hub) (a, b *node) {

@@ -3,7 +3,7 @@ package link
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/state/collect"
+	"kvca/internal/collect"
 )
 
 // metrics counts the traffic of links. A peer's series are dropped when it is neither linked nor a

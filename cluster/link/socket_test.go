@@ -15,9 +15,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/secret"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/internal/filewatch"
 )
 
 // Over real sockets, where a sender writes by itself.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"kvca/internal/ratelog"
 	"kvca/state"
-	"kvca/state/ratelog"
 )
 
 // This file runs the gossip library, memberlist, and delivers the changes of members, facts and updates. A fact is a small versioned

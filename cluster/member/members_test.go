@@ -11,8 +11,8 @@ import (
 
 	"github.com/tinylib/msgp/msgp"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/ledger"
 )
 

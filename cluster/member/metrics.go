@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"kvca/state/collect"
+	"kvca/internal/collect"
 )
 
 // metrics are what membership counts. Label sets are closed and made in advance, so

@@ -22,8 +22,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/filewatch"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

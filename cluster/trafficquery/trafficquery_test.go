@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest/simcluster"
 )
 
 type testNode struct {

@@ -19,10 +19,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
-	"kvca/state/printable"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
+	"kvca/internal/printable"
 )
 
 // adminClient is a client of a node's admin API. It rereads its token and CA files for each call.

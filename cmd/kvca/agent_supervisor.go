@@ -18,8 +18,8 @@ import (
 	"strings"
 	"time"
 
-	"kvca/cmd/kvca/config"
-	"kvca/proxy/timing"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/timing"
 )
 
 // supervisor starts an engine and restarts it when it exits.

@@ -6,9 +6,9 @@ import (
 	"sync"
 
 	"kvca/cluster/agent"
-	"kvca/cmd/kvca/config"
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
 )
 
 // withTokenFile returns a function that runs followOthers, and gives the agent each valid change of its token's file, until its context ends.

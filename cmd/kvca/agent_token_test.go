@@ -7,10 +7,10 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/dns"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/internal/dns"
+	"kvca/internal/filewatch"
 )
 
 func TestAgentFollowsItsTokenFile(t *testing.T) {

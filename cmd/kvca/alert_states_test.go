@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 type flagValues = map[string][]string

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 const alertsFile = "../../deploy/prometheus/alerts.yaml"

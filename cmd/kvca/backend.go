@@ -16,12 +16,12 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/internal/statusview"
+	"kvca/cmd/kvca/statusview"
+	"kvca/internal/document"
+	"kvca/internal/printable"
+	"kvca/internal/timing"
 	"kvca/proxy"
-	"kvca/proxy/discovery"
-	"kvca/proxy/document"
-	"kvca/proxy/timing"
-	"kvca/state/printable"
+	"kvca/proxy/backend/discovery"
 )
 
 func backendCommand() *cli.Command {

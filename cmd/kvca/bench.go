@@ -13,10 +13,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/benchmark"
-	"kvca/cmd/kvca/internal/recording"
-	"kvca/state/printable"
+	"kvca/bench/sim/benchmark"
+	"kvca/bench/sim/recording"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 )
 
 // This file is the command line of `kvca bench`: it checks the flags, runs package benchmark and prints the report. A run compares two

@@ -12,13 +12,13 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/benchmark"
+	"kvca/bench/sim/benchmark"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 	"kvca/proxy/backend"
-	"kvca/proxy/discovery"
+	"kvca/proxy/backend/discovery"
 	"kvca/router"
-	"kvca/state/printable"
 )
 
 // This file sets up the two "sides" that `kvca bench` compares on the same engines. Side 0 is KVCA, whose nodes run in this process.

@@ -14,12 +14,12 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/benchmark"
+	"kvca/bench/sim/benchmark"
+	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 const engineKey = "sk-of-the-engine"

@@ -5,7 +5,7 @@ import (
 	"encoding/pem"
 	"fmt"
 
-	"kvca/proxy/filewatch"
+	"kvca/internal/filewatch"
 )
 
 // maxCertificateBytes holds a system's whole list of authorities.

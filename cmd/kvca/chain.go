@@ -8,10 +8,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 	"kvca/state/cbr"
 	"kvca/state/chain"
-	"kvca/state/printable"
 )
 
 // This file is `kvca chain`, which hashes a request as a gateway would, to show why two prompts do or don't match. The prompt is turned

@@ -12,10 +12,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
-	"kvca/proxy/discovery"
-	"kvca/state/printable"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
+	"kvca/proxy/backend/discovery"
 )
 
 func configCommand() *cli.Command {

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // invalidFiles are files that a node can't start with, one for each setting that names some.

@@ -19,11 +19,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/demo"
-	"kvca/bench/engine"
-	"kvca/cmd/kvca/config"
+	"kvca/bench/sim/demo"
+	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/node"
-	"kvca/proxy/timing"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/timing"
 )
 
 // This file is `kvca demo`. It runs two gateways in one process, a KVCA cluster and a round-robin node, each with simulated backends

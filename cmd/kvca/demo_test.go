@@ -20,9 +20,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
-	"kvca/bench/demo"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/demo"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // smallDemo is a demo whose users hardly think, on ports of its own.

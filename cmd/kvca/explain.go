@@ -13,9 +13,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/internal/printable"
 	"kvca/router"
 	"kvca/state/cbr"
-	"kvca/state/printable"
 )
 
 func explainCommand() *cli.Command {

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/demo"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/demo"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // grafanaPanel is a panel, a folded row with its panels, or the whole dashboard.

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // waitLimit bounds every wait of these tests; none comes near it.

@@ -10,9 +10,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/production"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/production"
+	"kvca/internal/filewatch"
 )
 
 func initCommand() *cli.Command {

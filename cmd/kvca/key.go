@@ -9,7 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 	"kvca/proxy/tenant"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/tenant"
 )
 

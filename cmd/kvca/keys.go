@@ -11,8 +11,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/internal/statusview"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/statusview"
 )
 
 func keysCommand() *cli.Command {

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // clusterWithKVEvents starts that many nodes on backends that publish events; the first reads

@@ -18,8 +18,8 @@ import (
 	"github.com/urfave/cli/v2"
 	"github.com/xrash/smetrics"
 
-	"kvca/cmd/kvca/config"
-	"kvca/state/printable"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 )
 
 // subcommands are what kvca can do, in the order that help lists them.

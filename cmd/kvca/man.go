@@ -8,7 +8,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 )
 
 func manCommand() *cli.Command {

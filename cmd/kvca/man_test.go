@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 )
 
 func TestManualHasEveryCommandAndSetting(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 type billedTokens struct{ Uncached, Cached, Output float64 }

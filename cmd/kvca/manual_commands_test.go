@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 
 	"github.com/urfave/cli/v2"
 )

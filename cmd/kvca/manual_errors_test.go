@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // The codes and their statuses come from the source. The meanings are written in the
@@ -30,7 +30,7 @@ func TestManualListsErrorCodes(t *testing.T) {
 	rows := make(map[string]bool)
 	packages := parsePackages(t, "cmd", "proxy", "state/cbr")
 	for _, files := range packages {
-		findErrorCodes(slices.Concat(files, packages[repository+"proxy/internal/apierror"]), func(status int, code string) {
+		findErrorCodes(slices.Concat(files, packages[repository+"proxy/request/apierror"]), func(status int, code string) {
 			start := fmt.Sprintf("| %d | `%s`", status, code)
 			if meanings[start] == "" {
 				t.Errorf("%s does not explain %s: run make docs and fill in its row", page, code)

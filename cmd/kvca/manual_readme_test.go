@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // readmePauses stand for a reader's pause after each command that README starts in the background, in their order.

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/testbed"
+	"kvca/bench/lab/testbed"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // codeBlocks joins a page's code blocks of one language.

@@ -17,12 +17,12 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/proxy/dashboard"
-	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/status/dashboard"
 	"kvca/router"
 )
 

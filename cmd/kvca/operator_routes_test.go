@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestFlushesAtDifferentNodesEachStartAGenerationOnAll(t *testing.T) {

@@ -11,12 +11,12 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
 	"kvca/bench/sim"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/plan"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/plan"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 	"kvca/proxy"
-	"kvca/state/printable"
 )
 
 func planCommand() *cli.Command {

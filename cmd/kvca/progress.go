@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"kvca/proxy/timing"
+	"kvca/internal/timing"
 )
 
 // showProgress writes what describe returns, from another goroutine, until stop is called. Work that ends

@@ -21,13 +21,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/bench/sim"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/bench/sim/recording"
+	"kvca/internal/document"
+	"kvca/internal/printable"
+	"kvca/internal/timing"
 	"kvca/proxy/backend"
-	"kvca/proxy/document"
-	"kvca/proxy/observe/tap"
-	"kvca/proxy/timing"
+	"kvca/proxy/status/observe/tap"
 	"kvca/router"
-	"kvca/state/printable"
 )
 
 func recordCommand() *cli.Command {

@@ -18,11 +18,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/bench/sim/recording"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/observe/tap"
+	"kvca/proxy/status/observe/tap"
 	"kvca/router"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/internal/statusview"
-	"kvca/proxy/dashboard"
+	"kvca/cmd/kvca/statusview"
+	"kvca/proxy/status/dashboard"
 )
 
 func requestsCommand() *cli.Command {

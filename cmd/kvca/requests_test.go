@@ -9,7 +9,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"kvca/proxy/dashboard"
+	"kvca/proxy/status/dashboard"
 )
 
 const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"outdated_nodes":["gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",

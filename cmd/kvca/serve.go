@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"os"
 
-	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
+	"kvca/cmd/kvca/node/config"
 	"kvca/internal/logbuffer"
 
 	"github.com/urfave/cli/v2"

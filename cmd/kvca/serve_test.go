@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // TestSignalDrainsTheProcess runs the subcommand as it is, signal included.

@@ -16,15 +16,15 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
-	"kvca/bench/rival"
 	"kvca/bench/sim"
-	"kvca/bench/trace"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/plan"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/plan"
+	"kvca/bench/sim/recording"
+	"kvca/bench/sim/rival"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/printable"
 	"kvca/router"
-	"kvca/state/printable"
 )
 
 // This file is `kvca simulate`: it reads or generates a trace, plays it in the simulator once for each policy, and prints the figures.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
 	"kvca/bench/sim"
+	"kvca/bench/sim/engine"
 )
 
 // maxEngineSpeed is the bound of --simulate-speed too.

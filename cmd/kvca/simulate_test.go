@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"kvca/bench/sim"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/bench/trace"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/bench/sim/recording"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -74,7 +74,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 
 func TestSimulateHoldsAgentsByDefaultUnlessTheirClientsMayLeave(t *testing.T) {
 	longtest.SkipIfShort(t)
-	overload := strings.Fields("--trace ../../bench/trace/testdata/agent_sessions.jsonl.gz --limit 1000 --sessions 10 --max-think 5s --backends 1")
+	overload := strings.Fields("--trace ../../bench/sim/trace/testdata/agent_sessions.jsonl.gz --limit 1000 --sessions 10 --max-think 5s --backends 1")
 	for flags, wantHeld := range map[string]bool{
 		"": true, "--client-timeout 10m": true, "--session-wait 0": false, "--client-timeout 1m": false, "--unnamed-timeout 10m": false,
 	} {

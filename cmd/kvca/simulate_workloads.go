@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/trace"
+	"kvca/bench/sim/trace"
 )
 
 // This file generates the traces of `kvca simulate --workload`. A "ladder" is llm-d's benchmark of shared prefixes, and a "rung" one

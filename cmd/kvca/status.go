@@ -17,9 +17,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/internal/statusview"
+	"kvca/cmd/kvca/statusview"
+	"kvca/internal/timing"
 	"kvca/proxy"
-	"kvca/proxy/timing"
 )
 
 func statusCommand() *cli.Command {

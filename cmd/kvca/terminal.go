@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"kvca/state/printable"
+	"kvca/internal/printable"
 )
 
 // A node's answers hold text from engines, peers and clients. It is escaped so that it can't send

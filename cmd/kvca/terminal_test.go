@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/statusview"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/statusview"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // hostile clears the screen, names the window, forges a row of a table, turns the

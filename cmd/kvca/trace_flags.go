@@ -5,11 +5,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
-	"kvca/bench/trace"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/plan"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/plan"
+	"kvca/bench/sim/recording"
+	"kvca/bench/sim/trace"
+	"kvca/cmd/kvca/node/config"
 )
 
 // This file has the flags that `kvca plan` and `kvca simulate` share: how to read a file of traffic (a trace), and what the engines

@@ -15,9 +15,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/cmd/kvca/internal/usage"
-	"kvca/proxy/document"
-	"kvca/state/printable"
+	"kvca/cmd/kvca/usage"
+	"kvca/internal/document"
+	"kvca/internal/printable"
 )
 
 func usageCommand() *cli.Command {

@@ -73,7 +73,7 @@ func TestLargeBodiesStayBelowTheChartsMemoryLimit(t *testing.T) {
 	}
 }
 
-// maxCopyWait is how long a node lets a body wait while it parses others, as in proxy/internal/intake.
+// maxCopyWait is how long a node lets a body wait while it parses others, as in proxy/request/intake.
 const maxCopyWait = 5 * time.Second
 
 // postUntilTaken sends a body again if the node refuses it after maxCopyWait, until ctx ends. A node with a full budget

@@ -173,7 +173,7 @@ func TestServiceUsesFlagsThatExist(t *testing.T) {
 
 func TestServiceDrainsAsLongAsAProductionSetup(t *testing.T) {
 	drain := regexp.MustCompile(`(?m)^drain_timeout: .*$`)
-	got, want := string(drain.Find(read(t, "../kvca.yaml"))), string(drain.Find(read(t, "../../cmd/kvca/internal/production/kvca.yaml.tmpl")))
+	got, want := string(drain.Find(read(t, "../kvca.yaml"))), string(drain.Find(read(t, "../../cmd/kvca/production/kvca.yaml.tmpl")))
 	if got == "" || got != want {
 		t.Errorf("the example has %q, and kvca init %q", got, want)
 	}

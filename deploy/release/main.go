@@ -293,7 +293,7 @@ func (r *release) members(p platform) ([]member, error) {
 // documents are what README links to, by their paths in the repository: its pages, the dashboard, the alerts, the manifests, the chart,
 // the KEDA and Envoy examples, the measurements and the sources of the traces.
 func (r *release) documents() (list []string, err error) {
-	for _, folder := range []string{"docs", "deploy/grafana", "deploy/prometheus", "deploy/kubernetes", "deploy/helm", "deploy/keda", "deploy/envoy", "bench/results", "bench/versus/README.md", "bench/trace/testdata/README.md"} {
+	for _, folder := range []string{"docs", "deploy/grafana", "deploy/prometheus", "deploy/kubernetes", "deploy/helm", "deploy/keda", "deploy/envoy", "bench/lab/results", "bench/lab/versus/README.md", "bench/sim/trace/testdata/README.md"} {
 		found, err := r.filesBelow(folder)
 		if err != nil {
 			return nil, err

@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

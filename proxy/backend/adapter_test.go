@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // listing is /v1/models as vLLM writes it: a base model and adapters on top.

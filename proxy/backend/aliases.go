@@ -6,9 +6,9 @@ import (
 	"net/http"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/upstream"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/upstream"
 )
 
 // These names belong to packages below internal. No other code of this package may name an engine.

@@ -120,7 +120,7 @@ func freeAddress(t *testing.T) string {
 }
 
 func idleEngine(t *testing.T, address string, life time.Duration) {
-	metrics, err := os.ReadFile("../internal/dialect/testdata/vllm_idle.txt")
+	metrics, err := os.ReadFile("dialect/testdata/vllm_idle.txt")
 	if err != nil {
 		t.Fatal(err)
 	}

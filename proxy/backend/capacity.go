@@ -3,7 +3,7 @@ package backend
 import (
 	"cmp"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

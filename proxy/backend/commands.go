@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
+	"kvca/proxy/backend/health"
 	"kvca/router"
 )
 

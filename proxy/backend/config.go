@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/engine/feed"
-	"kvca/proxy/internal/credentials"
-	"kvca/proxy/internal/dialect"
+	"kvca/internal/credentials"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/kvindex/feed"
 	"kvca/state"
 )
 

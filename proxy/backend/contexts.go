@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file knows which context a request would get at a backend. Most engines have one context, and list it with the model.

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 	"kvca/state/ring"
 )

@@ -11,8 +11,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/ring"

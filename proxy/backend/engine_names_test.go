@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// What differs between engines belongs in proxy/internal/dialect. Comments may give engines as examples.
+// What differs between engines belongs in proxy/backend/dialect. Comments may give engines as examples.
 func TestCodeNamesNoEngine(t *testing.T) {
 	engineName := regexp.MustCompile(`(?i:vllm|sglang|llama|tensorrt|trtllm|lmcache)|TGI|\btgi`)
 	files, err := filepath.Glob("*.go")

@@ -8,9 +8,9 @@ import (
 	"net/http"
 	"sync"
 
-	"kvca/proxy/filewatch"
-	"kvca/proxy/internal/credentials"
-	"kvca/proxy/internal/dialect"
+	"kvca/internal/credentials"
+	"kvca/internal/filewatch"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file puts renewed keys and certificates in force at running backends, which keep their health and what is known of their caches.

@@ -18,7 +18,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/router"
 	"kvca/state"
 )

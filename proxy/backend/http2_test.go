@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/net/http2"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // http2Refusal is what a server does with a request in place of an answer.

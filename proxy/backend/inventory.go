@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file tells which adapters an engine holds, and since when it runs, so that package control can find an engine that has lost some. A command is

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"kvca/proxy/internal/credentials"
+	"kvca/internal/credentials"
 )
 
 // This file chooses which API key an engine gets while its key is rotated.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // addWithKey starts the engine with one key, and adds it with a file of that text.

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // metricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,

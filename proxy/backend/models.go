@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/refresh"
+	"kvca/internal/refresh"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

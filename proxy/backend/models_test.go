@@ -3,7 +3,7 @@ package backend
 import (
 	"testing"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/proxy/internal/refresh"
+	"kvca/internal/refresh"
 )
 
 // IsOtherModel reports whether an answer of this backend is from another of the fleet's models than the one that was asked for. answered is

@@ -9,7 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/proxy/internal/upstream"
+	"kvca/proxy/backend/upstream"
 )
 
 // PoolConfig says how backends are watched and connected to. A zero value of a

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/prometheus/common/expfmt"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/proxy/internal/dialect"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

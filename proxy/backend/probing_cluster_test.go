@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/internal/dialect"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

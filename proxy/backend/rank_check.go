@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
 )
 
 // rankCheck finds a data-parallel rank that computes nothing while others of its engine work, which hides it from the progressCheck.

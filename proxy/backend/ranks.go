@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/upstream"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 )
 
 // This file reads why an engine has refused a request. It also finds an engine that keeps refusing what others serve, so that such

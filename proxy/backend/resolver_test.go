@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // countingResolver is a resolver that knows all names and counts those that it is to forget.

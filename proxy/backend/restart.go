@@ -3,7 +3,7 @@ package backend
 import (
 	"time"
 
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file detects from an engine's metrics that it has restarted, and so has lost its cache. Each restart begins a new generation of

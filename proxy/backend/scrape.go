@@ -7,11 +7,11 @@ import (
 	"net/http"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/backend/internal/observation"
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/upstream"
-	"kvca/proxy/timing"
+	"kvca/internal/timing"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/observation"
+	"kvca/proxy/backend/upstream"
 	"kvca/router"
 )
 

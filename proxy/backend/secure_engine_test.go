@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/filewatch"
 	"kvca/router"
 )
 

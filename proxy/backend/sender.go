@@ -8,8 +8,8 @@ import (
 	"net/url"
 	"sync/atomic"
 
-	"kvca/proxy/internal/credentials"
-	"kvca/proxy/internal/upstream"
+	"kvca/internal/credentials"
+	"kvca/proxy/backend/upstream"
 )
 
 // sender sends requests to one engine, with that engine's keys in place of the client's. A request whose key is refused goes out again

@@ -15,9 +15,9 @@ import (
 	"slices"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/backend/internal/observation"
-	"kvca/proxy/internal/dialect"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/observation"
 	"kvca/router"
 	"kvca/state/ring"
 )

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/backend/internal/observation"
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/upstream"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/observation"
+	"kvca/proxy/backend/upstream"
 )
 
 func TestProbesHardlyGrowWithTheNodes(t *testing.T) {

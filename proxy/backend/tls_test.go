@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // trusting returns the settings of a backend whose certificate comes from an authority.

@@ -12,10 +12,10 @@ import (
 	"sync"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
-	"kvca/proxy/internal/dialect"
-	"kvca/proxy/internal/upstream"
-	"kvca/proxy/timing"
+	"kvca/internal/timing"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/upstream"
 )
 
 // This file has the loop that probes one backend: it checks the health, scrapes the metrics and reads the model list, each when it is due.

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"kvca/proxy/backend/internal/health"
+	"kvca/proxy/backend/health"
 )
 
 // Weights says which weights an engine has. Either member may be "" for unknown.

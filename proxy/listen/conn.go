@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/socket"
+	"kvca/internal/socket"
 )
 
 // This file has a client's connection. It does the TLS handshake, checks for request smuggling, and tells its Listener when it is idle. A

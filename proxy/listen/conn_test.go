@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // A connection that was opened ahead of need may wait; headers that have begun may not.

@@ -13,9 +13,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/collect"
+	"kvca/internal/ratelog"
 	"kvca/state"
-	"kvca/state/collect"
-	"kvca/state/ratelog"
 )
 
 // Config configures a Listener.

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"kvca/state/ratelog"
+	"kvca/internal/ratelog"
 )
 
 // This file reads the PROXY protocol's header, by which a load balancer passes on the client's address at the start of a connection.

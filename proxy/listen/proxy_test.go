@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func prefixes(list ...string) (out []netip.Prefix) {

@@ -15,8 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
 	"kvca/state"
 )
 

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/filewatch"
 )
 
 // open makes a TLS of a certificate that lasts for so long.

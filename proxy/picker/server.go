@@ -26,8 +26,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"kvca/proxy/internal/dataplane"
-	"kvca/proxy/internal/panics"
+	"kvca/internal/panics"
+	"kvca/proxy/picker/dataplane"
 )
 
 // This file has the gRPC server of the endpoint picker, with its health service and TLS. A data plane is another proxy, such as Envoy,

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"kvca/proxy/internal/dataplane"
+	"kvca/proxy/picker/dataplane"
 )
 
 // This file turns one gRPC stream of Envoy's external processing protocol into an HTTP request and its response. A data plane is another

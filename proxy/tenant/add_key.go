@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
 )
 
 // This file adds an API key to the keys file by editing its text, so that comments and layout stay. It builds several "candidates", each

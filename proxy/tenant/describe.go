@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 	"kvca/state/chain"
 )
 

@@ -4,7 +4,7 @@ import (
 	"reflect"
 	"testing"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func TestReloadAndDescriptionCoverEachFieldOfATenant(t *testing.T) {

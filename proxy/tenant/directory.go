@@ -16,10 +16,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
+	"kvca/internal/collect"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
 	"kvca/state"
-	"kvca/state/collect"
 )
 
 // Directory maps API keys to tenants, as the keys file defines them. It is safe for concurrent use.

@@ -16,8 +16,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/filewatch"
 )
 
 // logBuffer is a log that can be read while it is written.

@@ -30,7 +30,7 @@
 //
 // # Queue
 //
-// Queue and the names around it forward to package kvca/proxy/internal/queue.
+// Queue and the names around it forward to package kvca/router/queue.
 //
 // # Bounds
 //

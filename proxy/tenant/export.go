@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"time"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 )
 
 // This file passes the tenants that are in force to a node without a keys file. They travel as a keys file in JSON, with each salt in

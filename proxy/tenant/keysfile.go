@@ -11,8 +11,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"kvca/proxy/document"
-	"kvca/proxy/filewatch"
+	"kvca/internal/document"
+	"kvca/internal/filewatch"
 	"kvca/state"
 )
 

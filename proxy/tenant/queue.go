@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/internal/waitlist"
-	"kvca/proxy/internal/queue"
+	"kvca/router/queue"
+	"kvca/router/queue/waitlist"
 )
 
 // This file exports the gateway's queue, in which requests wait while the backends are full. The code is in internal packages. A "pool" is

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 )
 
 // maxRefusedBytes bounds the text of a refused file that is searched for keys. A longer file changes nothing.

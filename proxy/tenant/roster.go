@@ -5,7 +5,7 @@ import (
 	"math/bits"
 	"slices"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 )
 
 // A tenant is one customer of the gateway, and the keys file lists them with their API keys and settings. Its class is its priority in the

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"kvca/internal/waitlist"
-	"kvca/proxy/document"
-	"kvca/proxy/internal/queue"
+	"kvca/internal/document"
+	"kvca/router/queue"
+	"kvca/router/queue/waitlist"
 )
 
 // This file reads and checks the fields of one tenant in the keys file: its name, API keys, models and limits.

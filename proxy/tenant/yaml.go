@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/document"
+	"kvca/internal/document"
 )
 
 const maxFaults = 50

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func (x *index) has(key, i uint32) bool {

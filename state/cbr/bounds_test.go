@@ -11,7 +11,7 @@ import (
 	"time"
 	"unsafe"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // hostile are bodies made to hang or bloat a reader, with the fault they give, if

@@ -3,7 +3,7 @@ package cbr
 import (
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // The other tests run the widest instructions that the processor has.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // The vector step and the step in Go alone must stop at the same byte, whatever

@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // goldenCase is a case of testdata/golden.json.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/state"
 )
 

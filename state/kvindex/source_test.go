@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state"
 	"kvca/state/enginehash"
 )

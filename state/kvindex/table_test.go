@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // checkTable fails unless the entries lie in order, none before its home, with no

@@ -133,7 +133,7 @@ type Engines struct {
 	Usable, Down []uint64
 }
 
-// Need is the size of a waiter, as package kvca/internal/room has it.
+// Need is the size of a waiter, as package kvca/router/queue/room has it.
 type Need struct {
 	// Units is how many slots its lease holds, at most MaxRequests. With 0 the other fields are not sent.
 	Units int
@@ -152,7 +152,7 @@ const (
 	MaxGranted  = 4096
 )
 
-// Demand says how a waiter's need differs between backends, as package kvca/internal/admission has it.
+// Demand says how a waiter's need differs between backends, as package kvca/router/queue/admission has it.
 type Demand struct {
 	// Prompt and Prefill are those of its Need on a backend that is no home and runs none of the prefixes.
 	Prompt, Prefill int64

@@ -7,7 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/bench/simtest/longtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 func TestRanksKeepAllHoldersOfAPrefix(t *testing.T) {

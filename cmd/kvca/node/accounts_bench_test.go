@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 )
 
 const benchTenants, benchModels = 5000, 10

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 	"kvca/proxy"
 )
 

@@ -7,7 +7,7 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/events"
+	"kvca/proxy/kvindex/events"
 	"kvca/router"
 )
 

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
-	"kvca/proxy/discovery"
+	"kvca/proxy/backend/discovery"
 )
 
 // localFields are the fields of backend.Config that must not pass between nodes. The last two are no settings.

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/nodetest"
-	"kvca/proxy/discovery"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/filewatch"
+	"kvca/proxy/backend/discovery"
 	"kvca/proxy/tenant"
 )
 

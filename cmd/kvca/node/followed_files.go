@@ -7,10 +7,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"kvca/cmd/kvca/config"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/collect"
+	"kvca/internal/filewatch"
 	"kvca/proxy/tenant"
-	"kvca/state/collect"
 )
 
 // followedFiles are the files beside --config that a node reads again while it runs. They are all registered before Run.

@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/secret"
-	"kvca/cmd/kvca/config"
-	"kvca/proxy/filewatch"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/internal/filewatch"
 	"kvca/proxy/listen"
 	"kvca/proxy/tenant"
 )

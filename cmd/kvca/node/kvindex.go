@@ -13,15 +13,15 @@ import (
 	"time"
 
 	"kvca/cluster/kvsync"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/collect"
+	"kvca/internal/timing"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/events"
-	"kvca/proxy/engine/localtokens"
-	"kvca/proxy/engine/tokens"
-	"kvca/proxy/kvlookup"
-	"kvca/proxy/timing"
+	"kvca/proxy/kvindex/events"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/kvindex/localtokens"
+	"kvca/proxy/kvindex/tokens"
 	"kvca/router"
-	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
 

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"kvca/cluster/member"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/settingsync"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/node/settingsync"
 	"kvca/proxy/tenant"
 )
 

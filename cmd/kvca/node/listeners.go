@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 	"kvca/proxy"
 	"kvca/proxy/listen"
 	"kvca/proxy/picker"

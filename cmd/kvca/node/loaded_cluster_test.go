@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/load"
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/nodetest"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/load"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 var chatTimePerToken = flag.String("time-per-token", "10s", "the chats' time_per_token, or empty for none; 10s judges admission alone")

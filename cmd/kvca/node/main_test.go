@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func TestMain(m *testing.M) {

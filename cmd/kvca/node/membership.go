@@ -3,7 +3,7 @@ package node
 import (
 	"time"
 
-	"kvca/cmd/kvca/internal/settingsync"
+	"kvca/cmd/kvca/node/settingsync"
 	"kvca/proxy"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // twoModels is an Ollama or a llama-swap whose model "large" takes 5 s for an answer, and "small" 0.2 s.

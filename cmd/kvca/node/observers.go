@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"kvca/cluster/trafficquery"
-	"kvca/proxy/dashboard"
-	"kvca/proxy/observe"
-	"kvca/proxy/observe/accesslog"
-	"kvca/proxy/observe/tap"
-	"kvca/proxy/observe/trace"
+	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/observe"
+	"kvca/proxy/status/observe/accesslog"
+	"kvca/proxy/status/observe/tap"
+	"kvca/proxy/status/observe/trace"
 )
 
 // This file connects what watches finished requests: the dashboard's history, the access log, traces and kvca record.

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/internal/nodetest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy"
 	"kvca/proxy/tenant"
 )

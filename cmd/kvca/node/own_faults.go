@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"kvca/cluster/secret"
+	"kvca/internal/collect"
 	"kvca/internal/logbuffer"
 	"kvca/proxy"
-	"kvca/state/collect"
 )
 
 // This file tells the findings what is wrong with the node itself: its certificates expire, or its logs and traces are lost.

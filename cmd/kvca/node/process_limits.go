@@ -12,7 +12,7 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
 )
 
 // SetProcessLimits sets GOGC and GOMEMLIMIT for the whole process and logs its limits. The Go

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/nodetest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // These tests give three nodes equal clients, and let the nodes list or reach different engines.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest/longtest"
-	"kvca/internal/worktime"
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/router/queue/worktime"
 )
 
 // withBacklog runs a test on three nodes before four engines, once requests wait at all nodes.

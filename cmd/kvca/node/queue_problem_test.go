@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func TestReservesWithoutAQueueAreWarnedOf(t *testing.T) {

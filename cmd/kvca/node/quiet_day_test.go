@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest/longtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 var quietTime = flag.Duration("quiet-time", time.Hour, "the virtual time of TestStudyQuietTrafficFillsTheMapsAndAllIsWell, such as 24h")

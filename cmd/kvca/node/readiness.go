@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"kvca/cluster/fleetsync"
+	"kvca/internal/timing"
 	"kvca/proxy/backend"
-	"kvca/proxy/discovery"
-	"kvca/proxy/timing"
+	"kvca/proxy/backend/discovery"
 	"kvca/state"
 )
 

@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster/fleetsync"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
-	"kvca/proxy/filewatch"
 	"kvca/proxy/tenant"
 )
 

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/settingsync"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/node/settingsync"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 )

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/proxy/dashboard"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/status/dashboard"
 )
 
 // slowOllama has the model "warm" in memory. It swaps that for "cold" in the 5 s after the first request for it. A prompt says what else

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // This file follows the three procedures of docs/operate.md that rotate the engines' key, their authority and the client certificate.

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"kvca/cluster/wire"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/timing"
 	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/proxy/timing"
 	"kvca/state"
 )
 

@@ -11,12 +11,12 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
 	"kvca/cluster/fleetsync"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/proxy/discovery"
+	"kvca/proxy/backend/discovery"
 	"kvca/state"
 )
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend"
 )
 

@@ -16,11 +16,11 @@ import (
 	"time"
 
 	"kvca/cluster/fleetsync"
-	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/filewatch"
+	"kvca/internal/timing"
 	"kvca/proxy"
-	"kvca/proxy/filewatch"
 	"kvca/proxy/tenant"
-	"kvca/proxy/timing"
 )
 
 // settingsReporter tells what is in force on a node: to its findings, to GET /config, and to its peers, which compare that with their own.

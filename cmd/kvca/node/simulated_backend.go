@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"net"
 
-	"kvca/bench/engine"
-	"kvca/cmd/kvca/config"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/node/config"
 	"kvca/proxy/backend"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"kvca/proxy/socket"
+	"kvca/internal/socket"
 )
 
 // switchedPort is a port that can be opened and shut while a server accepts from it. It begins shut.

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim/engine"
 	"kvca/proxy"
-	"kvca/proxy/dashboard"
+	"kvca/proxy/status/dashboard"
 )
 
 // This file tests --session-wait auto, the default, on whole nodes. One engine caches five agents' prompts, and gets twice as many or more.

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/simtest"
-	"kvca/bench/simtest/longtest"
-	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/nodetest"
+	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // virtualCluster runs nodes in virtual time. All join the node "a".

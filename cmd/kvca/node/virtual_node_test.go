@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"testing"
 
-	"kvca/bench/engine"
-	"kvca/bench/simtest"
-	"kvca/cmd/kvca/internal/nodetest"
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/nodetest"
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // virtualNode is a node in front of one simulated engine, on an in-memory network.

@@ -1,0 +1,133 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/recording"
+)
+
+// This file chooses the part of a recording that a plan plays, and says when a file is too short. A "line" is one recorded request,
+// and the "peak" is the time with the most work for the engines.
+
+// excerpt is the part of a recording that a plan plays.
+type excerpt struct {
+	lines []*recording.Line
+	// whole says that the file, or the time that the user chose, has no other requests.
+	whole bool
+	// settle is how long a fleet takes to show its lasting load, and rounds how often the lines are played for that.
+	settle time.Duration
+	rounds int
+}
+
+const (
+	// requestsPerEngine bounds the part of a recording that is simulated, in a fleet of minEngines or more.
+	requestsPerEngine = 2500
+	minEngines        = 8
+	// tokensPerEngine bounds its prompt tokens likewise.
+	tokensPerEngine = 100_000_000
+	// settleAnswers is for how many answers' time a fleet must run to show its lasting load. It fills up
+	// slowly, since each further request slows the others down.
+	settleAnswers = 20
+	// maxSettleTime and maxSettleRequests bound what is played for that.
+	maxSettleTime     = time.Hour
+	maxSettleRequests = 100_000
+	// minRepeated is the shortest file that is taken for lasting traffic. A shorter one may be a burst.
+	minRepeated = 45 * time.Second
+	// warmingFactor is how many times as large a share of its prompts the first half of a file may compute as
+	// the second. Beyond it, the caches were still filling.
+	warmingFactor = 1.3
+)
+
+// maxRequests is how many of some lines a plan plays for a fleet.
+func maxRequests(lines []*recording.Line, engines int) int {
+	tokens := 1
+	for _, l := range lines {
+		tokens += l.Input
+	}
+	return max(min(requestsPerEngine, tokensPerEngine*len(lines)/tokens), recording.MinRequests) * max(engines, minEngines)
+}
+
+// newExcerpt takes the peak of a recording. If that is all there is, and it is short, it is repeated.
+func newExcerpt(r *recording.Recording, engines int, profile engine.Profile) excerpt {
+	peak := recording.Peak(r.Lines)
+	e := excerpt{settle: settleTime(peak, profile), rounds: 1}
+	toSettle := float64(len(peak)) * e.settle.Seconds() / max(span(peak), minRepeated).Seconds()
+	requests := int(min(toSettle, maxSettleRequests))
+	e.lines = recording.Densest(peak, max(requests, maxRequests(peak, engines)))
+	e.whole = len(e.lines) == len(r.Lines) && !r.Partial
+	if e.whole && span(e.lines) >= minRepeated {
+		var bytes int64
+		for _, l := range e.lines {
+			bytes += l.Bytes()
+		}
+		e.rounds = max(min((requests+len(e.lines)/2)/len(e.lines), int(recording.MaxPartBytes/bytes)), 1)
+	}
+	return e
+}
+
+// settleTime is settleAnswers times the time of an answer on an idle engine. Long answers weigh more, as they do
+// among those that run at any moment.
+func settleTime(lines []*recording.Line, p engine.Profile) time.Duration {
+	var sum, squares float64
+	for _, l := range lines {
+		answer := float64(l.Novel())*p.PerPromptToken.Seconds() + float64(l.Output)*p.DecodeStep.Seconds()
+		sum += answer
+		squares += answer * answer
+	}
+	return recording.Millis(1000 * min(settleAnswers*squares/sum, maxSettleTime.Seconds()))
+}
+
+// inRounds repeats a workload as often as the excerpt's lines are played.
+func (e *excerpt) inRounds(once workload) workload {
+	if e.rounds <= 1 {
+		return once
+	}
+	meanGap := span(e.lines) / time.Duration(len(e.lines)-1)
+	return once.repeat(e.rounds, span(e.lines)+meanGap)
+}
+
+// whyTooShort says why a longer file may give another plan, "" if there is no sign of that.
+func (e *excerpt) whyTooShort(requests int) string {
+	half := len(e.lines) / 2
+	outlier := outlierAnswer(e.lines)
+	switch {
+	case requests < recording.MinRequests:
+		return fmt.Sprintf("it has fewer than %d requests", recording.MinRequests)
+	case outlier > 0 && span(e.lines) < e.settle:
+		return fmt.Sprintf("one answer of %d tokens weighs more than all others together: if a model looped there, delete that line", outlier)
+	case !e.whole:
+		return ""
+	case span(e.lines) < minRepeated && span(e.lines) < e.settle:
+		return "it ends before the engines have filled up, so the plan is for one such burst, and lasting traffic may need more engines"
+	case span(e.lines) < maxSettleTime/2 && novelShare(e.lines[half/5:half]) > warmingFactor*novelShare(e.lines[half:]):
+		return "its prompts repeat ever more, so a longer one may need fewer engines"
+	}
+	return ""
+}
+
+// outlierAnswer returns the tokens of the longest answer if it outweighs all others together, and otherwise 0.
+// An answer weighs the square of its length, since both its memory and its time grow with that.
+func outlierAnswer(lines []*recording.Line) int {
+	var longest int
+	var weights float64
+	for _, l := range lines {
+		longest = max(longest, l.Output)
+		weights += float64(l.Output) * float64(l.Output)
+	}
+	if 2*float64(longest)*float64(longest) <= weights {
+		return 0
+	}
+	return longest
+}
+
+// novelShare is the part of the prompt tokens that must be computed.
+func novelShare(lines []*recording.Line) float64 {
+	var novel, all int
+	for _, l := range lines {
+		novel += l.Novel()
+		all += l.Input
+	}
+	return float64(novel) / float64(all)
+}

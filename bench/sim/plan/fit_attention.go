@@ -1,0 +1,257 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"sort"
+
+	"kvca/bench/sim"
+	"kvca/bench/sim/engine"
+	"kvca/bench/sim/recording"
+	"kvca/bench/sim/trace"
+)
+
+// This file is the part of a fit that chooses the model's kind of attention. A "hybrid" has linear attention or sliding windows, and its
+// hits end only at "checkpoints". The user or the engines may name the kind. Otherwise a file's cached tokens can show it in two ways:
+//
+//   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such large blocks.
+//   - The second question about a document "forks" from the middle of the first one's prompt. With full attention it hits if it reaches
+//     the same engine. A hybrid has no checkpoint there yet, so no such question ever hits.
+//
+// A "unit" is 128 tokens, and its "name" is an id that equal prefixes share.
+
+const (
+	// slackUnits is how exactly a file knows where two prompts part.
+	slackUnits = 2
+	// forksPerEngine is how many forks must have missed, to show checkpoints. Even behind round-robin, one would hit in 98 % of all files.
+	forksPerEngine = 4
+	// minForkHits is how many forks must have hit, to show full attention.
+	minForkHits = 3
+	// minMissedAnswers is how many later turns must have missed only the answer before them, to show that answers leave no checkpoint.
+	minMissedAnswers = 10
+	// usualBlockTokens is the least block that is taken for linear attention, if too few different hits show it.
+	usualBlockTokens = 512
+	// statesFullShare is how much of a cache a batch must take to fill it. The rest has shared prompts, and blocks that are part empty.
+	statesFullShare = 0.75
+	// maxStateGroups is the most blocks that a simulated checkpoint takes.
+	maxStateGroups = 255
+)
+
+// attentionWords describe each kind in a report.
+var attentionWords = map[engine.Attention]string{
+	engine.FullAttention: "full attention", engine.LinearAttention: "linear attention", engine.SlidingWindow: "sliding windows",
+}
+
+// hitPattern is where the hits of a file end.
+type hitPattern struct {
+	// blockTokens is the block of linear attention that the hits show, 0 for none.
+	blockTokens int
+	// forks counts the requests that were the first to part from the middle of a prompt, and forkHits those that hit there.
+	forks, forkHits int
+	hasHits         bool
+}
+
+// hitPatternOf reads lines that ascend by arrival.
+func hitPatternOf(lines []*recording.Line) (p hitPattern) {
+	// A name is in mayEnd once a request has had it. It is true where a hybrid may have a checkpoint.
+	mayEnd := make(map[uint64]bool)
+	step, isBlock := recording.HitStep(lines)
+	// These are the tokens that a prompt shares with earlier ones, beyond its hit. Less than one step counts as a hit of no block.
+	var shortfalls []int
+	for _, l := range lines {
+		names := l.Names()
+		prompt, cached := min(recording.Units(l.Input), len(names)), recording.Units(l.Cached)
+		shared := sort.Search(prompt, func(i int) bool { _, isKnown := mayEnd[names[i]]; return !isKnown })
+		p.hasHits = p.hasHits || l.Cached > 0
+		if !l.Estimated && (l.Cached > 0 || shared > 0 && shared*trace.UnitTokens < step) {
+			shortfalls = append(shortfalls, shared*trace.UnitTokens-l.Cached)
+		}
+		if shared > slackUnits && !mayEnd[names[shared-1]] && !l.Estimated {
+			p.forks++
+			if cached >= shared-slackUnits {
+				p.forkHits++
+			}
+		}
+		for i := shared; i < len(names); i++ {
+			mayEnd[names[i]] = i >= prompt-slackUnits
+		}
+		for _, end := range []int{shared, cached} {
+			for i := max(end-1-slackUnits, 0); i < min(end+slackUnits, len(names)); i++ {
+				mayEnd[names[i]] = true
+			}
+		}
+	}
+	p.blockTokens = step
+	if step > 0 && !isBlock {
+		p.blockTokens = blockOfFewHits(step, shortfalls)
+	}
+	return p
+}
+
+// blockOfFewHits returns the block of linear attention that a few different multiples of step show, 0 for none. They show one only if most
+// hits end early: say each has 1,536 tokens of a system prompt of 1,800. It is then the least block that cuts the prompt so.
+func blockOfFewHits(step int, shortfalls []int) int {
+	slices.Sort(shortfalls)
+	shortfall := shortfalls[len(shortfalls)/2]
+	if shortfall < trace.UnitTokens || shortfall >= step {
+		return 0
+	}
+	for blocks := step / max(usualBlockTokens, shortfall+1); blocks > 1; blocks-- {
+		if step%blocks == 0 {
+			return step / blocks
+		}
+	}
+	return step
+}
+
+// kind returns the kind of attention that the hits look like, and false if they don't tell.
+func (p hitPattern) kind(engines int) (engine.Attention, bool) {
+	switch {
+	case p.blockTokens > 0:
+		return engine.LinearAttention, true
+	case p.hasHits && p.forkHits == 0 && p.forks >= forksPerEngine*max(engines, minForkHits):
+		return engine.SlidingWindow, true
+	}
+	return engine.FullAttention, p.forkHits >= minForkHits
+}
+
+// chooseAttention sets the kind of attention and the sizes of its states. With guess, it goes by the hits of a fleet that reports no kind.
+func (f *Fit) chooseAttention(e Engines, fleet recording.Fleet, lines []*recording.Line, guess bool) {
+	var pattern hitPattern
+	told, isTold := fleet.Kind()
+	if !isTold && !e.Unfitted {
+		pattern = hitPatternOf(lines)
+	}
+	shown, isShown := pattern.kind(cmp.Or(fleet.Engines, minEngines))
+	kind, source := f.start.Attention, assumed
+	switch {
+	case fleet.Slots > 0:
+		kind, source = engine.FullAttention, reported
+		f.note(e.Attention != nil && *e.Attention != kind, "engines with slots are simulated with full attention only, so --attention does not apply")
+	case e.Attention != nil:
+		kind, source = *e.Attention, given
+	case isTold:
+		kind, source = told, reported
+	case kind != engine.FullAttention, !guess: // the profile's stands
+	case fleet.MaxCheckpoints > 0:
+		kind, source = engine.LinearAttention, fitted
+	case isShown:
+		kind, source = shown, fitted
+	}
+	f.Config.Layout = sim.Layout(kind)
+	f.Config.SGLang = fleet.MaxCheckpoints > 0
+	f.Sources.Layout = source
+	states := &f.Config.Profile.States
+	states.BlockTokens = cmp.Or(pattern.blockTokens, states.BlockTokens)
+	states.Slots = min(fleet.MaxCheckpoints, fleet.PoolTokens/trace.UnitTokens) // more could never be in use
+	if told == engine.LinearAttention && fleet.BlockTokens > 0 {
+		states.BlockTokens = max(fleet.BlockTokens, trace.UnitTokens)
+		states.Groups = min((fleet.CheckpointTokens+states.BlockTokens-1)/states.BlockTokens, maxStateGroups)
+	}
+	states.PromptsOnly = kind == engine.LinearAttention && !f.Config.SGLang && missesAnswers(lines, f.Config.EngineLayout().Profile.BlockTokens)
+}
+
+// missesAnswers reports whether hits in blocks of that size end with the prompt of the turn before, where its answer has filled another
+// block. Older vLLM saves no state there, and a template that drops the reasoning leaves that state unused.
+func missesAnswers(lines []*recording.Line, blockTokens int) bool {
+	turns := make(map[uint64]*recording.Line, len(lines))
+	var hit, missed int
+	for _, l := range lines {
+		before := turns[l.After]
+		turns[l.ID] = l
+		if l.After == 0 || before == nil || l.Estimated {
+			continue
+		}
+		promptEnd, answerEnd := before.Input/blockTokens, (before.Input+before.Output-1)/blockTokens
+		switch cached := l.Cached / blockTokens; {
+		case cached > promptEnd:
+			hit++
+		case cached == promptEnd && cached > 0 && answerEnd > promptEnd:
+			missed++
+		}
+	}
+	return missed >= minMissedAnswers*max(hit, 1)
+}
+
+func (f *Fit) attention() engine.Attention { return engine.Attention(f.Config.Layout) }
+
+// isGuessedHybrid reports whether only the file speaks for the hybrid that the engines have.
+func (f *Fit) isGuessedHybrid() bool {
+	return f.Sources.Layout == fitted && f.attention() != engine.FullAttention
+}
+
+// hitError is how far the simulated hit rate is from the recorded one.
+func (f *Fit) hitError() float64 { return math.Abs(f.Simulated.HitRate - f.Recorded.HitRate) }
+
+// loggedTokens returns the size that a simulated engine logs for a pool of so many tokens, as Profile.KVTokens has it. With full
+// attention the two are equal.
+func (f *Fit) loggedTokens(poolTokens int) int {
+	cfg := f.Config
+	if cfg.Layout == sim.FullAttention {
+		return poolTokens
+	}
+	return sort.Search(poolTokens, func(tokens int) bool {
+		cfg.Profile.KVTokens = tokens
+		return cfg.EngineLayout().Profile.KVTokens >= poolTokens
+	})
+}
+
+// batchTokens returns the size of a cache that the recorded batch just fills. Each request of a hybrid also holds a state.
+func (f *Fit) batchTokens() int {
+	return f.loggedTokens(f.batch.tokens + f.batch.requests*f.Config.EngineLayout().CheckpointTokens())
+}
+
+// statesFillCache reports whether the recorded batch of a hybrid fills a cache of that size. Its requests take about equally much
+// memory, so a full cache looks like a limit on their number.
+func (f *Fit) statesFillCache(tokens int) bool {
+	return f.attention() != engine.FullAttention && tokens > 0 && float64(f.batchTokens()) >= statesFullShare*float64(tokens)
+}
+
+// stepsPerPrompt returns how many steps the engines take for a recorded prompt. With linear attention, vLLM ends a step at the prompt's
+// last whole block, to save the state there.
+func (f *Fit) stepsPerPrompt() float64 {
+	if f.attention() != engine.LinearAttention || f.Config.SGLang {
+		return 1
+	}
+	block := f.Config.EngineLayout().Profile.BlockTokens
+	return 1 + f.recorded.mean(func(a sim.Answer) float64 { return float64(min(max(a.PromptTokens/block-a.CachedTokens/block, 0), 1)) })
+}
+
+// noteAttention says which kind is guessed or assumed, and names the flag.
+func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
+	const flag = "for a model such as Qwen3.5 set --attention linear, and for one such as Gemma 3 --attention window"
+	told, isTold := recorded.Kind()
+	switch source := f.Sources.Layout; {
+	case source == given && isTold && told != f.attention() && !e.Unfitted:
+		f.note(true, "the recorded engines reported %s, so --attention %s does not describe them: leave it out, or try it with kvca simulate", attentionWords[told], f.attention())
+	case e.Unfitted, source == given, source == reported:
+	case f.isGuessedHybrid():
+		f.note(true, "the file's cache looks like one of checkpoints, so the engines are fitted with %s: if your model has another kind, set --attention",
+			attentionWords[f.attention()])
+	case f.attention() != engine.FullAttention: // the user has named a hybrid's profile
+	case source == assumed:
+		f.note(true, "the file does not show the model's kind of attention, so it is taken to be full: %s", flag)
+	default:
+		f.note(f.Match == "poor", "the file's hits look like those of full attention: %s", flag)
+	}
+}
+
+// describeAttention begins the description of an engine. It is "" for full attention.
+func (f *Fit) describeAttention() string {
+	switch kind := f.attention(); {
+	case kind == engine.FullAttention:
+		return ""
+	case kind == engine.LinearAttention && !f.Config.SGLang:
+		return fmt.Sprintf("%s (%s) in blocks of %d tokens; ", attentionWords[kind], f.Sources.Layout, f.Config.EngineLayout().Profile.BlockTokens)
+	default:
+		return fmt.Sprintf("%s (%s); ", attentionWords[kind], f.Sources.Layout)
+	}
+}
+
+// TryAttention gives the fitted engines another kind of attention, and keeps their speeds and the size that they log.
+func (f *Fit) TryAttention(kind engine.Attention) {
+	f.Config.Layout = sim.Layout(kind)
+	f.Sources.Layout = given
+}

@@ -1,0 +1,94 @@
+package recording
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/bench/sim/trace"
+	"kvca/proxy/status/observe/tap"
+	"kvca/state/ring"
+)
+
+// This file has the entry: one request of a traffic file, as a format's reader fills it in. A "unit" is 128 tokens, and its "name" is an id
+// that equal prefixes share. A Run is a first id, and how many consecutive ones there are. A "demand" is a request's work for the engines,
+// and the memory that it takes here.
+
+// entry is a line while its file is read. In the Line, Input and Output are the tokens of the prompt and the answer, and Units names the
+// units of both together, or with PromptOnly those of the prompt. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and
+// prompt.Chain is the same for a request body.
+type entry struct {
+	Line
+	number int          // in the file
+	millis float64      // the arrival, as the file counts
+	prompt *tap.Request // of a request body
+	// hashed says that its units were named by the text of its prompt.
+	hashed bool
+	// loggedID is a hash of the id that the file gives it, 0 for none.
+	loggedID uint64
+	// group has the requests that may continue each other: a table's session, or an access log's backend.
+	group string
+	// remark says what is assumed for this line, "" for nothing. It is one of a few fixed texts.
+	remark string
+}
+
+// demand is that of the line, with estimates for the lengths that are still unknown.
+func (e *entry) demand() demand {
+	l := e.Line
+	l.Input = e.inputTokens()
+	l.Output = cmp.Or(l.Output, assumedOutput)
+	d := l.demand()
+	d.at = e.millis
+	d.bytes += int64(8*len(e.HashIDs) + len(e.group))
+	if e.prompt != nil {
+		d.bytes += int64(1024 + 8*len(e.prompt.Chain) + 16*len(e.prompt.Marks))
+	}
+	return d
+}
+
+func (e *entry) inputTokens() int {
+	if e.Input == 0 && e.prompt != nil {
+		return int(e.prompt.Bytes / trace.BytesPerToken)
+	}
+	return e.Input
+}
+
+// nameAfter gives an entry an ID and its units: for its first tokens those of a prefix, and then its own.
+func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
+	e.ID = cmp.Or(e.ID, uint64(e.number))
+	e.Units, _ = SplitRuns(prefix[:min(len(prefix), maxSharedRuns)], uint64(Units(sharedTokens)))
+	own := uint64(Units(e.Input + e.Output))
+	for _, run := range e.Units {
+		own -= run[1]
+	}
+	e.Units = append(e.Units, Run{ring.Mix(e.ID), own})
+}
+
+// shareNothing gives an entry a prompt that no other has.
+func (e *entry) shareNothing() {
+	e.PromptOnly = true
+	e.Units = []Run{{ring.Mix(uint64(e.number)), uint64(e.Input / trace.UnitTokens)}}
+}
+
+// prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
+const prefixEntries = 1 << 19
+
+// recentPrefixes has the hashes of the latest prompts' blocks. A new one replaces the one in its slot.
+type recentPrefixes []uint64
+
+// setRepeated estimates how many of the entry's prompt tokens a recent prompt began with, as its Repeated, and remembers its prompt.
+func (seen *recentPrefixes) setRepeated(e *entry) {
+	hashes := e.HashIDs
+	if e.prompt != nil {
+		hashes = e.prompt.Chain
+	}
+	if len(hashes) > 0 && *seen == nil {
+		*seen = make(recentPrefixes, prefixEntries)
+	}
+	for i, hash := range slices.Backward(hashes) {
+		entry := &(*seen)[hash%prefixEntries]
+		if *entry == hash && e.Repeated == 0 {
+			e.Repeated = e.inputTokens() * (i + 1) / len(hashes)
+		}
+		*entry = hash
+	}
+}

@@ -1,0 +1,113 @@
+package recording
+
+import (
+	"slices"
+
+	"kvca/bench/sim/trace"
+	"kvca/state/ring"
+)
+
+// This file guesses which requests begin alike in a traffic file that has no prompts: from their sessions (sessions.go), or from their cached tokens. An
+// "entry" is one request while its file is read. A "unit" is 128 tokens, and its "name" is an id that equal prefixes share. A Run is a
+// range of consecutive ids. An entry's group is its session in a table, and its backend in an access log. nameAfter gives an entry's first
+// tokens the names of a prefix, and the rest names of its own.
+
+const (
+	// engineBlockTokens is by how much a cached prefix may fall short of the request that left it.
+	engineBlockTokens = 64
+	// maxOpenTurns is how many of the latest requests of one length a follow-up may continue.
+	maxOpenTurns = 8
+	// maxSharedRuns bounds the memory of a request: it shares at most so many earlier turns.
+	maxSharedRuns = 256
+)
+
+// nameWithoutPrompts names the units of the entries that are not hashed, and says what it has assumed. It goes by their sessions. Of a
+// request without one, only the cached tokens can tell anything.
+func (r *Recording) nameWithoutPrompts(entries []*entry) {
+	alone := joinSessions(entries, r.HasCachedTokens)
+	if slices.ContainsFunc(entries, func(e *entry) bool { return e.FollowUp && !e.hashed }) {
+		r.warn(!r.HasCachedTokens, "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
+		r.warn(r.HasCachedTokens, "each turn of a session is assumed to begin with the turn before it, and sessions to share what their first turns found cached")
+	}
+	if r.HasCachedTokens && len(alone) > 0 {
+		r.nameByCachedTokens(alone)
+		return
+	}
+	for _, e := range alone {
+		e.shareNothing()
+	}
+	r.warnOfNoPrefixes(len(alone))
+}
+
+// nameByCachedTokens is guessFromCachedTokens with its warning, for those of the entries that lack a prompt.
+func (r *Recording) nameByCachedTokens(entries []*entry) {
+	guessFromCachedTokens(entries)
+	r.warn(len(entries) == len(r.Lines), "the log has no prompts or only cut ones, and which of them begin alike is guessed from their cached tokens, %s", upperBound)
+	r.warn(len(entries) < len(r.Lines), "the prompts of %d of %d requests are cut or missing, and which of them begin alike is guessed from their cached tokens, %s",
+		len(entries), len(r.Lines), upperBound)
+	r.caveat(float64(len(entries)) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
+}
+
+// guessFromCachedTokens is guessPrefixes for a log that names neither follow-ups nor backends.
+func guessFromCachedTokens(entries []*entry) {
+	for _, e := range entries {
+		e.group = ""
+		e.After = 0
+		e.FollowUp = true // any request may be one
+	}
+	guessPrefixes(entries)
+	for _, e := range entries {
+		e.FollowUp = e.After != 0
+	}
+}
+
+// guessPrefixes names the units of requests whose cached tokens are all that is known of their prompts. A
+// follow-up continues a finished request whose prompt or answer ends where its cached tokens do, on the same
+// backend. Other requests with equally many cached tokens share them, as they would a system prompt.
+func guessPrefixes(entries []*entry) {
+	type end struct {
+		backend string
+		units   int
+	}
+	open, continued := make(map[end][]*entry), make(map[*entry]bool)
+	hitEnds := hitEndsOf(entries)
+	for _, e := range entries {
+		cached := e.Cached / trace.UnitTokens
+		turns := open[end{e.group, cached}]
+		i := slices.IndexFunc(turns, func(turn *entry) bool { return !continued[turn] && turn.millis+turn.Duration <= e.millis })
+		if e.FollowUp && cached > 0 && i >= 0 {
+			continued[turns[i]] = true
+			e.After = turns[i].ID
+			e.nameAfter(turns[i].Units, e.Cached)
+		} else {
+			e.nameAfterSystemPrompt(e.Cached)
+		}
+		for _, tokens := range []int{e.Input, e.Input + e.Output} {
+			for _, units := range hitEnds(tokens) {
+				at := end{e.group, units}
+				open[at] = append([]*entry{e}, open[at][:min(len(open[at]), maxOpenTurns-1)]...)
+			}
+		}
+	}
+}
+
+// hitEndsOf returns a function that says in which units the engines of these entries may end a hit on so many tokens.
+func hitEndsOf(entries []*entry) func(tokens int) []int {
+	lines := make([]*Line, len(entries))
+	for i, e := range entries {
+		lines[i] = &e.Line
+	}
+	block, isBlock := HitStep(lines)
+	return func(tokens int) []int {
+		if isBlock {
+			return []int{tokens / block * block / trace.UnitTokens}
+		}
+		return slices.Compact([]int{tokens / trace.UnitTokens, (tokens - engineBlockTokens) / trace.UnitTokens})
+	}
+}
+
+// nameAfterSystemPrompt begins an entry with a made-up prefix of so many tokens. That is named by its length alone, so all requests with
+// that many cached tokens share it.
+func (e *entry) nameAfterSystemPrompt(tokens int) {
+	e.nameAfter([]Run{{ring.Mix(^uint64(tokens)), uint64(Units(tokens))}}, tokens)
+}

@@ -1,0 +1,162 @@
+package rival
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/bench/sim/engine"
+)
+
+// This file estimates an engine's prefill and decode times for the "oracle": a simulated router that knows each engine's true state
+// and each answer's length, and so shows what a router could gain at best.
+
+// batch is the requests that one engine has been sent and has not ended, as the oracle sees them.
+// Its times are in seconds.
+type batch struct {
+	Internals
+	tier      TieredEngine // nil for an engine that can have none
+	sequences []*sequence
+}
+
+// Internals are what only the oracle sees of an engine.
+type Internals struct {
+	// Profile has the engine's true costs and limits.
+	Profile engine.Profile
+	// Steps returns how many steps the engine has counted. It may lag behind, and must not go back.
+	Steps func() uint64
+}
+
+// sequence is one request of a batch.
+type sequence struct {
+	prompt, output int     // tokens
+	prefill        float64 // seconds
+	decoding       bool
+	firstStep      uint64 // the engine's count at the first token
+}
+
+// newBatches returns an empty batch for each engine.
+func newBatches(cfg *Config) []batch {
+	batches := make([]batch, len(cfg.Engines))
+	for i := range batches {
+		batches[i].Internals = Internals{Profile: engine.Profile70B, Steps: func() uint64 { return 0 }}
+		if cfg.Internals != nil {
+			batches[i].Internals = cfg.Internals[i]
+		}
+		batches[i].tier, _ = cfg.Engines[i].(TieredEngine)
+	}
+	return batches
+}
+
+// add enters a request that has so many tokens to compute.
+func (b *batch) add(r *Request, novel int) *sequence {
+	s := &sequence{prompt: r.PromptTokens, output: r.OutputTokens, prefill: b.prefillTime(r.PromptTokens, novel)}
+	b.sequences = append(b.sequences, s)
+	return s
+}
+
+func (b *batch) startDecoding(s *sequence) {
+	s.decoding = true
+	s.firstStep = b.Steps()
+}
+
+func (b *batch) remove(s *sequence) {
+	b.sequences = slices.DeleteFunc(b.sequences, func(other *sequence) bool { return other == s })
+}
+
+// progress returns the tokens of context and the tokens left to generate at an engine's step.
+func (s *sequence) progress(step uint64) (context, left int) {
+	generated := 0
+	if s.decoding {
+		generated = min(int(step-s.firstStep), s.output)
+	}
+	return s.prompt + generated, s.output - generated
+}
+
+// prefillTime is the time to compute the last novel tokens of a prompt.
+func (b *batch) prefillTime(prompt, novel int) float64 {
+	pairs := float64(novel) * (float64(prompt) - float64(novel)/2)
+	return float64(novel)*b.Profile.PerPromptToken.Seconds() + pairs*float64(b.Profile.PairPicos)/1e12
+}
+
+// loadTime is the time that loading so many tokens from the CPU tier adds to a new request and to the others.
+func (b *batch) loadTime(tokens int) float64 {
+	if tokens == 0 {
+		return 0
+	}
+	stall := float64(tokens) * b.Profile.PerLoadedToken.Seconds()
+	return b.tier.LoadTime(tokens).Seconds() + stall*float64(1+len(b.sequences))
+}
+
+// prefillsAhead is the time for the prompts of the requests without a first token.
+func (b *batch) prefillsAhead() float64 {
+	sum := 0.0
+	for _, s := range b.sequences {
+		if !s.decoding {
+			sum += s.prefill
+		}
+	}
+	return sum
+}
+
+// stepShare is what one request with so many tokens of context adds to a step.
+func (b *batch) stepShare(context int) float64 {
+	return b.Profile.PerSeq.Seconds() + float64(context)*b.Profile.PerKVToken.Seconds()
+}
+
+// decodeTime is the time that decoding a request adds to its own answer and to the others'.
+func (b *batch) decodeTime(r *Request) float64 {
+	step := b.Steps()
+	experts := b.Profile.ExpertsCost(len(b.sequences) + 1)
+	addedExperts := (experts - b.Profile.ExpertsCost(len(b.sequences))).Seconds()
+	sum := float64(r.OutputTokens) * ((b.Profile.DecodeStep + experts).Seconds() + b.stepShare(r.PromptTokens+r.OutputTokens/2))
+	for _, s := range b.sequences {
+		context, left := s.progress(step)
+		shared := min(left, r.OutputTokens)
+		sum += float64(shared) * (addedExperts + b.stepShare(context+shared/2) + b.stepShare(r.PromptTokens+shared/2))
+	}
+	return sum
+}
+
+// waitForRoom is the time until enough requests have ended for one more to run. promptTokens are
+// the distinct tokens of all prompts, the new one included.
+func (b *batch) waitForRoom(promptTokens int) float64 {
+	step := b.Steps()
+	excessTokens := promptTokens - b.Profile.KVTokens
+	stepTime := (b.Profile.DecodeStep + b.Profile.ExpertsCost(len(b.sequences))).Seconds()
+	for _, s := range b.sequences {
+		context, _ := s.progress(step)
+		excessTokens += context - s.prompt
+		if s.decoding {
+			stepTime += b.stepShare(context)
+		}
+	}
+	excessRequests := 0
+	if b.Profile.MaxSeqs > 0 {
+		excessRequests = len(b.sequences) + 1 - b.Profile.MaxSeqs
+	}
+	return stepTime * float64(b.stepsToFree(excessTokens, excessRequests))
+}
+
+// stepsToFree is the number of steps after which so many tokens and requests have left the batch.
+func (b *batch) stepsToFree(tokens, requests int) int {
+	if tokens <= 0 && requests <= 0 {
+		return 0
+	}
+	step := b.Steps()
+	slices.SortStableFunc(b.sequences, func(x, y *sequence) int {
+		_, xLeft := x.progress(step)
+		_, yLeft := y.progress(step)
+		return cmp.Compare(xLeft, yLeft)
+	})
+	steps := 0
+	for _, s := range b.sequences {
+		if tokens <= 0 && requests <= 0 {
+			break
+		}
+		context, left := s.progress(step)
+		tokens -= context
+		requests--
+		steps = left
+	}
+	return steps
+}

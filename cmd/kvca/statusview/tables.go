@@ -1,0 +1,494 @@
+package statusview
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"kvca/proxy"
+	"kvca/proxy/backend"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/router"
+	"kvca/state"
+)
+
+// This file adds the tables of `kvca status` to a page, which collects lines for a terminal: members, backends, groups, tenants,
+// sessions and the router's internals. A group is a set of backends with a share of the traffic, such as a canary, and its "trial"
+// compares its answers with the others'. "Room" is what an engine can still take under --max-active auto.
+
+const memberTitles = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tADDRESS"
+
+func memberRow(m *state.Member) string {
+	return strings.Join([]string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, cmp.Or(m.Address, "-")}, "\t")
+}
+
+var backendColumns = []column[proxy.BackendStatus]{
+	{"BACKEND", func(b *proxy.BackendStatus) string { return b.ID }, nil},
+	{"ROLE", func(b *proxy.BackendStatus) string { return cmp.Or(b.Role, unknown) }, ifDifferent},
+	{"HEALTH", func(b *proxy.BackendStatus) string { return b.Health }, nil},
+	{"LIMITED BY", limitedBy, ifAny},
+	{"ACTIVE", func(b *proxy.BackendStatus) string { return shortCount(b.Active) }, nil},
+	{"RUNNING", func(b *proxy.BackendStatus) string { return engineCount(b, b.Running) }, asDetail},
+	{"BACKLOG", func(b *proxy.BackendStatus) string { return engineCount(b, b.Waiting) }, nil},
+	{"KV", kvUsage, nil},
+	{"ANSWERS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
+	{"ERRORS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Errors) }, ifAny},
+	{"CACHED", func(b *proxy.BackendStatus) string { return percent(b.LastMinute.CachedShare) }, nil},
+	{"TTFT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TTFT) }, nil},
+	{"TPOT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TPOT) }, nil},
+	{"WHOLE ANSWER", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
+	{"MODELS", someModels, ifDifferent},
+}
+
+// wideScreen is the width from which LIMITED BY has room for time_per_token. Below it, that limit goes by its column's title.
+const wideScreen = 100
+
+// backends adds the table of backends, and their models if it has no column for those.
+func (p *page) backends(s *proxy.Status, details bool) {
+	titles, rows := tabulate(s.Backends, backendColumns, details)
+	if p.width < wideScreen {
+		for i, row := range rows {
+			rows[i] = strings.Replace(row, "\ttime_per_token", "\tTPOT", 1)
+		}
+	}
+	p.table(titles, rows)
+	if len(rows) > 0 && len(s.Backends[0].Models) > 0 && !strings.Contains(titles, "MODELS") {
+		p.text("Each serves %s.", someModels(&s.Backends[0]))
+	}
+	p.lackingNodes(s.LastMinuteLacks)
+}
+
+func limitedBy(b *proxy.BackendStatus) string {
+	switch {
+	case b.Room == nil, b.Active == 0 && !b.Room.Full:
+		return unknown
+	case b.Room.Full:
+		return b.Room.Limit + " (full)"
+	}
+	return b.Room.Limit
+}
+
+func engineCount(b *proxy.BackendStatus, n float64) string {
+	if b.LoadUnknown {
+		return unknown
+	}
+	return fmt.Sprintf("%.0f", n)
+}
+
+func kvUsage(b *proxy.BackendStatus) string {
+	if b.KVUsageUnknown {
+		return unknown
+	}
+	return percent(&b.KVUsage)
+}
+
+func someModels(b *proxy.BackendStatus) string {
+	const mostModels = 2
+	models := strings.Join(b.Models[:min(len(b.Models), mostModels)], ",")
+	if len(b.Models) > mostModels {
+		models += fmt.Sprintf(" and %d more", len(b.Models)-mostModels)
+	}
+	return cmp.Or(models, unknown)
+}
+
+// engineNotes has each of the backends' notes once.
+func engineNotes(s *proxy.Status) (lines []string) {
+	backends := make(map[string][]string)
+	for _, b := range s.Backends {
+		for _, note := range b.Notes {
+			backends[note] = append(backends[note], b.ID)
+		}
+	}
+	for _, note := range slices.Sorted(maps.Keys(backends)) {
+		lines = append(lines, "Note on "+firstAndCount(backends[note])+": "+note)
+	}
+	return lines
+}
+
+// firstAndCount stands for a list of at least one name, as in "gpu-1 and 3 more".
+func firstAndCount(names []string) string {
+	if len(names) == 1 {
+		return names[0]
+	}
+	return fmt.Sprintf("%s and %d more", names[0], len(names)-1)
+}
+
+// backendProblems says why backends get no requests, and where peers disagree about their health.
+func backendProblems(s *proxy.Status) (lines []string) {
+	for i := range s.Backends {
+		lines = append(lines, problemsOf(&s.Backends[i])...)
+	}
+	return lines
+}
+
+// notes adds a paragraph of at most maxRows lines, unless there are no lines.
+func (p *page) notes(lines []string) {
+	for i, line := range lines[:min(len(lines), p.maxRows)] {
+		if i == 0 {
+			p.paragraph()
+		}
+		p.text("%s", line)
+	}
+}
+
+func problemsOf(b *proxy.BackendStatus) (lines []string) {
+	if why := whyUnused(b); why != "" {
+		lines = append(lines, why)
+	}
+	var views []string
+	for _, peer := range slices.Sorted(maps.Keys(b.Peers)) {
+		if seen := b.Peers[peer]; seen != b.Health {
+			views = append(views, seen+" for "+peer)
+		}
+	}
+	if len(views) > 0 {
+		lines = append(lines, fmt.Sprintf("%s is %s here, but %s", b.ID, b.Health, strings.Join(views, ", ")))
+	}
+	if b.TransfersPaused {
+		lines = append(lines, b.ID+" gets no prefill legs, because its transfers fail: "+transferAdvice(b.KVTransfer))
+	}
+	if len(b.RoleWaitsFor) > 0 {
+		lines = append(lines, fmt.Sprintf("the role %s of %s waits for members that don't know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
+	}
+	return lines
+}
+
+// transferAdvice says what to check at a prefill engine whose transfers fail. KVCA assumes NIXL where it can't tell the connector.
+func transferAdvice(protocol string) string {
+	if protocol == backend.TransferMooncake {
+		return "check its Mooncake connector and its bootstrap_port"
+	}
+	return "check its NIXL connector and side channel, or set kv_transfer: mooncake if it has that connector; others are not supported"
+}
+
+// whyUnused says why a backend gets no requests. It returns "" if it is fine or draining.
+func whyUnused(b *proxy.BackendStatus) string {
+	switch {
+	case b.Standing == "broken":
+		return fmt.Sprintf("%s is paused by its breaker: too many requests in a row failed", b.ID)
+	case b.Reason == backend.ReasonFailing:
+		return fmt.Sprintf("%s is failing: %s", b.ID, b.LastError)
+	case b.Reason == backend.ReasonKeyRefused:
+		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
+	case b.Health == "healthy", b.Health == "draining", b.LastError == "":
+		return ""
+	}
+	return fmt.Sprintf("%s is %s: %s", b.ID, b.Health, b.LastError)
+}
+
+// roles adds the backends that take part in split requests, if any has a role.
+func (p *page) roles(s *proxy.Status) {
+	hasRole := func(b proxy.BackendStatus) bool { return b.Role == "prefill" || b.Role == "decode" }
+	if !slices.ContainsFunc(s.Backends, hasRole) {
+		return
+	}
+	p.table("BACKEND\tROLE\tTRANSFER\tENGINE VERSION\tIN EFFECT", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		if !hasRole(*b) && b.KVTransfer == "" {
+			return ""
+		}
+		return strings.Join([]string{b.ID, b.Role, cmp.Or(b.KVTransfer, "-"), cmp.Or(b.EngineVersion, "-"), yesNo(len(b.RoleWaitsFor) == 0)}, "\t")
+	}))
+}
+
+// discovery adds the discovery sources, if there are any, and their faults.
+func (p *page) discovery(s *proxy.Status) {
+	p.table("DISCOVERY\tSTATE\tBACKENDS\tLAST ANSWER\tMODELS", rowsOf(s.Discovery, func(source *state.SourceStatus) string {
+		last := "never"
+		if !source.LastAnswer.IsZero() {
+			last = max(time.Since(source.LastAnswer), 0).Round(time.Second).String() + " ago"
+		}
+		return fmt.Sprintf("%s\t%s\t%d\t%s\t%s", source.Source, source.State, source.Backends, last, cmp.Or(strings.Join(source.Models, ", "), "-"))
+	}))
+	var lines []string
+	for _, source := range s.Discovery {
+		if source.Error != "" {
+			lines = append(lines, source.Source+": "+source.Error)
+		}
+		if source.BorrowedFrom != "" {
+			lines = append(lines, source.Source+": the list of "+source.BorrowedFrom+" is used until the source answers")
+		}
+	}
+	p.notes(lines)
+}
+
+// groups adds the groups of each model side by side, if there are any, and their trials.
+func (p *page) groups(s *proxy.Status) {
+	p.table("GROUP\tMODEL\tSHARE\tIN SERVICE\tBACKENDS", rowsOf(s.Groups, func(g *proxy.GroupStatus) string {
+		share := fmt.Sprintf("%g%%", g.SharePercent)
+		if g.Rest {
+			share += " (rest)"
+		}
+		return fmt.Sprintf("%s\t%s\t%s\t%d of %d\t%s", cmp.Or(g.Group, "(none)"), g.Model, share, g.Eligible, g.Backends, someOfGroup(s, g))
+	}))
+	for groups := s.Groups; len(groups) > 0; {
+		n := slices.IndexFunc(groups, func(g proxy.GroupStatus) bool { return g.Model != groups[0].Model })
+		if n < 0 {
+			n = len(groups)
+		}
+		p.trial(groups[:n])
+		groups = groups[n:]
+	}
+}
+
+// someOfGroup names the first backends of a group.
+func someOfGroup(s *proxy.Status, g *proxy.GroupStatus) string {
+	const most = 3
+	var ids []string
+	for i := range s.Backends {
+		if b := &s.Backends[i]; b.Group == g.Group && slices.Contains(b.Models, g.Model) {
+			ids = append(ids, b.ID)
+		}
+	}
+	if len(ids) > most {
+		ids = append(ids[:most], "...")
+	}
+	return strings.Join(ids, ", ")
+}
+
+// trial adds what one model's groups have answered since the shares were set, and the verdicts. It adds nothing before the first attempt.
+func (p *page) trial(groups []proxy.GroupStatus) {
+	since := groups[0].Trial.Since
+	if since.IsZero() {
+		return
+	}
+	p.paragraph()
+	p.text("%s since %s", groups[0].Model, since.UTC().Format(time.DateTime+" MST"))
+	p.table("GROUP\tANSWERS\tOF ALL\tERRORS\tTOKENS\tLOAD\tCACHED\tTTFT\tTPOT", rowsOf(groups, func(g *proxy.GroupStatus) string {
+		t := &g.Trial
+		return fmt.Sprintf("%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s", cmp.Or(g.Group, "(none)"), t.Answers,
+			figure("%.1f%%", t.RealPercent, 1), t.Errors, figure("%.0f", t.OutputTokens, 1), figure("%.1f", t.Load, 1),
+			percent(t.CachedShare), milliseconds(t.TTFT), milliseconds(t.TPOT))
+	}))
+	for i := range groups {
+		if t := &groups[i].Trial; t.Comparison != nil {
+			p.text("%s against %s: %s", groups[i].Group, cmp.Or(t.Against, "the rest"), t.Comparison.Summary)
+			for _, m := range t.Comparison.Measures {
+				p.text("  %-9s  %s", m.Verdict, m.Text)
+			}
+		}
+	}
+}
+
+// shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active auto a slot means nothing
+// to an operator, so all is in percent.
+func (p *page) shares(s *proxy.Status) {
+	if s.Queue.Shares == nil {
+		return
+	}
+	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
+		part := func(slots int) string {
+			if s.Queue.Auto {
+				return percent(new(float64(slots) / float64(max(t.Slots, 1))))
+			}
+			return fmt.Sprintf("%d of %d", slots, t.Slots)
+		}
+		return fmt.Sprintf("%s\t%s\t%d\t%g\t%s\t%s\t%d", cmp.Or(t.Tenant, "-"), sharedModel(t), t.Class, t.Weight,
+			part(t.Reserved), part(t.Held), t.Waiting)
+	}))
+}
+
+func sharedModel(t *proxy.SlotShare) string {
+	if t.Group != "" {
+		return t.Model + " (" + t.Group + ")"
+	}
+	return t.Model
+}
+
+// room adds what is booked on the backends under --max-active auto.
+func (p *page) room(s *proxy.Status) {
+	p.table("ROOM ON\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		if b.Room == nil {
+			return ""
+		}
+		slots := unknown
+		if b.Room.Slots > 0 {
+			slots = fmt.Sprint(b.Room.Slots)
+		}
+		return fmt.Sprintf("%s\t%s\t%.1f s\t%s", b.ID, percent(b.Room.Memory), b.Room.PrefillSeconds, slots)
+	}))
+}
+
+// usageColumns are those of tenants, and of models.
+func usageColumns(title string) []column[proxy.UsageRow] {
+	return []column[proxy.UsageRow]{
+		{title, func(r *proxy.UsageRow) string { return cmp.Or(r.Name, "(none)") }, nil},
+		{"REQUESTS", func(r *proxy.UsageRow) string { return shortCount(r.Requests) }, nil},
+		{"FAILED", func(r *proxy.UsageRow) string { return shortCount(r.Failed) }, ifAny},
+		{"429", func(r *proxy.UsageRow) string { return shortCount(r.Refused) }, ifAny},
+		{"TOKENS", func(r *proxy.UsageRow) string { return shortCount(r.Tokens()) }, nil},
+		{"CACHED", func(r *proxy.UsageRow) string { return percent(r.CachedShare) }, nil},
+		{"TTFT P90", func(r *proxy.UsageRow) string { return milliseconds(r.FirstTokenP90) }, nil},
+		{"TPOT", func(r *proxy.UsageRow) string { return milliseconds(r.TimePerToken) }, nil},
+		{"WAITING", func(r *proxy.UsageRow) string { return shortCount(r.Waiting) }, nil},
+		{"SHARE", func(r *proxy.UsageRow) string { return percent(cmp.Or(r.RoomShare, r.Share)) }, nil},
+		{"DUE", func(r *proxy.UsageRow) string { return percent(r.DueShare) }, ifAny},
+	}
+}
+
+// usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant.
+func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
+	if u == nil {
+		return
+	}
+	p.requests(u)
+	p.tenants(u, most)
+	if details || !u.HasTenants() {
+		titles, rows := tabulate(u.Models, usageColumns("MODEL"), false)
+		p.limitedTable(titles, rows, most, "models, less busy")
+	}
+}
+
+func (p *page) requests(u *proxy.UsageOverview) {
+	p.paragraph()
+	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
+	p.lackingNodes(u.Lacks)
+}
+
+func (p *page) tenants(u *proxy.UsageOverview, most int) {
+	if u.HasTenants() {
+		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
+		p.limitedTable(titles, rows, most, "tenants, less busy")
+	}
+}
+
+func (p *page) lackingNodes(names []string) {
+	if len(names) > 0 {
+		p.text("This lacks the requests of %s: no answer.", strings.Join(names, ", "))
+	}
+}
+
+// sessions adds how many sessions run and wait.
+func (p *page) sessions(s *proxy.SessionsStatus) {
+	if s.WaitS <= 0 {
+		return
+	}
+	seconds := func(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+	limit := seconds(s.WaitS).String()
+	if s.Auto {
+		limit = "auto"
+	}
+	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *proxy.ModelSessions) string {
+		return fmt.Sprintf("%s\t%d\t%d\t%v\t%v\t%.0f%%",
+			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), limit, 100*m.Recomputed)
+	}), p.maxRows, "models")
+}
+
+// details adds the router's internals.
+func (p *page) details(s *proxy.Status) {
+	p.shares(s)
+	p.room(s)
+	p.roles(s)
+	p.links(s)
+	p.table("BACKEND\tOWNER\tGENERATION\tNOVEL\tENGINE\tURL\tMODELS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		url := b.URL
+		if b.Learned {
+			url += " (learned)"
+		}
+		return fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s\t%s",
+			b.ID, b.Owner, b.Generation, b.NovelBlocks, cmp.Or(b.Engine, "-"), url, cmp.Or(strings.Join(b.Models, ", "), "-"))
+	}))
+	p.capacities(s)
+	p.ranks(s)
+	p.index(&s.Index)
+}
+
+// links adds the block map and the reservations, and how they are kept in step with each member's.
+func (p *page) links(s *proxy.Status) {
+	m, r := &s.BlockMap, &s.Reservations
+	p.paragraph()
+	p.text("block map: %d blocks, %d locations, %.1f of %.1f MiB, %d expired, %d evicted",
+		m.Blocks, m.Locations, mebibytes(m.Bytes), mebibytes(m.MaxBytes), m.Expired, m.Evicted)
+	p.text("reservations: %d held, %d granted, %d refused, %d degraded", r.Held, r.Granted, r.Refused, r.Degraded)
+	rows := rowsOf(s.Members, func(m *state.Member) string { return linkRow(m, s.Divergence) })
+	p.limitedTable("MEMBER\tRTT\tLAG\tDIVERGED\tOWNED\tLOAD\tCLIENTS", rows, len(rows), "members")
+}
+
+// linkRow formats a member. Latencies are shown only if its link is up. A member is dirty while updates of the block map that it has missed
+// are being repaired. Owned counts the backends whose loads it keeps, and Held its reservations.
+func linkRow(m *state.Member, divergence map[string]int64) string {
+	rtt, lag, diverged := unknown, unknown, unknown
+	if m.Link == "up" {
+		rtt = fmt.Sprintf("%.2f ms", m.RTTMS)
+		lag = fmt.Sprintf("%.0f ms", m.LagMS)
+	}
+	if n, compared := divergence[m.Name]; compared && m.Link != "self" {
+		diverged = fmt.Sprint(n)
+	}
+	if m.Dirty {
+		diverged += " dirty"
+	}
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%d\t%s", m.Name, rtt, lag, diverged, m.Owned, m.Held, m.Client)
+}
+
+// capacities adds what the router knows of each backend, and from where.
+func (p *page) capacities(s *proxy.Status) {
+	if !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
+		return
+	}
+	p.table("CAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tMODEL'S PREFILL TOKENS/S\tLOADED", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		c := &b.Capacity
+		loaded := router.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}
+		return strings.Join([]string{
+			b.ID, withOrigin(c.Kind), withOrigin(c.Tokens), slotsText(c), withOrigin(c.SharedContext), withOrigin(c.Prefill), withOrigin(loaded),
+		}, "\t")
+	}))
+}
+
+func withOrigin[T any](s router.Sourced[T]) string {
+	if s.From == "" {
+		return unknown
+	}
+	return fmt.Sprintf("%v (%s)", s.Value, s.From)
+}
+
+// ranks adds the backends that have data-parallel ranks, if there are any.
+func (p *page) ranks(s *proxy.Status) {
+	p.table("RANKS OF\tRANKS\tCACHE TOKENS EACH\tREQUESTS ON EACH", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+		if len(b.Ranks) == 0 {
+			return ""
+		}
+		requests := make([]string, len(b.Ranks))
+		for i, rank := range b.Ranks {
+			requests[i] = strconv.FormatInt(rank.Requests, 10)
+		}
+		return fmt.Sprintf("%s\t%d\t%d\t%s", b.ID, len(b.Ranks), b.Ranks[0].CacheTokens, strings.Join(requests, ", "))
+	}))
+}
+
+// index adds the KV index and its sources, unless it is disabled.
+func (p *page) index(x *kvlookup.Status) {
+	if len(x.Sources) == 0 && (x.Status == "disabled" || x.Status == "") {
+		return
+	}
+	p.paragraph()
+	p.text("precise index: %s, %d entries, %.1f of %.1f MiB", x.Status, x.Entries, mebibytes(x.Bytes), mebibytes(x.MaxBytes))
+	for _, t := range x.Tokenizers {
+		p.text("tokens of %s: %s", t.Model, cmp.Or(t.Way, t.Problem))
+		if local := t.Ways["local"]; strings.HasPrefix(local, "mismatch") {
+			p.text("  the tokenizer's folder is not used: %s", local)
+		}
+	}
+	p.table("SOURCE\tRANK\tBY\tSTATE\tBLOCKS\tBLOCK SIZE\tPROBLEM", rowsOf(x.Sources, func(o *kvlookup.Source) string {
+		return fmt.Sprintf("%s\t%d\t%s\t%s\t%d\t%d\t%s", o.Backend, o.Rank, o.By, o.State, o.Blocks, o.BlockSize, cmp.Or(o.Problem, "-"))
+	}))
+}
+
+// slotsText returns a backend's slots, behind those of the models that have their own number.
+func slotsText(c *router.Capacity) string {
+	if !c.SlotsPerModel || len(c.ModelSlots) == 0 {
+		return withOrigin(c.Slots)
+	}
+	text := ""
+	for _, model := range slices.Sorted(maps.Keys(c.ModelSlots)) {
+		slots := c.ModelSlots[model]
+		if c.Slots.From == router.FromConfig {
+			slots = min(slots, c.Slots.Value)
+		}
+		text += fmt.Sprintf("%s: %d, ", model, slots)
+	}
+	return text + "others: " + withOrigin(c.Slots)
+}

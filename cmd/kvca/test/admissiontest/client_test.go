@@ -1,0 +1,180 @@
+package admissiontest
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/nodetest"
+)
+
+// tokensPerWrite is how many tokens the later events of a batch's stream have. Those of a chat have one, since the gateway times them.
+const tokensPerWrite = 32
+
+// request is what a client asks for. Its texts need no escaping in JSON.
+type request struct {
+	tenant, model   string
+	history         string // messages, each followed by a comma
+	text            string
+	embeds, streams bool
+	choices         int
+	maxTokens       int // 0 for none
+	users           int // of which it names one, 0 for no name
+	// Only the engine learns these.
+	answerTokens, pictureTokens int
+	silence                     silence
+}
+
+func message(role, text string) string { return `{"role":"` + role + `","content":"` + text + `"},` }
+
+func (r request) encode(d dice) (path, body string) {
+	if r.embeds {
+		return "/v1/embeddings", fmt.Sprintf(`{"model":%q,"dimensions":1,"input":"%s"}`, r.model, r.text)
+	}
+	options := fmt.Sprintf(`"model":%q,"stream":%t`, r.model, r.streams)
+	if r.tenant == chatTenant {
+		options += `,"stream_options":{"include_usage":true}`
+	}
+	if r.maxTokens > 0 {
+		options += fmt.Sprint(`,"max_tokens":`, r.maxTokens)
+	}
+	if r.choices > 1 {
+		options += fmt.Sprint(`,"n":`, r.choices)
+	}
+	content := `"` + r.text + `"`
+	if r.pictureTokens > 0 {
+		content = `[{"type":"text","text":` + content + `},{"type":"image_url","image_url":{"url":"data:image/png;base64,` + d.text(8) + `"}}]`
+	}
+	return "/v1/chat/completions", `{` + options + `,"messages":[` + r.history + `{"role":"user","content":` + content + `}]}`
+}
+
+// exchange is what a client has seen of a request. Its times are seconds from the batches' start. Guarded by world.mu.
+type exchange struct {
+	tenant            string
+	sent, first, last float64 // first and last are of its tokens, if it has any
+	tokens, cached    int
+	ended             bool
+	beginsLate        bool // by its silence
+	failure           error
+}
+
+// secondsPerToken needs two tokens.
+func (x *exchange) secondsPerToken() float64 { return (x.last - x.first) / float64(x.tokens-1) }
+
+// runBatch starts a batch's clients. After a failure a client pauses for a second.
+func (w *world) runBatch(d dice, b batch) {
+	for range b.clients {
+		own := d.fork()
+		go func() {
+			w.sleepUntil(own.Float64() * float64(b.rampSeconds))
+			for {
+				if !w.converse(own, b) {
+					time.Sleep(time.Second)
+				}
+			}
+		}()
+	}
+}
+
+// converse sends one of a batch's requests, and its follow-ups if the batch has turns. It ends at a failure.
+func (w *world) converse(d dice, b batch) (ok bool) {
+	r := b.next(d)
+	for turn := 1; ; turn++ {
+		answer, ok := w.send(d, r)
+		if !ok || turn >= b.turns {
+			return ok
+		}
+		r.history += message("user", r.text) + message("assistant", answer)
+		r.text = d.text(d.around(followUpTokens))
+	}
+}
+
+// send asks a random node, and returns the answer's text.
+func (w *world) send(d dice, r request) (answer string, ok bool) {
+	header, beginsLate := r.silence.drawHeaders(d, r.answerTokens)
+	x := &exchange{tenant: r.tenant, sent: w.now(), beginsLate: beginsLate}
+	w.mu.Lock()
+	w.exchanges = append(w.exchanges, x)
+	w.mu.Unlock()
+	resp, err := w.post(d, r, header)
+	if err == nil {
+		answer, err = w.readAnswer(resp, x)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	x.ended = true
+	x.failure = err
+	return answer, err == nil
+}
+
+func (w *world) post(d dice, r request, header http.Header) (*http.Response, error) {
+	path, body := r.encode(d)
+	req, err := http.NewRequest(http.MethodPost, "http://"+oneOf(d, w.addresses...)+path, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header = header
+	if r.users > 0 {
+		req.Header.Set("X-OpenWebUI-User-Id", fmt.Sprint("user-", d.IntN(r.users)))
+	}
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Authorization", "Bearer "+nodetest.Key(r.tenant))
+	req.Header.Set(engine.OwnerHeader, r.tenant)
+	req.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(r.answerTokens))
+	req.Header.Set(engine.PictureTokensHeader, strconv.Itoa(r.pictureTokens))
+	if r.tenant != chatTenant {
+		req.Header.Set(engine.TokensPerWriteHeader, strconv.Itoa(tokensPerWrite))
+	}
+	return w.client.Do(req)
+}
+
+// readAnswer notes the tokens as they come. An embedding counts as one token.
+func (w *world) readAnswer(resp *http.Response, x *exchange) (string, error) {
+	defer resp.Body.Close()
+	var answer strings.Builder
+	lines := bufio.NewReaderSize(resp.Body, 1024)
+	for {
+		line, err := lines.ReadBytes('\n')
+		if resp.StatusCode != http.StatusOK || bytes.Contains(line, []byte(`error":`)) {
+			return "", fmt.Errorf("status %d: %.400s", resp.StatusCode, bytes.TrimSpace(line))
+		}
+		_, text, isContent := bytes.Cut(line, []byte(`content":"`))
+		if !isContent {
+			_, text, _ = bytes.Cut(line, []byte(`arguments":"`))
+		}
+		text, _, _ = bytes.Cut(text, []byte(`"`))
+		answer.Write(text)
+		w.noteTokens(x, len(text)/4+bytes.Count(line, []byte(`"embedding":`)))
+		if _, count, found := bytes.Cut(line, []byte(`"cached_tokens":`)); found {
+			w.mu.Lock()
+			fmt.Sscanf(string(count), "%d", &x.cached)
+			w.mu.Unlock()
+		}
+		if errors.Is(err, io.EOF) {
+			return answer.String(), nil
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+}
+
+func (w *world) noteTokens(x *exchange, n int) {
+	if n == 0 {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	x.last = w.now()
+	if x.tokens == 0 {
+		x.first = x.last
+	}
+	x.tokens += n
+}

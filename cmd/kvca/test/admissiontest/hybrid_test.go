@@ -1,0 +1,42 @@
+package admissiontest
+
+import (
+	"fmt"
+
+	"kvca/bench/sim/engine"
+)
+
+// firstHybrid plus a seed is that seed's kind of engine and scenario, with a hybrid model and with chats whose answers fill blocks.
+const firstHybrid = 15_000_000_000
+
+// hasHybrid reports whether a seed has such a draw. Two kinds of engines are hybrids already, and two have no such cache.
+func hasHybrid(seed uint64) bool {
+	kind := engineKinds[seed%uint64(len(engineKinds))]
+	return kind != linear && kind != windows && kind != embedder && kind != llamaCpp
+}
+
+// drawAttention is full attention for the seeds below firstHybrid.
+func drawAttention(seed uint64) engine.Attention {
+	if seed < firstHybrid {
+		return engine.FullAttention
+	}
+	if !hasHybrid(seed) {
+		panic(fmt.Sprint("the engine of seed ", seed, " has no draw with a hybrid model"))
+	}
+	return oneOf(newDice(seed, 103), engine.LinearAttention, engine.SlidingWindow)
+}
+
+// setAttention gives the engines the cache that they have for such a model. They log the size that they had before.
+func (f *fleet) setAttention(a engine.Attention) {
+	if a == engine.FullAttention {
+		return
+	}
+	l := a.InVLLM(f.Profile, f.MaxModelLen)
+	if f.SGLang != nil {
+		l = a.InSGLang(f.Profile, f.MaxModelLen)
+	}
+	f.attention = a
+	f.loggedTokens = f.Profile.KVTokens
+	f.Profile = l.Profile
+	f.Checkpoints = l.Checkpoints
+}

@@ -1,0 +1,375 @@
+package joiningtest
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/cmd/kvca/test/simtest/longtest"
+)
+
+// This file plays months of an operator's work and mistakes, drawn from a seed. Unlike in schedule_test.go, each source has files of its
+// own, which may be out of date.
+
+func TestMonths(t *testing.T) { playMonths(t, *firstSeed, *seedCount) }
+
+func TestStudyOfMonths(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	playMonths(t, 1001, 200)
+}
+
+func playMonths(t *testing.T, first, count uint64) {
+	for seed := first; seed < first+count; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			inWorld(t, seed, func(w *world) { newMonth(w, seed).play() })
+		})
+	}
+}
+
+const (
+	mistakesAMonth = 9
+	restartsAMonth = 4
+	// watchEvery is how often each joined node is asked for the keys that were taken out of a file.
+	watchEvery = 500 * time.Millisecond
+)
+
+// files are a node's own rules. Their slice is never changed in place.
+type files struct {
+	tenants   []string
+	alias     string
+	maxActive int
+}
+
+// machine is a place for a node, which keeps its files through restarts and new names.
+type machine struct {
+	name    string
+	engines []settings // nil on a joined node
+	files
+	more settings // further settings
+	skew time.Duration
+	run  *gateway // nil while it is down
+	// accepted has the keys that this run has accepted. refused has those that it has then refused, after an edit had revoked them.
+	accepted, refused map[string]bool
+}
+
+type month struct {
+	*world
+	dice    *rand.Rand
+	fleet   []settings
+	sources []*machine
+	joined  []*machine
+	side    *machine
+	// backups are all files that a source has had.
+	backups []files
+	// revoked has the keys that an edit has taken out of a source's file, and no edit has put back.
+	revoked map[string]bool
+	// restoredAt is when an edit has last put each key back.
+	restoredAt map[string]time.Time
+	// apart are the nodes that a partition cuts off from the others and from the client.
+	apart   []string
+	names   int
+	history []string
+	began   time.Time
+}
+
+func newMonth(w *world, seed uint64) *month {
+	m := &month{world: w, dice: rand.New(rand.NewPCG(seed, 2)), fleet: w.engines("e1"), began: time.Now()}
+	m.revoked, m.restoredAt = map[string]bool{}, map[string]time.Time{}
+	first := files{tenants: []string{"good", m.newName("key"), m.newName("key")}, alias: m.newName("alias"), maxActive: 4}
+	m.backups = []files{first}
+	m.sources = []*machine{{name: "a", engines: m.fleet, files: first}, {name: "b", engines: m.fleet, files: first}}
+	m.joined = []*machine{{name: "c"}, {name: "d"}}
+	m.side = &machine{name: "side", engines: w.engines("own"), files: files{tenants: []string{"team"}, alias: "side"}}
+	if m.dice.IntN(2) == 0 {
+		m.side.more = settings{"learn_settings": false}
+	}
+	for _, one := range m.machines() {
+		one.skew = m.drawSkew()
+	}
+	return m
+}
+
+func (m *month) machines() []*machine { return slices.Concat(m.sources, m.joined, []*machine{m.side}) }
+
+func (m *month) newName(kind string) string {
+	m.names++
+	return fmt.Sprint(kind, m.names)
+}
+
+func (m *month) drawSkew() time.Duration { return time.Duration(m.dice.IntN(48)-24) * time.Hour }
+
+func draw[T any](dice *rand.Rand, list []T) T { return list[dice.IntN(len(list))] }
+
+func (m *month) note(what ...any) {
+	m.history = append(m.history, fmt.Sprintf("%6.2f s %v", time.Since(m.began).Seconds(), what))
+}
+
+// writeFiles returns a machine's settings.
+func (m *month) writeFiles(one *machine) settings {
+	m.seeds = nil
+	for _, other := range m.machines() {
+		m.seeds = append(m.seeds, other.name)
+	}
+	own := settings{}
+	if one.engines != nil {
+		own = settings{"backend": one.engines, "keys_file": m.keysOf(one.name, one.tenants...), "alias": settings{one.alias: "m"}, "max_active": one.maxActive}
+	}
+	maps.Copy(own, one.more)
+	return own
+}
+
+func (m *month) startMachine(one *machine) {
+	m.note("start", one.name, one.files, one.more)
+	one.run = m.startSkewed(one.name, m.writeFiles(one), one.skew)
+	one.accepted, one.refused = map[string]bool{}, map[string]bool{}
+}
+
+func (m *month) stopMachine(one *machine) {
+	switch {
+	case one.run == nil:
+	case m.dice.IntN(2) == 0:
+		m.note("kill", one.name)
+		one.run.kill()
+	default:
+		m.note("stop", one.name)
+		one.run.leave()
+	}
+	one.run = nil
+}
+
+// edit makes the same change to the files of one source, or of both.
+func (m *month) edit() {
+	edited := [][]*machine{m.sources, m.sources[:1], m.sources[1:]}[m.dice.IntN(3)]
+	change := m.drawChange(edited[0].files)
+	for _, one := range edited {
+		one.tenants = slices.Clone(one.tenants)
+		change(&one.files)
+		m.backups = append(m.backups, one.files)
+		m.note("edit", one.name, one.files)
+		if one.run != nil { // its --join must stay as it is
+			m.keysOf(one.name, one.tenants...)
+			one.run.reconfigure(settings{"alias": settings{one.alias: "m"}, "max_active": one.maxActive})
+		}
+	}
+}
+
+func (m *month) drawChange(now files) func(*files) {
+	switch action := m.dice.IntN(6); {
+	case action < 3 && len(now.tenants) > 1:
+		key := draw(m.dice, now.tenants[1:])
+		m.revoked[key] = true
+		return func(f *files) {
+			f.tenants = slices.DeleteFunc(f.tenants, func(other string) bool { return other == key })
+		}
+	case action == 3 && len(m.revoked) > 0:
+		key := draw(m.dice, slices.Sorted(maps.Keys(m.revoked)))
+		m.restoredAt[key] = time.Now()
+		delete(m.revoked, key)
+		return func(f *files) {
+			f.tenants = append(slices.DeleteFunc(f.tenants, func(other string) bool { return other == key }), key)
+		}
+	case action < 5:
+		key := m.newName("key")
+		return func(f *files) { f.tenants = append(f.tenants, key) }
+	}
+	alias, maxActive := m.newName("alias"), 4+m.dice.IntN(4)
+	return func(f *files) {
+		f.alias = alias
+		f.maxActive = maxActive
+	}
+}
+
+// replaceHost gives a source a new name and clock, and perhaps old files.
+func (m *month) replaceHost(one *machine) {
+	m.stopMachine(one)
+	one.name = m.newName("host")
+	one.skew = m.drawSkew()
+	if m.dice.IntN(2) == 0 {
+		one.files = draw(m.dice, m.backups)
+	}
+	m.startMachine(one)
+}
+
+// promote restarts a joined node with the files of a source, which stops for good. A new joined node takes its place.
+func (m *month) promote() {
+	i, j := m.dice.IntN(len(m.sources)), m.dice.IntN(len(m.joined))
+	former, promoted := m.sources[i], m.joined[j]
+	m.stopMachine(former)
+	m.stopMachine(promoted)
+	promoted.engines = m.fleet
+	promoted.files = former.files
+	promoted.more = draw(m.dice, []settings{nil, {"learn_settings": true, "learn_backends": true}})
+	m.sources[i] = promoted
+	m.joined[j] = &machine{name: m.newName("joined"), skew: m.drawSkew()}
+	m.startMachine(promoted)
+	m.startMachine(m.joined[j])
+}
+
+func (m *month) makeMistake() {
+	one := draw(m.dice, append(m.machines(), m.sources...))
+	switch action := m.dice.IntN(16); {
+	case action < 5:
+		m.edit()
+	case action < 6:
+		m.side.alias = m.newName("side")
+		m.note("edit side", m.side.alias)
+		if m.side.run != nil {
+			m.side.run.reconfigure(settings{"alias": settings{m.side.alias: "m"}})
+		}
+	case action < 8:
+		m.replaceHost(draw(m.dice, m.sources))
+	case action < 9:
+		m.promote()
+	case action < 11:
+		m.partition()
+	case one.run == nil:
+		m.startMachine(one)
+	case action < 14:
+		m.stopMachine(one)
+	default:
+		m.stopMachine(one)
+		m.startMachine(one)
+	}
+}
+
+func (m *month) partition() {
+	m.apart = nil
+	for _, one := range m.machines() {
+		if m.dice.IntN(3) == 0 {
+			m.apart = append(m.apart, one.name)
+		}
+	}
+	m.note("cut off", m.apart)
+	m.network.Partition(m.apart)
+}
+
+// watch lets time pass, and checks that no joined node accepts a key again that it has refused as revoked.
+func (m *month) watch(length time.Duration, check func()) {
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(watchEvery) {
+		for _, one := range m.joined {
+			if one.run != nil && !slices.Contains(m.apart, one.name) && one.run.isReady() {
+				m.tryKeys(one)
+			}
+		}
+		check()
+	}
+}
+
+func (m *month) tryKeys(one *machine) {
+	if one.run.accepts("") { // a node that has reached no peer lists its models, which are none
+		if status := one.run.chat("", "m"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {
+			m.t.Errorf("after %v, %s answers %d to a client without a key", time.Since(m.began), one.name, status)
+		}
+		return
+	}
+	for key := range one.refused {
+		if !m.revoked[key] {
+			delete(one.refused, key)
+			delete(one.accepted, key)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(m.revoked)) {
+		isAccepted := one.run.accepts(key)
+		// An edit that has put the key back may still be on its way, or wait in a partition or on a stopped node.
+		if _, wasRestored := m.restoredAt[key]; isAccepted && one.refused[key] && !wasRestored {
+			m.t.Errorf("after %v, %s accepts the revoked %s again", time.Since(m.began), one.name, key)
+		}
+		one.refused[key] = !isAccepted && one.accepted[key]
+		one.accepted[key] = one.accepted[key] || isAccepted
+	}
+}
+
+// rulesOf returns a node's alias, --max-active and tenants.
+func rulesOf(g *gateway) string {
+	running := g.inForce()
+	var tenants []string
+	for _, t := range running.Tenants {
+		if len(t.Keys) > 0 {
+			tenants = append(tenants, t.Name)
+		}
+	}
+	return fmt.Sprint(strings.Fields(strings.Join(learnedSettings.FindAllString(running.Settings, -1), " ")), tenants)
+}
+
+// settle ends the partition, starts all nodes, and checks the cluster after ten quiet seconds.
+func (m *month) settle() {
+	m.note("heal")
+	m.apart = nil
+	m.network.Heal()
+	m.watch(quietTime, func() {})
+	for _, one := range m.machines() {
+		if one.run == nil {
+			m.startMachine(one)
+		}
+	}
+	m.watch(quietTime, func() {})
+	rules := rulesOf(m.joined[0].run)
+	if other := rulesOf(m.joined[1].run); other != rules {
+		m.t.Errorf("%s has %s, and %s has %s", m.joined[0].name, rules, m.joined[1].name, other)
+	}
+	differs := slices.ContainsFunc(m.sources, func(one *machine) bool { return !strings.HasSuffix(rules, fmt.Sprint(one.tenants)) })
+	for _, one := range m.joined {
+		if found := one.run.finding("keys_not_in_force"); !strings.Contains(rules, "team") && differs != (found != "") {
+			m.t.Errorf("%s has %s, a source differs: %t, and the finding is %q", one.name, rules, differs, found)
+		}
+	}
+}
+
+// restartInTurn restarts nodes with unchanged files while one joined node stays up, and checks that nothing changes there.
+func (m *month) restartInTurn() {
+	witness := draw(m.dice, m.joined)
+	rules := rulesOf(witness.run)
+	isUnchanged := func() {
+		if now := rulesOf(witness.run); now != rules {
+			m.t.Errorf("after %v, restarts have changed the rules of %s from %s to %s", time.Since(m.began), witness.name, rules, now)
+			rules = now
+		}
+	}
+	others := slices.DeleteFunc(append(m.machines(), m.sources...), func(one *machine) bool { return one == witness })
+	for range restartsAMonth {
+		one := draw(m.dice, others)
+		m.stopMachine(one)
+		m.watch(m.drawPause(), isUnchanged)
+		if m.dice.IntN(3) > 0 {
+			m.startMachine(one)
+		}
+	}
+	for _, one := range others {
+		if one.run == nil {
+			m.startMachine(one)
+		}
+	}
+	m.watch(goneTime, isUnchanged)
+	for _, one := range m.joined {
+		if now := rulesOf(one.run); now != rules {
+			m.t.Errorf("after the restarts, %s has %s, want %s", one.name, now, rules)
+		}
+	}
+}
+
+func (m *month) drawPause() time.Duration {
+	return time.Duration(m.dice.Float64() * float64(draw(m.dice, []time.Duration{time.Second, 7 * time.Second})))
+}
+
+func (m *month) play() {
+	defer func() {
+		if m.t.Failed() {
+			m.t.Log("\n" + strings.Join(m.history, "\n"))
+		}
+	}()
+	for _, one := range m.machines() {
+		m.startMachine(one)
+		m.await(one.name+" is ready", 6*time.Second, one.run.isReady)
+	}
+	for range mistakesAMonth {
+		m.makeMistake()
+		m.watch(m.drawPause(), func() {})
+	}
+	m.settle()
+	m.restartInTurn()
+}

@@ -1,0 +1,39 @@
+package health
+
+import (
+	"testing"
+	"time"
+
+	"kvca/proxy/backend/upstream"
+	"kvca/router"
+)
+
+func TestStandingFollowsProbesFailuresPausesAndDrains(t *testing.T) {
+	now := time.Unix(1000, 0)
+	c := New(false, now)
+	probe := func(result ProbeResult) func() { return func() { c.ApplyProbe(result, nil, false, now) } }
+	for _, step := range []struct {
+		event string
+		apply func()
+		want  router.Standing
+	}{
+		{"the engine loads", probe(ProbeLoading), router.Starting},
+		{"a good probe", probe(ProbeOK), router.Available},
+		{"one timeout", probe(ProbeTimeout), router.Available},
+		{"a second timeout", probe(ProbeTimeout), router.Unhealthy},
+		{"the return", probe(ProbeOK), router.Available},
+		{"a broken connection", func() {
+			c.RecordFailure(upstream.BrokenConnection, "", 0, 1)
+			c.OpenBreaker(1, now, 0)
+		}, router.Broken},
+		{"a probe after the breaker's wait", probe(ProbeOK), router.Available},
+		{"a pause", func() { c.Pause.Begin(Pauses, true) }, router.Unhealthy},
+		{"a drain", func() { c.SetDrained(true, now) }, router.Draining},
+	} {
+		now = now.Add(MaxBreakerBackoff)
+		step.apply()
+		if got := c.Standing(); got != step.want {
+			t.Fatalf("after %s the backend is %v, want %v", step.event, got, step.want)
+		}
+	}
+}

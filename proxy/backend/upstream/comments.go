@@ -1,0 +1,58 @@
+package upstream
+
+import (
+	"bytes"
+	"net/http"
+	"strings"
+
+	"kvca/internal/headers"
+)
+
+// commentFilter tells the comments of an event stream from its events. An engine's API server sends
+// comments by a timer, so they say nothing of its scheduler. The zero value takes all bytes for data.
+type commentFilter uint8
+
+// Where the bytes so far have ended.
+const (
+	noEventStream commentFilter = iota
+	atLineStart
+	inComment
+	inData
+)
+
+func newCommentFilter(h http.Header) commentFilter {
+	if strings.HasPrefix(headers.First(h, "Content-Type"), "text/event-stream") && headers.First(h, "Content-Encoding") == "" {
+		return atLineStart
+	}
+	return noEventStream
+}
+
+// hasData takes the next bytes of a response, and reports whether they are more than comments and empty lines.
+func (f *commentFilter) hasData(b []byte) (found bool) {
+	if *f == noEventStream {
+		return len(b) > 0
+	}
+	for len(b) > 0 {
+		if *f == atLineStart {
+			*f = kindOfLine(b[0])
+		}
+		found = found || *f == inData
+		if found && b[len(b)-1] == '\n' { // as for nearly every token
+			*f = atLineStart
+			break
+		}
+		var ended bool
+		if _, b, ended = bytes.Cut(b, []byte("\n")); ended {
+			*f = atLineStart
+		}
+	}
+	return found
+}
+
+// kindOfLine counts an empty line as a comment.
+func kindOfLine(first byte) commentFilter {
+	if first == ':' || first == '\r' || first == '\n' {
+		return inComment
+	}
+	return inData
+}

@@ -1,0 +1,251 @@
+package answer
+
+import (
+	"bytes"
+	"strconv"
+
+	"kvca/internal/jsonwalk"
+)
+
+// facts is what the own members of one event say, or those of an unstreamed answer.
+type facts struct {
+	counts    counts
+	textBytes int64
+
+	kind     eventKind // by its type
+	status   ResponseStatus
+	sequence int64
+	index    int64 // of the choice that is being read, or of an answer in a batch
+
+	hasIndex, hasUsage, hasProgress, hasResult, hasDetail bool
+	hasResponse                                           bool // an event has the response, and with it parts of the request
+	isError                                               bool
+	errorObject                                           []byte // nil if the error is no object
+
+	// Of chats and completions:
+	hasChoices            bool
+	choices               int
+	open, finished        uint64 // a bit for each of the first 64 choices
+	choiceEnds, anyEnds   bool   // the current choice has a finish_reason; any has
+	hasRole, hasDeltaItem bool
+	hasFailureReason      bool // see dialect.Signs
+
+	showsAbort bool // as its finish_reason, or as a response's status
+
+	// Of messages:
+	hasStopReason, hasNullStopReason bool
+
+	// Of an engine's own API:
+	isLast, goesOn bool
+}
+
+// eventKind is what the name or type of an event says. Engines write it in both places, or in one.
+type eventKind uint8
+
+const (
+	otherKind   eventKind = iota
+	preludeKind           // sent before the engine has computed anything
+	reasonKind            // has a message's stop_reason
+	lastKind
+	errorKind
+	messageKind // an unstreamed answer of Anthropic's API
+)
+
+func kindOf(name []byte) eventKind {
+	switch string(name) {
+	case "error", "response.failed":
+		return errorKind
+	case "ping", "message_start", "response.created", "response.in_progress", "response.queued":
+		return preludeKind
+	case "message_delta":
+		return reasonKind
+	case "message_stop", "response.completed", "response.incomplete":
+		return lastKind
+	case "message":
+		return messageKind
+	}
+	return otherKind
+}
+
+// maxResponseID bounds the id of a stored response, in bytes.
+const maxResponseID = 128
+
+// beginJSON forgets the facts of the last event.
+func (w *Scanner) beginJSON() {
+	w.facts = facts{}
+	w.pattern.reset()
+	w.walker.Reset(w.shape)
+}
+
+// readJSON adds the next piece of an event's data, or of an unstreamed answer, to the facts.
+func (w *Scanner) readJSON(b []byte) {
+	hadID := w.ResponseID != ""
+	w.walker.Feed(b, w.readValue)
+	if !hadID && w.ResponseID != "" && w.OnResponseID != nil && w.Defect == NoDefect {
+		w.OnResponseID(w.ResponseID)
+	}
+}
+
+func (w *Scanner) readValue(v jsonwalk.Value) {
+	f := &w.facts
+	isString := v.Kind == jsonwalk.String
+	switch v.Field {
+	default:
+		if n, ok := number(v); ok {
+			f.counts.set(v.Field, n)
+			w.pattern.addGap(v)
+		}
+	case textField:
+		if isString {
+			w.addText(v)
+		}
+	case argumentsField:
+		if v.Kind != jsonwalk.Literal {
+			w.addText(v)
+		}
+	case wholeTextField:
+		f.isLast, f.goesOn = isString, !isString
+		if isString && !w.Events {
+			w.addText(v)
+		}
+	case modelField:
+		if isString {
+			w.checkModel(v.Text)
+		}
+	case typeField:
+		f.kind = kindOf(v.Text)
+		f.isError = f.isError || f.kind == errorKind
+	case objectField:
+		f.isError = f.isError || string(v.Text) == "error"
+	case errorField, responseErrorField:
+		if !isEmpty(v) {
+			f.isError = f.isError || v.Field == errorField
+			if v.Kind == jsonwalk.Nested {
+				f.errorObject = bytes.Clone(v.Text)
+			}
+		}
+	case detailField:
+		f.hasDetail = true
+	case resultField:
+		f.hasResult = f.hasResult || v.Kind != jsonwalk.Literal
+	case usageField:
+		f.hasUsage = true
+	case progressField:
+		f.hasProgress = v.Kind == jsonwalk.Nested
+	case choicesField:
+		f.hasChoices = v.Kind == jsonwalk.Closing
+	case choiceField:
+		f.hasResult = f.hasResult || v.Kind == jsonwalk.Opening
+		if v.Kind == jsonwalk.Closing {
+			f.endChoice()
+		}
+	case indexField:
+		f.index, f.hasIndex = wholeNumber(v), true
+	case finishField:
+		f.choiceEnds = isString && len(v.Text) > 0
+		f.showsAbort = f.showsAbort || string(v.Text) == "abort"
+		f.hasFailureReason = f.hasFailureReason || f.choiceEnds && string(v.Text) == w.signs.FailureReason
+	case roleField:
+		f.hasRole = true
+	case deltaItemField:
+		f.hasDeltaItem = f.hasDeltaItem || !isEmpty(v)
+	case stopReasonField:
+		f.hasStopReason, f.hasNullStopReason = isString, !isString
+	case responseField:
+		f.hasResponse = true
+	case responseIDField:
+		if w.ResponseID == "" && bytes.HasPrefix(v.Text, []byte("resp_")) && len(v.Text) <= maxResponseID {
+			w.ResponseID = string(v.Text)
+		}
+	case statusField:
+		f.status = statusByName[string(v.Text)]
+		f.showsAbort = string(v.Text) == "cancelled"
+	case sequenceField:
+		f.sequence = wholeNumber(v)
+		if v.Kind == jsonwalk.Literal {
+			w.pattern.addGap(v)
+		}
+	case batchAnswerField:
+		if v.Kind == jsonwalk.Closing {
+			w.batch.add(w.batch.listed, f.counts)
+			w.batch.listed++
+			f.counts = counts{}
+			f.hasResult = true
+			w.pattern.discard()
+		}
+	case doneField:
+		f.isLast, f.goesOn = string(v.Text) == "true", string(v.Text) == "false"
+	case nativeFinishField, nativeFinishTypeField:
+		f.goesOn = v.Field == nativeFinishField && v.Kind == jsonwalk.Literal
+		f.showsAbort = f.showsAbort || string(v.Text) == "abort"
+	}
+}
+
+func (w *Scanner) addText(v jsonwalk.Value) {
+	if v.Size > 0 {
+		w.facts.textBytes += int64(v.Size)
+		w.pattern.addGap(v)
+	}
+}
+
+func (f *facts) endChoice() {
+	if bit := uint64(1) << f.index; f.choiceEnds {
+		f.finished |= bit
+		f.anyEnds = true
+	} else {
+		f.open |= bit
+	}
+	f.choices++
+	f.index, f.choiceEnds = 0, false
+}
+
+// hasOnlyRole reports whether the chunk of a chat names the role, has no output, and does not end its choice.
+func (f *facts) hasOnlyRole() bool {
+	return f.hasRole && f.textBytes == 0 && !f.hasDeltaItem && !f.anyEnds
+}
+
+// hasNoChoice reports whether the chunk's list of choices is empty, as is that of the chunk with the usage.
+func (f *facts) hasNoChoice() bool { return f.hasChoices && f.choices == 0 }
+
+func isEmpty(v jsonwalk.Value) bool {
+	switch v.Kind {
+	case jsonwalk.String:
+		return len(v.Text) == 0
+	case jsonwalk.Literal:
+		return string(v.Text) == "null" || string(v.Text) == "false"
+	}
+	return string(v.Text) == "[]"
+}
+
+// maxNumber is more tokens than any prompt has, and more nanoseconds than a prefill takes.
+const maxNumber = 1e12
+
+// number returns a value that may be a count or a time.
+func number(v jsonwalk.Value) (n float64, ok bool) {
+	if v.Kind != jsonwalk.Literal || v.Text[0] < '0' || v.Text[0] > '9' {
+		return 0, false
+	}
+	if whole, length := leadingDigits(v.Text); length == len(v.Text) {
+		return float64(whole), true
+	}
+	n, err := strconv.ParseFloat(string(v.Text), 64)
+	if err != nil || n >= maxNumber {
+		return 0, false
+	}
+	return n, true
+}
+
+// leadingDigits reads the digits with which b begins, as far as they stay below maxNumber.
+func leadingDigits(b []byte) (n int64, length int) {
+	for length < len(b) && b[length] >= '0' && b[length] <= '9' && n < maxNumber/10 {
+		n = 10*n + int64(b[length]-'0')
+		length++
+	}
+	return n, length
+}
+
+// wholeNumber is 0 for a value that is no count.
+func wholeNumber(v jsonwalk.Value) int64 {
+	n, _ := number(v)
+	return int64(n)
+}

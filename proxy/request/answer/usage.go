@@ -1,0 +1,226 @@
+package answer
+
+import (
+	"bytes"
+	"time"
+
+	"kvca/internal/jsonwalk"
+	"kvca/proxy/request/apierror"
+)
+
+// Usage is what an engine reports of a prompt, in tokens.
+type Usage struct {
+	Prompt     int64
+	Cached     int64 // -1 where the engine does not say
+	Completion int64
+}
+
+// merge takes a later report of the same stream. Its counts hold, since the first event may have
+// an estimate; what it leaves out stays.
+func (u *Usage) merge(v Usage) {
+	u.Completion = max(u.Completion, v.Completion)
+	switch {
+	case v.Prompt == 0:
+	case v.Cached < 0 && u.Cached > 0: // it may count only what was not cached
+		u.Prompt = max(u.Prompt, v.Prompt)
+	default:
+		u.Prompt = v.Prompt
+		u.Cached = min(max(u.Cached, v.Cached), v.Prompt)
+	}
+}
+
+// counts has the numbers of an event or an answer, by their fields.
+type counts struct {
+	values [endOfCounts]float64
+	seen   uint16 // a bit for each field
+}
+
+func (c *counts) set(f jsonwalk.Field, n float64) {
+	c.values[f] = n
+	c.seen |= 1 << f
+}
+
+func (c *counts) has(f jsonwalk.Field) bool { return c.seen&(1<<f) != 0 }
+
+// get returns a number, or absent.
+func (c *counts) get(f jsonwalk.Field, absent int64) int64 {
+	if !c.has(f) {
+		return absent
+	}
+	return int64(c.values[f])
+}
+
+// update takes the numbers that a later event has.
+func (c *counts) update(later *counts) {
+	for f := range endOfCounts {
+		if later.has(f) {
+			c.values[f] = later.values[f]
+		}
+	}
+	c.seen |= later.seen
+}
+
+// usage returns what a usage object says. Anthropic's prompt leaves out what was read from the cache or written to it, and OpenAI's
+// includes that.
+func (c *counts) usage() Usage {
+	u := Usage{Prompt: c.get(promptTokens, 0), Cached: c.get(cachedTokens, c.get(cacheReadTokens, -1)), Completion: c.get(outputTokens, 0)}
+	if c.has(cacheReadTokens) {
+		u.Prompt += c.get(cacheReadTokens, 0) + c.get(cacheWriteTokens, 0)
+	}
+	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
+		u.Prompt = c.get(totalTokens, 0)
+	}
+	u.Cached = min(u.Cached, u.Prompt)
+	return u
+}
+
+// nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what those leave out.
+func (c *counts) nativeUsage() Usage {
+	cached := c.get(cachedTokens, c.get(timedCachedTokens, -1))
+	prompt := c.get(promptTokens, 0)
+	if !c.has(promptTokens) && c.has(timedPromptTokens) {
+		prompt = c.get(timedPromptTokens, 0) + max(cached, 0)
+	}
+	return Usage{Prompt: prompt, Cached: min(cached, prompt), Completion: c.get(outputTokens, c.get(timedOutputTokens, 0))}
+}
+
+// timings returns only llama.cpp's timings.
+func (c counts) timings() counts {
+	c.seen &^= 1<<timedCachedTokens - 1
+	return c
+}
+
+// takeCounts takes those of an event or of an unstreamed answer that has ended.
+func (w *Scanner) takeCounts() {
+	f := &w.facts
+	switch {
+	case f.counts.seen == 0:
+		return
+	case w.Native:
+		w.batch.add(f.index, f.counts)
+		return
+	case f.counts.has(timedCachedTokens): // llama.cpp adds them to the answers of OpenAI's API
+		w.batch.add(0, f.counts.timings())
+		if !w.Events || f.open == 0 { // a client may ask for the timings of each token
+			w.choices.add(w.batch.current.nativeUsage())
+		}
+	}
+	u := f.counts.usage()
+	if u.Prompt == 0 && !f.counts.has(outputTokens) {
+		return
+	}
+	w.output.counted = w.output.events
+	if w.style == apierror.OpenAI || w.reported == (Usage{}) { // the last one says most
+		w.reported = u
+	} else {
+		w.reported.merge(u)
+	}
+	w.filter.active = w.filter.active || w.hidesUsage && w.Events && f.hasNoChoice()
+}
+
+// ChoiceUsage adds up the counts of an engine that reports each choice apart, as llama.cpp does.
+type ChoiceUsage struct {
+	// Sum has a prompt once for each of its choices.
+	Sum Usage
+	// Choices is how many were reported. An unstreamed answer reports only its first.
+	Choices int64
+}
+
+func (c *ChoiceUsage) add(u Usage) {
+	c.Sum.Prompt += u.Prompt
+	c.Sum.Cached += max(u.Cached, 0)
+	c.Sum.Completion += u.Completion
+	c.Choices++
+}
+
+// ChoiceUsage returns the counts of the choices that have ended. It is zero if Usage covers all choices.
+func (w *Scanner) ChoiceUsage() ChoiceUsage { return w.choices }
+
+// Usage is what the answer said, once it has gone by.
+func (w *Scanner) Usage() (Usage, bool) {
+	u := w.reported
+	if u.Prompt == 0 {
+		u = w.batch.usage()
+	}
+	return u, u.Prompt > 0
+}
+
+// Prefill returns how many tokens the engine says it computed, or -1, and in what time, or 0.
+func (w *Scanner) Prefill() (tokens int64, took time.Duration) {
+	c := &w.batch.current
+	return c.get(timedPromptTokens, -1), time.Duration(c.values[prefillMillis]*float64(time.Millisecond) + c.values[prefillNanos])
+}
+
+// Answers returns how many answers with counts of their own the usage is the sum of; 1 for all but a batch.
+func (w *Scanner) Answers() int64 { return int64(len(w.batch.others)) + 1 }
+
+// maxBatch bounds the answers of one request whose counts are kept apart. Further ones count as one.
+const maxBatch = 1 << 16
+
+// batchUsage has the counts under an engine's own names. Each answer of a batch has its own. They come as the elements of a list, or as
+// events with an index.
+type batchUsage struct {
+	current counts
+	index   int64           // of the answer with those counts
+	others  map[int64]Usage // nil for a single answer
+	listed  int64           // elements so far
+}
+
+// add takes a report of one answer, which covers all of that answer so far.
+func (b *batchUsage) add(index int64, c counts) {
+	if index = min(index, maxBatch); index != b.index {
+		if b.others == nil {
+			b.others = make(map[int64]Usage)
+		}
+		b.others[b.index] = b.current.nativeUsage()
+		delete(b.others, index)
+		b.index = index
+		b.current = counts{}
+	}
+	b.current.update(&c)
+}
+
+// usage returns the sum over all answers; the prompt is 0 where there was none.
+func (b *batchUsage) usage() Usage {
+	sum := b.current.nativeUsage()
+	for _, u := range b.others {
+		sum.Prompt += u.Prompt
+		sum.Completion += u.Completion
+		if u.Cached >= 0 {
+			sum.Cached = max(sum.Cached, 0) + u.Cached
+		}
+	}
+	return sum
+}
+
+// usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a client may read
+// the first choice of every event, and that event has none.
+type usageFilter struct {
+	active  bool // the event has been scanned; nothing before it needs a look
+	inEvent bool // its empty line is still to come
+}
+
+// isUsageEvent reports whether a line is a chunk with token counts and no choice.
+func isUsageEvent(line []byte) bool {
+	data, isData := bytes.CutPrefix(line, []byte("data:"))
+	if !isData || !bytes.Contains(data, []byte(`_tokens"`)) { // which spares most lines a second reading
+		return false
+	}
+	w := Scanner{shape: openAIShape}
+	w.beginJSON()
+	w.readJSON(data)
+	return w.facts.hasNoChoice() && w.facts.counts.seen != 0
+}
+
+// apply removes the event from a piece, in place. The piece has whole lines, since a line is withheld until its end.
+func (f *usageFilter) apply(piece []byte) []byte {
+	kept := piece[:0]
+	for line := range bytes.Lines(piece) {
+		endsEvent := f.inEvent && len(bytes.TrimSpace(line)) == 0
+		f.inEvent = isUsageEvent(line)
+		if !f.inEvent && !endsEvent {
+			kept = append(kept, line...)
+		}
+	}
+	return kept
+}

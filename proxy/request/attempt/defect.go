@@ -1,0 +1,40 @@
+package attempt
+
+import (
+	"net/http"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/apierror"
+)
+
+// Reject makes the outcome a failure, because its answer has a defect. The client must have had nothing of that answer.
+func (o *Outcome) Reject(a *answer.Scanner) {
+	o.Defect, o.Cause = a.Defect, a.Cause
+	o.Unfit = a.Defect == answer.OtherModel || len(a.ErrorText) > 0 && dialect.SaysNoPath(http.StatusNotFound, a.ErrorText)
+	if !o.Unfit && !hasKnownCause(o.Cause) {
+		o.Failure = backend.BadStatus
+	}
+	o.Err = DefectError(a)
+}
+
+// DefectError is the client's error for an answer with a defect.
+func DefectError(a *answer.Scanner) *apierror.Error {
+	if blamesRequest(a.Cause) {
+		return apierror.ParseEngine(http.StatusBadRequest, a.ErrorText, a.Cause)
+	}
+	message := "The backend sent " + a.Defect.String() + "."
+	if a.Defect == answer.OnlyError {
+		message += " It said: " + apierror.EngineText(a.ErrorText)
+	}
+	return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: message}
+}
+
+// FoundDefect is the defect of the attempt's answer, also if that has shown too late for Reject.
+func (o *Outcome) FoundDefect() answer.Defect {
+	if o.Answer != nil {
+		return o.Answer.Defect
+	}
+	return o.Defect
+}

@@ -1,0 +1,109 @@
+package booking
+
+import (
+	"sync/atomic"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/waiting"
+	"kvca/router"
+)
+
+// This file holds and releases what one attempt has booked. The ticket is the router's reservation of load on a backend. Room is the
+// request's part of an engine under --max-active, and the tenant's charge is how much of that counts against its share.
+
+// Reservation is what one attempt holds: load on a backend, and room if the queue is on.
+type Reservation struct {
+	// Ticket names the backend. Its decision stays readable after the reservation is released.
+	Ticket *router.Ticket
+	// Routing is the request as the router got it.
+	Routing *router.Request
+	// Query is nil unless the KV index was asked. Its methods may be called on nil.
+	Query *kvlookup.Query
+
+	use  waiting.RoomUse
+	held bool           // release is due
+	job  *backgroundJob // nil unless the reservation may outlast the request
+	// chargedText is up to how many bytes of its answer the tenant's charge holds.
+	chargedText int64
+}
+
+// chargeStep is after how many bytes of text a stream is charged anew: about 64 tokens.
+const chargeStep = 256
+
+// ChargeText renews the tenant's charge for a stream with so many bytes of text. The stream may have outgrown its expected answer, and
+// other requests may have come to share its prefix. Tenants pay by a request's size only under --max-active auto. The charge is that for
+// the middle of the next chargeStep bytes, so it is right on average.
+func (r *Reservation) ChargeText(bytes int64) {
+	if r.use.PaysBySize() && bytes > r.chargedText {
+		r.chargeStepFrom(bytes)
+	}
+}
+
+func (r *Reservation) chargeStepFrom(bytes int64) {
+	r.chargedText = bytes + chargeStep
+	r.use.Charge(r.Ticket.UnitsAt(bytes + chargeStep/2))
+}
+
+// NamedRank reports whether the gateway has named a data-parallel rank in the attempt.
+func (r *Reservation) NamedRank() bool {
+	_, named := r.Ticket.Rank()
+	if !named && r.Ticket.Prefill != nil {
+		_, named = r.Ticket.Prefill.Rank()
+	}
+	return named
+}
+
+// release gives back the load and the slot, unless a background job goes on with them. A second call does nothing.
+func (r *Reservation) release() {
+	if !r.held {
+		return
+	}
+	r.held = false
+	job := r.job
+	if job == nil {
+		r.use.Release(r.Ticket.Close)
+		return
+	}
+	r.job = nil
+	r.Ticket.IgnoreTimes() // the job's end will be noticed late
+	r.Ticket.Begin()       // the ticket then needs the chain no longer
+	job.release(0)
+}
+
+// HoldJob lets the reservation outlast the request, for the background response with that id at b. Call it before the client
+// learns the id, so that no cancellation can overtake it. b may be nil.
+func (r *Reservation) HoldJob(b *backend.Backend, id string) {
+	job := &backgroundJob{ticket: r.Ticket, use: r.use}
+	if b != nil && b.HoldJob(id, job.release) {
+		r.job = job
+	}
+}
+
+// HasJob reports whether a background response shares the reservation.
+func (r *Reservation) HasJob() bool { return r.job != nil }
+
+// EndJob undoes HoldJob, for a background response that has ended within its request.
+func (r *Reservation) EndJob(b *backend.Backend, id string) {
+	b.EndJob(id, 0)
+	r.job = nil
+}
+
+// backgroundJob is the reservation of a background response. It has two holders, the request that made
+// it and the backend's list of jobs, and ends when both have let go.
+type backgroundJob struct {
+	ticket   *router.Ticket
+	use      waiting.RoomUse
+	released atomic.Int32 // by how many holders
+}
+
+// release lets go for one holder. outputTokens is the length of the whole answer, 0 if it is unknown.
+func (j *backgroundJob) release(outputTokens int64) {
+	if outputTokens > 0 {
+		j.ticket.ObserveOutput(outputTokens)
+	}
+	if j.released.Add(1) < 2 {
+		return
+	}
+	j.use.Release(j.ticket.Close)
+}

@@ -1,0 +1,583 @@
+package feedback
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/request/booking"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/retry"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/observe"
+	"kvca/proxy/status/tokentime"
+	"kvca/router"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+)
+
+// A call is the client's HTTP request, and an attempt sends it to one backend. A ticket is the router's reservation of a backend. A job
+// is a background response. A data plane is another proxy, such as Envoy, that carries the request and asks KVCA only for the backend.
+//
+// The ticket takes what the router learns. Ticket.Begin says that the answer has begun, so the backend holds the prompt and its prefill is
+// over. Ticket.Observe passes the engine's token counts, where -1 is unknown. Ticket.IgnoreTimes keeps the request's times out of the
+// router's estimates. The request's Work is WorkAnswer if it generates tokens, WorkPrompt if it only computes a prompt, as for embeddings,
+// and WorkNone if it does not run the model.
+//
+// An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening, NoteOutput at its first output, and
+// NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnUsage, LearnOutput and RecordAccount. One that fails calls
+// NoteFailure, and NoteRetry if another follows. The pool has the backends and their circuit breakers. A stream opens with its first event
+// that is more than a greeting such as response.created. The gateway's additions to a request are its id and a data-parallel rank.
+
+// Reporter tells the pool, the router, the KV index and the call's record what one attempt shows. It decides nothing about
+// the request.
+type Reporter struct {
+	service     *Service
+	Call        *intake.Call
+	Prompt      *prompt.Prompt
+	Reservation *booking.Reservation
+	Past        *retry.History
+	// tokensPerEvent is that of the backend at the stream's first chunk, and 0 before it.
+	tokensPerEvent float64
+	meter          tokentime.Meter
+	cut            prompt.Cut
+}
+
+// NewReporter returns the reporter of the attempt that has the reservation.
+func (s *Service) NewReporter(p *prompt.Prompt, g *booking.Reservation, past *retry.History) Reporter {
+	return Reporter{service: s, Call: p.Call, Prompt: p, Reservation: g, Past: past}
+}
+
+// NoteSent counts an attempt that is sent at a time. The first attempt ends the gateway's own time.
+func (f *Reporter) NoteSent(at time.Time) {
+	r := &f.Call.Record
+	f.Prompt.RecordHashes()
+	r.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 1)
+	r.Sent = max(at.Sub(r.Began), 1) // 0 would mean that it was not sent
+	r.LoadsModel = f.service.loads.join(r, f.Reservation.Ticket)
+	if b := f.contextBackend(); b != nil {
+		b.ReportContextAsked(f.Prompt.Request.Model, f.Prompt.NumCtx())
+	}
+	r.Pace = router.UsualPace(f.Reservation.Ticket)
+	r.Choices = f.Prompt.Parsed.Choices
+	r.Backlog = router.Backlog(f.Reservation.Ticket)
+	f.meter.NoteSent(at.Sub(r.Began))
+	r.Attempts++
+	if r.Attempts == 1 {
+		r.Gateway = at.Sub(r.Began) - r.Queued
+		f.Call.Env.Metrics.ObserveGatewayTime(at.Sub(f.Prompt.ParsedAt) - r.Queued)
+	}
+	f.Call.Account.Publish(&r.Record)
+}
+
+// contextBackend returns the ticket's backend if the request may set or exceed a context there, and else nil.
+func (f *Reporter) contextBackend() *backend.Backend {
+	if !f.Call.Env.Pool.MayCutPrompts() || f.Prompt.Request.Work == router.WorkNone {
+		return nil
+	}
+	return f.servingBackend()
+}
+
+// NoteRetry adds an attempt to the record's failed ones, before the request is routed again.
+func (f *Reporter) NoteRetry(o *attempt.Outcome) {
+	r := &f.Call.Record
+	failed := &observe.FailedAttempt{Backend: f.Reservation.Ticket.Backend.ID, Status: o.Status(), Failure: o.FailureName(), Previous: r.Retried}
+	if r.Sent > 0 {
+		failed.Took = time.Since(r.Began) - r.Sent
+	}
+	f.service.loads.leave(r)
+	r.Retried = failed
+	r.Sent = 0
+	r.LoadsModel = false
+	r.Backlog = 0
+	f.Call.Account.Publish(&r.Record)
+}
+
+// HasUnknownSource reports whether a data plane has sent the request to a backend that the gateway does not know. The answer
+// then teaches nothing about a backend.
+func (f *Reporter) HasUnknownSource() bool { return f.Call.Record.Backend == nil }
+
+// NoteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
+func (f *Reporter) NoteOutcome(o *attempt.Outcome) {
+	f.NoteRefusal(o)
+	o.EndSpan(f.Call.Span)
+}
+
+// NoteHeaders takes an answer whose body is about to be scanned. One that is not streamed begins for
+// the router here.
+func (f *Reporter) NoteHeaders(a *answer.Scanner) {
+	f.Call.Record.Streamed = a.Events
+	if a.Success && f.Call.Client.Endpoint.Style == apierror.Responses { // a client may leave and ask for it again
+		a.OnResponseID = f.noteResponseID
+		a.WantsStatus = f.Prompt.Parsed.Background || f.Call.Client.Endpoint.HasResponseID
+	}
+	// Times mislead if the answer is streamed although the request said otherwise, or the reverse, or if it is only a job's receipt.
+	if a.Events == f.Prompt.Request.Unstreamed || f.Prompt.Parsed.Background && !a.Events {
+		f.Reservation.Ticket.IgnoreTimes()
+	}
+	if a.Success && !a.Events {
+		f.Reservation.Ticket.Begin()
+	}
+}
+
+// noteResponseID remembers where a response is stored, before the client gets its id.
+func (f *Reporter) noteResponseID(id string) {
+	if f.HasUnknownSource() {
+		f.Call.Env.Responses.Put(id, "", f.Call.Caller.Name())
+		return
+	}
+	f.Call.Env.Responses.Put(id, f.Reservation.Ticket.Backend.ID, f.Call.Caller.Name())
+	f.Reservation.Ticket.NameResponse(prompt.ResponseKey(f.Call.Config.Key, id))
+	if f.Prompt.Parsed.Background && f.Call.Client.Endpoint.Computes {
+		f.Reservation.HoldJob(f.servingBackend(), id)
+	}
+}
+
+// NoteOpening limits the answer's pauses from its opening on, where the limit on the first output ends.
+func (f *Reporter) NoteOpening(o *attempt.Outcome) {
+	if o.Answer.Opened() {
+		backend.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
+	}
+	if o.Answer.ShowsFirstToken() {
+		f.meter.NoteFirstToken(time.Since(f.Call.Record.Began))
+	}
+	if o.Answer.WritesUnseen() && !o.DecodeLeg { // a decode engine sends the role also if its transfer has failed
+		f.Reservation.Ticket.EndPrefill()
+	}
+}
+
+// NoteOutput tells the router and the pool once the backend has begun a successful response. An error event in
+// place of the first output is a refusal.
+func (f *Reporter) NoteOutput(o *attempt.Outcome) {
+	a := o.Answer
+	if !a.HadOutput() && o.Cause == backend.UnknownCause {
+		o.Cause = a.Cause
+		f.NoteCause(o)
+	}
+	f.NoteOpening(o)
+	if f.Call.Record.HadOutput || !a.HadOutput() {
+		return
+	}
+	f.Call.Record.HadOutput = true
+	f.Call.Record.FirstByte = time.Since(f.Call.Record.Began)
+	f.Call.Account.Publish(&f.Call.Record.Record)
+	f.noteBacklog()
+	f.Reservation.Ticket.Begin()
+	f.service.loads.finish(&f.Call.Record)
+	if b := f.contextBackend(); b != nil {
+		b.ReportContextLoaded(f.Prompt.Request.Model, f.Prompt.NumCtx())
+	}
+	if o.Answer.Events {
+		f.Call.Record.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 0)
+	}
+	if !f.HasUnknownSource() {
+		backend.MarkOutput(o.RawBody)
+	}
+	if b := f.servingBackend(); b != nil {
+		f.noteServed(b)
+	}
+}
+
+// noteBacklog reads the engine's backlog again at the end of the request's wait. The engine reports once a second, so the reading at
+// sending has missed a burst.
+func (f *Reporter) noteBacklog() {
+	if r := &f.Call.Record; r.Backlog == 0 && !f.HasUnknownSource() {
+		r.Backlog = router.Backlog(f.Reservation.Ticket)
+	}
+}
+
+// servingBackend is the backend whose answer the client gets; nil if that is unknown or removed.
+func (f *Reporter) servingBackend() *backend.Backend {
+	if f.HasUnknownSource() {
+		return nil
+	}
+	return f.Call.Env.Pool.Of(f.Reservation.Ticket.Backend)
+}
+
+// ReportToBreaker tells the breaker of the ticket's backend how the request went.
+func (f *Reporter) ReportToBreaker(failure backend.Failure) {
+	if b := f.servingBackend(); b != nil {
+		b.ReportEnd(failure, f.Prompt.Origin())
+	}
+}
+
+// ReportSuccess closes the backend's breaker. An engine that can't compute may still count tokens,
+// so such an answer leaves the count of failures alone.
+func (f *Reporter) ReportSuccess() {
+	if f.Call.Client.Endpoint.Computes {
+		f.ReportToBreaker(backend.NoFailure)
+	}
+}
+
+// noteServed tells the pool that b has begun the request's answer. If b has refused the request before, the gateway's
+// addition was at fault.
+func (f *Reporter) noteServed(b *backend.Backend) {
+	b.ReportBegin()
+	if f.Prompt.Request.Work != router.WorkNone {
+		b.ReportComputed()
+	}
+	b.ReportServed(f.Prompt.Kind())
+	if leg := f.Reservation.Ticket.Prefill; leg != nil {
+		if prefill := f.Call.Env.Pool.Of(leg.Backend); prefill != nil {
+			prefill.ReportServed(f.Prompt.Kind())
+		}
+	}
+	for _, short := range f.Past.TooShortFor(f.Prompt) {
+		f.avoidShortContext(short)
+	}
+	switch refuser, hadRank := f.Past.AdditionsRefusedBy(); {
+	case refuser != b:
+	case hadRank:
+		b.ReportRefusedRanks()
+	default:
+		b.ReportRefusedID()
+	}
+}
+
+// NoteFailure tells the backend's breaker of an attempt that has failed, once. What the gateway's own shutdown has
+// ended is no failure.
+func (f *Reporter) NoteFailure(o *attempt.Outcome) {
+	f.noteDefect(o)
+	failure := o.EngineFailure()
+	if failure == backend.NoFailure || o.Reported || o.Source == nil || f.Call.Client.IsCutOff() {
+		return
+	}
+	o.Reported = true
+	f.service.backendStats.TimeLimits.Add(o.Source.ID(), o.CutAfter(), time.Now())
+	isUnexplainedAgain := f.Past.HasMovedOn() && retry.IsUnexplained(f.Prompt, o)
+	isLateAgain := f.Past.FollowsLateFailure(o.Source) && o.FailedLate() && !o.ProxyLostEngine()
+	if isUnexplainedAgain || isLateAgain { // the error has followed the request from another engine
+		f.service.countFailure(o.Source, failure, f.Prompt.Origin())
+		return
+	}
+	o.Source.ReportEndWithCause(failure, f.Prompt.Origin(), o.FailureCause())
+}
+
+// noteDefect keeps requests from a backend that has answered from another model, or has said under a status of success that it lacks the path.
+func (f *Reporter) noteDefect(o *attempt.Outcome) {
+	switch defect := o.FoundDefect(); {
+	case o.Source == nil, o.Reported:
+	case defect == answer.OtherModel:
+		o.Source.ReportOtherModel(f.Prompt.Request.Model)
+		o.Reported = true
+	case defect == answer.OnlyError && o.Unfit:
+		f.Call.Env.Pool.ReportMissingPath(o.Source.Facts(), f.Call.Client.Endpoint.Path)
+		o.Reported = true
+	}
+}
+
+// NoteJobStatus passes on what an answer that has ended shows of a background response.
+func (f *Reporter) NoteJobStatus(a *answer.Scanner) {
+	if !f.Reservation.HasJob() && !f.Call.Client.Endpoint.HasResponseID {
+		return
+	}
+	b := f.Call.Env.Pool.Of(f.Reservation.Ticket.Backend)
+	id, below := f.Call.Client.ResponsePath()
+	switch status := a.ResponseStatus(); {
+	case b == nil:
+	case f.Reservation.HasJob() && status != answer.Running:
+		f.Reservation.EndJob(b, a.ResponseID)
+	case status == answer.Running:
+		b.RenewJob(id)
+	case status == answer.Completed:
+		b.EndJob(id, a.ReportedOutputTokens())
+	case status == answer.Aborted, below == "" && showsDeletion(f.Call.Client.Request.Method, f.Call.Record.Status):
+		b.EndJob(id, 0)
+	}
+}
+
+// showsDeletion reports whether the engine has deleted a stored response, or does not know it.
+func showsDeletion(method string, status int) bool {
+	return status == http.StatusNotFound && method == http.MethodGet || status/100 == 2 && method == http.MethodDelete
+}
+
+// noteUncountedJob marks a background response whose request has ended before any output, so that its tokens are counted later. A note is a
+// hash that the router shares with all nodes, since the client may ask any of them for the result.
+func (f *Reporter) noteUncountedJob(a *answer.Scanner) {
+	if f.Prompt.Parsed.Background && a.ResponseStatus() == answer.Running && !(a.Events && a.HadOutput()) {
+		f.Call.Env.Router.PutNote(jobNote(f.Call.Config.Key, "uncounted", a.ResponseID), f.Reservation.Ticket.Backend)
+	}
+}
+
+// recordJobOutput counts the output of such a response for the first request that reads its end.
+func (f *Reporter) recordJobOutput(a *answer.Scanner) {
+	id, _ := f.Call.Client.ResponsePath()
+	if id == "" || a.ReportedOutputTokens() == 0 || a.ResponseStatus() == answer.Running {
+		return
+	}
+	notes, key := f.Call.Env.Router, f.Call.Config.Key
+	_, wasUncounted := notes.FindNote(jobNote(key, "uncounted", id))
+	if _, counted := notes.FindNote(jobNote(key, "counted", id)); wasUncounted && !counted {
+		notes.PutNote(jobNote(key, "counted", id), f.Reservation.Ticket.Backend)
+		f.Call.Record.OutputTokens = a.ReportedOutputTokens()
+	}
+}
+
+func jobNote(key chain.Key, state, id string) uint64 {
+	return uint64(prompt.ResponseKey(key, state+" "+id))
+}
+
+// RefusedKeyTime is how long requests avoid a backend that has refused their credentials.
+const RefusedKeyTime = 10 * time.Second
+
+// NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It sets o.Unfit if
+// that is a reason to try another backend.
+func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
+	o.Unfit = o.Unfit || o.Response != nil && f.reportUnfit(o.Source, o.Response)
+	f.noteDefect(o)
+}
+
+func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {
+	switch model, e := f.Prompt.Parsed.Model, f.Call.Client.Endpoint; {
+	case model != "" && backend.LacksModel(resp, model):
+		b.ReportMissingModel(model)
+		return true
+	case !e.HasResponseID && backend.LacksPath(resp):
+		f.Call.Env.Pool.ReportMissingPath(b.Facts(), e.Path)
+		return true
+	case resp.StatusCode == http.StatusUnauthorized,
+		resp.StatusCode == http.StatusForbidden && !b.HasServed(): // else a filter may object to this prompt alone
+		return f.noteRefusedKey(b, resp.StatusCode)
+	case resp.StatusCode == http.StatusLoopDetected:
+		b.ReportLoop()
+	}
+	return false
+}
+
+// NoteCause tells the pool why an engine has refused the request, so that later ones are spared that.
+// Call it once for an outcome's Cause.
+func (f *Reporter) NoteCause(o *attempt.Outcome) {
+	switch {
+	case o.Source == nil:
+	case o.Cause == backend.QueueFull:
+		o.Source.ReportFullQueue(f.Call.Client.CredentialScope())
+	case o.Cause == backend.Paused:
+		o.Source.SuspectPause()
+	case o.Cause == backend.NoSuchRank && o.Answer != nil:
+		o.Source.ReportRankRefusal(o.Answer.ErrorText)
+	case o.Cause == backend.LoadFailed:
+		o.Source.ReportFailingModel(f.Prompt.Request.Model)
+	case o.Cause == backend.TooLong:
+		f.noteTooLong(o.Source)
+	}
+}
+
+// noteRefusedKey keeps requests with the same credentials from the backend for a while. It reports whether this request should move on: not
+// if the key was the client's own. A request that had no key at all moves on only if another backend has served before, and has not refused
+// such a request.
+func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
+	pool := f.Call.Env.Pool
+	scope := f.Call.Client.CredentialScope()
+	pool.Avoid(b.Facts(), scope, RefusedKeyTime)
+	clientsKey := slices.ContainsFunc(intake.KeyHeaders, func(name string) bool { return f.Call.Client.Request.Header[name] != nil })
+	if clientsKey && !b.HasKey() {
+		return false
+	}
+	b.ReportRefusedKey(scope.Path, status)
+	if b.HasKey() || f.Call.Caller.Tenant != nil {
+		return true
+	}
+	refusing := pool.Avoided(scope)
+	return slices.ContainsFunc(f.Prompt.CurrentBackends(), func(facts *router.Backend) bool {
+		other := pool.Of(facts)
+		return other != nil && other.HasServed() && !slices.Contains(refusing, facts)
+	})
+}
+
+// noteTooLong takes a refusal for length. Prompts that are clearly too long avoid the backend if another has a longer context. Where
+// either length is unknown, only an answer from another backend shows that: see noteServed.
+func (f *Reporter) noteTooLong(refusing *backend.Backend) {
+	length := f.Prompt.LimitAt(refusing.Facts())
+	isLonger := func(b *router.Backend) bool { return f.Prompt.ContextLength(b) > length }
+	if length > 0 && slices.ContainsFunc(f.Prompt.CurrentBackends(), isLonger) {
+		f.avoidShortContext(refusing)
+	}
+	if size := f.Prompt.AskedBytes(); length == 0 && size > 0 {
+		refusing.ReportRefusedLength(f.Prompt.Request.Model, size)
+	}
+}
+
+func (f *Reporter) avoidShortContext(b *backend.Backend) {
+	f.Call.Env.Pool.Avoid(b.Facts(), backend.Scope{LongPrompts: f.Prompt.Request.Model}, backend.ShortContextTime)
+}
+
+// NoteChunk counts a stream's tokens, for pacing and for its time per token.
+func (f *Reporter) NoteChunk(a *answer.Scanner) {
+	if !a.Events || !a.HadOutput() || f.Prompt.Request.Work == router.WorkNone {
+		return
+	}
+	if f.tokensPerEvent == 0 {
+		f.tokensPerEvent = f.service.backendStats.TokensPerEvent(f.Reservation.Ticket.Backend.ID)
+	}
+	tokens := a.StreamedTokens(f.tokensPerEvent) / f.choices()
+	f.recordLater(f.meter.Add(tokens, time.Since(f.Call.Record.Began)))
+	router.NoteTokens(f.Reservation.Ticket, tokens)
+}
+
+// correctStreamedTokens corrects NoteChunk by the recorded usage of an answer that has ended, also for its backend's next streams.
+func (f *Reporter) correctStreamedTokens(a *answer.Scanner) {
+	r := &f.Call.Record
+	if !a.Events || r.OutputEstimated && a.StreamedText() > 0 {
+		return
+	}
+	f.recordLater(f.meter.Correct(float64(r.OutputTokens)/f.choices(), float64(a.TokensByText())/f.choices(), time.Since(r.Began)))
+	shown := (f.meter.First() + float64(r.Later.Tokens)) * f.choices()
+	if perEvent, ok := a.TokensPerEvent(min(int64(shown), r.OutputTokens)); ok && !f.HasUnknownSource() {
+		f.service.backendStats.AddTokensPerEvent(f.Reservation.Ticket.Backend.ID, perEvent)
+	}
+}
+
+func (f *Reporter) recordLater(l tokentime.Later) {
+	f.Call.Record.Later = l
+	f.Call.Account.NoteLater(l)
+}
+
+// choices returns how many answers the engine writes side by side.
+func (f *Reporter) choices() float64 { return float64(max(f.Prompt.Parsed.Choices, 1)) }
+
+// RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
+func (f *Reporter) RecordUsage(a *answer.Scanner) {
+	if f.Prompt.Request.Work == router.WorkNone { // a stored response repeats the counts of the request that made it
+		f.recordJobOutput(a)
+		return
+	}
+	f.noteUncountedJob(a)
+	f.recordTokens(a)
+	f.correctStreamedTokens(a)
+}
+
+// recordTokens is RecordUsage for a request that computes.
+func (f *Reporter) recordTokens(a *answer.Scanner) {
+	r := &f.Call.Record
+	r.Uncacheable = f.isUncacheable()
+	u, reported := a.Usage()
+	if tokens, estimated := a.OutputTokens(); tokens > 0 || reported {
+		r.OutputTokens, r.OutputEstimated = tokens, estimated
+	}
+	if !reported {
+		f.EstimatePrompt()
+		return
+	}
+	r.PromptTokens, r.CachedTokens = u.Prompt, u.Cached
+	f.recordCut()
+	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
+		f.recordChoices(apart)
+	}
+	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
+		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
+	}
+	// Some engines leave out a count of 0. A stream that was cut off may just not have come to its count.
+	if r.CachedTokens < 0 && r.End == observe.EndWhole && !f.HasUnknownSource() && f.service.backendStats.ReportsCached(backendstats.ComputedOn(&r.Record)) {
+		r.CachedTokens = 0
+	}
+}
+
+// recordCut judges whether the engine has cut the recorded prompt. Such a prompt begins elsewhere with each turn, so no cache helps it.
+func (f *Reporter) recordCut() {
+	r := &f.Call.Record
+	if f.contextBackend() == nil || r.PromptTokens <= 0 {
+		return
+	}
+	found := f.Prompt.ContextAt(f.Reservation.Ticket.Backend)
+	f.cut = f.Prompt.JudgeCut(found, r.PromptTokens)
+	if r.End == observe.EndWhole { // Ollama begins a stream of messages with an estimate
+		f.Prompt.LearnCount(found, r.PromptTokens)
+	}
+	r.WasCut = f.cut == prompt.WasCut
+	r.Uncacheable = r.Uncacheable || f.cut != prompt.NotCut
+}
+
+// recordChoices records the usage of an engine that counts each choice apart. In a whole answer, a choice without counts is
+// taken to be as long as the others.
+func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
+	r, choices, prompts := &f.Call.Record, f.Prompt.Parsed.Choices, max(f.Prompt.Parsed.Prompts, 1)
+	r.PromptTokens, r.CachedTokens = u.Sum.Prompt*prompts/u.Choices, u.Sum.Cached*prompts/u.Choices
+	r.OutputEstimated = u.Choices < choices
+	r.PromptEstimated = r.OutputEstimated && prompts > 1
+	if r.End == observe.EndWhole {
+		r.OutputTokens = u.Sum.Completion * choices / u.Choices
+	} else {
+		r.OutputTokens = max(r.OutputTokens, u.Sum.Completion)
+	}
+}
+
+// EstimatePrompt records the prompt of a request on which an engine has worked, and has not counted it.
+func (f *Reporter) EstimatePrompt() {
+	if r := &f.Call.Record; f.Prompt.Request.Work != router.WorkNone {
+		r.PromptTokens, r.PromptEstimated = f.Prompt.EstimateTokens(), true
+		r.Uncacheable = f.isUncacheable()
+		if !r.HadOutput { // its client has left while it waited
+			f.noteBacklog()
+		}
+	}
+}
+
+// isUncacheable reports whether a request that computes has no use for a cache.
+func (f *Reporter) isUncacheable() bool {
+	return f.Prompt.Request.Work == router.WorkPrompt || f.Prompt.Request.SkipsCache
+}
+
+// RecordAccount writes into the record what became of the recorded prompt's tokens. It follows LearnUsage, if that runs.
+func (f *Reporter) RecordAccount() {
+	if r := &f.Call.Record; r.PromptTokens > 0 && !r.Uncacheable && !f.HasUnknownSource() {
+		r.Account = f.Reservation.Ticket.Account(r.PromptTokens, r.CachedTokens, r.LostTokens)
+	}
+}
+
+// LearnUsage teaches the router and the KV index the recorded prompt of a whole answer, as far as the engine has counted it.
+func (f *Reporter) LearnUsage(o *attempt.Outcome) {
+	r, e, a := &f.Call.Record, f.Call.Client.Endpoint, &o.Answer.Scanner
+	if r.PromptEstimated && e.CBR != cbr.Other {
+		f.Call.Env.Metrics.NoUsage.WithLabelValues(f.Prompt.Parsed.Model).Inc()
+	}
+	if r.PromptEstimated || !f.isMeasuredBy(a) || f.HasUnknownSource() {
+		return
+	}
+	if f.cut != prompt.NotCut { // the counts are of another text than the one that was routed
+		return
+	}
+	prompt, cached := r.PromptTokens/a.Answers(), r.CachedTokens/a.Answers()
+	if own, _ := a.Usage(); own.Cached < 0 { // a presumed miss must not shrink what is known of the cache
+		cached = -1
+	}
+	if o.DecodeLeg { // the cached tokens are not this engine's
+		f.Reservation.Ticket.Observe(prompt, -1)
+		return
+	}
+	if !e.Native || cached >= 0 { // Ollama may count only what it computed
+		f.Reservation.Ticket.Observe(prompt, cached)
+		f.Prompt.NoteRewrite(f.Reservation.Ticket.Rewrite)
+	}
+	f.Reservation.Ticket.ObservePrefill(a.Prefill())
+	f.Reservation.Query.Observe(f.Reservation.Ticket, prompt, cached)
+}
+
+// isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
+// response repeats old counts, and a queued one has none yet.
+func (f *Reporter) isMeasuredBy(a *answer.Scanner) bool {
+	return f.Prompt.Request.Work != router.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
+}
+
+// LearnOutput tells the router and the limiter the length of a whole answer, for each of its choices.
+func (f *Reporter) LearnOutput(a *answer.Scanner) {
+	if f.Prompt.Request.Work != router.WorkAnswer || !f.isMeasuredBy(a) {
+		return
+	}
+	wantsText := f.Prompt.Request.MaxOutputTokens != 1 && f.Call.Client.Endpoint.CBR != cbr.TokenIDs
+	f.Call.Record.Empty = wantsText && a.LacksText()
+	choices := max(f.Prompt.Parsed.Choices, a.Answers())
+	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
+		f.Reservation.Ticket.ObserveOutput(tokens)
+		if a.Events {
+			router.ObserveTimePerToken(f.Reservation.Ticket, f.Call.Record.Later.Mean())
+		}
+		if f.Prompt.HasPermit {
+			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)
+		}
+	}
+}

@@ -1,0 +1,335 @@
+package intake
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"encoding/hex"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/internal/headers"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/setup"
+	"kvca/proxy/request/websocket"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/observe"
+	"kvca/proxy/status/tokentime"
+	"kvca/proxy/status/trial"
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/router/queue/waitlist"
+)
+
+// This file has the Call, which is one client request from its arrival to its end, and the Record of its outcome. A door is a way into
+// the request path: HTTP, the endpoint picker or /explain. A data plane is another proxy, such as Envoy, that carries the request and
+// asks KVCA only for the backend.
+//
+// A tenant's class is its priority, and a flex request has asked to give way to all classes. Headroom is the part of the node's shared
+// limits that a request must leave to more important tenants. A trial compares groups of a model's backends, its sides, such as a new
+// engine version and the old one.
+
+// Service holds what all calls of a node share. It is safe for concurrent use.
+type Service struct {
+	// Sockets are the node's WebSockets.
+	Sockets websocket.Set
+
+	env       *setup.Env
+	budget    bodyBudget
+	bodyIDs   sync.Map // see ClaimBodyID; bounded by the calls in flight
+	openCalls atomic.Int64
+}
+
+// NewService returns a service whose calls hold at most budgetBytes of bodies together.
+func NewService(e *setup.Env, budgetBytes int64) *Service {
+	return &Service{env: e, budget: bodyBudget{limit: budgetBytes}}
+}
+
+// InFlight is the number of open calls, without dry runs.
+func (s *Service) InFlight() int64 { return s.openCalls.Load() }
+
+// BodyBytes is how much of the body budget is in use.
+func (s *Service) BodyBytes() int64 { return s.budget.used.Load() }
+
+// Arrival is a request as a door hands it over.
+type Arrival struct {
+	Request *http.Request
+	// ResponseHeader takes the headers that the gateway adds to the response.
+	ResponseHeader http.Header
+	// Upload bounds the reads of the request's body.
+	Upload ReadDeadline
+	// DryRun asks only for an explanation of the request.
+	DryRun bool
+}
+
+// Call is one HTTP request, whichever models and backends serve it. It belongs to the goroutine that serves the request.
+type Call struct {
+	Env *setup.Env
+	// Config is the configuration that was in force when the request arrived.
+	Config *setup.ActiveConfig
+	// DryRun says that the request is only explained: its door names the tenant, and nothing is booked, learned or recorded.
+	DryRun bool
+
+	Client Client
+	Caller Caller
+	Body   Body
+	// OutOfReach tells the backends that a data plane can't send the request to. It is nil where the gateway sends the request.
+	// A call with this function gets one attempt, and is never split.
+	OutOfReach func(*router.Backend) bool
+
+	// Record is what all reports on the request read. Every stage adds to it.
+	Record Record
+	// Span is nil without traces.
+	Span observe.Span
+	// Account counts the request as open or waiting for its tenant.
+	Account accounting.Entry
+	Aborts  AbortCursor
+
+	Service *Service
+
+	keyChanges      uint64 // Env.KeyChanges when the key was last found valid
+	heldID          string // see ClaimBodyID
+	hasSocketPermit bool   // the call counts toward Config.MaxSockets
+}
+
+// AbortCursor is how far a call has read the node's list of abort commands.
+type AbortCursor struct {
+	// Seen is the number of the last command that does not concern the call.
+	Seen uint64
+	// Aborted says that a later command has ended the call.
+	Aborted bool
+}
+
+// Open begins a call in a zero value, which must not be copied afterwards. The caller must close the call.
+func (call *Call) Open(s *Service, cfg *setup.ActiveConfig, a Arrival) {
+	call.Service = s
+	call.Env = s.env
+	call.Config = cfg
+	call.DryRun = a.DryRun
+	call.Client = Client{Request: a.Request, Header: a.ResponseHeader, upload: a.Upload, record: &call.Record}
+	call.Client.open(cfg)
+	call.Body.budget = &s.budget
+	call.Aborts.Seen = s.env.Aborts.Last()
+	call.keyChanges = s.env.KeyChanges.Load()
+	call.Record.Record = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
+	if call.DryRun {
+		return
+	}
+	s.openCalls.Add(1)
+	if s.env.Tracer != nil {
+		call.Span = s.env.Tracer.Start(a.Request, call.Record.Began)
+	}
+}
+
+// CheckAccess makes the checks that need no body: path, method, key and origin. The error is an *apierror.Error.
+func (call *Call) CheckAccess() error {
+	c := &call.Client
+	if err := c.checkRequest(call.Env.Pool); err != nil {
+		return err
+	}
+	if err := c.checkOperator(); err != nil {
+		return err
+	}
+	if refusal := call.Env.Refusal; refusal != nil {
+		if code, message := refusal(c.Endpoint.Local == setup.NotLocal && !IsTrusted(c.Request)); code != "" {
+			return apierror.Unavailable(code, message)
+		}
+	}
+	if err := call.Caller.authenticate(c, call.Env); err != nil {
+		return err
+	}
+	return c.checkOrigin(&call.Caller)
+}
+
+// ReadFilteredBody reads the body, and makes it what backends are to get. The errors are an *apierror.Error and ErrClientGone.
+func (call *Call) ReadFilteredBody() error {
+	if err := call.ReadBody(); err != nil {
+		return err
+	}
+	return call.filterBody()
+}
+
+// Accept ends the checks of a request that is to be routed: its header becomes the one for backends, and the request counts as
+// open for its tenant and the record's model. defaultClass is that of a client without a tenant.
+func (call *Call) Accept(defaultClass int) {
+	call.Caller.PrepareHeader(&call.Client)
+	if call.HasSalt() {
+		delete(call.Client.Request.Header, saltHeader) // an engine that reads it must not prefer it to the body's
+	}
+	call.Env.Pool.MarkPassed(call.Client.Request.Header)
+	call.Record.IsFlex = call.Caller.IsFlex
+	class := defaultClass
+	if call.Caller.IsFlex {
+		class = waitlist.FlexClass
+	} else if t := call.Caller.Tenant; t != nil {
+		class = t.Class
+	}
+	call.Record.ID = call.Client.ID
+	call.Record.Endpoint = call.Client.Endpoint.Path
+	call.Account.Publish(&call.Record.Record)
+	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
+}
+
+// AcquireSocketPermit counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
+// so that concurrent handshakes stay within the bound, and none waits in vain.
+func (call *Call) AcquireSocketPermit() error {
+	if !call.Client.Endpoint.Socket {
+		return nil
+	}
+	most := call.Config.MaxSockets - int(call.Headroom()*float64(call.Config.MaxSockets))
+	if call.hasSocketPermit = call.Service.Sockets.AcquirePermit(most); !call.hasSocketPermit {
+		return apierror.Unavailable("gateway_busy", "The gateway is at its limit of open WebSockets. Try again shortly.")
+	}
+	return nil
+}
+
+// ReleaseSocketPermit undoes AcquireSocketPermit. A second call does nothing.
+func (call *Call) ReleaseSocketPermit() {
+	if call.hasSocketPermit {
+		call.hasSocketPermit = false
+		call.Service.Sockets.ReleasePermit()
+	}
+}
+
+// Close gives back all that the call holds, and completes its record. The steps are deferred, so that a panic in one step
+// skips no other.
+func (call *Call) Close() {
+	defer call.completeRecord()
+	if !call.DryRun {
+		defer call.Service.openCalls.Add(-1)
+	}
+	defer call.Account.Close()
+	defer call.Body.Release()
+	defer call.releaseBodyID()
+	defer call.ReleaseSocketPermit()
+	defer call.Caller.Permit.Close()
+	call.Caller.Permit.SettleTokens(call.Record.usedTokens())
+}
+
+// Record is the one account of a request: its outcome, its times and its tokens. Limits, metrics, the access log, traces,
+// findings and trials all read the record, and no other state of the request.
+type Record struct {
+	observe.Record
+	// Work is what the request has asked of an engine. Background says that the engine answers before it has done that work.
+	Work       router.Work
+	Background bool
+	// NamedTimeout is after how long the client says that it gives up; 0 if it does not say so, and without a queue.
+	NamedTimeout time.Duration
+	// Conversation is the hash by which trials tell conversations apart.
+	Conversation uint64
+	// InheritsSide says that an earlier turn has decided the request's side in a trial, and not that hash.
+	InheritsSide bool
+	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
+	LostTokens int64
+	// WasCut says that the engine has shortened the prompt to fit its context.
+	WasCut bool
+	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the member n", or is "".
+	SplitObstacle string
+
+	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
+	Backend *router.Backend
+	// WritingSince is that backend's load at a stream's first token, or else when the request was sent.
+	WritingSince trial.LoadReading
+	// Later gives a stream's time per token.
+	Later tokentime.Later
+	// Pace is the model's when the last attempt was sent. Choices is how many answers the engine writes side by side.
+	Pace    router.Pace
+	Choices int64
+	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
+	HadOutput, Empty bool
+	// IsFlex is as in Caller, for a request that was accepted.
+	IsFlex bool
+}
+
+// usedTokens is the usage for the tenant's limits. Where an engine does not say what was cached, the router's match stands in.
+func (r *Record) usedTokens() tenant.Tokens {
+	used := tenant.Tokens{Total: r.Tokens(), Cached: r.CachedTokens}
+	if d := r.Decision; used.Cached < 0 && d != nil && d.ChainBlocks > 0 {
+		used.Cached = observe.MatchedTokens(r.PromptTokens, int64(d.MatchedBlocks), int64(d.ChainBlocks))
+	}
+	return used
+}
+
+// completeRecord adds the duration, and what the call knows of its client.
+func (call *Call) completeRecord() {
+	r, c := &call.Record, &call.Client
+	r.ID = c.ID
+	r.Method = c.Request.Method
+	r.Tenant = call.Caller.Name()
+	r.Duration = time.Since(r.Began)
+	r.Endpoint = "other"
+	if c.Endpoint != nil {
+		r.Endpoint = c.Endpoint.Path
+	}
+	if len(call.Env.Observers) > 0 {
+		r.Client = c.address()
+	}
+	if call.Span != nil {
+		r.Trace = call.Span.TraceID()
+	}
+}
+
+// RequestID is the client's own id if it is fit for a log line, else a new one.
+func RequestID(h http.Header) (id string, own bool) {
+	if ids := h["X-Request-Id"]; len(ids) == 1 && ValidRequestID(ids[0]) {
+		return ids[0], true
+	}
+	var b [16]byte
+	rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:]), false
+}
+
+// ValidRequestID reports whether an id has 1 to 128 printable ASCII characters, and no space.
+func ValidRequestID(id string) bool {
+	if id == "" || len(id) > 128 {
+		return false
+	}
+	for i := range len(id) {
+		if id[i] <= ' ' || id[i] > '~' {
+			return false
+		}
+	}
+	return true
+}
+
+// ClaimBodyID reports whether the request is the only one of this node with that id in its body. It then holds the
+// id until it ends.
+func (call *Call) ClaimBodyID(id string) bool {
+	if call.heldID != "" {
+		return true
+	}
+	if _, taken := call.Service.bodyIDs.LoadOrStore(id, struct{}{}); taken {
+		return false
+	}
+	call.heldID = id
+	return true
+}
+
+// releaseBodyID undoes ClaimBodyID.
+func (call *Call) releaseBodyID() {
+	if call.heldID != "" {
+		call.Service.bodyIDs.Delete(call.heldID)
+		call.heldID = ""
+	}
+}
+
+// ReadBody reads the whole body as the client has sent it. The errors are an *apierror.Error and ErrClientGone.
+func (call *Call) ReadBody() error {
+	c := &call.Client
+	coding := cmp.Or(headers.First(c.Request.Header, "X-Body-Compressed"), headers.First(c.Request.Header, "Content-Encoding")) // the first is SGLang's
+	if coding != "" && coding != "identity" {
+		c.Header["Accept-Encoding"] = []string{"identity"}
+		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
+	}
+	call.Body.headroom = call.Headroom()
+	if err := call.Body.readUpload(call.Config, c.upload, c.Request); err != nil {
+		return err
+	}
+	c.BodyRead, call.Record.BodyBytes = true, int64(len(call.Body.Data))
+	if !c.Endpoint.Custom { // some Windows tools write a byte order mark, which not all engines take
+		call.Body.Data = bytes.TrimPrefix(call.Body.Data, []byte("\xef\xbb\xbf"))
+	}
+	return nil
+}

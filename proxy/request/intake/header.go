@@ -1,0 +1,127 @@
+package intake
+
+import (
+	"net/http"
+	"strconv"
+	"strings"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/request/apierror"
+)
+
+// This file turns a client's headers into those that backends get, and a backend's into those that the client gets. It also passes the
+// tenant's priority to engines. A flex request has asked to give way to all others.
+
+// HopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
+// direction. Those that Connection names are added to them.
+var HopByHop = []string{
+	"Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization",
+	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
+}
+
+func stripHopByHop(h http.Header) {
+	for _, line := range h["Connection"] {
+		for name := range strings.SplitSeq(line, ",") {
+			if name = strings.TrimSpace(name); name != "" {
+				h.Del(name)
+			}
+		}
+	}
+	for _, name := range HopByHop {
+		delete(h, name)
+	}
+}
+
+// These steer an engine's scheduler, and are never a client's to set: ours, with 0 or 100, and
+// those that vLLM and SGLang read.
+const (
+	priorityHeader = "X-Gateway-Priority"
+	vllmPriority   = "X-Vllm-Priority"
+	sglangPriority = "X-Override-Priority"
+)
+
+// dropUnderscores removes headers with underscores, as nginx does. Some servers read them as
+// hyphens, so X_Gateway_Priority would bypass setPriority.
+func dropUnderscores(h http.Header) {
+	for name := range h {
+		if strings.Contains(name, "_") {
+			delete(h, name)
+		}
+	}
+}
+
+// PrepareHeader turns the client's header, in place, into the one that backends get.
+func (cl *Caller) PrepareHeader(c *Client) {
+	h := c.Request.Header
+	stripHopByHop(h)
+	delete(h, "Expect")
+	if !c.Endpoint.Custom {
+		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
+	}
+	if c.Endpoint.Computes && !c.Endpoint.Custom {
+		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
+	}
+	if !cl.Trusted {
+		dropUnderscores(h)
+	}
+	if cl.IsRestricted(c.Config) {
+		bodyfilter.StripHeaders(h)
+	}
+	cl.setPriority(h, c.Config.EnginePriority)
+	if _, ok := h["User-Agent"]; !ok {
+		h["User-Agent"] = []string{""} // or net/http adds one of its own
+	}
+	c.setForwardedHeaders(h)
+}
+
+// setPriority passes the tenant's priority to the engine's scheduler, if that is switched on. Only
+// a trusted client may set its own.
+func (cl *Caller) setPriority(h http.Header, enabled bool) {
+	if cl.Trusted {
+		return
+	}
+	delete(h, priorityHeader)
+	delete(h, vllmPriority)
+	delete(h, sglangPriority)
+	if enabled && cl.Tenant != nil {
+		high := strconv.Itoa(cl.priority())
+		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
+		h[vllmPriority] = []string{strconv.Itoa(-cl.priority())} // lower comes first there
+	}
+}
+
+// priority is the tenant's for engines, and the lowest for a flex request.
+func (cl *Caller) priority() int {
+	if cl.IsFlex {
+		return 0
+	}
+	return cl.Tenant.Priority
+}
+
+// SetBodyPriority gives the body the tenant's priority, where b's engine reads no header for that. The error is a 400 for a body
+// that could be read in several ways.
+func (call *Call) SetBodyPriority(body *bodyfilter.Draft, b *backend.Backend) error {
+	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
+		return nil
+	}
+	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, call.Caller.priority())
+	if !ok {
+		return nil
+	}
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "priority", Value: strconv.Itoa(value), Raw: true}}}
+	return apierror.FromFilter(body.Apply(&rules))
+}
+
+// CopyHeader gives the client the backend's headers, apart from those of its
+// connection, and keeps ours.
+func (c *Client) CopyHeader(from http.Header) {
+	stripHopByHop(from)
+	to := c.Header
+	for name, values := range from {
+		if name == "X-Request-Id" || name == "Request-Id" && to[name] != nil {
+			continue // the client has the gateway's
+		}
+		to[name] = values
+	}
+}

@@ -1,0 +1,138 @@
+package intake
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kvca/internal/headers"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/request/stored"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+)
+
+// saltHeader is a client's cache salt outside the body.
+const saltHeader = "X-Cache-Salt"
+
+// namespace turns the names that clients choose into names that no other tenant can spell. Engines keep things under such names, and
+// know no tenants: vLLM answers about the first image that had the uuid "image-1", whoever sent it. All nodes make the same names.
+//
+// The default hash key is public, so a tenant can compute another's names. That gains it nothing, since its own pass through here too.
+type namespace struct {
+	key    chain.Key
+	owner  string
+	isSalt bool // the owner is a salt, and no tenant's name
+}
+
+// name returns 32 hex digits. It uses SHA-256, since SipHash resists no collisions once its key is known.
+func (n namespace) name(text []byte) string {
+	in := binary.LittleEndian.AppendUint64(make([]byte, 0, 256), n.key.K0)
+	in = binary.LittleEndian.AppendUint64(in, n.key.K1)
+	in = binary.AppendUvarint(strconv.AppendBool(in, n.isSalt), uint64(len(n.owner)))
+	sum := sha256.Sum256(append(append(in, n.owner...), text...))
+	return hex.EncodeToString(sum[:16])
+}
+
+// rename is name for a JSON value. All spellings of a string get the same name.
+func (n namespace) rename(value []byte) []byte {
+	var text string
+	if json.Unmarshal(value, &text) == nil {
+		value = []byte(text)
+	}
+	return []byte(`"` + n.name(value) + `"`)
+}
+
+func (call *Call) namespace() namespace {
+	return namespace{key: call.Config.Key, owner: call.Caller.Name()}
+}
+
+// HasSalt reports whether the caller's prompts are kept apart in the engines' caches.
+func (call *Call) HasSalt() bool {
+	t := call.Caller.Tenant
+	return t != nil && (t.CacheSalt != "" || !call.Config.ShareCaches)
+}
+
+// vLLM refuses a salt that is longer than maxSaltLength, or has one of notInSalt.
+const (
+	maxSaltLength = 128
+	notInSalt     = `@/\`
+)
+
+// tenantSalt is the salt of the keys file, or else one that follows from the tenant's name.
+func (call *Call) tenantSalt() string {
+	switch salt := call.Caller.Tenant.CacheSalt; {
+	case salt == "":
+		return call.namespace().name([]byte("cache salt"))
+	case len(salt) > maxSaltLength || strings.ContainsAny(salt, notInSalt):
+		return namespace{key: call.Config.Key, isSalt: true}.name([]byte(salt))
+	default:
+		return salt
+	}
+}
+
+// saltRule gives a body the tenant's salt. A client's own is mixed with it, so that the users behind one key stay apart.
+func (call *Call) saltRule() bodyfilter.Rewrite {
+	salts := namespace{key: call.Config.Key, owner: call.tenantSalt(), isSalt: true}
+	rule := bodyfilter.Rewrite{Name: "cache_salt", To: func(own []byte) []byte {
+		call.Caller.AddedSalt = false
+		return salts.rename(own)
+	}}
+	switch inHeader := headers.First(call.Client.Request.Header, saltHeader); {
+	case !call.Client.Endpoint.AcceptsCacheSalt():
+	case inHeader != "":
+		rule.Default = salts.name([]byte(inHeader))
+	default:
+		rule.Default = salts.owner
+		call.Caller.AddedSalt = true
+	}
+	return rule
+}
+
+// addTenantNames adds the rules that keep any tenant apart from the others: its cache salt, the uuids of its media, and the id of its
+// stored response.
+func (call *Call) addTenantNames(rules *bodyfilter.Rules) {
+	if call.HasSalt() {
+		rules.Rewrite = append(rules.Rewrite, call.saltRule())
+	}
+	// Only parts are renamed. A uuid in a tool's schema, in its arguments or in a document belongs to the prompt.
+	part := &bodyfilter.Rules{Rewrite: []bodyfilter.Rewrite{{Name: "uuid", To: call.namespace().rename}}}
+	message := &bodyfilter.Rules{Within: []bodyfilter.Within{{Name: "content", Rules: part}, {Name: "output", Rules: part}}}
+	rules.Within = append(rules.Within, bodyfilter.Within{Name: "content_parts", Rules: part}, bodyfilter.Within{Name: "*", Rules: message})
+	// The engine stores the response under this id, from which any node can tell the tenant that owns it.
+	if call.Client.Endpoint.CBR == cbr.Responses {
+		rules.Set = append(rules.Set, bodyfilter.Member{Name: "request_id", Value: stored.NewID(call.Config.Key, call.Caller.Name())})
+	}
+}
+
+// addRestrictedNames adds the rules for the names that a trusted router or trainer needs as it wrote them: SGLang's id of a request,
+// and the hashes under which vLLM's token API keeps media.
+func (call *Call) addRestrictedNames(rules *bodyfilter.Rules) {
+	rules.Rewrite = append(rules.Rewrite, bodyfilter.Rewrite{Name: "rid", To: func(rid []byte) []byte {
+		if rid[0] != '"' { // the engine refuses it
+			return rid
+		}
+		return slices.Concat(rid[:len(rid)-1], []byte(call.ridSuffix()+`"`))
+	}})
+	if call.Client.Endpoint.CBR == cbr.TokenIDs {
+		hashes := &bodyfilter.Rules{Rewrite: []bodyfilter.Rewrite{{Name: "*", To: call.namespace().rename}}}
+		features := &bodyfilter.Rules{Within: []bodyfilter.Within{{Name: "mm_hashes", Rules: hashes}}}
+		rules.Within = append(rules.Within, bodyfilter.Within{Name: "features", Rules: features})
+	}
+}
+
+// ridSuffix ends a restricted caller's rid. When a client leaves, SGLang aborts every request whose rid begins with that client's. The
+// suffix makes it the beginning of no other, and an operator can still abort the request by the client's own rid.
+func (call *Call) ridSuffix() string { return "-" + call.namespace().name([]byte("rid"))[:16] }
+
+// ClientRID returns the rid as the client wrote it, given the one that engines get.
+func (call *Call) ClientRID(rid string) string {
+	if rid == "" {
+		return ""
+	}
+	return strings.TrimSuffix(rid, call.ridSuffix())
+}

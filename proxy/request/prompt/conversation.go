@@ -1,0 +1,242 @@
+package prompt
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/dchest/siphash"
+
+	"kvca/internal/headers"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/preamble"
+	"kvca/proxy/request/stored"
+	"kvca/proxy/request/waiting"
+	"kvca/router"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+	"kvca/state/session"
+)
+
+// This file finds what a request belongs to: its session, its end user, its stored response and its side. A session is the turns of one
+// conversation. In a trial, groups of backends get shares of a model's conversations. A side is one such group, or all other backends
+// together. A preamble is the opening messages that many conversations have in common.
+
+// parentHeaders are the headers by which a subagent names its parent's session. The first one that is set counts.
+var parentHeaders = []string{"X-Codex-Parent-Thread-Id", "X-Opencode-Parent-Session-Id", "X-Parent-Session-Id"}
+
+const (
+	// subagentHeader names a subagent of Claude Code, which sends its parent's session id.
+	subagentHeader = "X-Claude-Code-Agent-Id"
+	// openingSample is how many bytes at each end of the first message name a conversation.
+	openingSample = 256
+)
+
+// keyHasher derives the keys of sessions. It starts from the cluster's secret, the tenant and the
+// model, so no client can name another tenant's session.
+type keyHasher chain.Key
+
+func (h keyHasher) with(name []byte) keyHasher {
+	return keyHasher{K0: siphash.Hash(h.K0, h.K1, name), K1: h.K1}
+}
+
+func (h keyHasher) key() session.Key { return session.Key(h.K0) }
+
+func sessionScope(secret chain.Key, tenant, model string) keyHasher {
+	return keyHasher(secret).with([]byte(tenant)).with([]byte(model))
+}
+
+// identifyConversation sets the request's session, and names its conversation by the first message.
+func (r *reader) identifyConversation() {
+	opening := r.parser.outline.Opening
+	n := min(len(opening), openingSample)
+	scope := sessionScope(r.client.Config.Key, r.models.caller.Name(), r.Parsed.Model)
+	if r.conversation = 0; n > 0 {
+		r.conversation = scope.with(opening[:n]).with(opening[len(opening)-n:]).K0
+	}
+	r.scope = scope.K0
+	r.hasTools = r.parser.outline.HasTools
+	r.Request.Conversation = session.Key(r.conversation)
+	r.Request.Session = r.identifySession(scope)
+}
+
+// identifyOpaqueSession keeps a named session together at a path that the operator has opened. Nothing is known of its bodies, so each
+// request is taken to continue the one before.
+func (r *reader) identifyOpaqueSession() {
+	q := &r.Request
+	if !r.client.Endpoint.Custom || q.Work == router.WorkNone || r.sessionName() == "" {
+		return
+	}
+	q.Session = r.identifyNamedSession(sessionScope(r.client.Config.Key, r.models.caller.Name(), r.Parsed.Model), r.sessionName())
+	q.Session.Opaque = true
+	q.Phase = cbr.FollowUp
+}
+
+// identifySession finds the session by the name that the client gives it. A long conversation
+// without a name is known by its beginning.
+func (r *reader) identifySession(scope keyHasher) router.Session {
+	outline, q := &r.parser.outline, &r.Request
+	name := r.sessionName()
+	if name == "" {
+		opening := len(outline.Opening)
+		for _, part := range outline.Head {
+			opening += len(part.Encoded)
+		}
+		key := router.UnnamedSessionKey(q.Conversation, q.Chain, opening, r.blockSize)
+		return router.Session{Key: key, Agent: key != 0 && outline.HasTools}
+	}
+	return r.identifyNamedSession(scope, name)
+}
+
+func (r *reader) identifyNamedSession(scope keyHasher, name string) router.Session {
+	header := r.client.Request.Header
+	named := scope.with([]byte(name))
+	s := router.Session{Key: named.key(), Agent: true}
+	if subagent := headers.First(header, subagentHeader); subagent != "" {
+		s.Key, s.Parent = named.with([]byte(subagent)).key(), s.Key
+	} else if parent := headers.First(header, parentHeaders...); parent != "" {
+		s.Parent = scope.with([]byte(parent)).key()
+	}
+	return s
+}
+
+// sessionName is the name that the client gives its session, "" for none.
+func (r *reader) sessionName() string {
+	name := headers.First(r.client.Request.Header, r.client.Config.KnownSessionHeaders...)
+	if name == "" && r.parser != nil {
+		return string(sessionField(&r.parser.outline))
+	}
+	return name
+}
+
+// sessionField is the session's name in the body, which survives proxies that drop headers.
+func sessionField(o *cbr.Outline) []byte {
+	switch {
+	case len(o.SessionID) > 0:
+		return o.SessionID
+	case bytes.Contains(o.UserID, []byte("session")): // Claude Code's; others name a person
+		return o.UserID
+	}
+	return o.CacheKey
+}
+
+// SessionKey returns the router's key of the caller's session with that name on a model.
+func SessionKey(c *intake.Call, model, name string) session.Key {
+	return sessionScope(c.Config.Key, c.Caller.Name(), model).with([]byte(name)).key()
+}
+
+// identifySide sets the request's SideKey. A subagent stays with its parent. A dry run teaches nothing.
+func (r *reader) identifySide() {
+	cfg, s := r.client.Config, r.Request.Session
+	if len(cfg.GroupShares) == 0 { // hashing would be in vain, unless a share is set while the request waits
+		r.SideKey = waiting.SideKey{Hash: rand.Uint64(), OfOneTurn: true}
+		return
+	}
+	scope := sessionScope(cfg.Key, r.models.caller.Name(), r.Parsed.Model)
+	switch {
+	case s.Key != 0 && r.sessionName() != "":
+		r.SideKey = waiting.SideKey{Hash: uint64(cmp.Or(s.Parent, s.Key))}
+	case r.parser != nil && len(r.parser.outline.Ends) > 0:
+		r.SideKey = waiting.SideKey{Hash: r.conversationKey(scope)}
+	case len(r.body.Data) > 0:
+		r.SideKey = waiting.SideKey{Hash: scope.with(r.body.Data).K0, OfOneTurn: true}
+	default:
+		r.SideKey = waiting.SideKey{Hash: scope.with([]byte(r.client.ID)).K0, OfOneTurn: true}
+	}
+}
+
+// conversationKey tells a conversation without a name from others, by its messages.
+func (r *reader) conversationKey(scope keyHasher) uint64 {
+	o := &r.parser.outline
+	c := preamble.Conversation{K0: scope.K0, K1: scope.K1, Messages: o.Messages, Ends: o.Ends, LastUser: o.LastUser}
+	if r.Call.DryRun || len(r.Backends) == 0 {
+		return preamble.Key(&c, preambleNotes{router: r.Call.Env.Router})
+	}
+	return r.service.preambles.Key(&c, preambleNotes{r.Call.Env.Router, r.Backends[0]})
+}
+
+// preambleNotes keeps preamble.Notes among the sessions, each of which has a backend.
+type preambleNotes struct {
+	router  *router.Router
+	backend *router.Backend
+}
+
+func (n preambleNotes) Put(key uint64) { n.router.PutNote(key, n.backend) }
+
+func (n preambleNotes) Find(key uint64) (time.Duration, bool) {
+	return n.router.FindNote(key)
+}
+
+// pinStoredResponse restricts a request that names a stored response to the backend that has it.
+func (r *reader) pinStoredResponse() error {
+	inPath := r.client.Endpoint.HasResponseID
+	id, param := r.Parsed.PreviousResponseID, "previous_response_id"
+	if inPath {
+		id, _ = r.client.ResponsePath()
+		param = "response_id"
+	}
+	if id == "" {
+		return nil
+	}
+	if err := r.checkLimits(); err != nil { // a search is work for the backends
+		return err
+	}
+	if !r.Call.Config.ShareResponses && r.Call.Caller.Tenant != nil && !r.Call.Env.Responses.Owns(r.Call.Config.Key, r.Call.Caller.Name(), id) {
+		return stored.NotFound(id, param)
+	}
+	b, err := r.Call.Env.Responses.Find(r.client.Request.Context(), stored.Query{ID: id, Tenant: r.Call.Caller.Name(), Among: r.Backends, Header: r.client.SearchHeader()})
+	switch {
+	case err != nil:
+		return err
+	case b == nil && inPath:
+		return stored.NotFound(id, param)
+	case b == nil:
+		return nil // an engine refuses it in its own words
+	case b.Standing() == router.Unhealthy, b.Standing() == router.Starting:
+		return stored.Unavailable(id)
+	}
+	r.Backends, r.Request.Pin = []*router.Backend{b}, b
+	r.Request.PreviousResponse = ResponseKey(r.Call.Config.Key, id)
+	return nil
+}
+
+// ResponseKey is the key under which the router remembers the rank of a stored response.
+func ResponseKey(secret chain.Key, id string) session.Key {
+	return keyHasher(secret).with([]byte(id)).key()
+}
+
+// userHeaders name the end user behind a front end's key. The first one that is set counts. LiteLLM's end user is the one
+// that its own client has named, and its user is the owner of that client's key.
+var userHeaders = []string{"X-Openwebui-User-Id", "X-Litellm-User_api_key_end_user_id", "X-Litellm-User_api_key_user_id"}
+
+// identifyUser notes the request's end user and service tier. It must run before headers with underscores are dropped.
+func (r *reader) identifyUser() {
+	caller := &r.Call.Caller
+	caller.IsFlex = r.Parsed.Flex && r.Call.Env.Waiting.LimitsRoom()
+	name := headers.First(r.client.Request.Header, userHeaders...)
+	if name == "" && r.Parsed.User != "" {
+		name = withoutSession(r.Parsed.User)
+	}
+	if name != "" {
+		r.Call.Record.User = name
+		caller.UserKey = keyHasher(r.client.Config.Key).with([]byte(name)).K0
+	}
+}
+
+// withoutSession makes one user of all sessions of a Claude Code, whose user_id also names the session: as a JSON object,
+// or in earlier versions as a suffix.
+func withoutSession(name string) string {
+	var id struct {
+		Device string `json:"device_id"`
+	}
+	if strings.HasPrefix(name, "{") && json.Unmarshal([]byte(name), &id) == nil && id.Device != "" {
+		return id.Device
+	}
+	if user, _, _ := strings.Cut(name, "_session_"); strings.Contains(user, "_account_") {
+		return user
+	}
+	return name
+}

@@ -1,0 +1,153 @@
+package prompt
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/observe"
+	"kvca/router"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+)
+
+// A call is the client's HTTP request. The chain is the hashes of its prompt's blocks, by which the router finds cached prefixes. In a
+// trial, groups of backends get shares of a model's conversations. A side is one such group, or all other backends together. Marks are
+// hashes of the prompt up to the end of each message. A ticket is the router's reservation of a backend, and a dry run is a call of /explain.
+
+// Prompt is a call as one model gets it: the model's name, the chain of the prompt, and the session. A request that falls
+// back to another model gets a new value. Later stages only read it, and its names stay valid after it is closed.
+type Prompt struct {
+	Call   *intake.Call
+	Parsed cbr.Request
+	// ParsedAt is when the call's first prompt was read. The request's age in the queue counts from then.
+	ParsedAt time.Time
+	// Request describes the prompt to the router. It has nothing of attempts, the queue or the KV index.
+	Request router.Request
+	// Backends served the model when the prompt was read; CurrentBackends reads them anew.
+	Backends []*router.Backend
+	// Hasher owns the chain. It is nil unless a JSON body was parsed, and once the prompt is closed.
+	Hasher *chain.Hasher
+	// SideKey decides the conversation's side in a trial.
+	SideKey waiting.SideKey
+	// PrefixChange says where a dry run's prompt parts from its conversation's last turn, "" if it does not.
+	PrefixChange string
+
+	service         *Service
+	models          ModelResolver
+	least           lowerBound
+	HasPermit       bool // the tenant's limits for this model have admitted the request
+	hasTools        bool
+	modelIsAdapter  bool
+	hasLoRAPath     bool   // the body names an adapter in lora_path
+	fingerprint     uint64 // see hashPrompt
+	rewrittenTarget string // the path and query for backends, "" for the client's
+}
+
+// Close returns the hasher to its pool. The chain is invalid afterwards, so no ticket may need it. A second call does nothing.
+func (p *Prompt) Close() {
+	if p.Hasher != nil {
+		p.Request.Chain, p.Request.Marks = nil, nil
+		hashers.Put(p.Hasher)
+		p.Hasher = nil
+	}
+}
+
+// CurrentBackends lists the backends that may serve the prompt at this moment: only the one with its stored response, or else
+// those of its model, or all for a request without a model.
+func (p *Prompt) CurrentBackends() []*router.Backend {
+	pool, pin := p.models.pool, p.Request.Pin
+	switch {
+	case pin != nil && pool.Of(pin) == nil:
+		return nil // the backend was removed, and another may have its number
+	case pin != nil:
+		return []*router.Backend{pin}
+	case p.Request.Model == "":
+		return pool.All()
+	}
+	list, _ := pool.Model(p.Request.Model)
+	return list
+}
+
+// Target is the path and query for backends. It has the endpoint's own spelling, so that no server
+// behind the gateway reads another path than the one that was checked.
+func (p *Prompt) Target() string {
+	switch e, u := p.Call.Client.Endpoint, p.Call.Client.Request.URL; {
+	case p.rewrittenTarget != "":
+		return p.rewrittenTarget
+	case e.HasResponseID:
+		return u.RequestURI() // of plain names only
+	case u.RawQuery == "":
+		return e.Path
+	default:
+		return e.Path + "?" + u.RawQuery
+	}
+}
+
+// Origin is what a breaker needs to know of the request.
+func (p *Prompt) Origin() backend.Origin {
+	return backend.Origin{Prompt: p.fingerprint, Client: p.Call.ClientName(), Model: p.Parsed.Model, Conversation: p.SideKey.Hash}
+}
+
+// Kind names the requests that engines treat like this one.
+func (p *Prompt) Kind() backend.RequestKind {
+	q := &p.Request
+	return backend.RequestKind{Model: q.Model, Path: p.Call.Client.Endpoint.Path, Stream: !q.Unstreamed, Tools: p.hasTools, Media: q.Media}
+}
+
+// NameInRecord makes the call's record name this prompt's model and work.
+func (p *Prompt) NameInRecord() {
+	r := &p.Call.Record
+	r.Model = p.Parsed.Model
+	r.Alias = p.models.unknownName
+	if p.Parsed.ClientModel != p.Parsed.Model {
+		r.Alias = p.Parsed.ClientModel
+	}
+	r.Work = p.Request.Work
+	r.Background = p.Parsed.Background
+	r.Conversation = p.SideKey.Hash
+}
+
+// RecordHashes copies the prompt's hashes into the record, if observers want them.
+func (p *Prompt) RecordHashes() {
+	q, e, wanted := &p.Request, p.Call.Client.Endpoint, p.Call.Env.WantsPrompt
+	if wanted != nil && wanted() && e.Computes && e.CBR != cbr.Other {
+		p.Call.Record.Prompt = &observe.Prompt{
+			Chain: slices.Clone(q.Chain), BlockSize: p.Call.Env.Router.BlockSize(), Bytes: q.Bytes,
+			FollowUp: q.Phase == cbr.FollowUp, Session: q.Session,
+		}
+		if p.Hasher != nil {
+			p.Call.Record.Prompt.Marks = slices.Clone(p.Hasher.Ends())
+		}
+	}
+}
+
+// ErrAborted ends a request that a command has aborted. It has a status that the vendors' clients do not repeat.
+var ErrAborted = &apierror.Error{
+	Status: http.StatusGone, Code: "request_aborted",
+	Message: "A control request, such as /abort_request, has aborted this request.",
+}
+
+// AbortTarget returns the model and the ids by which an abort command may name the request.
+func (p *Prompt) AbortTarget() backend.AbortTarget {
+	ids := [...]string{p.Call.Client.ID, p.Parsed.RequestID, p.Parsed.RID, p.Call.ClientRID(p.Parsed.RID)}
+	return backend.AbortTarget{Arrival: p.Call.Aborts.Seen, Model: p.Request.Model, IDs: ids}
+}
+
+// IsAborted reports whether an abort has ended the request since it arrived. Waiters ask, and so does each
+// routing, so that no retry starts what an engine has aborted.
+func (p *Prompt) IsAborted() bool {
+	s, last := &p.Call.Aborts, p.Call.Env.Aborts.Last()
+	if s.Aborted || last == s.Seen || p.Request.Work == router.WorkNone {
+		return s.Aborted
+	}
+	s.Aborted = p.Call.Env.HasAborted(new(p.AbortTarget()))
+	if !s.Aborted {
+		s.Seen = last
+	}
+	return s.Aborted
+}

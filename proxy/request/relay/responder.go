@@ -1,0 +1,232 @@
+package relay
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/listen"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/booking"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/websocket"
+)
+
+// This file writes to the client of a call, which is one HTTP request. The handler calls Open first and Close last. In between comes Send
+// for an answer of the gateway's own, Deliver for that of a try (one attempt at a backend), or Fail, which may also follow either. A
+// keep-alive sends the headers of a stream before any backend has answered. keepalive.stop reports whether that has happened, and an error
+// must then go out as an event.
+
+// Responder writes the response of an HTTP request, and knows how far it has come.
+type Responder struct {
+	call *intake.Call
+	w    http.ResponseWriter
+	rc   http.ResponseController
+
+	keepalive *keepalive // nil unless a stream was asked for
+	started   bool       // the status has been sent
+	aborted   bool       // the connection must be cut, not ended
+	abandoned bool       // the request's body is left unread
+}
+
+// Open begins the response to a call. It returns what bounds the reads of the request's body.
+func (c *Responder) Open(to *intake.Call, w http.ResponseWriter) intake.ReadDeadline {
+	*c = Responder{call: to, w: w, rc: *http.NewResponseController(w)}
+	return &c.rc
+}
+
+// KeepStreamAlive sends keep-alives to the client of a streamed request while the request has no output.
+func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
+	if c.call.Config.StreamKeepalive > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
+		queued.KeepaliveGap = c.call.Config.StreamKeepalive
+		c.keepalive = startKeepalive(c.newWriter(true), c.call, queued)
+	}
+}
+
+// Close ends the response. It cuts the connection of a response that must not look whole, by a panic with
+// http.ErrAbortHandler, so the handler calls it last.
+func (c *Responder) Close() {
+	c.keepalive.stop()
+	c.limitLastWrite(c.call.Record.Began)
+	if c.aborted {
+		panic(http.ErrAbortHandler) // net/http logs nothing for it
+	}
+	if c.abandoned {
+		c.discardUpload()
+	}
+}
+
+// Send writes a reply, whose header is the response's own.
+func (c *Responder) Send(reply *intake.Reply) error {
+	c.started = true
+	c.w.WriteHeader(reply.Status)
+	return c.newWriter(false).write(reply.Body)
+}
+
+// Fail answers an error that the gateway itself makes.
+func (c *Responder) Fail(err error) {
+	inStream := c.keepalive.stop()
+	fault := c.call.Client.FaultFor(err)
+	if fault == nil || c.started {
+		c.aborted = true
+		return
+	}
+	c.call.Record.Status, c.call.Record.Code, c.started = fault.Status, fault.Code, true
+	if inStream {
+		c.writeErrorEvent(fault)
+		return
+	}
+	if !c.call.Client.BodyRead && c.call.Client.Request.ContentLength != 0 {
+		c.abandonUpload()
+	}
+	fault.Write(c.w, c.call.Client.Style(), c.call.Client.ID)
+}
+
+// drainTime is how long the gateway reads on in a body that was refused, so that
+// a client which is still sending gets to see the answer.
+const drainTime = 500 * time.Millisecond
+
+// abandonUpload answers without waiting for the rest of the body.
+func (c *Responder) abandonUpload() {
+	if c.call.Client.Request.ProtoMajor == 1 {
+		c.call.Client.Header.Set("Connection", "close")
+	}
+	c.rc.SetReadDeadline(time.Now().Add(drainTime))
+	c.abandoned = true
+}
+
+// discardUpload reads on where net/http does not: after a request with "Connection: close", as nginx sends. Closing with unread bytes
+// resets the connection, and the client then loses the answer.
+func (c *Responder) discardUpload() {
+	if r := c.call.Client.Request; r.Close && c.rc.Flush() == nil {
+		_, _ = io.Copy(io.Discard, r.Body) // it ends at drainTime, or when the client has seen the answer and left
+	}
+}
+
+// limitLastWrite gives net/http its own time for the end of the response, which it writes after the handler. The
+// deadline of an earlier write may have passed while the gateway waited for an engine.
+func (c *Responder) limitLastWrite(began time.Time) {
+	now := time.Now()
+	if c.call.Client.Request.ProtoMajor > 1 || now.Sub(began) > c.call.Config.WriteIdle/10 { // else any deadline is recent
+		c.rc.SetWriteDeadline(now.Add(c.call.Config.WriteIdle))
+	}
+}
+
+func (c *Responder) newWriter(flush bool) *clientWriter {
+	return &clientWriter{w: c.w, r: c.call.Client.Request, rc: &c.rc, idle: c.call.Config.WriteIdle, flush: flush, disarm: c.call.Client.Request.ProtoMajor > 1}
+}
+
+// maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
+const maxRefusal = 64 << 10
+
+// refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
+// as the API's error event, with the engine's own text.
+func (c *Responder) refuseInStream(a *answer.Reader, cause backend.Cause) {
+	resp, first := a.Response, a.Take()
+	if a.Err == nil {
+		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
+		first = append(first[:len(first):len(first)], rest...)
+	}
+	fault := apierror.ParseEngine(resp.StatusCode, first, cause)
+	if resp.StatusCode < 400 {
+		fault = &apierror.Error{Status: http.StatusBadGateway, Code: "not_streamed", Message: "The backend answered a streamed request with " + apierror.Quote(resp.Header.Get("Content-Type")) + "."}
+		c.call.Record.Code = fault.Code
+	}
+	c.call.Record.Status, c.started = fault.Status, true
+	c.writeErrorEvent(fault)
+}
+
+// writeErrorEvent sends an error as the only event of a stream. A client that is gone loses
+// nothing.
+func (c *Responder) writeErrorEvent(fault *apierror.Error) {
+	c.newWriter(true).write(fault.Event(c.call.Client.Style(), c.call.Client.ID, apierror.Position{}))
+}
+
+// clientWriter writes to the client. A client that takes nothing for a while is cut off by a
+// deadline that each write may move.
+type clientWriter struct {
+	w     http.ResponseWriter
+	rc    *http.ResponseController
+	idle  time.Duration
+	armed time.Time
+	flush bool
+	// disarm says whether the deadline ends the answer even while nothing is being written:
+	// that of an HTTP/2 stream does.
+	disarm bool
+
+	r       *http.Request
+	flushed bool               // so the headers have gone
+	direct  bool               // chunks takes what is to be flushed
+	chunks  listen.ChunkWriter // valid if direct
+}
+
+func (c *clientWriter) write(b []byte) error {
+	if c.disarm {
+		defer func() {
+			c.armed = time.Time{}
+			c.rc.SetWriteDeadline(c.armed)
+		}()
+	}
+	if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
+		c.armed = now
+		c.rc.SetWriteDeadline(now.Add(c.idle))
+	}
+	if c.direct && c.flush {
+		return c.chunks.WriteChunk(b)
+	}
+	if _, err := c.w.Write(b); err != nil || !c.flush {
+		return err
+	}
+	if err := c.rc.Flush(); err != nil {
+		return err
+	}
+	if !c.flushed {
+		c.flushed = true
+		c.chunks, c.direct = listen.NewChunkWriter(c.w, c.r)
+	}
+	return nil
+}
+
+// tunnel connects the client with a backend that has answered 101, until either ends.
+func (c *Responder) tunnel(t *Try) error {
+	resp := t.Outcome.Response
+	end, ok := resp.Body.(io.ReadWriteCloser)
+	if !ok || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
+		t.Feedback.ReportToBreaker(backend.BrokenConnection)
+		return ClientError(t.Prompt, &backend.Error{Backend: t.Reservation.Ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
+	}
+	c.call.Env.Metrics.Sockets.Inc()
+	defer c.call.Env.Metrics.Sockets.Dec()
+	t.Reservation.Ticket.IgnoreTimes() // a handshake computes nothing
+	t.Reservation.Ticket.Begin()
+	t.Feedback.ReportToBreaker(backend.NoFailure)
+	c.call.Record.FirstByte = time.Since(c.call.Record.Began)
+	c.call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
+	c.call.Client.CopyHeader(resp.Header)
+	head := c.call.Client.Header
+	t.setRoutingHeaders(head)
+	if protocol := websocket.ChooseProtocol(c.call.Caller.Subprotocols); protocol != "" && head[websocket.ProtocolHeader] == nil {
+		head[websocket.ProtocolHeader] = []string{protocol}
+	}
+	conn, buffered, err := c.rc.Hijack()
+	if err != nil {
+		return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The connection can't be upgraded to a WebSocket."}
+	}
+	c.call.Record.Status, c.started = http.StatusSwitchingProtocols, true
+	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+	early := make([]byte, buffered.Reader.Buffered())
+	_, _ = io.ReadFull(buffered.Reader, early) // they are there
+	var keyValid func() bool
+	if c.call.Caller.Tenant != nil {
+		keyValid = t.Prompt.KeyStillValid
+	}
+	c.call.Service.Sockets.Carry(websocket.Ends{
+		Client: conn, Backend: end, Header: head, Early: early, Idle: c.call.Config.SocketIdle, WriteIdle: c.call.Config.WriteIdle, KeyValid: keyValid,
+	})
+	return nil
+}

@@ -1,0 +1,346 @@
+package retry
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/waiting"
+	"kvca/router"
+)
+
+// This file finds the backends that may take a request's next attempt, and says why each other one is excluded.
+//
+// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is too long for gpu-2's context. ReadFleet
+// excludes both, since they must not get the request. ReadPreferred also excludes a backend that is only a poor choice, such as one that
+// has just refused similar requests, but only while another is left. So gpu-3 gets the next attempt in any case.
+
+// The reasons for which a request passes over a backend that it has not tried. /explain shows them.
+var (
+	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
+	excludedLost       = router.Exclusion{Why: "may still work on the request"}
+	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
+	excludedCutting    = router.Exclusion{Why: "may cut the prompt to fit its context"}
+	excludedWouldCut   = router.Exclusion{Why: "would cut the prompt to fit its context"}
+	excludedNoAdapter  = router.Exclusion{Why: "would ignore the adapter at this path"}
+	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
+	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
+	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
+	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
+)
+
+// Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
+// among them, so a new reason to exclude a backend is one more filter in ReadFleet or ReadPreferred.
+type Candidates struct {
+	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
+	// place, the KV index's answer and the queue's terms.
+	Request router.Request
+	// Backends are those of the prompt's model, the excluded ones among them.
+	Backends []*router.Backend
+
+	prompt *prompt.Prompt
+	past   *History
+}
+
+// Open begins with the backends that the prompt was read with, and no exclusions.
+func (c *Candidates) Open(p *prompt.Prompt, past *History) {
+	c.Request = p.Request
+	c.Backends = p.Backends
+	c.prompt = p
+	c.past = past
+}
+
+// ReadFleet lists the model's backends anew, since a wait or an attempt may outlast a rolling update. It excludes the
+// backends that must not get the request, even if no other is left. notAsFallback are further such backends, for a
+// data plane's list of fallbacks.
+func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
+	c.Backends = c.prompt.CurrentBackends()
+	c.Request.Adapter = c.prompt.AdapterKey()
+	c.Request.Excluded = nil
+	c.exclude(notAsFallback, excludedNoFallback)
+	c.applyHistory()
+	c.excludeOutOfReach()
+	c.excludeWithoutPath()
+	c.excludeCutting()
+	c.exclude(c.prompt.IgnoringAdapter(c.Backends), excludedNoAdapter)
+	c.prompt.Call.Env.Waiting.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
+}
+
+// ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get the request only if no
+// other backend can.
+func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
+	c.ReadFleet(notAsFallback...)
+	if c.prompt.Call.Env.Pool.MayCutPrompts() && c.Request.Work != router.WorkNone {
+		c.applyContexts() // first, since the other reasons cost only time
+	}
+	c.excludeAvoided()
+	c.excludeAsShort()
+	c.keepAtRefuser()
+	c.excludeRefusing()
+	c.excludeFailed()
+	// While groups of backends have shares of the conversations, a conversation stays with its group, which is called its side.
+	inheritsSide := c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
+	if inheritsSide { // a later call can't tell, once the block map has the whole prompt
+		c.prompt.Call.Record.InheritsSide = true
+	}
+}
+
+func (c *Candidates) exclude(backends []*router.Backend, why router.Exclusion) {
+	for _, b := range backends {
+		c.Request.Exclude(b, why)
+	}
+}
+
+// applyHistory tells the router what the failed attempts have shown. Only a lost backend stays excluded for another model: it gave no
+// answer, and may still work on the request.
+//
+// A last resort is a backend out of service, which the router tries if no other is left. From better to worse, it has an open breaker
+// (LastResortFailing), is down, or would hold the request unanswered (LastResortHolding). Rejects rules out the given level and all worse
+// ones.
+func (c *Candidates) applyHistory() {
+	q := &c.Request
+	q.Tried = nil
+	for i := range c.past.failures {
+		f := &c.past.failures[i]
+		if f.verdict == backendLost {
+			c.exclude(f.tried, excludedLost)
+		}
+		if f.prompt != c.prompt {
+			continue
+		}
+		c.exclude(f.tooShort, excludedTooShort)
+		q.Tried = append(q.Tried, f.tried...)
+		q.MaySplit = q.MaySplit && !f.endsSplitting
+		switch f.verdict {
+		case backendRefused: // an engine's refusal is better for the client than any last resort
+			q.Rejects = router.LastResortFailing
+		case backendLost: // an error at once is better than an engine that holds requests
+			q.Rejects = cmp.Or(q.Rejects, router.LastResortHolding)
+		case rankMissing, additionsRefused:
+			q.AnyRank = true
+		}
+	}
+}
+
+func (c *Candidates) excludeOutOfReach() {
+	outOfReach := c.prompt.Call.OutOfReach
+	if outOfReach == nil {
+		return
+	}
+	for _, b := range c.Backends {
+		if outOfReach(b) {
+			c.Request.Exclude(b, excludedOutside)
+		}
+	}
+}
+
+func (c *Candidates) excludeWithoutPath() {
+	for _, b := range c.prompt.ResolverWithout(c.past.Barred()).WithoutPath(c.Backends) {
+		c.Request.Exclude(b, c.avoidance(b, backend.Scope{Path: c.prompt.Call.Client.Endpoint.Path}))
+	}
+}
+
+func (c *Candidates) excludeCutting() {
+	if !c.prompt.Call.Env.Pool.MayCutPrompts() {
+		return
+	}
+	for _, b := range c.Backends {
+		if c.prompt.WouldCut(b) {
+			c.Request.Exclude(b, excludedWouldCut)
+		}
+	}
+}
+
+// applyContexts excludes the backends that may cut the prompt while another has a longer context, and tells the router which would
+// load the model again. An unknown context counts as the longest. If the prompt clearly fits nowhere, the backends that cut are alike.
+func (c *Candidates) applyContexts() {
+	contexts := make([]backend.Context, len(c.Backends))
+	var longest int64
+	c.Request.Reloads = make(map[*router.Backend]time.Duration)
+	for i, b := range c.Backends {
+		contexts[i] = c.prompt.ContextAt(b)
+		if c.isEligible(b) {
+			longest = max(longest, cmp.Or(contexts[i].Tokens, math.MaxInt64))
+		}
+		if contexts[i].Reloads {
+			c.Request.Reloads[b] = time.Since(contexts[i].UsedAt)
+		}
+	}
+	var cutting []*router.Backend
+	for i, b := range c.Backends {
+		if c.prompt.MayBeCut(contexts[i]) && (contexts[i].Tokens < longest || c.prompt.ClearlyExceeds(longest)) {
+			cutting = append(cutting, b)
+		}
+	}
+	c.exclude(c.replaceable(cutting...), excludedCutting)
+}
+
+// excludeAvoided excludes the backends that have just refused similar requests.
+func (c *Candidates) excludeAvoided() {
+	pool := c.prompt.Call.Env.Pool
+	if !pool.MayHaveAvoided() {
+		return
+	}
+	credentials := c.prompt.Call.Client.CredentialScope()
+	client := backend.Scope{Client: c.prompt.Call.ClientName()}
+	longPrompts := backend.Scope{LongPrompts: c.Request.Model}
+	kind, clientsKind := backend.Scope{Kind: c.prompt.Kind()}, backend.Scope{Kind: c.prompt.Kind(), Client: client.Client}
+	model := backend.Scope{Model: c.Request.Model}
+	avoided := pool.Avoided(credentials, client, kind, clientsKind, model)
+	for _, b := range pool.Avoided(longPrompts) {
+		if c.exceedsContext(b) {
+			avoided = append(avoided, b)
+		}
+	}
+	for _, b := range c.replaceable(avoided...) {
+		c.Request.Exclude(b, c.avoidance(b, credentials, client, kind, clientsKind, model, longPrompts))
+	}
+}
+
+// exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
+func (c *Candidates) exceedsContext(b *router.Backend) bool {
+	length := c.prompt.ContextLength(b)
+	return c.prompt.WasRefusedAt(b) || length > 0 && len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
+}
+
+// excludeAsShort lets a prompt that was refused for its length pass over the backends that have refused such a prompt before.
+func (c *Candidates) excludeAsShort() {
+	if len(c.past.TooShortFor(c.prompt)) == 0 {
+		return
+	}
+	short := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !c.isEligible(b) || !c.prompt.WasRefusedAt(b) })
+	c.exclude(c.replaceable(short...), excludedTooShort)
+}
+
+// avoidance is the exclusion of a backend that one of the scopes avoids.
+func (c *Candidates) avoidance(b *router.Backend, scopes ...backend.Scope) router.Exclusion {
+	return router.Exclusion{Why: "avoided", Reason: c.prompt.Call.Env.Pool.AvoidReason(b, scopes...)}
+}
+
+// keepAtRefuser sends a bare request to the backend that has refused it with the gateway's additions. Only that backend can
+// show whether the additions were at fault.
+func (c *Candidates) keepAtRefuser() {
+	refuser, _ := c.past.AdditionsRefusedBy()
+	if refuser == nil || c.past.failures[len(c.past.failures)-1].wasSplit || !slices.Contains(c.Backends, refuser.Facts()) || !c.isEligible(refuser.Facts()) {
+		return
+	}
+	for _, b := range c.Backends {
+		if b != refuser.Facts() {
+			c.Request.Exclude(b, excludedNotRefuser)
+		}
+	}
+}
+
+// excludeRefusing lets a request that has moved on pass over the backends that have refused the last request of its kind. A request moves
+// on when it leaves an engine after a refusal without a known cause. Requests of one kind have the same model and path, and are alike in
+// streaming, tools and media.
+func (c *Candidates) excludeRefusing() {
+	if !c.past.HasMovedOn() {
+		return
+	}
+	refusing := slices.DeleteFunc(slices.Clone(c.Backends), func(facts *router.Backend) bool {
+		b := c.prompt.Call.Env.Pool.Of(facts)
+		return b == nil || !b.Refuses(c.prompt.Kind())
+	})
+	c.exclude(c.replaceable(refusing...), excludedRefusing)
+}
+
+// excludeFailed lets a client's repeat of a request pass over the backends that have failed its earlier tries.
+func (c *Candidates) excludeFailed() {
+	ids := c.past.trail.FailedBackends()
+	if len(ids) == 0 {
+		return
+	}
+	failed := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !slices.Contains(ids, b.ID) || !c.isEligible(b) })
+	c.exclude(c.replaceable(failed...), excludedFailed)
+}
+
+// replaceable returns the unwanted backends for which a wanted, eligible backend can stand in.
+func (c *Candidates) replaceable(unwanted ...*router.Backend) (list []*router.Backend) {
+	if len(unwanted) == 0 {
+		return nil
+	}
+	others := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool {
+		return !c.isEligible(b) || slices.Contains(unwanted, b)
+	})
+	for _, b := range unwanted {
+		if slices.ContainsFunc(others, func(other *router.Backend) bool { return waiting.CanReplace(other, b) }) {
+			list = append(list, b)
+		}
+	}
+	return list
+}
+
+func (c *Candidates) isEligible(b *router.Backend) bool {
+	return c.Request.Eligibility(b) == router.Eligible
+}
+
+func (c *Candidates) hasOtherModel() bool { return c.prompt.HasOtherModel(c.past.Barred()) }
+
+// PrefersOtherModel reports whether another model can serve the request, while the prompt's model is down, keeps failing, or has no
+// untried backend left.
+func (c *Candidates) PrefersOtherModel() bool {
+	return c.prompt.HasBetterModel(c.past.Barred()) || c.hasTriedAll() && c.hasOtherModel()
+}
+
+// hasTriedAll reports whether a retry has no eligible backend left in its model, or no pair where it needs one.
+func (c *Candidates) hasTriedAll() bool {
+	q := &c.Request
+	if len(q.Tried) == 0 {
+		return false
+	}
+	wasTried := func(b *router.Backend) bool { return slices.Contains(q.Tried, b) }
+	return q.BestEligibility(c.Backends) != router.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
+}
+
+// CheckSplitting finds out whether the router may split the prompt among the backends that were read last. The call's record
+// gets the obstacle, if there is one.
+func (c *Candidates) CheckSplitting() {
+	c.Request.MaySplit, c.prompt.Call.Record.SplitObstacle = c.maySplit()
+}
+
+// maySplit reports whether the model has prefill engines, and their protocols can split the request. obstacle names what keeps it from
+// those engines. It is "" where the request is whole on purpose.
+func (c *Candidates) maySplit() (ok bool, obstacle string) {
+	p := c.prompt
+	if !p.Call.Env.Pool.MayHaveRoles() {
+		return false, ""
+	}
+	var vllm, sglang, returnsExperts bool
+	for _, b := range c.Backends {
+		role, transfer := b.Role()
+		sglang = sglang || transfer.Required
+		vllm = vllm || role == router.RolePrefill && !transfer.Required
+		if role == router.RolePrefill && !returnsExperts {
+			engine := p.Call.Env.Pool.Of(b)
+			returnsExperts = engine != nil && engine.ReturnsExperts()
+		}
+	}
+	path, body, cl := p.Call.Client.Endpoint.Path, p.Call.Body.Text, &p.Call.Caller
+	switch {
+	case !vllm && !sglang:
+		return false, ""
+	case cl.Trusted && (p.Hasher != nil && kvtransfer.HasFields(body) || bodyfilter.HasRoutingHeaders(p.Call.Client.Request.Header)):
+		return false, "" // the client routes by itself
+	case p.Call.OutOfReach != nil:
+		return false, "the endpoint picker, whose proxy sends each request to one engine"
+	case vllm && p.Parsed.Media: // each engine fetches them, and may get others
+		return false, "media in the prompt"
+	case returnsExperts && kvtransfer.ShowsRoutedExperts(path, p.Parsed.Stream):
+		return false, "the routed experts that the engines return"
+	case vllm && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
+		return false, "the member request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
+	}
+	if vllm {
+		obstacle = kvtransfer.VLLMObstacle(path, body)
+	}
+	if sglang && obstacle == "" {
+		obstacle = kvtransfer.SGLangObstacle(path, body)
+	}
+	return obstacle == "" && p.Hasher != nil && p.Request.Pin == nil, obstacle
+}

@@ -1,0 +1,131 @@
+package retry
+
+import (
+	"net/http"
+	"slices"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/request/prompt"
+	"kvca/proxy/request/waiting"
+	"kvca/router"
+	"kvca/state/cbr"
+)
+
+// A refusal without a known cause may be the fault of the request, of the engine, or of the rank and the id that the
+// gateway has added. Its status and its words don't tell which, so further attempts do.
+
+// suspect is what a further attempt is to test.
+type suspect uint8
+
+const (
+	suspectRequest   suspect = iota // no attempt would do better
+	suspectAdditions                // send the request bare, without a rank and an id
+	suspectEngine                   // send it to another backend
+)
+
+// LongStreak is after how many refusals in a row a backend is tested although no other one is seen to serve.
+const LongStreak = 16
+
+// IsUnexplained reports whether an engine has refused the prompt, and no other rule says what follows. At a path that the
+// operator has named, a request that has failed may have had an effect.
+func IsUnexplained(p *prompt.Prompt, o *attempt.Outcome) bool {
+	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || p.Request.Pin != nil || p.Call.Client.Endpoint.Custom {
+		return false
+	}
+	if o.Retryable() || o.Status() == http.StatusUnauthorized || o.Status()/100 == 2 && (o.Answer == nil || !o.Answer.CanMove()) {
+		return false
+	}
+	return o.Cause == backend.UnknownCause || o.Cause == backend.BadRequest
+}
+
+// findSuspect returns what a further attempt is to test. It tells the pool of the refusal, so call it once.
+func (d *decision) findSuspect() suspect {
+	switch o := d.Outcome; {
+	case o.Cause == backend.NoSuchRank && d.HadRank:
+		return suspectAdditions
+	case !IsUnexplained(d.Prompt, o):
+		return suspectRequest
+	case d.Prompt.Request.Work != router.WorkNone:
+		return d.noteUnexplained()
+	case o.EngineFailure() != backend.NoFailure: // counting tokens may move, but does not show how a backend serves
+		return suspectEngine
+	}
+	return suspectRequest
+}
+
+// noteUnexplained tells the pool of such a refusal, and returns its first suspect.
+//
+// The first switch keeps the pool's count. A backend is blamed once for a request, and only while others serve such requests. It is excused
+// if a second backend refuses the request too, or if no other one is left that might serve it.
+//
+// The second switch chooses the test. An engine's own failure, such as a 500, is tried at another backend. A 4xx is believed, unless it is
+// doubted: others serve, while this backend refuses again or has never served. The gateway's additions are tested before the engine, and a
+// rank always is, unless the backend has lately refused a bare request too.
+func (d *decision) noteUnexplained() suspect {
+	o, kind := d.Outcome, d.Prompt.Kind()
+	b := o.Source
+	blamed := d.past.latest(func(f *failedAttempt) bool { return f.blamed })
+	refusal := b.ReportRefusal(kind, !d.HadRank && !d.HadID)
+	others := d.othersNotRefusing(b)
+	long := refusal.InARow >= LongStreak
+	othersServe := slices.ContainsFunc(others, func(other *backend.Backend) bool { return long || other.IsServing(refusal.Since) })
+	switch {
+	case blamed != nil && blamed.source != b:
+		blamed.source.ExcuseRefusals(kind)
+		return suspectRequest
+	case len(others) == 0:
+		b.ExcuseRefusals(kind)
+	case blamed == nil && othersServe:
+		d.failure.blamed = true
+		d.failure.causedAvoidance = b.BlameRefusal(kind, d.call.ClientName())
+	}
+	doubted := othersServe && (refusal.InARow > 1 || !b.HasServed())
+	suspectsID := d.HadID && (doubted || long || o.MentionsID())
+	switch {
+	case o.EngineFailure() != backend.NoFailure:
+		return suspectEngine
+	case d.past.HasMovedOn():
+		return suspectRequest
+	case d.deniesOwnModel():
+		return suspectEngine
+	case !d.past.SendsBare() && !refusal.AlsoBare && (d.HadRank || suspectsID):
+		return suspectAdditions
+	case doubted:
+		return suspectEngine
+	}
+	return suspectRequest
+}
+
+// deniesOwnModel reports whether an engine has answered 404 to a chat or completion, which names nothing that could be missing but its
+// model. mlx-lm does so for any exception before the first token.
+func (d *decision) deniesOwnModel() bool {
+	api := d.call.Client.Endpoint.CBR
+	return d.Outcome.Status() == http.StatusNotFound && (api == cbr.Chat || api == cbr.Completions)
+}
+
+// othersNotRefusing lists the eligible backends of b's role, beside b, that have not refused the last request of this kind.
+func (d *decision) othersNotRefusing(b *backend.Backend) (list []*backend.Backend) {
+	d.fleet.ReadFleet()
+	for _, facts := range d.fleet.Backends {
+		other := d.call.Env.Pool.Of(facts)
+		if other != nil && other != b && d.fleet.isEligible(facts) && waiting.SameRole(facts, b.Facts()) && !other.Refuses(d.Prompt.Kind()) {
+			list = append(list, other)
+		}
+	}
+	return list
+}
+
+// NoteFinalRefusal tells the pool of an unexplained refusal that a data plane has passed to the client. No further attempt
+// can show whose fault the refusal was, so an engine that keeps refusing requests with a rank loses its ranks.
+func (h *History) NoteFinalRefusal(r Result) {
+	if !IsUnexplained(r.Prompt, r.Outcome) {
+		return
+	}
+	d, b := h.addFailure(r), r.Outcome.Source
+	repeated := b.Refuses(r.Prompt.Kind())
+	d.noteUnexplained()
+	if r.HadRank && repeated && (!b.HasServed() || d.failure.causedAvoidance) {
+		b.ReportRefusedRanks()
+	}
+}

@@ -1,0 +1,60 @@
+package split
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/request/rank"
+	"kvca/router"
+)
+
+// This file makes the prefill leg for vLLM's Mooncake connector. The rest of such a split is NIXL's with a push. The decode leg must
+// name the data-parallel rank that has computed the prompt, and no answer tells that rank. So the prefill engine never chooses it.
+
+var (
+	errNoRank         = errors.New("the prefill engine has several data-parallel ranks, and takes none by name for this request")
+	errPrefillRemoved = errors.New("the prefill engine was removed")
+)
+
+// newMooncakePrefill returns the prefill leg, or sets badBody or noEngineID and returns nil.
+func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *leg {
+	s, out := p.splitter, p.out
+	b := s.service.pool.Of(s.ticket.Prefill.Backend)
+	if b == nil {
+		p.noEngineID = errPrefillRemoved
+		return nil
+	}
+	server, err := b.MooncakeBootstrap(ctx)
+	if err != nil {
+		p.noEngineID = err
+		return nil
+	}
+	var chosen router.Rank
+	if ranks := len(server.EngineIDs); ranks > 1 {
+		if chosen, p.noEngineID = s.chooseMooncakeRank(b, out, ranks); p.noEngineID != nil {
+			return nil
+		}
+		out.Header = rank.WithHeader(out.Header, b.RankNumber(chosen))
+	}
+	p.connector = kvtransfer.Mooncake{ID: transferID, BootstrapURL: server.URL, EngineID: server.EngineIDs[chosen.Local]}
+	if out.Body, p.badBody = p.connector.PrefillBody(s.request.Path, out.Body); p.badBody != nil {
+		return nil
+	}
+	s.request.Query.SetBackend(b)
+	return s.newLeg(s.ticket.Prefill, out, p.transfer.id)
+}
+
+// chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if the router has none.
+func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (router.Rank, error) {
+	if !b.TakesRank(s.request.Path) {
+		return router.Rank{}, errNoRank
+	}
+	if chosen, ok := s.rankAttempt(s.ticket.Prefill, b).Choose(out); ok && chosen.Local < ranks {
+		return chosen, nil
+	}
+	return b.RankAt(rand.IntN(ranks)), nil
+}

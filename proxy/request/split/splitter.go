@@ -1,0 +1,362 @@
+package split
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/collect"
+	"kvca/internal/ratelog"
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/attempt"
+	"kvca/proxy/status/observe"
+	"kvca/router"
+)
+
+// This file has what the protocols for split requests share: vLLM's NIXL and Mooncake, and SGLang's own. A split request is sent as two
+// legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which writes the answer. A transfer moves the KV
+// cache between them. A ticket is the router's reservation of a backend.
+//
+// With vLLM the prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
+// the prefill engine pushes them. With SGLang both legs run at once, and its engines have router.Transfer.Required set. A plain request is
+// the whole request, sent to one engine. If vLLM's transfer seems lost, a plain request follows, and its success blames the prefill engine.
+
+// maxLegs is how often engines may get each leg of a split request. A plain request in place of
+// the decode leg counts as one.
+const maxLegs = 2
+
+// Splitter sends a request whose ticket names two engines, and says how to recover from the failures that only a pair has. It
+// is for one model, and belongs to the request's goroutine.
+type Splitter struct {
+	service  *Service
+	client   context.Context
+	request  Request
+	ticket   *router.Ticket // of the current attempt
+	protocol string         // of the current pair, as metrics name it
+
+	prefills, decodes int // legs so far
+
+	unsent   *transfer        // vLLM: what no decode engine has received yet
+	suspect  *backend.Backend // vLLM: the prefill engine whose transfer seems lost
+	fallback *answer.Reader   // vLLM: to the plain request after that
+	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
+}
+
+// Begin begins the attempt with a ticket, and reports whether that attempt is a pair of legs: NewPair follows then. Otherwise the
+// caller sends the request whole, and NoteWhole follows. A transfer that has expired meanwhile is not used.
+func (s *Splitter) Begin(ticket *router.Ticket) (isPair bool) {
+	s.ticket = ticket
+	if !s.unsent.fits(ticket.Backend) {
+		s.unsent = nil
+	}
+	return ticket.Prefill != nil || s.unsent != nil
+}
+
+// NewPair returns the attempt's pair of legs, by the protocol of the decode engine's kind of transfer. out is the request
+// without its client's transfer fields.
+func (s *Splitter) NewPair(kind router.Transfer, out attempt.Request) Pair {
+	unsent := s.unsent
+	s.unsent = nil
+	s.protocol = backend.ProtocolOf(kind)
+	if kind.Required && s.ticket.Prefill != nil {
+		return &sglangPair{splitter: s, out: out}
+	}
+	return &vllmPair{splitter: s, out: out, transfer: unsent}
+}
+
+// NoteWhole takes the outcome of a request that was sent whole, after its first output or its failure.
+func (s *Splitter) NoteWhole(o *attempt.Outcome) {
+	s.countDecode(o)
+	if s.suspect != nil && o.Status()/100 == 2 && o.Err == nil {
+		s.fallback = o.Answer // for confirmLoss
+	}
+}
+
+// countDecode counts a request for the answer, unless it reached no engine.
+func (s *Splitter) countDecode(o *attempt.Outcome) {
+	if o.Failure != backend.ConnectFailure {
+		s.decodes++
+	}
+}
+
+// Exhausted reports whether the request has had its retry.
+func (s *Splitter) Exhausted() bool { return s.decodes >= maxLegs }
+
+// hasPrefillLeft reports whether another prefill engine may get the request.
+func (s *Splitter) hasPrefillLeft() bool { return s.prefills < min(maxLegs, s.request.Attempts) }
+
+// prefillGrace is how long a prefill leg may go on after the client's answer. SGLang's ends with the
+// transfer, so only a very short answer overtakes it.
+const prefillGrace = time.Second
+
+// Close reports a lost transfer, and waits for a prefill leg that still runs. It may be called on nil.
+func (s *Splitter) Close() {
+	if s != nil && s.fallback != nil {
+		s.confirmLoss()
+	}
+	if s != nil && s.running != nil {
+		s.endPrefill(prefillGrace)
+	}
+}
+
+// leg is one of the two requests that a split request is sent as. It refers to nothing that the
+// request's goroutine changes, so any one goroutine may send it.
+type leg struct {
+	attempt.Request
+	ticket  *router.Ticket
+	backend *backend.Backend // nil if it was removed
+	api     answer.API
+	target  string
+	origin  backend.Origin
+	endSpan func(status int, failure string) // of a prefill leg, nil without traces
+}
+
+// newLeg prepares the leg of a ticket, and begins its span. id is its X-Request-Id, "" for none.
+func (s *Splitter) newLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
+	l := &leg{
+		Request: attempt.Request{Header: maps.Clone(out.Header), Body: out.Body}, ticket: ticket, backend: s.service.pool.Of(ticket.Backend),
+		api: s.request.API, target: s.request.Target, origin: s.request.Origin,
+	}
+	delete(l.Header, "X-Request-Id")
+	if id != "" {
+		l.Header["X-Request-Id"] = []string{id}
+	}
+	switch {
+	case s.request.Span == nil:
+	case ticket == s.ticket:
+		s.request.Span.Attempt(ticket.Backend.ID, l.Header)
+	default:
+		l.endSpan = s.request.Span.Prefill(ticket.Backend.ID, l.Header)
+	}
+	return l
+}
+
+// post sends the leg once, and waits for the response's headers.
+func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
+	if l.backend == nil {
+		return attempt.RemovedBackend()
+	}
+	o.Response, o.Err = l.backend.PostOnce(ctx, l.target, l.Header, l.Body.Data)
+	o.Classify(l.backend)
+	l.Body = bodyfilter.Text{}
+	return o
+}
+
+// reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
+func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
+	if l.backend != nil && o.Failure != backend.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, backend.ErrStaleConnection) {
+		l.backend.ReportEndWithCause(o.Failure, l.origin, o.FailureCause())
+	}
+}
+
+// postDecode sends the decode leg. vLLM's 500 may be the prefill engine's fault, so the plain request
+// that follows it counts for the breaker instead.
+func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
+	o := l.post(ctx)
+	o.DecodeLeg = true
+	o.EndSpan(s.request.Span)
+	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.Status() != http.StatusInternalServerError {
+		l.reportFailure(ctx, &o)
+	}
+	o.Reported = o.Failure != backend.NoFailure
+	s.countDecode(&o)
+	return o
+}
+
+// prefillResult is how a prefill leg ended. Its response is in memory.
+type prefillResult struct {
+	attempt.Outcome
+	ok        bool
+	text      []byte // the response's body
+	errorText []byte // of an error event
+	usage     answer.Usage
+	duration  time.Duration
+}
+
+// maxPrefillAnswer is by how many bytes the answer to a prefill leg may exceed its request, parts of
+// which it may repeat.
+const maxPrefillAnswer = 8 << 20
+
+// prefill sends a prefill leg, reads its whole answer, and releases its load.
+func (l *leg) prefill(ctx context.Context) (r prefillResult) {
+	defer l.ticket.Close()
+	began, limit := time.Now(), int64(len(l.Body.Data))+maxPrefillAnswer
+	if r.Outcome = l.post(ctx); r.Response != nil {
+		r.read(l.api.At(l.backend), limit)
+	}
+	r.duration = time.Since(began)
+	if l.endSpan != nil {
+		l.endSpan(r.Status(), r.FailureName())
+	}
+	if !r.ok {
+		l.reportFailure(ctx, &r.Outcome)
+		r.Reported = r.Failure != backend.NoFailure
+		return r
+	}
+	l.ticket.Begin()
+	l.ticket.Observe(r.usage.Prompt, r.usage.Cached)
+	l.backend.ReportEnd(backend.NoFailure, l.origin)
+	return r
+}
+
+// read reads the response, up to limit bytes, and judges it.
+func (r *prefillResult) read(api answer.API, limit int64) {
+	if backend.IsIncompleteError(r.Response) {
+		return // its status says enough
+	}
+	refusal := backend.CopyError(r.Response)
+	text, err := io.ReadAll(io.LimitReader(r.Response.Body, limit))
+	r.Response.Body.Close()
+	if err != nil {
+		r.Outcome = attempt.Outcome{Source: r.Source, Err: err, Failure: backend.BrokenConnection}
+		return
+	}
+	r.text, r.Response.Body = text, io.NopCloser(bytes.NewReader(text))
+	if refusal != nil && !backend.IsIncompleteError(refusal) { // only such a response shows a missing path or model
+		r.Response = refusal
+	}
+	a := answer.NewScanner(r.Response, api)
+	a.Feed(text)
+	a.End()
+	r.usage, _ = a.Usage()
+	r.Cause = cmp.Or(r.Cause, a.Cause)
+	r.errorText = a.ErrorText
+	if a.Defect != answer.NoDefect {
+		r.Reject(&a)
+	}
+	r.ok = a.Success && !a.Failed && r.Err == nil
+}
+
+// notePrefill passes a finished prefill leg to the KV index, metrics and the request's record.
+func (s *Splitter) notePrefill(l *leg, r *prefillResult) {
+	if !r.ok {
+		return
+	}
+	s.request.Record.Prefill = r.duration
+	s.service.prefillTime.Observe(r.duration.Seconds())
+	if r.usage.Prompt > 0 {
+		s.request.Query.Observe(l.ticket, r.usage.Prompt, r.usage.Cached)
+	}
+}
+
+// confirmLoss blames the suspect if the plain request has succeeded. Otherwise the fault may be the
+// request's, and one client could have a prefill engine paused for all.
+func (s *Splitter) confirmLoss() {
+	if s.fallback.Began() {
+		s.suspect.ReportTransfer(false)
+	}
+	s.fallback = nil
+}
+
+// splitResult is how an attempt with two engines ended: a label of metrics.
+type splitResult string
+
+const (
+	splitOK            splitResult = "ok"             // the decode engine began its answer
+	splitRejected      splitResult = "rejected"       // an engine found fault with the request, or can't split it
+	splitPrefillFailed splitResult = "prefill_failed" // the prefill engine refused or failed
+	splitNoParams      splitResult = "no_params"      // it gave no usable transfer parameters
+	splitLate          splitResult = "late"           // the lease was about to end
+	splitDecodeFailed  splitResult = "decode_failed"  // the decode engine or the transfer failed
+	splitCancelled     splitResult = "cancelled"      // the client left
+)
+
+// Service is what split requests share: the pool, their metrics, and a limit on their warnings.
+type Service struct {
+	pool        *backend.Pool
+	log         *slog.Logger
+	results     *prometheus.CounterVec
+	prefillTime prometheus.Histogram
+	warnings    ratelog.Limiter
+}
+
+// NewService registers the metrics with reg, which may be nil.
+func NewService(pool *backend.Pool, log *slog.Logger, reg prometheus.Registerer) *Service {
+	f := collect.With(reg)
+	return &Service{
+		pool: pool, log: log,
+		warnings: ratelog.Limiter{Every: time.Minute},
+		results: f.CounterVec("kvca_splits_total",
+			"Attempts with a prefill and a decode engine, by protocol and result: ok, rejected, prefill_failed, no_params, late, decode_failed, cancelled.", "protocol", "result"),
+		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill leg to the end of its answer.", observe.SecondsBuckets()),
+	}
+}
+
+// count records the result of an attempt. Clients notice few failures, so their cause is logged.
+func (s *Splitter) count(result splitResult, cause error) {
+	if cause != nil && s.client.Err() != nil {
+		result, cause = splitCancelled, nil
+	}
+	s.request.Record.Split = string(result)
+	s.service.results.WithLabelValues(s.protocol, string(result)).Inc()
+	if cause != nil && s.service.warnings.Allow("failure", time.Now()) {
+		s.service.log.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
+			"prefill", s.ticket.Decision.Prefill, "decode", s.ticket.Backend.ID, "request_id", s.request.ID)
+	}
+}
+
+// checkSideChannel warns if a prefill engine names a host that the decode engine takes for its own.
+func (s *Splitter) checkSideChannel(host string, prefill *backend.Backend) {
+	if address, _ := netip.ParseAddr(host); host != "localhost" && !address.IsLoopback() {
+		return
+	}
+	if decode := s.service.pool.Of(s.ticket.Backend); decode != nil && decode.Host() != prefill.Host() && s.service.warnings.Allow("loopback", time.Now()) {
+		s.service.log.Warn("a prefill engine offers its KV cache on loopback only: set its VLLM_NIXL_SIDE_CHANNEL_HOST", "backend", prefill.ID())
+	}
+}
+
+// Pair is one attempt with two engines. Call its methods in their order here, on the request's goroutine. Between them the caller
+// looks for an abort and reads the answer, as it does for a request that is not split.
+type Pair interface {
+	// Prefill sends a prefill leg that must end before the decode leg, and waits for its end.
+	Prefill(ctx context.Context)
+	// Decode sends the decode leg, and waits for the response's headers. If sent is false, the pair has failed before: o has
+	// that failure, and only Close follows.
+	Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool)
+	// PrepareAnswer makes the response fit for the client, and reports whether the caller should read it up to its first output.
+	PrepareAnswer(o *attempt.Outcome) bool
+	// Finish judges the pair. It may replace o by the prefill engine's failure.
+	Finish(o *attempt.Outcome) attempt.Recovery
+	// Close ends the pair's timers and goroutines, except a prefill leg that Splitter.Close waits for.
+	Close()
+}
+
+// Request describes a request that is split.
+type Request struct {
+	// Path is the endpoint's, and Target that with the query.
+	ID, Path, Target string
+	API              answer.API
+	Stream           bool
+	Origin           backend.Origin
+	// Lease is vLLM's kv_lease_duration, and Attempts the most that a request may make.
+	Lease    time.Duration
+	Attempts int
+
+	// NamedID returns the X-Request-Id that lets an engine know the request by the id that its client chose, if it chose one.
+	NamedID func() (id string, isNamed bool)
+
+	// Routing is the request as the router gets it.
+	Routing *router.Request
+
+	// The splitter reports to these. Query and Span may be nil.
+	Record *observe.Record
+	Query  *kvlookup.Query
+	Span   observe.Span
+}
+
+// New returns the splitter of one request. client ends when the request's client leaves. Call the splitter's Close.
+func (s *Service) New(client context.Context, r Request) *Splitter {
+	return &Splitter{service: s, client: client, request: r}
+}

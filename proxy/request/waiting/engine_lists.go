@@ -1,0 +1,168 @@
+package waiting
+
+import (
+	"slices"
+	"strings"
+
+	"kvca/router"
+	"kvca/router/queue"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/room"
+	"kvca/state/queuemsg"
+	"kvca/state/ring"
+)
+
+// This file tells the queues which engines of a pool this node can use, and how much room some of those have. Nodes that list or reach
+// different engines need that to share a queue. A view is a pool's backends at one moment. That of a large pool is kept, and with it all
+// that this file works out.
+
+// maxSubsets bounds the subsets whose backends a view keeps.
+const maxSubsets = 256
+
+// usableEngines are the backends of a view that have the best eligibility.
+type usableEngines struct {
+	list     queue.EngineList
+	backends []*router.Backend // in the order of list.Usable
+	// subsets has the results of backendsIn for a large pool. The view's lock guards it.
+	subsets map[*queue.Subset][]*router.Backend
+}
+
+// usableIn returns the engines to which this node would send the requests of a pool. There are none while it waits for one to start.
+func (s *Service) usableIn(p Pool, v *view) *usableEngines {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.usable != nil {
+		return v.usable
+	}
+	u := new(usableEngines)
+	if v.isLarge() {
+		u.subsets = make(map[*queue.Subset][]*router.Backend)
+	}
+	best := new(router.Request).BestEligibility(v.backends)
+	hasAny := best == router.Eligible || best != router.Ineligible && !s.lacksEngines(p)
+	for _, b := range v.backends {
+		if hasAny && b.Eligibility() <= best {
+			u.backends = append(u.backends, b)
+			u.list.Usable = append(u.list.Usable, ring.Key(b.ID))
+		} else {
+			u.list.Down = append(u.list.Down, ring.Key(b.ID))
+		}
+	}
+	u.list.Fingerprint = queue.Fingerprint(u.list.Usable)
+	v.usable = u
+	return u
+}
+
+// backendsIn returns the usable backends of a pool on which the waiters of a subset may run. The result must not be changed.
+func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*router.Backend {
+	v := l.viewOf(p)
+	u := l.usableIn(p, v)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	backends, isKnown := u.subsets[subset]
+	if isKnown {
+		return backends
+	}
+	var others []*router.Backend
+	for i, b := range u.backends {
+		if subset.Has(u.list.Usable[i]) {
+			backends = append(backends, b)
+		} else {
+			others = append(others, b)
+		}
+	}
+	if subset.IsExtra() && !l.isForPlaces && l.isAuto() {
+		backends = withPartners(backends, others)
+	}
+	// Room is judged on the engines that write answers, and places on those that keep the prompts.
+	wantsPrefill := l.isForPlaces && l.cfg.Router.SplitsAll(u.backends)
+	if !slices.ContainsFunc(backends, func(b *router.Backend) bool { return isPrefill(b) == wantsPrefill }) {
+		backends = nil
+	}
+	if wantsPrefill {
+		backends = slices.DeleteFunc(backends, func(b *router.Backend) bool { return !isPrefill(b) })
+	}
+	if v.isLarge() && len(u.subsets) < maxSubsets {
+		u.subsets[subset] = backends
+	}
+	return backends
+}
+
+// withPartners adds those of others without which engines can't work: prefill engines if there is none among them, and decode engines if
+// there are only prefill engines. Under --max-active auto, a grant names both legs of a request.
+func withPartners(engines, others []*router.Backend) []*router.Backend {
+	hasPrefill := slices.ContainsFunc(engines, isPrefill)
+	hasAnswering := slices.ContainsFunc(engines, func(b *router.Backend) bool { return !isPrefill(b) })
+	for _, b := range others {
+		_, transfer := b.Role()
+		if isPrefill(b) && !hasPrefill || !isPrefill(b) && transfer.Required && hasPrefill && !hasAnswering {
+			engines = append(engines, b)
+		}
+	}
+	return engines
+}
+
+func isPrefill(b *router.Backend) bool {
+	role, _ := b.Role()
+	return role == router.RolePrefill
+}
+
+// roomLimit returns the kind of limit under which a pool's requests wait, or 0 if they don't.
+func (s *Service) roomLimit(p Pool) queuemsg.Limit {
+	switch {
+	case s.settings.Load().MaxActive > 0:
+		return queuemsg.SlotLimit
+	case s.isLimited(p.Model):
+		return queuemsg.AutoLimit
+	}
+	return 0
+}
+
+// engineLists implements queue.EngineLists, for Config.SessionQueue if it isForPlaces, and else for Config.Queue.
+type engineLists struct {
+	*Service
+	isForPlaces bool
+}
+
+func (l engineLists) parse(name string) Pool {
+	return ParsePool(strings.TrimPrefix(name, placePoolPrefix))
+}
+
+func (l engineLists) List(name string) queue.EngineList {
+	p := l.parse(name)
+	return l.usableIn(p, l.viewOf(p)).list
+}
+
+func (l engineLists) CanSchedule(name string, limit queuemsg.Limit) bool {
+	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() != 0
+	if !l.isForPlaces {
+		hasLimit = limit == l.roomLimit(l.parse(name)) && l.hasPool(name)
+	}
+	return hasLimit && len(l.List(name).Usable) > 0
+}
+
+func (l engineLists) AppendEnginesIn(to []admission.Engine, name string, subset *queue.Subset) (engines []admission.Engine, isLimited bool) {
+	p := l.parse(name)
+	if l.roomLimit(p) == 0 {
+		return to, false
+	}
+	backends := l.backendsIn(p, subset)
+	if len(backends) == 0 {
+		return to, true
+	}
+	return l.cfg.Router.AppendModelEngines(to, p.Model, backends, p.pinAmong(backends)), true
+}
+
+// RoomIn is placeRoom for a subset. The queue of requests asks only whether a waiter could use an arrival's room, and gets that of the
+// whole pool.
+func (l engineLists) RoomIn(name string, subset *queue.Subset, bytes int64) int {
+	p := l.parse(name)
+	if !l.isForPlaces {
+		return l.room(p, room.Need{})
+	}
+	backends := l.backendsIn(p, subset)
+	if l.sessionWait() == 0 || len(backends) > 0 && l.cfg.Router.HasPlace(p.Name(), backends, bytes) {
+		return 1
+	}
+	return 0
+}

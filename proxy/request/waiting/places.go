@@ -1,0 +1,297 @@
+package waiting
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/collect"
+	"kvca/router"
+	"kvca/router/queue"
+	"kvca/state"
+	"kvca/state/queuemsg"
+	"kvca/state/session"
+)
+
+// This file holds back a session's request, called a turn, until the session has a place: its part of an engine's cache. Under
+// --session-wait that keeps sessions from evicting each other.
+//
+// Say the caches hold 16 sessions, and a turn of a 17th arrives. takePlace asks the router for a place, and gets none. The turn then waits
+// in Config.SessionQueue, with the other turns for the same backends (their Pool). When one of the 16 ends or has to give way, the queue
+// admits the turn, and it enters that place. If its longest hold is over first, it goes on without one. During a canary trial, the canary's
+// backends and the others are two sides, each with a Pool of its own. Sizes are in bytes of the prompt.
+
+// placePoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it. It is part of the
+// peer protocol.
+const placePoolPrefix = "\nsessions\n"
+
+// IsPlacePool reports whether a peer's name of a pool belongs to Config.SessionQueue.
+func IsPlacePool(name string) bool { return strings.HasPrefix(name, placePoolPrefix) }
+
+// ReleaseSessions serves all held turns, and holds no further one.
+func (s *Service) ReleaseSessions() {
+	s.released.Store(true)
+	s.Wake()
+}
+
+// LongestHold returns for how long a turn may be held under a value of Settings.SessionWait.
+func LongestHold(sessionWait time.Duration) time.Duration {
+	if sessionWait == router.AutoSessionWait {
+		return router.MaxAutoWait
+	}
+	return sessionWait
+}
+
+// sessionWait is Settings.SessionWait, or 0 once no further turn is held.
+func (s *Service) sessionWait() time.Duration {
+	if s.cfg.SessionQueue == nil || s.released.Load() {
+		return 0
+	}
+	return s.settings.Load().SessionWait
+}
+
+// placeRoom lets one session of so many bytes of CBR enter at a time.
+func (s *Service) placeRoom(pool Pool, bytes int64) int {
+	if s.cfg.Router.HasPlace(pool.Name(), s.Backends(pool), bytes) {
+		return 1
+	}
+	return 0
+}
+
+// PlaceRoomForPeer is the function of queue.Queue.Share. Its results are like those of RoomForPeer.
+func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bool) {
+	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
+	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 {
+		return 0, false
+	}
+	return s.placeRoom(pool, bytes), true
+}
+
+// PlaceCounts sums up the places of a model on all sides. They are 0 for a model that another one stands for.
+func (s *Service) PlaceCounts(model string) router.PlaceCounts {
+	sum := s.cfg.Router.PlaceCounts(model)
+	for name := range s.settings.Load().Shares {
+		side := s.cfg.Router.PlaceCounts(Pool{Model: model, Side: name}.Name())
+		sum.Residents += side.Residents
+		sum.Waiters += side.Waiters
+		sum.LongestWait = max(sum.LongestWait, side.LongestWait)
+	}
+	return sum
+}
+
+// takePlace sets the request's router.Request.Place. If it may be held, it holds a session's turn until a cache has room for
+// it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
+// one, and keeps its age. The only error is the context's.
+func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
+	sessionWait := w.sessionWait()
+	byAuto := sessionWait == router.AutoSessionWait
+	if sessionWait == 0 || byAuto && w.cfg.Router.SkipPlace(needs.Routing, needs.Backends, w.owner) {
+		return nil
+	}
+	h := hold{waiter: w, began: time.Now(), limit: LongestHold(sessionWait), byAuto: byAuto}
+	reason := ""
+	for h.ask() {
+		if w.request.FillsNoCache() {
+			h.giveUpPlace()
+			break
+		}
+		if !needs.MayBeHeld || byAuto && (h.place.MaxWait() <= 0 || w.request.MayBeTooLong()) {
+			h.place.Enter(w.Backends(h.pool))
+			break
+		}
+		if reason = h.wait(ctx); !h.moves {
+			break
+		}
+		h.place.Close(false)
+		reason = waitPlace
+	}
+	if reason != "" {
+		w.heldTurns.count(reason, time.Since(h.began))
+	}
+	return ctx.Err()
+}
+
+func (w *waiter) owner() session.Owner {
+	described := w.request.Waiter()
+	return session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
+}
+
+// hold is one call of takePlace.
+type hold struct {
+	*waiter
+	began time.Time
+	limit time.Duration // of its beginning; a reload may lower it, but not raise it
+	// byAuto says that it began under router.AutoSessionWait. cutShort is then the reason for which auto has ended the wait, or "".
+	byAuto   bool
+	cutShort string
+	pool     Pool
+	place    *router.Place
+	moves    bool // the last wait ended because the turn belongs in another pool
+}
+
+// placePool returns the pool in whose caches the request's session belongs at this moment.
+func (h *hold) placePool() (Pool, *router.Request, []*router.Backend) {
+	q, backends := h.request.Candidates()
+	return h.sideOf(q.Model, h.cfg.Router.Choices(q, backends)), q, backends
+}
+
+// ask asks for room in a cache, and reports whether the turn has to wait for it.
+func (h *hold) ask() (waits bool) {
+	pool, q, backends := h.placePool()
+	applicant := router.Applicant{Pool: pool.Name(), Owner: h.owner(), Auto: h.byAuto}
+	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), applicant)
+	h.pool = pool
+	h.place = q.Place
+	h.moves = false
+	return h.place != nil && h.place.Waits()
+}
+
+// giveUpPlace lets the turn go on without a place.
+func (h *hold) giveUpPlace() {
+	q, _ := h.request.Candidates()
+	q.Place = nil
+	h.place.Close(false)
+}
+
+// wait holds the turn in its pool, and lets it enter unless it moves or leaves. It returns why the wait has ended, or ""
+// if there was none.
+func (h *hold) wait(ctx context.Context) (reason string) {
+	changed := h.subscribe()
+	defer h.unsubscribe(changed)
+	defer h.place.Watch(changed)()
+	review := time.AfterFunc(h.limit, func() { state.Wake(changed) })
+	defer review.Stop()
+
+	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
+	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
+	described.User = 0 // turns of users would override the order that keeps sessions cached
+	described.Size = bytes
+	described.Limit = queuemsg.PlaceLimit
+	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
+	described.Cached = h.place.Precedence
+	arrived := described.Since
+	described.Since = h.began
+	described.Deadline = h.began.Add(h.limit)
+	described.Changed = changed
+	described.Requeue = func() bool { return h.mustEnd(arrived, review) }
+	described.Admission = new(queue.Admission)
+	defer described.Admission.Release()
+	h.request.SetHeld(true)
+	defer h.request.SetHeld(false)
+	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
+	h.forPlace += waited
+	h.held += waited
+	h.heldByAuto = h.byAuto && h.held >= autoReviewGap
+	if waited > 0 || err != nil {
+		reason = h.reasonOf(err)
+	}
+	if !h.moves && ctx.Err() == nil && !h.request.MustLeave() {
+		h.place.Enter(h.Backends(pool))
+	}
+	return reason
+}
+
+// autoReviewGap is how often a turn reads its limit under router.AutoSessionWait, which falls to 0 when auto stops.
+const autoReviewGap = time.Second
+
+// mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to the next time to ask: a limit that a
+// reload has lowered, or auto's next review.
+func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
+	if limit := LongestHold(h.sessionWait()); limit < h.limit {
+		left := limit - time.Since(h.began)
+		if left <= 0 {
+			return true
+		}
+		review.Reset(left)
+	}
+	if h.byAuto {
+		if h.cutShort = h.whyAutoEnds(arrived); h.cutShort != "" {
+			return true
+		}
+		review.Reset(min(h.place.MaxWait()-time.Since(arrived), autoReviewGap))
+	}
+	if h.request.MustLeave() || h.place.NeedsNoRoom() {
+		return true
+	}
+	pool, _, _ := h.placePool()
+	h.moves = pool != h.pool
+	return h.moves
+}
+
+// whyAutoEnds returns the reason for which router.AutoSessionWait holds the turn no longer, or "".
+func (h *hold) whyAutoEnds(arrived time.Time) string {
+	switch limit := h.place.MaxWait(); {
+	case limit <= 0:
+		return waitReleased
+	case time.Since(arrived) >= limit:
+		return waitLimit
+	case h.request.CrowdsBodyBudget():
+		return waitFull
+	}
+	return ""
+}
+
+// reasonOf names the result of queue.Queue.Enter.
+func (h *hold) reasonOf(err error) string {
+	switch {
+	case err == nil, errors.Is(err, queue.ErrRequeue) && h.place.NeedsNoRoom():
+		return waitPlace
+	case errors.Is(err, queue.ErrWaited):
+		return waitLimit
+	case errors.Is(err, queue.ErrFull):
+		return waitFull
+	case errors.Is(err, queue.ErrRequeue):
+		return cmp.Or(h.cutShort, waitReleased)
+	}
+	return waitClientGone
+}
+
+// How a wait for a place ended, as label values.
+const (
+	waitPlace      = "place"
+	waitLimit      = "limit"
+	waitFull       = "full"
+	waitReleased   = "released"
+	waitClientGone = "client_gone"
+)
+
+// heldTurns counts the waits for a place.
+type heldTurns struct {
+	// lastAtLimit and lastFull are when a wait last ended for these reasons, in Unix nanoseconds.
+	lastAtLimit, lastFull atomic.Int64
+	ended                 *prometheus.CounterVec
+	seconds               prometheus.Histogram
+}
+
+func newHeldTurns(reg prometheus.Registerer) *heldTurns {
+	f := collect.With(reg)
+	return &heldTurns{
+		ended: f.CounterBy("kvca_session_waits_total",
+			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload, an abort, or auto has stopped), or client_gone.",
+			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
+		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
+			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),
+	}
+}
+
+func (h *heldTurns) count(reason string, waited time.Duration) {
+	h.ended.WithLabelValues(reason).Inc()
+	h.seconds.Observe(waited.Seconds())
+	switch reason {
+	case waitLimit:
+		h.lastAtLimit.Store(time.Now().UnixNano())
+	case waitFull:
+		h.lastFull.Store(time.Now().UnixNano())
+	}
+}
+
+// ServedWithoutPlace returns when a turn was last served without a place: at the limit of its wait, and because too many
+// were held. Each is the Unix epoch if that has never happened.
+func (s *Service) ServedWithoutPlace() (atLimit, full time.Time) {
+	return time.Unix(0, s.heldTurns.lastAtLimit.Load()), time.Unix(0, s.heldTurns.lastFull.Load())
+}

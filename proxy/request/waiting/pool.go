@@ -1,0 +1,191 @@
+package waiting
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+
+	"kvca/proxy/backend/group"
+	"kvca/router"
+	"kvca/router/queue/room"
+)
+
+// This file finds the set of backends for which a request waits, and counts its free slots. In a trial, groups of backends get shares of a
+// model's conversations. A side is one such group, or all other backends together.
+//
+// A request's choices are the backends among which routing would choose for it. A view is a pool's backends at one moment. A backend's
+// Eligibility is 0 while it is in service, and higher the worse its state is. A source is a means of discovering backends, such as a
+// Kubernetes service.
+
+// Pool is a set of backends for whose slots requests wait. Pools are comparable.
+type Pool struct {
+	// Model stands for all models that have the same backends, unless those have slots for each model. It is "" for all backends.
+	Model string
+	// Side is the side of a trial, or group.Rest.
+	Side string
+	// Only is the ID of its one backend, or "".
+	Only string
+	// except has the IDs of the side's backends that are left out, each behind an idSeparator.
+	except string
+}
+
+// The separators of a pool's name. They are part of the peer protocol.
+const (
+	sideSeparator = "\t"
+	idSeparator   = "\n"
+)
+
+// Name is how the queue and peers know the pool. A node that can't read it declines to schedule the pool.
+func (p Pool) Name() string {
+	name := p.Model
+	if p.Side != group.Rest {
+		name += sideSeparator + p.Side
+	}
+	if ids := p.Only + p.except; ids != "" {
+		name += idSeparator + ids
+	}
+	return name
+}
+
+// ParsePool is the reverse of Pool.Name.
+func ParsePool(name string) (p Pool) {
+	name, ids, _ := strings.Cut(name, idSeparator)
+	p.Model, p.Side, _ = strings.Cut(name, sideSeparator)
+	if strings.HasPrefix(ids, idSeparator) {
+		p.except = ids
+	} else {
+		p.Only = ids
+	}
+	return p
+}
+
+// Backends returns the backends of a pool. The result must not be changed.
+func (s *Service) Backends(p Pool) []*router.Backend {
+	if p.Only != "" {
+		if b := s.cfg.Fleet.Get(p.Only); b != nil {
+			return []*router.Backend{b.Facts()}
+		}
+		return nil
+	}
+	if p.Model == "" {
+		return without(s.cfg.Fleet.All(), p.except)
+	}
+	members, _ := s.cfg.Fleet.Model(p.Model)
+	return without(s.settings.Load().Shares.OnSide(members, p.Side), p.except)
+}
+
+// without returns the backends that a Pool's except leaves.
+func without(backends []*router.Backend, except string) []*router.Backend {
+	if except == "" {
+		return backends
+	}
+	ids := strings.Split(except, idSeparator)
+	return slices.DeleteFunc(slices.Clone(backends), func(b *router.Backend) bool { return slices.Contains(ids, b.ID) })
+}
+
+// sideOf returns the pool of the model's side on which routing would give a request one of choices.
+func (s *Service) sideOf(model string, choices []*router.Backend) Pool {
+	p := Pool{Model: s.cfg.Fleet.SlotSharing(model).Pool}
+	if model != "" && len(choices) > 0 {
+		p.Side = s.settings.Load().Shares.SideOf(choices[0])
+	}
+	return p
+}
+
+// poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model. The pool leaves out the backends that
+// are down only with avoidsDown, since its name would else change with each engine's health.
+func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown bool) Pool {
+	p := s.sideOf(model, choices)
+	if len(choices) == 0 {
+		return p
+	}
+	v := s.viewOf(p)
+	if v.hasSlotsPerModel && slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
+		p.Model = model
+	}
+	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, v.backends))
+	switch {
+	case takesAny && !avoidsDown:
+		return p
+	case !takesAny && len(choices) == 1:
+		p.Only = choices[0].ID
+		return p
+	}
+	isChoice := make(map[*router.Backend]bool, len(choices))
+	for _, b := range choices {
+		isChoice[b] = true
+	}
+	for _, b := range v.backends {
+		isDown := b.Eligibility() > choices[0].Eligibility()
+		if isDown && avoidsDown || !isDown && !takesAny && !isChoice[b] {
+			p.except += idSeparator + b.ID
+		}
+	}
+	return p
+}
+
+// pinAmong returns the one backend of a pool with Only, or nil.
+func (p Pool) pinAmong(backends []*router.Backend) *router.Backend {
+	if p.Only == "" || len(backends) == 0 {
+		return nil
+	}
+	return backends[0]
+}
+
+// lacksEngines reports whether the pool's requests wait for an engine to start.
+func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEngine(p.Model) }
+
+// room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Other than under a number it
+// counts requests with that need.
+func (s *Service) room(p Pool, need room.Need) int {
+	most := s.settings.Load().MaxActive
+	switch {
+	case most == 0 && !s.isLimited(p.Model):
+		return math.MaxInt
+	case s.lacksEngines(p):
+		return 0
+	}
+	v := s.viewOf(p)
+	request := &router.Request{Model: p.Model, Pin: p.pinAmong(v.backends)}
+	if most <= 0 {
+		return v.roomForNeed(need, func() int { return s.cfg.Router.RoomForNeed(request, v.backends, need) })
+	}
+	if v.isLarge() {
+		if slots, free := s.slots(p, p.Model); slots > 0 {
+			return free
+		}
+	}
+	return s.cfg.Router.RoomFor(request, v.backends, most)
+}
+
+// RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here.
+func (s *Service) RoomForPeer(name string) (free int, known bool) {
+	if !s.hasPool(name) {
+		return 0, false
+	}
+	return s.room(ParsePool(name), room.Need{}), true
+}
+
+// GroupName is how the queue and peers know a group of models on one side. It may follow a peer that has further models in the group.
+func (s *Service) GroupName(group, side string) string {
+	return s.leasesName(cmp.Or(s.adoptions.find(group).model, group), side)
+}
+
+// leasesName names leases after a model and a side. Under --max-active auto the name is another, since leases have another unit.
+func (s *Service) leasesName(model, side string) string {
+	name := Pool{Model: model, Side: side}.Name()
+	if s.isAuto() {
+		return name + idSeparator + "auto"
+	}
+	return name
+}
+
+// AwaitsEngine reports whether the model has no running engine, and a source that may bring one.
+func (s *Service) AwaitsEngine(model string) bool {
+	if !s.cfg.Fleet.HasSource(model) {
+		return false
+	}
+	members, _ := s.cfg.Fleet.Model(model)
+	return new(router.Request).BestEligibility(members) > router.LastResortFailing
+}

@@ -1,0 +1,144 @@
+package waiting
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
+	"kvca/router/queue"
+	"kvca/router/queue/room"
+)
+
+// This file gives a waiting request its priority. A class is a tenant's order in the queue, and 0 comes first. A lone tenant shares its
+// engines with no other. A flex request has asked to give way to all others.
+//
+// A priority says where a request stands among its rivals: Alone without any, Equal if all have its class, and else First, Middle or Last.
+// The last two leave headroom, a part of each engine that stays free for higher priorities. A group is the models that are connected by
+// common backends, and the roster is the current list of tenants.
+
+// Priorities finds where a request's class stands among those that use the same engines.
+type Priorities struct {
+	cfg     *Config
+	users   *queue.RecentUsers         // of lone tenants
+	classes atomic.Pointer[classTable] // see classTableFor
+}
+
+// classTable has the classes of the tenants that may use each group of models. Its maps are immutable.
+type classTable struct {
+	roster  *tenant.Roster
+	sharing *backend.SharingTable
+	byGroup map[string]room.Classes // by SlotSharing.Group
+	flex    latestRequests
+}
+
+// latestRequests has the Unix time of each group's latest request of one kind at this node, or 0. It lacks the group of a
+// model without backends.
+type latestRequests map[string]*atomic.Int64
+
+// recentTime is for how long after a request its engines are taken to have work of that kind.
+const recentTime = 5 * time.Minute
+
+func (l latestRequests) note(group string) {
+	if latest := l[group]; latest != nil {
+		latest.Store(time.Now().Unix())
+	}
+}
+
+func (l latestRequests) hasRecent(group string) bool {
+	latest := l[group]
+	return latest != nil && time.Since(time.Unix(latest.Load(), 0)) < recentTime
+}
+
+// Last returns the priority of the least important requests for a model's backends.
+func (p *Priorities) Last(model string) room.Priority {
+	table, group := p.classTableFor(model)
+	last := table.byGroup[group].LastPriority()
+	switch {
+	case table.flex.hasRecent(group):
+		return room.Last
+	case last == room.Alone && p.users.HasSeveral(group):
+		return room.Equal
+	}
+	return last
+}
+
+// classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or the
+// models finds the classes for all models.
+func (p *Priorities) classTableFor(model string) (table *classTable, group string) {
+	table, roster, sharing := p.classes.Load(), p.cfg.Roster(), p.cfg.Fleet.SharingTable()
+	if table == nil || table.roster != roster || table.sharing != sharing {
+		table = p.buildClassTable(roster, sharing)
+		p.classes.Store(table)
+	}
+	return table, (*sharing)[model].Group
+}
+
+func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.SharingTable) *classTable {
+	table := &classTable{roster: roster, sharing: sharing, byGroup: make(map[string]room.Classes), flex: latestRequests{}}
+	modelsOf := make(map[string][]string) // by group
+	for model, shared := range *sharing {
+		modelsOf[shared.Group] = append(modelsOf[shared.Group], model)
+	}
+	for group, models := range modelsOf {
+		var classes room.Classes
+		for _, name := range roster.Names() {
+			t := roster.Named(name)
+			mayUse := func(model string) bool { return p.cfg.Allows(t, model) }
+			if more := classes.With(t.Class); more != classes && slices.ContainsFunc(models, mayUse) {
+				classes = more
+			}
+		}
+		table.byGroup[group] = classes
+		table.flex[group] = new(atomic.Int64)
+	}
+	return table
+}
+
+// note counts a request as a rival of the others on its model's engines.
+func (p *Priorities) note(described *queue.Waiter, model string) {
+	table, group := p.classTableFor(model)
+	switch {
+	case described.IsFlex:
+		table.flex.note(group)
+	case table.priorityOfTenant(described, group) == room.Alone:
+		p.users.Add(group, described.User)
+	}
+}
+
+// priorityOf returns the priority of a request at this moment. A retry goes first, but leaves the headroom of its class. Only
+// a lone tenant rises beside flex requests: one of several could send them to gain on the others.
+func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Priority {
+	table, group := p.classTableFor(model)
+	if described.IsFlex {
+		return room.Last
+	}
+	priority := table.priorityOfTenant(described, group)
+	if priority != room.Alone {
+		return priority
+	}
+	switch {
+	case p.users.HasSeveral(group): // users compete as tenants do, and take no turns in an engine's own queue
+		return room.Equal
+	case table.flex.hasRecent(group):
+		return room.First
+	}
+	return priority
+}
+
+// givesWay reports whether a request is flex, or a tenant of a higher priority may use its model's engines.
+func (p *Priorities) givesWay(described *queue.Waiter, model string) bool {
+	table, group := p.classTableFor(model)
+	priority := table.priorityOfTenant(described, group)
+	return described.IsFlex || priority == room.Middle || priority == room.Last
+}
+
+// priorityOfTenant goes by the class in the keys file, since a retry waits in class 0.
+func (c *classTable) priorityOfTenant(described *queue.Waiter, group string) room.Priority {
+	class := described.Class
+	if t := c.roster.Named(described.Tenant); t != nil {
+		class = t.Class
+	}
+	return c.byGroup[group].PriorityOf(class)
+}

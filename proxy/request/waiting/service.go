@@ -1,0 +1,326 @@
+package waiting
+
+import (
+	"math/bits"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/group"
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/router/queue"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
+	"kvca/state"
+	"kvca/state/ring"
+)
+
+// This file has the Service that lets requests wait, and shows the fleet to the queue. A request may wait for a place, which is its
+// session's room in a cache, and then for room to run on an engine. A pool is the set of backends for which it waits. The scheduler is
+// the part of the queue that decides which waiter is next.
+//
+// The queue knows a pool by a name, which ParsePool reads: a model, a side (the group of its backends that gets a share of the traffic),
+// and perhaps Only one backend. A fingerprint is a hash by which nodes check that they see a pool alike. Reserves are room that is kept for
+// certain tenants.
+
+// Config has the parts that a Service works with for as long as it lives.
+type Config struct {
+	Router *router.Router
+	Fleet  *backend.Pool
+	// Queue orders the waiters for room, and SessionQueue those for places. Where one is nil, nothing waits for that.
+	Queue, SessionQueue *queue.Queue
+	// HasTenants reports whether room is counted by tenant.
+	HasTenants func() bool
+	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
+	Roster func() *tenant.Roster
+	Allows func(t *tenant.Tenant, model string) bool
+	// Registerer may be nil.
+	Registerer prometheus.Registerer
+}
+
+// Settings are what a reload may change. They hold for requests that wait already.
+type Settings struct {
+	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be router.AutoMaxActive.
+	MaxActive int
+	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
+	TimePerToken time.Duration
+	// SessionWait bounds the wait for a place; with 0 no request asks for one. It may be router.AutoSessionWait.
+	SessionWait time.Duration
+	Shares      group.Shares
+}
+
+// Service lets the requests of one node wait. Its methods may be called from any goroutine.
+type Service struct {
+	Reserves   Reserves
+	Priorities Priorities
+
+	cfg      Config
+	settings atomic.Pointer[Settings]
+	released atomic.Bool // see ReleaseSessions
+	// backlogSince is when a new MaxActive has last met requests that wait inside engines, or nil.
+	backlogSince atomic.Pointer[time.Time]
+	heldTurns    *heldTurns
+	timeouts     *timeoutTable
+	// changes counts the calls of Wake.
+	changes   atomic.Uint64
+	changeLog changeLog
+	views     views
+	adoptions adoptions
+
+	mu sync.Mutex
+	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
+	waiters map[chan struct{}]struct{}
+}
+
+// New returns a service without a limit, and connects it with the fleet and the queue.
+func New(cfg Config) *Service {
+	s := &Service{cfg: cfg, heldTurns: newHeldTurns(cfg.Registerer), waiters: make(map[chan struct{}]struct{})}
+	s.changeLog.loads = cfg.Router.WatchLoads()
+	s.views.byPool = make(map[Pool]*view)
+	s.Reserves.service = s
+	s.Priorities.cfg = &s.cfg
+	s.Priorities.users = new(queue.RecentUsers)
+	s.timeouts = newTimeoutTable()
+	s.settings.Store(new(Settings))
+	cfg.Fleet.ObserveChoices(s.Wake)
+	if cfg.Queue != nil {
+		cfg.Queue.SetFleet(fleet{s})
+		cfg.Queue.SetEngineLists(engineLists{Service: s})
+		s.Priorities.users = &cfg.Queue.Users
+	}
+	if cfg.SessionQueue != nil {
+		cfg.SessionQueue.SetEngineLists(engineLists{Service: s, isForPlaces: true})
+	}
+	return s
+}
+
+// Apply puts settings in force.
+func (s *Service) Apply(settings Settings) {
+	if settings.MaxActive != s.settings.Load().MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
+		s.backlogSince.Store(new(time.Now()))
+	}
+	s.cfg.Router.SetMaxActive(settings.MaxActive)
+	if q := s.cfg.SessionQueue; q != nil {
+		q.SetMaxWait(LongestHold(settings.SessionWait))
+	}
+	s.settings.Store(&settings)
+	s.Wake()
+}
+
+func mayHaveBacklog(b backend.Status) bool { return b.Waiting > 0 || b.LoadUnknown && b.Active > 1 }
+
+// Wake makes every waiter find its pool anew. Call it after a change. It does not block, and calls nothing.
+func (s *Service) Wake() {
+	s.changes.Add(1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for changed := range s.waiters {
+		state.Wake(changed)
+	}
+}
+
+// subscribe returns a channel that Wake signals, until unsubscribe. It has a signal already, for a change that came
+// after the caller has read the fleet.
+func (s *Service) subscribe() chan struct{} {
+	changed := make(chan struct{}, 1)
+	state.Wake(changed)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.waiters[changed] = struct{}{}
+	return changed
+}
+
+func (s *Service) unsubscribe(changed chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.waiters, changed)
+}
+
+// fleet is the queue's view of a Service: it implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
+type fleet struct{ *Service }
+
+// changeLog is where the scheduler stands in the changes of the fleet. The queue's lock guards it.
+type changeLog struct {
+	loads *router.LoadChanges
+	// changes is Service.changes at its last call.
+	changes uint64
+}
+
+// AppendChanged appends the keys of the engines whose load has changed since the last call, so that the scheduler reads only those again,
+// by ReadEngine. isComplete is false if it has to read all.
+func (s fleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
+	log := &s.changeLog
+	seen := log.changes
+	log.changes = s.changes.Load()
+	keys, isComplete = log.loads.AppendKeys(to)
+	return keys, isComplete && log.changes == seen
+}
+
+func (s fleet) ReadEngine(pool string, key uint64) (admission.Engine, bool) {
+	return s.cfg.Router.ReadEngine(key, ParsePool(pool).Model)
+}
+
+func (s fleet) View(pool string) queue.View {
+	v := s.viewOf(ParsePool(pool))
+	return queue.View{WithHealth: v.withHealth(), LacksMany: fewDown*len(v.down) > len(v.backends)}
+}
+
+// Group returns the same name for all pools that have backends in common.
+func (s fleet) Group(pool string) string {
+	p := ParsePool(pool)
+	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
+}
+
+// AppendEngines appends the state of each of a pool's engines. isLimited is false if there is nothing to wait for. It follows the limit of
+// the moment: under an earlier, lower one, later requests would keep a waiter out for good.
+func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
+	p := ParsePool(pool)
+	switch {
+	case !s.isLimited(p.Model):
+		return to, false
+	case s.lacksEngines(p):
+		return to, true
+	}
+	backends := s.Backends(p)
+	engines = s.cfg.Router.AppendModelEngines(to, p.Model, backends, p.pinAmong(backends))
+	return engines, len(engines) > len(to)
+}
+
+// hasPool reports whether this node has backends in a pool, and a limit for them.
+func (s *Service) hasPool(pool string) bool {
+	p := ParsePool(pool)
+	members, _ := s.cfg.Fleet.Model(p.Model)
+	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
+	return s.isLimited(p.Model) && len(members) > 0 && hasOnly
+}
+
+func (s fleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }
+
+func (s fleet) ReserveScope(pool string) string { return s.Service.Reserves.scopeOf(pool) }
+
+const (
+	// maxViewAge is for how long a view of a large pool is kept, unless the fleet changes.
+	maxViewAge = 250 * time.Millisecond
+	// maxViews bounds the views that are kept.
+	maxViews = 1024
+	// A scheduler lacks many engines if more than one in fewDown is down for it.
+	fewDown = 32
+)
+
+// view is a pool as this node sees it at one moment. Only the fields behind its lock change.
+type view struct {
+	backends         []*router.Backend
+	hasSlotsPerModel bool
+	// members is the same on the nodes that have the same backends in the pool, and the same kind of limit.
+	members uint64
+	// down has the keys of the backends that are not eligible, and downSum their sum.
+	down    []uint64
+	downSum uint64
+
+	mu       sync.Mutex
+	counters map[string]*router.SlotCounter // by model
+	rooms    map[needClass]int
+	usable   *usableEngines // nil until it is needed
+}
+
+// needClass stands for the needs of one priority whose sizes differ by less than a factor of two.
+type needClass struct {
+	priority room.Priority
+	sizeBits int
+}
+
+// perModelMark is added to the fingerprints of backends with slots for each model. No backend's ID has a space.
+var perModelMark = ring.Key("slots per model")
+
+func (v *view) isLarge() bool { return len(v.backends) > admission.MaxSmallPool }
+
+// withHealth is the same on the nodes that would find the same room in the pool.
+func (v *view) withHealth() uint64 { return v.members + v.downSum }
+
+// roomForNeed returns the result of count, which reads all engines. A large pool's view keeps it for similar needs. That is exact enough
+// to tell whether a request may pass a full queue, or waiters of other pools.
+func (v *view) roomForNeed(n room.Need, count func() int) int {
+	if !v.isLarge() {
+		return count()
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	class := needClass{n.Rank, bits.Len64(uint64(n.Prompt + n.Answer))}
+	if _, isKnown := v.rooms[class]; !isKnown {
+		v.rooms[class] = count()
+	}
+	return v.rooms[class]
+}
+
+// views keeps the views of large pools, since each request asks for its pool's several times.
+type views struct {
+	mu     sync.Mutex
+	byPool map[Pool]*view
+	// They hold until a time, or until Service.changes leaves that value.
+	until   time.Time
+	changes uint64
+}
+
+// viewOf returns the current view of a pool.
+func (s *Service) viewOf(p Pool) *view {
+	all := &s.views
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if changes := s.changes.Load(); len(all.byPool) == 0 || changes != all.changes || time.Now().After(all.until) {
+		clear(all.byPool)
+		all.changes = changes
+	}
+	if v := all.byPool[p]; v != nil {
+		return v
+	}
+	v := s.newView(p)
+	if v.isLarge() && len(all.byPool) < maxViews {
+		if len(all.byPool) == 0 {
+			all.until = time.Now().Add(maxViewAge)
+		}
+		all.byPool[p] = v
+	}
+	return v
+}
+
+func (s *Service) newView(p Pool) *view {
+	v := &view{backends: s.Backends(p), members: s.cfg.Fleet.Fingerprint(p.Model)}
+	if v.isLarge() {
+		v.counters = make(map[string]*router.SlotCounter)
+		v.rooms = make(map[needClass]int)
+	}
+	if s.isAuto() {
+		v.members = ring.Mix(v.members)
+	}
+	v.hasSlotsPerModel = slices.ContainsFunc(v.backends, router.HasSlotsPerModel)
+	if v.hasSlotsPerModel {
+		v.members += perModelMark
+	}
+	for _, b := range v.backends {
+		if b.Eligibility() != router.Eligible {
+			v.down = append(v.down, ring.Key(b.ID))
+			v.downSum += ring.Key(b.ID)
+		}
+	}
+	return v
+}
+
+// slots returns router.Router.ModelSlots of a pool's backends, as the requests of a model find them.
+func (s *Service) slots(in Pool, model string) (slots, free int) {
+	v, most := s.viewOf(in), s.settings.Load().MaxActive
+	if !v.isLarge() {
+		return s.cfg.Router.ModelSlots(model, v.backends, most)
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.counters[model] == nil {
+		v.counters[model] = s.cfg.Router.NewSlotCounter(model, v.backends, most)
+	}
+	return v.counters[model].Slots()
+}

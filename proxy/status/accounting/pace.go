@@ -1,0 +1,104 @@
+package accounting
+
+import (
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/status/tokentime"
+)
+
+// This file measures the pace of each pair of a tenant and a model: the mean time per token of its streams. Later tokens are those behind
+// a stream's first output. An Entry is a request in flight, and a higher class is a lower priority.
+
+const (
+	// minUsualTokens is how many tokens a minute needs to set Pace.Usual.
+	minUsualTokens = 100
+	// keepUsual is how long the quickest minute stays the usual one. After that, slower engines may have come to stay.
+	keepUsual = 24 * time.Hour
+)
+
+// stream is the output of an Entry.
+type stream struct {
+	// tokens and took are those of the last call of NoteLater.
+	tokens, took atomic.Int64
+	// counted is the part of them that is in the book. Book.mu guards it.
+	counted laterTokens
+}
+
+// NoteLater takes all that a stream has had so far. The number of tokens may fall, but what the book has counted stays.
+func (e *Entry) NoteLater(l tokentime.Later) {
+	if e.book == nil || e.isFlex() {
+		return
+	}
+	e.stream.took.Store(int64(l.Took))
+	e.stream.tokens.Store(l.Tokens)
+}
+
+// laterTokens are tokens behind the first output of their streams, and the sum of those streams' times.
+type laterTokens struct {
+	tokens int64
+	took   time.Duration
+}
+
+func (l *laterTokens) add(other laterTokens) {
+	l.tokens += other.tokens
+	l.took += other.took
+}
+
+func (l *laterTokens) mean() time.Duration { return l.took / time.Duration(max(l.tokens, 1)) }
+
+// pace is what a pair's streams have shown of late. Its moments count from the book's start.
+type pace struct {
+	slices [sliceCount]laterTokens
+	number [sliceCount]int64
+	class  int // of the latest stream
+	// besideLowerUntil is when the last minute will be free of lower priorities.
+	besideLowerUntil time.Duration
+	usual, usualAt   time.Duration
+}
+
+func (p *pace) add(l laterTokens, class int, now time.Duration) {
+	number := int64(now / sliceLength)
+	i := number % sliceCount
+	if p.number[i] != number {
+		p.number[i] = number
+		p.slices[i] = laterTokens{}
+	}
+	p.slices[i].add(l)
+	p.class = class
+}
+
+func (p *pace) lastMinute(now time.Duration) (sum laterTokens) {
+	for i, slice := range p.slices {
+		if p.number[i] > int64(now/sliceLength)-sliceCount {
+			sum.add(slice)
+		}
+	}
+	return sum
+}
+
+// learn takes the last minute, and the highest class that its model has in flight.
+func (p *pace) learn(minute laterTokens, lastClass int, now time.Duration) {
+	if lastClass > p.class {
+		p.besideLowerUntil = now + sliceCount*sliceLength
+	}
+	if now < p.besideLowerUntil || minute.tokens < minUsualTokens {
+		return
+	}
+	if p.usual == 0 || minute.mean() <= p.usual || now-p.usualAt > keepUsual {
+		p.usual = minute.mean()
+		p.usualAt = now
+	}
+}
+
+// Pace is how quickly a tenant's streams of one model were written in the last minute, at this node.
+type Pace struct {
+	Pair
+	// TimePerToken is the mean of so many Tokens.
+	TimePerToken time.Duration
+	Tokens       int64
+	// Usual is the TimePerToken of the quickest minute without lower priorities, within about a day. 0 is unknown.
+	Usual time.Duration
+	// BesideLower says that the model has had requests of a lower priority in the last minute.
+	BesideLower bool
+}

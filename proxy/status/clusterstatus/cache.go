@@ -1,0 +1,181 @@
+package clusterstatus
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"kvca/proxy/status/accounting"
+	"kvca/router"
+)
+
+// This file explains to operators why prompt tokens were not found in a cache, and what to do about each large cause. An account divides
+// a model's prompt tokens into cached, new and missed ones.
+//
+// Engines count only the cached tokens, so the causes are estimates. A short hit is no miss if dense text, images or the engine's blocks
+// explain it. While no prompt hits at all, missed prose before JSON or images counts too high. A stored history, as with
+// previous_response_id, counts as sent before. A stopped node's counts leave all totals.
+
+const (
+	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on.
+	minRemedyShare = 0.05
+	// minJudgedTokens is the least number of tokens that gets a remedy, and the least traffic that gets shares.
+	minJudgedTokens = 2000
+	// minShownShare is the least share that rounds to 1 %.
+	minShownShare = 0.005
+)
+
+// missWords has the words for each part of the missed tokens.
+var missWords = [...]struct {
+	cause router.MissCause
+	words string
+}{{router.MissEvicted, "evicted"}, {router.MissElsewhere, "on another engine"}, {router.MissLost, "lost by an engine"}}
+
+// DescribeCache puts each model's sums into words, and adds the remedies.
+func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
+	for i := range o.Models {
+		m := &o.Models[i]
+		m.Text = describeSums(&m.CacheSums)
+		account := m.Account()
+		least := max(int64(minRemedyShare*float64(m.PromptTokens)), minJudgedTokens)
+		if o.CoveredS < o.WindowS && account.New >= least {
+			m.Text += fmt.Sprintf(" KVCA started %v ago, and counts prompts from before its start as new.", time.Duration(o.CoveredS)*time.Second)
+		}
+		for _, cause := range largeCauses(&account, least) {
+			if text := s.remedy(m.Model, cause, &account); text != "" {
+				m.Remedies = append(m.Remedies, accounting.Remedy{Cause: cause, Text: text})
+			}
+		}
+	}
+}
+
+// describeSums returns a model's line, such as "74 % of prompt tokens cached, of 91 % that the traffic allows. Missed: 17 % evicted."
+func describeSums(s *accounting.CacheSums) string {
+	a := s.Account()
+	if !a.Counted {
+		const unreported = "Its engines report no cached tokens."
+		if s.FollowUps == 0 {
+			return unreported
+		}
+		return fmt.Sprintf("%d of %d follow-ups went to the engine of their last turn. %s", s.FollowUpsKept, s.FollowUps, unreported)
+	}
+	if s.PromptTokens < minJudgedTokens && s.UnreportedTokens < minJudgedTokens {
+		return fmt.Sprintf("Too little traffic to judge: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
+	}
+	share := func(tokens int64) float64 { return float64(tokens) / float64(s.PromptTokens) }
+	text := fmt.Sprintf("%.0f %% of prompt tokens cached, of %.0f %% that the traffic allows.", 100*share(a.Cached), 100*share(a.Cached+a.Missed()))
+	if share(a.Cached+a.Missed()) <= minShownShare {
+		text = fmt.Sprintf("Too few prompts begin like an earlier one to judge the caches: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
+	}
+	var missed []string
+	for _, m := range missWords {
+		if part := share(a.Tokens(m.cause)); part > minShownShare {
+			missed = append(missed, fmt.Sprintf("%.0f %% %s", 100*part, m.words))
+		}
+	}
+	if len(missed) > 0 {
+		text += " Missed: " + strings.Join(missed, ", ") + "."
+	}
+	if share(a.Changed) > minShownShare {
+		text += fmt.Sprintf(" Changed prompts cost another %.0f %%.", 100*share(a.Changed))
+	}
+	if left := float64(s.UnreportedTokens) / float64(s.PromptTokens+s.UnreportedTokens); left >= minRemedyShare {
+		text += fmt.Sprintf(" That leaves out %.0f %% of the traffic, whose answers had no count of cached tokens.", 100*left)
+	}
+	return text
+}
+
+// largeCauses returns the causes with at least so many tokens, the largest first.
+func largeCauses(a *router.Account, least int64) []router.MissCause {
+	causes := []router.MissCause{router.MissEvicted, router.MissElsewhere, router.MissLost, router.MissChanged}
+	slices.SortStableFunc(causes, func(x, y router.MissCause) int { return cmp.Compare(a.Tokens(y), a.Tokens(x)) })
+	return slices.DeleteFunc(causes, func(c router.MissCause) bool { return a.Tokens(c) < least })
+}
+
+// remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
+func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account) (text string) {
+	members, _ := s.Pool.Model(model)
+	switch policy := s.Router.PolicyOf(model); {
+	case cause == router.MissChanged:
+		return "Tools, system text or reasoning change from one request to the next. Remove a line such as a time stamp with --drop-system-line, or move what changes into the last message."
+	case cause == router.MissLost && s.hasCache(model, members, router.CacheCheckpoints):
+		text = "This model resumes a prompt only at checkpoints, so it misses some with any cache size. Engines that restarted or were flushed count here too."
+	case cause == router.MissLost:
+		text = "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
+	case cause == router.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
+		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
+	case policy != "cost" && len(members) > 1:
+		return fmt.Sprintf("The policy %s does not weigh a cached prompt against load. Use --policy cost.", policy)
+	case cause == router.MissElsewhere && 2*a.Busy > a.Elsewhere:
+		return "The engines that held these prompts were busy, so computing them again was quicker. To save that work, let the engines share a KV store."
+	case cause == router.MissElsewhere: // such as a zone, or the first copies of a shared prompt
+		return ""
+	default:
+		text = s.evictionRemedy(model, members, a)
+	}
+	if a.Cached == 0 {
+		text = strings.TrimSpace("No answer had a cached token, so first check that the engines cache prefixes and report it. " + text)
+	}
+	return text
+}
+
+// hasCache reports whether one of a model's backends has that kind of cache.
+func (s *Sources) hasCache(model string, members []*router.Backend, kind router.CacheKind) bool {
+	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
+}
+
+// hasInferredTier reports whether only hits suggest that one of a model's backends has a tier. Chance hits can do that for a moment.
+func (s *Sources) hasInferredTier(model string, members []*router.Backend) bool {
+	inferred := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromTraffic}
+	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind == inferred })
+}
+
+// evictionRemedy is remedy for evicted tokens. members are the model's backends.
+func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *router.Account) string {
+	isScattered := 2*a.Elsewhere > a.Evicted // more engines would scatter the prompts further
+	orEngines := ", or add engines."
+	if isScattered {
+		orEngines = "."
+	}
+	step := "Give the engines a CPU tier" + orEngines
+	switch {
+	case s.hasCache(model, members, router.CacheSlots):
+		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
+	case s.hasInferredTier(model, members):
+		step = "Give the engines a CPU tier or a larger one" + orEngines
+	case s.hasCache(model, members, router.CacheTiers):
+		step = "Make the engines' CPU tier larger" + orEngines
+	case s.hasCache(model, members, router.CacheCheckpoints) && isScattered:
+		return ""
+	case s.hasCache(model, members, router.CacheCheckpoints):
+		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
+	}
+	if o := s.Router.Overload(model); o.Overloaded && o.HoldingPays {
+		if advice := AdviceToHoldMore(s.SessionWait, s.MaxActive, s.Router.Turns(model)); advice != "" {
+			step = "First let agents take turns: " + advice + ". " + step
+		}
+	}
+	return "The caches are too small for this traffic. " + step
+}
+
+// AdviceToHoldMore names the settings with which more of a model's sessions would take turns, each with its condition. It is for a node
+// with those values of --session-wait and --max-active, and "" if no setting would hold more.
+func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns router.Turns) string {
+	const stateTimeout = "--client-timeout 10m, or a tenant's client_timeout, if those clients and all proxies in front wait that long for a first token"
+	holdAll := "--session-wait 4m"
+	if maxActive == 0 {
+		holdAll += " --max-active auto --queue-wait 10m"
+	}
+	holdAll = "; for requests that are no agents' streams, set " + holdAll + " if all clients wait that long"
+	switch isAuto := sessionWait == router.AutoSessionWait; {
+	case sessionWait == 0:
+		return "set --session-wait auto, and also " + stateTimeout + holdAll
+	case isAuto && turns.DurationHoldsMore:
+		return "set " + stateTimeout + holdAll
+	case isAuto && turns.HoldsAreShort:
+		return "set " + stateTimeout
+	}
+	return ""
+}

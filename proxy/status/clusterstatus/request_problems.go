@@ -1,0 +1,229 @@
+package clusterstatus
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"kvca/proxy/status/accounting"
+)
+
+// This file finds the problems of requests for the status summary: long waits, in the gateway or in an engine, and requests without a
+// whole answer. A stray request had no valid key or an unknown path, or asked for no work. A flex request has asked to give way to all
+// others.
+
+// longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
+const longWait = 10 * time.Second
+
+// requestProblems says whether requests go unanswered or wait long.
+func requestProblems(s *Status) []Problem {
+	p := problems{about: "usage"}
+	if s.Usage != nil {
+		p.addUnanswered(s.Usage)
+		p.addGatewayWaits(s.Usage)
+	}
+	queue := problems{about: "queue"}
+	if s.Queue.Problem != "" {
+		queue.add(Warning, "%s", s.Queue.Problem)
+	}
+	return slices.Concat(p.list, engineWaits(s.Backends), hiddenQueues(s.Backends), queue.list)
+}
+
+// addGatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
+// priorities is meant to wait, so it gets only a note while it makes progress. The note does not blame the higher priorities: they may
+// hold nearly nothing, while the work fills the engines by itself.
+func (p *problems) addGatewayWaits(usage *accounting.Overview) {
+	rows := usage.Tenants
+	if !usage.HasTenants() {
+		rows = usage.Models
+	}
+	var unwanted, intended longWaits
+	for _, row := range rows {
+		switch flex := row.Flex; {
+		case row.BehindHigherPriority && row.MakesProgress():
+			intended.add(row.Name, row.Waiting, row.LongestWait)
+		case flex.Running+flex.Answered == 0:
+			unwanted.add(row.Name, row.Waiting, row.LongestWait)
+		case flex.OthersLongestWait >= longWait.Seconds():
+			unwanted.add(row.Name, row.Waiting-flex.Waiting, flex.OthersLongestWait)
+		default:
+			intended.add(row.Name+" (flex)", flex.Waiting, row.LongestWait)
+		}
+	}
+	unwanted.report(p, Warning, "waiting")
+	intended.report(p, Note, "of a lower priority waiting for room")
+}
+
+// longWaits sums up the rows whose oldest request has waited for longWait.
+type longWaits struct {
+	names          []string
+	requests       int64
+	longestSeconds float64
+}
+
+func (w *longWaits) add(name string, requests int64, longestSeconds float64) {
+	if longestSeconds >= longWait.Seconds() {
+		w.names = append(w.names, name)
+		w.requests += requests
+		w.longestSeconds = max(w.longestSeconds, longestSeconds)
+	}
+}
+
+func (w *longWaits) report(to *problems, level, how string) {
+	if len(w.names) > 0 {
+		to.add(level, "%s %s, for up to %.0f s: %s", plural(w.requests, "request"), how, w.longestSeconds, someNames(w.names))
+	}
+}
+
+// engineWaits names the engines in whose own queues requests wait long, as they do without --max-active.
+func engineWaits(backends []BackendStatus) []Problem {
+	p := problems{about: "backends"}
+	var (
+		ids     []string
+		waiting int64
+		longest time.Duration
+	)
+	for i := range backends {
+		if b := &backends[i]; b.engineWait() >= longWait {
+			ids = append(ids, b.ID)
+			waiting += int64(b.backlog())
+			longest = max(longest, b.engineWait())
+		}
+	}
+	if len(ids) > 0 {
+		p.add(Warning, "%s waiting inside engines, for about %.0f s: %s", plural(waiting, "request"), longest.Seconds(), someNames(ids))
+	}
+	return p.list
+}
+
+// hiddenQueues names the engines in which requests seem to wait long, although their number is unknown.
+func hiddenQueues(backends []BackendStatus) []Problem {
+	p := problems{about: "backends"}
+	var ids []string
+	var longestMS float64
+	for i := range backends {
+		if b := &backends[i]; b.hasHiddenQueue() {
+			ids = append(ids, b.ID)
+			longestMS = max(longestMS, *b.LastMinute.TTFT)
+		}
+	}
+	if len(ids) > 0 {
+		p.add(Warning, "first tokens take about %.0f s on busy engines without metrics, where requests may wait unseen: %s", longestMS/1000, someNames(ids))
+	}
+	return p.list
+}
+
+// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and late first tokens.
+func (b *BackendStatus) hasHiddenQueue() bool {
+	firstToken := b.LastMinute.TTFT
+	return b.LoadUnknown && b.Capacity.Slots.Value == 0 && b.Active > 1 && firstToken != nil && *firstToken >= float64(longWait.Milliseconds())
+}
+
+// backlog is how many requests wait inside the engine. If it does not say, they are those beyond its slots.
+func (b *BackendStatus) backlog() float64 {
+	if slots := int64(b.Capacity.Slots.Value); b.LoadUnknown && slots > 0 {
+		return float64(max(b.Active-slots, 0))
+	}
+	return b.Waiting
+}
+
+// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
+// token. Other answers spend the same part of their time waiting as the waiting requests are of all.
+func (b *BackendStatus) engineWait() time.Duration {
+	var ms float64
+	switch f := &b.LastMinute; {
+	case b.backlog() < 1:
+	case f.TTFT != nil:
+		ms = *f.TTFT
+	case f.Answer != nil && b.LoadUnknown:
+		ms = *f.Answer * b.backlog() / float64(b.Active)
+	case f.Answer != nil:
+		ms = *f.Answer * b.Waiting / (b.Waiting + b.Running)
+	}
+	return time.Duration(ms * float64(time.Millisecond))
+}
+
+func sessionNotes(s *Status) []Problem {
+	p := problems{about: "usage"}
+	for _, m := range s.Sessions.Models {
+		if m.Waiting > 0 {
+			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
+				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, gainOfTurns(m.Gain))
+		}
+	}
+	return p.list
+}
+
+// minShownGain is the least ModelSessions.Gain that is worth a figure.
+const minShownGain = 1.05
+
+func gainOfTurns(gain float64) string {
+	if gain < minShownGain {
+		return "Otherwise they would evict each other."
+	}
+	return fmt.Sprintf("Otherwise they would evict each other, and the engines would work about %.1f times as long.", gain)
+}
+
+const (
+	// faultyShare is the share of failed requests from which they are a fault, and no longer a warning.
+	faultyShare = .01
+	// nearlyAll is the share of requests that must get a whole answer. If that share gets none, it is a fault.
+	nearlyAll = .95
+	// minUnanswered keeps one user who stops an answer, or mistypes a model, from raising a warning at a quiet node.
+	minUnanswered = 3
+	// minStray is how many requests must have had no answer before stray ones count. They must also be most of all.
+	minStray = 10
+)
+
+// queueRemedies say what to do about each refusal of the queue.
+var queueRemedies = map[string]string{
+	"queue_timeout": "add engines, or raise queue_wait in the keys file or the --config file, but keep it below the clients' timeout",
+	"queue_full":    "add engines, or raise queue_size and queue_bytes in the --config file",
+}
+
+// addUnanswered says what clients got, unless nearly all got a whole answer and none a failure.
+func (p *problems) addUnanswered(usage *accounting.Overview) {
+	total := &usage.Total
+	u := countUnanswered(usage, true)
+	if u.unanswered < minStray || u.share() <= .5 {
+		u = countUnanswered(usage, false)
+	}
+	tooMany := u.unanswered >= minUnanswered && 1-u.share() < nearlyAll
+	level := Warning
+	if float64(total.Failed) >= faultyShare*float64(total.Requests) || tooMany && u.share() >= nearlyAll {
+		level = Fault
+	}
+	switch {
+	case tooMany:
+		p.add(level, "%d of %s got no whole answer in the last minute, most often %s (%d)",
+			u.unanswered, plural(u.requests, "request"), u.commonest.Name, u.commonest.Requests)
+		if remedy := queueRemedies[u.commonest.Name]; remedy != "" {
+			p.add(Note, "against %s, %s", u.commonest.Name, remedy)
+		}
+	case total.Failed > 0:
+		p.add(level, "%d of %s failed in the last minute", total.Failed, plural(total.Requests, "request"))
+	}
+}
+
+// unansweredCount counts the requests without a whole answer among some.
+type unansweredCount struct {
+	requests, unanswered int64
+	commonest            accounting.Outcome
+}
+
+func (u unansweredCount) share() float64 { return float64(u.unanswered) / float64(max(u.requests, 1)) }
+
+func countUnanswered(usage *accounting.Overview, withStray bool) unansweredCount {
+	u := unansweredCount{requests: usage.Total.Requests}
+	for _, o := range usage.Unanswered {
+		if !withStray {
+			o.Requests -= o.Stray
+			u.requests -= o.Stray
+		}
+		u.unanswered += o.Requests
+		if o.Requests > u.commonest.Requests {
+			u.commonest = o
+		}
+	}
+	return u
+}

@@ -1,0 +1,315 @@
+// Package clusterstatus describes a node and its cluster to operators: the answer of /cluster/status, the summary that
+// kvca status and the dashboard begin with, and the findings. It only reads, and no request waits for it.
+package clusterstatus
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/collect"
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/control"
+	"kvca/proxy/backend/crash"
+	"kvca/proxy/backend/group"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/finding"
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/state"
+	"kvca/state/blockmap"
+	"kvca/state/ledger"
+	"kvca/state/quota"
+)
+
+// Sources are the parts of a node that status reads, with the settings that are in force at one moment.
+type Sources struct {
+	Pool     *backend.Pool
+	Router   *router.Router
+	Waiting  *waiting.Service
+	Stats    *backendstats.Tracker
+	Accounts *accounting.Book
+	// Queue and Roster may be nil.
+	Queue  *tenant.Queue
+	Roster *tenant.Roster
+	// ShareCaches is the flag of that name.
+	ShareCaches bool
+
+	MaxActive    int
+	TimePerToken time.Duration
+	SessionWait  time.Duration
+	Shares       group.Shares
+	// KeepsStreamOptions says that the gateway asks no engine for a stream's usage.
+	KeepsStreamOptions bool
+	// DefaultClass is the class of clients without a tenant.
+	DefaultClass int
+	// Allows reports whether a tenant may use a model, under any of its names.
+	Allows func(t *tenant.Tenant, model string) bool
+	// OverloadAdvice says what to do about a model whose prompts are computed again and again, or returns "".
+	OverloadAdvice func(model string, holdingPays bool) string
+}
+
+// Fleet has what the request path does not hold.
+type Fleet struct {
+	Cluster state.ClusterStatus
+	Map     *blockmap.Map
+	Ledger  *ledger.Ledger
+	Notes   Notes
+}
+
+// Complete adds all that the sources and the fleet know to a status that describes only the node, and sums it up.
+func (s *Sources) Complete(status *Status, f *Fleet) {
+	backends := s.Pool.Status()
+	minute, missing := s.Stats.LastMinute()
+	status.Backends = s.backends(backends, minute, f)
+	status.addEngineReports(minute, s.KeepsStreamOptions)
+	status.Unpaired = s.Pool.UnpairedModels()
+	status.LastMinuteLacks = missing
+	status.SlowNodes = slices.Sorted(maps.Keys(s.Stats.Lags(f.Notes.Node, f.Notes.Lag)))
+	status.Findings = s.diagnose(backends, minute, f.Map, &f.Notes)
+	status.PrefixChanges = f.Notes.PrefixChanges
+	status.Groups = s.Groups(minute)
+	status.Queue = s.QueueStatus()
+	if status.Usage != nil {
+		s.markLowerPriorities(status.Usage)
+		setShares(status.Usage.Tenants, status.Queue.Shares)
+	}
+	if status.Cache != nil {
+		s.DescribeCache(status.Cache)
+	}
+	status.Sessions = s.Sessions()
+	status.BlockMap = describeBlockMap(f.Map)
+	status.setCluster(&f.Cluster, f.Ledger)
+	status.Summary = Summarize(status)
+}
+
+func (s *Status) setCluster(cluster *state.ClusterStatus, loads *ledger.Ledger) {
+	s.Members = cluster.Members
+	if len(s.Members) > 0 {
+		s.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
+		s.Members[0].Version = s.Version
+	}
+	s.RefusedNodes = cluster.RefusedNodes
+	s.Divergence = cluster.Divergence
+	if s.Divergence == nil {
+		s.Divergence = map[string]int64{}
+	}
+	counters := loads.Counters()
+	s.Reservations = reservations{Held: loads.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
+}
+
+func (s *Sources) backends(all []backend.Status, minute map[string]backendstats.Tally, f *Fleet) []BackendStatus {
+	blockSize := int64(s.Router.BlockSize())
+	novelOf := make(map[string]int64, len(all))
+	for _, b := range s.Pool.All() {
+		novelOf[b.ID] = f.Ledger.Load(b.Slot).Novel
+	}
+	list := make([]BackendStatus, 0, len(all))
+	for _, own := range all {
+		b := BackendStatus{
+			Status: own, Owner: f.Cluster.Owner(own.ID), Generation: own.Generation,
+			NovelBlocks: (novelOf[own.ID] + blockSize - 1) / blockSize, Peers: f.Cluster.Health[own.ID],
+		}
+		if tally, busy := minute[own.ID]; busy {
+			b.LastMinute = tally.Figures()
+		}
+		b.Room = s.roomOf(&b)
+		if f.Cluster.Generation != nil {
+			b.Generation = f.Cluster.Generation(own.ID)
+		}
+		if b.Peers == nil {
+			b.Peers = map[string]string{}
+		}
+		list = append(list, b)
+	}
+	return list
+}
+
+func describeBlockMap(m *blockmap.Map) blockMapStatus {
+	s := m.Stats()
+	return blockMapStatus{
+		Blocks: s.Blocks, Locations: s.Locations, Tentative: s.Tentative,
+		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted, Full: s.Full,
+	}
+}
+
+// Status is the answer of /cluster/status; its names are part of the
+// interface that scripts rely on.
+type Status struct {
+	Node          string           `json:"node"`
+	Cluster       string           `json:"cluster"`
+	Version       string           `json:"version"`
+	Ready         bool             `json:"ready"`
+	InFlight      int64            `json:"in_flight"`
+	Members       []state.Member   `json:"members"`
+	Backends      []BackendStatus  `json:"backends"`
+	BlockMap      blockMapStatus   `json:"block_map"`
+	Index         kvlookup.Status  `json:"index"`
+	Reservations  reservations     `json:"reservations"`
+	Divergence    map[string]int64 `json:"divergence"`
+	Limits        []quota.Status   `json:"limits,omitempty"`
+	Queue         queueStatus      `json:"queue"`
+	Sessions      SessionsStatus   `json:"sessions"`
+	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Summary says whether all is well.
+	Summary *Summary `json:"summary,omitempty"`
+	// Usage is what tenants have used of the models in the last minute, on all nodes.
+	Usage *accounting.Overview `json:"usage,omitempty"`
+	// Cache is what became of the prompt tokens, as in /cache without the series.
+	Cache *accounting.CacheOverview `json:"cache,omitempty"`
+	// Groups has the groups of each model that has any.
+	Groups []GroupStatus `json:"groups,omitempty"`
+	// Findings is all that the node finds wrong with caches and engines.
+	Findings []finding.Finding `json:"findings"`
+	// LastMinuteLacks names the peers whose requests are missing from the backends' LastMinute.
+	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
+	// SlowNodes names the nodes that can't keep up with their work.
+	SlowNodes []string `json:"slow_nodes,omitempty"`
+	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
+	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
+	// RefusedNodes are those with which this node can't form a cluster.
+	RefusedNodes []state.RefusedNode `json:"refused_nodes,omitempty"`
+	// Discovery has the node's discovery sources.
+	Discovery []state.SourceStatus `json:"discovery,omitempty"`
+	// Unpaired has the models that can't be routed although backends are up, since those lack a prefill or a decode engine.
+	Unpaired []string `json:"unpaired_models,omitempty"`
+	// NotReady says which of its peers' backends the node lacks, if that keeps it from being ready.
+	NotReady string `json:"not_ready,omitempty"`
+}
+
+// MaxListed bounds the limits and the shares of slots that status lists.
+const MaxListed = 1000
+
+// BackendFigures are what a backend has answered in the last minute, over the whole cluster.
+type BackendFigures = backendstats.Figures
+
+// BackendStatus is a backend as this node and its cluster see it.
+type BackendStatus struct {
+	backend.Status
+	// Owner is the node that books the backend's reservations for the whole cluster.
+	Owner string `json:"owner"`
+	// Generation counts how often any node has found the engine's cache to be lost, as after a restart or a flush.
+	Generation uint64 `json:"generation"`
+	// NovelBlocks is the prefill work that is reserved there and has no output yet, in blocks.
+	NovelBlocks int64 `json:"novel_blocks"`
+	// Peers is the backend's health as each peer sees it.
+	Peers map[string]string `json:"peers"`
+	// LastMinute is what it has answered for all nodes; zero if it was idle.
+	LastMinute BackendFigures `json:"last_minute,omitzero"`
+	// Notes are sentences on what the engine does not report, and which flag it lacks for that.
+	Notes []string `json:"notes,omitempty"`
+	// Room is nil without --max-active auto.
+	Room *router.RoomStatus `json:"room,omitempty"`
+}
+
+type blockMapStatus struct {
+	Blocks    int    `json:"blocks"`
+	Locations int    `json:"locations"`
+	Tentative int    `json:"tentative"`
+	Bytes     int64  `json:"bytes"`
+	MaxBytes  int64  `json:"max_bytes"`
+	Expired   uint64 `json:"expired"`
+	Evicted   uint64 `json:"evicted"`
+	Full      bool   `json:"full"`
+}
+
+type reservations struct {
+	Held     int    `json:"held"`     // by this node
+	Granted  uint64 `json:"granted"`  // by this node as owner, to itself and its peers
+	Refused  uint64 `json:"refused"`  // to this node, by owners
+	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
+}
+
+// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
+// from those of the turn before. Its JSON form is part of /cluster/status.
+type PrefixChange struct {
+	Model  string `json:"model"`
+	Tenant string `json:"tenant,omitempty"`
+	// Cause is what the engine has changed, and "" for a change by the client.
+	Cause router.RewriteCause `json:"cause,omitempty"`
+	// Where is the place of the latest change, such as "byte 79 of the system text".
+	Where      string    `json:"where"`
+	Requests   int64     `json:"requests"`
+	LostTokens int64     `json:"lost_tokens"`
+	Last       time.Time `json:"-"` // of the latest request
+}
+
+// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
+// Its JSON form is part of /cluster/status.
+type PickerRefusal struct {
+	Reason string `json:"reason"`
+	// Streams counts them since the node started.
+	Streams int64 `json:"streams"`
+	// From is the data plane's address, and Message what it was told, for the latest one.
+	From    string `json:"from"`
+	Message string `json:"message"`
+}
+
+// Notes are what the request path and the node have noted for the findings. See finding.Fleet for each.
+type Notes struct {
+	Node          string
+	Suspects      []crash.Suspect
+	Losses        []control.Loss
+	PrefixChanges []PrefixChange
+	Settings      finding.SettingsReport
+	Differences   map[string][]string
+	Lag           backendstats.Lag
+	Faults        backendstats.NodeFaults
+}
+
+// Findings returns what is wrong with caches, engines and settings.
+func (s *Sources) Findings(m *blockmap.Map, notes *Notes) []finding.Finding {
+	minute, _ := s.Stats.LastMinute()
+	return s.diagnose(s.Pool.Status(), minute, m, notes)
+}
+
+func (s *Sources) diagnose(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map, notes *Notes) []finding.Finding {
+	blocks := m.Stats()
+	fleet := finding.Fleet{
+		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
+		NeedsSalts: func(models []string) bool { return s.Roster.NeedsSalts(models, s.ShareCaches) },
+		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
+		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
+		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
+		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
+	}
+	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
+	for i := range backends {
+		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
+	}
+	for _, model := range s.modelSessions() {
+		if model.Overloaded {
+			fleet.Overloads = append(fleet.Overloads, finding.Overload{
+				Model: model.Model, Advice: model.Advice, Recomputed: model.Recomputed, OtherPolicy: s.Router.PolicyOf(model.Model) != "cost",
+			})
+		}
+	}
+	for _, c := range notes.PrefixChanges {
+		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where, Cause: c.Cause, LostTokens: c.LostTokens})
+	}
+	if s.Pool.MayHaveRoles() && !s.Router.SplitsNever() {
+		fleet.SplitObstacles = s.Stats.SplitObstacles()
+	}
+	fleet.UnfairQueues = s.unfairQueues(fleet.Backends)
+	return finding.Diagnose(&fleet)
+}
+
+// FindingsCollector returns the gauge of the findings. It calls findings at each scrape.
+func FindingsCollector(findings func() []finding.Finding) prometheus.Collector {
+	table := collect.One(findings)
+	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []finding.Finding, emit collect.Emit) {
+		counts := make(map[string]float64)
+		for _, f := range list {
+			counts[f.Kind] += float64(max(len(f.Backends.IDs()), 1))
+		}
+		for _, kind := range finding.Kinds() {
+			emit(kind, counts[kind])
+		}
+	})
+	return table
+}

@@ -1,0 +1,25 @@
+package finding
+
+import (
+	"fmt"
+
+	"kvca/proxy/backend/dialect"
+	stats "kvca/proxy/status/backendstats"
+)
+
+// cutPrompts reports a single cut too, since nothing else tells the client or the operator of it.
+func cutPrompts(backends []Backend) (found []Finding) {
+	for _, b := range backends {
+		cut := b.Minute[stats.CutPrompts]
+		if cut == 0 {
+			continue
+		}
+		found = append(found, Finding{
+			Kind: CutPrompts, Backend: b.ID,
+			Problem: fmt.Sprintf("%s cut %d of %d prompts in the last minute, because they were longer than its context.", b.ID, cut, max(b.Minute[stats.Answers], cut)),
+			Cost:    "The model answered without a part of the prompt, such as the oldest messages, and clients got no error.",
+			Advice:  dialect.Named(b.Engine).ContextAdvice,
+		})
+	}
+	return found
+}

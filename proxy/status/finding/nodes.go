@@ -1,0 +1,171 @@
+package finding
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"kvca/proxy/status/backendstats"
+)
+
+// This file has the findings about the gateway's own nodes: they differ from each other, can't keep up, or have settings that are not in
+// force.
+
+// differingNodes has one finding for all peers that differ in the same parts.
+func differingNodes(f *Fleet) (found []Finding) {
+	peersByParts := make(map[string][]string)
+	for _, peer := range slices.Sorted(maps.Keys(f.Differences)) {
+		// Peers know the digest of the tenants' settings as keys-file, which a reader would take for the keys.
+		parts := strings.Replace(strings.Join(f.Differences[peer], ", "), "keys-file", "tenants", 1)
+		peersByParts[parts] = append(peersByParts[parts], peer)
+	}
+	for _, parts := range slices.Sorted(maps.Keys(peersByParts)) {
+		peers := peersByParts[parts]
+		verb, cost := "differs", "How a request is served depends on the node that it reaches."
+		if len(peers) > 1 {
+			verb = "differ"
+		}
+		switch differences := f.Differences[peers[0]]; {
+		case slices.Contains(differences, "keys"):
+			cost = "A revoked key may still work at some nodes, and a new one may be refused there."
+		case slices.Contains(differences, "max-active"):
+			cost = "All nodes use the --max-active of the cluster's source, so the other value has no effect."
+		case slices.ContainsFunc(differences, func(part string) bool { return strings.HasPrefix(part, "session-wait") }):
+			cost += " Those with --session-wait auto hold no turns, however overloaded the caches are."
+		}
+		found = append(found, Finding{
+			Kind:    NodesDiffer,
+			Problem: fmt.Sprintf("%s %s from %s in: %s.", listSome(peers), verb, f.Node, parts),
+			Cost:    cost,
+			Advice:  "Give all nodes the same files and flags. kvca config running shows what a node has in force.",
+		})
+	}
+	return found
+}
+
+// slowNodes has one finding for the nodes that lack CPU, and one for those whose queues are late although they don't.
+func slowNodes(f *Fleet) (found []Finding) {
+	var starved, scheduling []string
+	var worst backendstats.Lag
+	for _, node := range slices.Sorted(maps.Keys(f.Lags)) {
+		if l := f.Lags[node]; l.Timers > 0 {
+			starved = append(starved, node)
+			worst.Timers = max(worst.Timers, l.Timers)
+		} else {
+			scheduling = append(scheduling, node)
+			worst.Queue = max(worst.Queue, l.Queue)
+		}
+	}
+	if len(starved) > 0 {
+		found = append(found, Finding{
+			Kind:    SlowNode,
+			Problem: fmt.Sprintf("KVCA lacks CPU on %s: all its work there is up to %.1f s late.", listSome(starved), worst.Timers.Seconds()),
+			Cost:    "Tokens and routing wait for that long, and links to peers may drop although the network is fine.",
+			Advice:  "Raise the CPU limit, move other work off that machine, or add nodes.",
+		})
+	}
+	if len(scheduling) > 0 {
+		found = append(found, Finding{
+			Kind:    SlowNode,
+			Problem: fmt.Sprintf("The queue's scheduler on %s can't keep up: it admits requests up to %.1f s late.", listSome(scheduling), worst.Queue.Seconds()),
+			Cost:    "Requests of all nodes wait for that long, while engines have room.",
+			Advice: "One core of one node schedules all engines of a model, so more nodes don't help. " +
+				"Give the nodes faster cores, or divide the engines and their traffic between two clusters.",
+		})
+	}
+	return found
+}
+
+// SettingsReport is what a node tells the findings about its settings.
+type SettingsReport struct {
+	// Refusals are the files with changes that are not in force, by their flags.
+	Refusals map[string]backendstats.FileRefusal
+	// UnknownModels are the models that settings name and no backend serves, each with its setting: "smoll" in --fallback.
+	UnknownModels []string
+	// NeedsRestart reports whether a flag, named without dashes, is the node's and can't be changed while it runs. It may be nil.
+	NeedsRestart func(flag string) bool
+	// Membership is the node's place in its cluster.
+	Membership Membership
+}
+
+var flagPattern = regexp.MustCompile(`--[a-z][a-z-]*`)
+
+// restartNote returns a sentence to follow advice that a reload can't put in force, or "".
+func (s *SettingsReport) restartNote(advice string) string {
+	var flags []string
+	for _, flag := range flagPattern.FindAllString(advice, -1) {
+		if s.NeedsRestart != nil && s.NeedsRestart(flag[len("--"):]) && !slices.Contains(flags, flag) {
+			flags = append(flags, flag)
+		}
+	}
+	if len(flags) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" This node needs a restart for a change of %s.", listSome(flags))
+}
+
+func unknownModels(f *Fleet) []Finding {
+	if len(f.Settings.UnknownModels) == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind:    UnknownModel,
+		Problem: fmt.Sprintf("Settings name models that no backend serves: %s.", listSome(f.Settings.UnknownModels)),
+		Cost:    "Such an alias gets 404, such a fallback is missing in an outage, and such a limit or rule has no effect.",
+		Advice:  "Correct each name to one that kvca backend list shows, remove it, or add an engine for that model.",
+	}}
+}
+
+// refusedFiles has one finding for all nodes that have refused the same file for the same reason.
+func refusedFiles(f *Fleet) (found []Finding) {
+	nodes := make(map[Finding][]string)
+	add := func(node string, files backendstats.RefusedFiles) {
+		for _, flag := range slices.Sorted(maps.Keys(files)) {
+			refusal := describeRefusal(flag, files[flag])
+			if nodes[refusal] == nil {
+				found = append(found, refusal)
+			}
+			nodes[refusal] = append(nodes[refusal], node)
+		}
+	}
+	add(f.Node+" (this node)", f.Settings.Refusals)
+	for _, peer := range slices.Sorted(maps.Keys(f.RefusedByPeers)) {
+		add(peer, f.RefusedByPeers[peer])
+	}
+	for i, refusal := range found {
+		verb := "has"
+		if len(nodes[refusal]) > 1 {
+			verb = "have"
+		}
+		found[i].Problem = fmt.Sprint(listSome(nodes[refusal]), " ", verb, " ", refusal.Problem)
+	}
+	return found
+}
+
+// describeRefusal returns a finding whose Problem is to follow "NODE has".
+func describeRefusal(flag string, r backendstats.FileRefusal) Finding {
+	f := Finding{Kind: RefusedFile}
+	switch {
+	case r.DropsKeys:
+		f.Problem = fmt.Sprintf("refused the latest changes from %s, which remove keys_file.", flag)
+		f.Cost = "Keys are still checked, but after a restart every client would be served without one, unless a peer has keys."
+		f.Advice = "Restore keys_file. Restart only if you mean to switch API keys off."
+	case len(r.NeedRestart) > 0:
+		f.Problem = fmt.Sprintf("valid changes from %s, which need a restart: %s.", flag, listSome(r.NeedRestart))
+		f.Cost = "No change of that file takes effect until then."
+		f.Advice = "Run kvca config check on the file and restart one node at a time, or take those changes back."
+	default:
+		f.Problem = fmt.Sprintf("refused the latest changes from %s, wholly or in part.", flag)
+		f.Cost = "What a node has refused is not in force, and a restart may fail."
+		f.Advice = "Correct the file. The node's log explains each fault."
+	}
+	if len(r.Faults) > 0 {
+		f.Problem += fmt.Sprintf(" See %s.", listSome(r.Faults))
+	}
+	if len(r.HeldBack) > 0 {
+		f.Cost += fmt.Sprintf(" These changes wait too: %s.", listSome(r.HeldBack))
+	}
+	return f
+}

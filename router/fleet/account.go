@@ -1,0 +1,243 @@
+package fleet
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sort"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/router/queue/pace"
+	"kvca/router/queue/room"
+	"kvca/state/ledger"
+)
+
+// An account sums up what this node's requests take of one backend: memory, prefill and running streams. Each change goes to the ledger,
+// the table of loads that all nodes share. A chain is the block hashes of a prompt. A pacer limits lower priorities so that the streams
+// of higher ones stay fast, and backends in lockstep share one.
+
+// Account is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's.
+type Account struct {
+	mu       sync.Mutex
+	contexts room.Contexts
+	prefixes runningPrefixes
+	prefills bookedPrefills
+	learner  room.Learner
+	pace     paceAccount
+	progress progress
+	// extraSequences and models are as in ledger.Memory, for this node.
+	extraSequences int64
+	models         *ledger.ModelLoads
+
+	model         atomic.Pointer[Model] // of the last request, or nil
+	longestPrompt atomic.Int64          // of the recent requests, in bytes; it fades with each scrape
+	hasGauges     atomic.Bool           // that are not frozen, by the last scrape
+}
+
+func (a *Account) lastModel() *Model { return cmp.Or(a.model.Load(), &unknownModel) }
+
+// unknownPace is the state of a backend without a reading.
+var unknownPace pace.State
+
+// noPacer stands for the pacer of a backend without one.
+var noPacer sharedPacer
+
+// NoteRequest records the model of the latest request, and the bytes of its prompt. A race may lose one prompt.
+func (a *Account) NoteRequest(m *Model, prompt int64) {
+	if a.model.Load() != m {
+		a.model.Store(m)
+	}
+	if prompt > a.longestPrompt.Load() {
+		a.longestPrompt.Store(prompt)
+	}
+}
+
+// PaceState is that of the last reading.
+func (a *Account) PaceState() *pace.State { return cmp.Or(a.pace.state.Load(), &unknownPace) }
+
+// SetPaceState replaces PaceState.
+func (a *Account) SetPaceState(s pace.State) { a.pace.state.Store(&s) }
+
+// LockstepKey is the same for backends that are paced as one engine, on all nodes. It is 0 for a backend that is paced alone.
+func (a *Account) LockstepKey() uint64 { return cmp.Or(a.pace.pacer.Load(), &noPacer).key }
+
+// NoteProgress says that a stream of any priority has got tokens.
+func (a *Account) NoteProgress() { a.progress.note() }
+
+// Beats is as in pace.Pacer.
+func (a *Account) Beats() int64 { return cmp.Or(a.pace.pacer.Load(), &noPacer).beats.Load() }
+
+// leaveLockstep is for a backend with that key that is removed.
+func (a *Account) leaveLockstep(all *pacers, key uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.pace.lockstep = ""
+	all.assign(&a.pace.pacerChoice, key)
+}
+
+// RunningBlocks is how many leading blocks of a chain this node's running requests have.
+func (a *Account) RunningBlocks(chain []uint64) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.contexts.SharedBlocks(chain)
+}
+
+// PaidByOthers is as in room.Contexts.
+func (a *Account) PaidByOthers(chain []uint64) float64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.contexts.PaidByOthers(chain)
+}
+
+// Booking is one request's part of its backend's room under AutoMaxActive.
+type Booking struct {
+	room.Context
+	Prefix  []uint64 // the part of Chain that other conversations begin with too
+	Prefill *BookedPrefill
+	Work    *BookedWork // may be nil
+}
+
+// AccountEntry changes a backend's account for one reservation, and passes the sums on to the ledger.
+type AccountEntry struct {
+	fleet   *Fleet
+	backend *Backend
+	id      ledger.ID
+}
+
+// EntryOf returns the entry of a reservation on b.
+func (f *Fleet) EntryOf(b *Backend, id ledger.ID) AccountEntry { return AccountEntry{f, b, id} }
+
+// Book adds a request of that size, with so much prefill.
+func (e AccountEntry) Book(b *Booking, size *room.Size, prefill int64) {
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) {
+		a.prefixes.add(b.Prefix, 1)
+		a.contexts.Add(&b.Context)
+		a.prefills.add(b.Prefill)
+		a.pace.begin(b.Work, prefill)
+		a.learner.AddBooking(size, prefill, b.Prefill.IsTimed)
+	})
+}
+
+// SetRank records the data-parallel rank that computes the prompt.
+func (e AccountEntry) SetRank(b *Booking, rank int) {
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.prefills.setRank(b.Prefill, rank) })
+}
+
+// AddFirstOutput ends the prefill of a request that was booked at a time. wasHeldUp says that it is past its deadline and behind later
+// requests, so that its time tells nothing of the engine's speed.
+func (e AccountEntry) AddFirstOutput(b *Booking, booked, now time.Duration) (wasHeldUp bool) {
+	e.backend.NoteComputed()
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) {
+		wasHeldUp = now > b.Prefill.Deadline && a.prefills.isOvertaken(b.Prefill)
+		a.prefills.addOutput(b.Prefill)
+		a.learner.AddOutput(now - booked)
+		a.progress.note()
+	})
+	return wasHeldUp
+}
+
+// AddSample takes the sample of a stream's timer.
+func (e AccountEntry) AddSample(timer *pace.Timer, now time.Duration) {
+	a := AccountOf(e.backend)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	timer.MoveSample(&a.pace.work)
+	if now-a.pace.publishedAt >= publishTimesEvery {
+		a.pace.publishedAt = now
+		e.fleet.publishAccount(a, e.id)
+	}
+}
+
+// Release undoes Book.
+func (e AccountEntry) Release(b *Booking) {
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) {
+		a.prefixes.add(b.Prefix, -1)
+		a.pace.end(b.Work)
+		a.contexts.Remove(&b.Context)
+		a.prefills.remove(b.Prefill)
+	})
+}
+
+// AddSequences changes the count of inputs and choices beyond each request's first.
+func (e AccountEntry) AddSequences(n int64) {
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.extraSequences += n })
+}
+
+// changeAccount changes b's account for one of its reservations, and publishes it.
+func (f *Fleet) changeAccount(b *Backend, id ledger.ID, change func(*Account)) {
+	a := &b.capacity.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	change(a)
+	f.publishAccount(a, id)
+}
+
+// publishAccount passes the sums of an account on to the ledger, by one of its reservations. The caller holds the account's lock.
+func (f *Fleet) publishAccount(a *Account, id ledger.ID) {
+	if f.tables.Memory == nil {
+		return
+	}
+	prompts, answers := a.contexts.Sums(f.tables.BlockSize)
+	f.tables.Memory.SetMemory(id, ledger.Memory{
+		Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(f.tables.BlockSize),
+		PendingSequences: a.prefills.pending, LateRequests: a.prefills.late, PrefillingRanks: a.prefills.ranks(), Work: a.pace.work,
+		Models: a.models, Windows: ledger.Windows(a.contexts.Windows()),
+	})
+}
+
+// runningPrefixes are the shared prefixes of the requests that this node runs on one backend. Peers get the longest of
+// them, so that a cluster counts each once. It has one entry for each request at most. The zero value has none.
+type runningPrefixes struct {
+	byHash map[uint64]*runningPrefix
+	listed *ledger.Prefixes // nil if it has to be made anew
+}
+
+type runningPrefix struct {
+	chain    []uint64
+	requests int
+}
+
+// PrefixHash names a chain of at least one block.
+func PrefixHash(chain []uint64) uint64 { return chain[len(chain)-1] }
+
+// add changes the number of requests that begin with a chain, which may be empty and must not change afterwards.
+func (r *runningPrefixes) add(chain []uint64, requests int) {
+	if len(chain) == 0 {
+		return
+	}
+	if r.byHash == nil {
+		r.byHash = make(map[uint64]*runningPrefix)
+	}
+	hash := PrefixHash(chain)
+	if r.byHash[hash] == nil {
+		r.byHash[hash] = &runningPrefix{chain: chain}
+		r.listed = nil
+	}
+	r.byHash[hash].requests += requests
+	if r.byHash[hash].requests == 0 {
+		delete(r.byHash, hash)
+		r.listed = nil
+	}
+}
+
+// list returns the longest prefixes. The pointer stays the same until a prefix comes or goes.
+func (r *runningPrefixes) list(blockSize int) *ledger.Prefixes {
+	if r.listed != nil || len(r.byHash) == 0 {
+		return r.listed
+	}
+	all := slices.SortedFunc(maps.Values(r.byHash), func(a, b *runningPrefix) int {
+		return cmp.Or(len(b.chain)-len(a.chain), cmp.Compare(PrefixHash(a.chain), PrefixHash(b.chain)))
+	})
+	list := make(ledger.Prefixes, min(len(all), ledger.MaxPrefixes))
+	for i := range list {
+		chain, counted := all[i].chain, 0
+		for _, longer := range all[:i] {
+			counted = max(counted, sort.Search(len(chain), func(k int) bool { return chain[k] != longer.chain[k] }))
+		}
+		list[i] = ledger.Prefix{Hash: PrefixHash(chain), Bytes: int64((len(chain) - counted) * blockSize)}
+	}
+	r.listed = &list
+	return r.listed
+}

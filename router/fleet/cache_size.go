@@ -1,0 +1,242 @@
+package fleet
+
+import (
+	"cmp"
+	"sync"
+	"sync/atomic"
+
+	"kvca/router/estimate"
+)
+
+// This file knows how many tokens of prompts a backend's cache holds. It begins with what the engine tells, and corrects that by the
+// prompts that return to the engine: see size_votes.go.
+//
+// A tier is CPU memory or storage behind the GPU. A checkpoint is a saved state of layers with linear attention or a sliding window, and
+// takes room beside the tokens. The mirror is the block map's estimate of the cache. Described(b) is what the engine and the settings say.
+
+const (
+	// minTierFactor is by how much a learned size must exceed the GPU's pool to reveal a tier. Engine
+	// and mirror evict in slightly different orders, which looks like a small tier.
+	minTierFactor = 1.5
+	// maxCheckpointFactor is by how much a cache with checkpoints may turn out smaller than estimated.
+	maxCheckpointFactor = 8
+	// maxLearnedTokens is more than any cache holds.
+	maxLearnedTokens = 1 << 34
+	// fullShare is the share of its blocks from which a mirror counts as full. Its bound may be 2 % off.
+	fullShare = 0.97
+	// shallowShare is the part of a cache in which a lack of room hardly explains a miss.
+	shallowShare = 0.25
+)
+
+// cacheSize is what is known of the size of one backend's cache.
+type cacheSize struct {
+	told    atomic.Int64 // tokens, by SetCache; 0 unknown
+	learned atomic.Int64 // tokens, from the answers at all nodes; 0 while none has corrected told
+	written atomic.Int64 // tokens that the backend has computed for this node
+
+	mu            sync.Mutex // orders the changes of the mirror, and guards what follows
+	bytesPerToken float64    // of the last answer's model, 0 before the first
+	votes         *sizeVotes // nil before the first
+}
+
+// SetCache records the size of b's cache in tokens, 0 for unknown. A changed size drops what answers have taught.
+func (m *Mirrors) SetCache(b *Backend, tokens int) {
+	size := &b.capacity.size
+	if was := size.told.Swap(int64(tokens)); was != 0 && was != int64(tokens) { // the engine was set up anew
+		size.mu.Lock()
+		size.learned.Store(0)
+		size.votes = nil
+		size.mu.Unlock()
+	}
+	m.Resize(b, 0)
+}
+
+// LearnsSize reports whether answers may correct the size. A miss in a slot says nothing of it.
+func LearnsSize(b *Backend) bool {
+	return !IsSlotted(b) && (b.capacity.size.told.Load() == 0 || Described(b).Tokens.From == FromEngine)
+}
+
+// CacheTokens returns the best knowledge of the cache's size.
+func CacheTokens(b *Backend) Sourced[int] {
+	c, size := Described(b), &b.capacity.size
+	if !LearnsSize(b) {
+		return Count(int(size.told.Load()), cmp.Or(c.Tokens.From, FromConfig))
+	}
+	told := b.toldTokens()
+	switch learned := b.plausible(int(size.learned.Load())); {
+	case learned > 0 && learned != told:
+		return Count(learned, FromTraffic)
+	case learned == 0 && c.hasUnsizedTier():
+		return Count(AssumedTierFactor*told, FromDefault)
+	}
+	return Count(told, FromEngine)
+}
+
+// HasTiers reports whether the cache is believed to be larger than the GPU's.
+func HasTiers(b *Backend) bool {
+	c := Described(b)
+	gpu := c.poolTokens()
+	if c.Kind.Value == CacheTiers {
+		gpu = b.gpuTokens()
+	}
+	return gpu > 0 && CacheTokens(b).Value > gpu
+}
+
+// CountCheckpoints learns how many tokens come with each checkpoint in b's cache, from a prompt with so many tokens beyond its shared
+// prefix. A conversation keeps those at the ends of its last two turns. vLLM also keeps that at a prompt's end, which is another one if the
+// answer fills a block.
+func CountCheckpoints(b *Backend, m *Model, ownTokens int64, isFollowUp bool) {
+	checkpoints := 1.0
+	if isFollowUp {
+		checkpoints++
+	}
+	layout := &Described(b).Layout
+	if answerTokens, isKnown := m.Answers.Mean(); isKnown && layout.CheckpointTokens > 0 {
+		checkpoints += min(answerTokens/float64(max(layout.BlockTokens, 1)), 1)
+	}
+	b.capacity.tokensPerCheckpoint.AddRatio(estimate.Tokens, float64(ownTokens), checkpoints, 1)
+}
+
+// gpuTokens is how many tokens b's GPU holds of prompts like the latest; 0 is unknown. Engines tell it for their longest prompts, where
+// checkpoints hardly count. Say a pool has 100,000 tokens, and a checkpoint takes 1,500. With one for each 1,000 tokens, it holds 40,000.
+func (b *Backend) gpuTokens() int {
+	c := Described(b)
+	layout := &c.Layout
+	if !layout.Checkpoints || !b.capacity.tokensPerCheckpoint.Known() {
+		return c.GPUTokens
+	}
+	tokens := max(b.capacity.tokensPerCheckpoint.Or(0), float64(layout.BlockTokens), MinEvidenceTokens)
+	switch {
+	case layout.CheckpointTokens > 0:
+		return int(float64(c.poolTokens()) * tokens / (tokens + float64(layout.CheckpointTokens)))
+	case layout.MaxCheckpoints > 0:
+		return min(c.GPUTokens, int(tokens*float64(layout.MaxCheckpoints)))
+	}
+	return c.GPUTokens
+}
+
+// toldTokens is gpuTokens for the largest tier that has told its size. Checkpoints take the same share of it as of the GPU.
+func (b *Backend) toldTokens() int {
+	c, told := Described(b), int(b.capacity.size.told.Load())
+	if !c.Layout.Checkpoints || c.GPUTokens == 0 || c.Tokens.From != FromEngine {
+		return told
+	}
+	return int(float64(told) / float64(c.GPUTokens) * float64(b.gpuTokens()))
+}
+
+// fillTokens is the fewest tokens of prompts that can fill the cache which b has told of; 0 is unknown.
+func (b *Backend) fillTokens() int {
+	if layout := &Described(b).Layout; layout.Checkpoints && layout.CheckpointTokens == 0 && layout.MaxCheckpoints == 0 {
+		return b.toldTokens() / maxCheckpointFactor // what its checkpoints take is not told
+	}
+	return b.toldTokens()
+}
+
+// leastTokens is the size below which no answer takes b's cache.
+func (b *Backend) leastTokens() int {
+	c, tokens := Described(b), b.gpuTokens()
+	if c.hasUnsizedTier() {
+		tokens = b.toldTokens()
+	}
+	if c.Layout.Checkpoints {
+		return tokens / maxCheckpointFactor
+	}
+	return tokens
+}
+
+// plausible returns the size nearest to a learned one that b's cache can have. 0 stays unknown.
+func (b *Backend) plausible(learned int) int {
+	if learned == 0 {
+		return 0
+	}
+	c := Described(b)
+	if pool := c.poolTokens(); c.Kind.Value != CacheTiers && float64(learned) <= minTierFactor*float64(pool) {
+		learned = min(learned, pool)
+	}
+	return min(max(learned, b.leastTokens()), maxLearnedTokens)
+}
+
+// MayShrink reports whether a miss could make b's cache smaller. It can't where full attention has only the GPU.
+func MayShrink(b *Backend) bool {
+	tokens := CacheTokens(b).Value
+	return LearnsSize(b) && (tokens == 0 || tokens > b.leastTokens())
+}
+
+// Return is a prompt that has come back to the backend that had it.
+type Return struct {
+	// Depth is how many blocks of CBR the backend had been sent since, the prompt's own included.
+	Depth int
+	// Hit says that the engine still had the prompt.
+	Hit bool
+	// FollowUp says that the prompt is a conversation's last turn, and not a prefix that first turns share.
+	FollowUp bool
+}
+
+// LearnSize corrects the size of a backend's cache by a prompt that has returned, and tells the peers. The caller leaves out the misses
+// that something else explains.
+func (m *Mirrors) LearnSize(b *Backend, r Return) {
+	if !LearnsSize(b) {
+		return
+	}
+	tokens, hasChanged := m.correctSize(b, r)
+	if !hasChanged {
+		return
+	}
+	m.Resize(b, 0)
+	if m.cfg.OnCacheLearned != nil {
+		m.cfg.OnCacheLearned(b.Slot, int64(tokens))
+	}
+}
+
+// correctSize is the part of LearnSize that holds the size's lock.
+func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool) {
+	size := &b.capacity.size
+	size.mu.Lock()
+	defer size.mu.Unlock()
+	if size.votes == nil {
+		size.votes = new(sizeVotes)
+	}
+	perBlock := m.cfg.MirrorShare / m.blocksPerToken(size.bytesPerToken)
+	depth := float64(r.Depth) * perBlock
+	sent := float64(m.tables.Locations.Held(b.Slot)) * perBlock
+	was := cmp.Or(float64(CacheTokens(b).Value), max(sent, depth))
+	mayBeFull := sent >= fullShare*m.cfg.MirrorShare*min(was, float64(b.fillTokens()))
+	size.votes.add(r, depth, !mayBeFull || depth < shallowShare*was)
+
+	next := was
+	switch {
+	case r.Hit && depth > was:
+		next = size.votes.larger(was)
+		if next > max(was, minTierFactor*float64(Described(b).poolTokens())) {
+			next = size.votes.beforeMisses(next)
+		}
+	case !r.Hit && depth <= was && mayBeFull:
+		next = size.votes.smaller(was, float64(b.leastTokens()))
+	}
+	tokens = b.plausible(int(next))
+	if next == was || tokens == int(was) {
+		return 0, false
+	}
+	size.learned.Store(int64(tokens))
+	return tokens, true
+}
+
+// CountWritten notes that b has put so many tokens into its cache for this node.
+func CountWritten(b *Backend, tokens int64) { b.capacity.size.written.Add(tokens) }
+
+// MayHaveFilled reports whether b may have evicted a prompt that it got from one of so many nodes. That is so once it has computed half
+// of its cache, since running requests and uneven nodes hide some of its work. It is always so for slots, and if the size is unknown.
+func MayHaveFilled(b *Backend, nodes int) bool {
+	tokens := b.fillTokens()
+	if c := Described(b); c.GPUTokens > 0 && (c.Layout.Checkpoints || c.Tokens.From == FromConfig) { // such a size may be far too large
+		tokens = b.leastTokens()
+	}
+	return IsSlotted(b) || 2*b.capacity.size.written.Load()*int64(nodes) >= int64(tokens)
+}
+
+// OutgrowsMirrors reports whether the model's engines mostly keep what their mirrors have evicted, as with a tier that none reports. Only
+// a prompt that returns to its engine can show how much that one keeps.
+func (m *Model) OutgrowsMirrors() bool {
+	const assumedMisses = 2 // so that a single hit decides nothing
+	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5
+}

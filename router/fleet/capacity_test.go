@@ -1,0 +1,143 @@
+package fleet_test
+
+import (
+	"testing"
+	"time"
+
+	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/routertest"
+	"kvca/state"
+	"kvca/state/cbr"
+)
+
+func TestAnswersCorrectTheCacheSize(t *testing.T) {
+	const gpu = 4000
+	blocks := router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu}
+	tiers, configured := blocks, blocks
+	tiers.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+	configured.Tokens.From = router.FromConfig
+	const history = -2 // all but the last question is cached
+	for name, c := range map[string]struct {
+		told        router.Capacity
+		cached      int64
+		least, most int
+		from        router.Origin
+	}{
+		"hits reveal a tier":         {blocks, history, 3 * gpu, 20 * gpu, router.FromTraffic},
+		"a configured size stands":   {configured, history, gpu, gpu, router.FromConfig},
+		"the GPU's is the least":     {blocks, 16, gpu, gpu, router.FromEngine},
+		"a tier without counts":      {tiers, -1, 4 * gpu, 4 * gpu, router.FromDefault},
+		"misses shrink a tier":       {tiers, 16, gpu, 3 * gpu, router.FromTraffic},
+		"constant zeros say nothing": {router.Capacity{}, 0, 0, 0, ""},
+	} {
+		peer := routertest.New(t, 1, nil)
+		g := routertest.New(t, 1, func(cfg *router.Config) { cfg.OnCacheLearned = peer.SetLearnedCache })
+		peer.DescribeAll(c.told)
+		g.DescribeAll(c.told)
+		var chats []*routertest.Chat
+		for user := range 12 {
+			chats = append(chats, routertest.NewChat(user, "system"))
+		}
+		for turn := range 4 * len(chats) {
+			req := chats[turn%len(chats)].Next()
+			cached := c.cached
+			if cached == history {
+				cached = (req.Bytes - 2000) / 4
+			}
+			g.Answer(req, cached)
+		}
+		got := g.Capacity(g.Members[0], "m").Tokens
+		if got.Value < c.least || got.Value > c.most || got.From != c.from {
+			t.Errorf("%s: %v, want %d to %d, %s", name, got, c.least, c.most, c.from)
+		}
+		if there := peer.Capacity(peer.Members[0], "m").Tokens; there != got {
+			t.Errorf("%s: the peer has %v, want %v", name, there, got)
+		}
+		peer.SetLearnedCache(state.MaxBackends-1, 1) // of a backend that it lacks
+	}
+}
+
+func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
+	const gpu, learned = 4000, 40_000
+	for told, want := range map[int]int{gpu: learned, 2 * gpu: 2 * gpu} {
+		g := routertest.New(t, 1, nil)
+		g.DescribeAll(router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
+		g.SetLearnedCache(g.Members[0].Slot, learned)
+		g.DescribeAll(router.Capacity{Tokens: router.Count(told, router.FromEngine), GPUTokens: told})
+		if got := g.Capacity(g.Members[0], "m").Tokens; got.Value != want {
+			t.Errorf("after the engine reported %d tokens: %v, want %d", told, got, want)
+		}
+	}
+}
+
+func TestSlotsComeFromTheBestOrigin(t *testing.T) {
+	for _, c := range []struct {
+		described        router.Sourced[int]
+		running, waiting int64
+		maxActive        int
+		want             router.Sourced[int]
+	}{
+		{router.Count(2, router.FromEngine), 3, 1, 8, router.Count(2, router.FromEngine)},
+		{router.Count(1, router.FromDefault), 3, 1, 8, router.Count(3, router.FromTraffic)},
+		{router.Count(1, router.FromDefault), 0, 0, 8, router.Count(8, router.FromMaxActive)},
+		{router.Count(1, router.FromDefault), 0, 0, 0, router.Count(1, router.FromDefault)},
+		{router.Sourced[int]{}, 9, 0, 8, router.Sourced[int]{}},
+	} {
+		g := routertest.New(t, 1, nil)
+		g.SetMaxActive(c.maxActive)
+		g.DescribeAll(router.Capacity{Slots: c.described})
+		for range 6 {
+			g.Members[0].SetQueue(c.running, c.waiting)
+		}
+		if got := g.Capacity(g.Members[0], "m").Slots; got != c.want {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
+func TestPrefillSpeedIsLearnedFromShortChats(t *testing.T) {
+	for name, c := range map[string]struct {
+		decode, reported time.Duration
+		want             router.Sourced[int]
+	}{
+		"streamed":            {time.Minute, 0, router.Count(100, router.FromTraffic)},
+		"unstreamed":          {0, 0, router.Count(10_000, router.FromDefault)},
+		"the engine's timing": {time.Minute, time.Second, router.Count(500, router.FromTraffic)},
+	} {
+		g := routertest.New(t, 1, nil)
+		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
+		g.Clock += 5 * time.Second
+		ticket.Begin()
+		g.Clock += c.decode
+		ticket.ObservePrefill(500, c.reported)
+		ticket.Close()
+		if got := g.Capacity(ticket.Backend, "m").Prefill; got != c.want {
+			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
+	g := routertest.New(t, 2, nil)
+	g.DescribeAll(router.Capacity{Tokens: router.Count(1<<20, router.FromEngine)})
+	g.Members[0].SetUsage(0.4, 1)
+	g.Members[0].SetBypass(1)
+	g.Members[1].SetBypass(2)
+	if at := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 24_000))); at != "b" {
+		t.Errorf("it went to %s", at)
+	}
+}
+
+func TestFullMirrorStaysFullAfterAFollowUp(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.DescribeAll(router.Capacity{Tokens: router.Count(8000, router.FromConfig)})
+	for user := range 20 {
+		c := routertest.NewChat(user, "system")
+		g.Answer(c.Next(), -1)
+		g.Answer(c.Next(), -1)
+	}
+	if _, full := g.Blocks.Age(g.Members[0].Slot, g.Clock); !full {
+		t.Errorf("a mirror of %d blocks has room after 40 prompts", fleet.MirrorBlocks(g.Members[0]))
+	}
+}

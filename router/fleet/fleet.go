@@ -1,0 +1,307 @@
+// Package fleet is all that a router knows of its backends and models. It knows no request, and no other package takes its
+// locks.
+//
+// Package router has Backend under an alias, so each exported method of Backend is promised for good. What only the stages
+// need is therefore a function.
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/router/queue/room"
+	"kvca/router/tables"
+	"kvca/state"
+)
+
+// A location says that a backend holds one block of a prompt, and a mirror is a backend's locations, bounded to the size of its cache. The
+// ledger (tables.Loads) has the requests that all nodes have booked on each backend. Bypass is the requests that an engine runs beyond
+// those.
+//
+// Under AutoMaxActive, a backend's account is what this node knows of its room. It learns from readings, which compare what is booked with
+// the engine's gauges, its metrics of running and waiting requests. Without gauges, late requests show a queue: those whose first output is
+// overdue. A pacer holds an engine's lower priorities back, so that its streams stay fast.
+
+// Config has the fields of router.Config that a Fleet reads.
+type Config struct {
+	MirrorShare               float64
+	OnCacheLearned            func(s state.BackendNumber, tokens int64)
+	SplitsAlways, SplitsNever bool
+}
+
+// Fleet is the backends of one router.
+type Fleet struct {
+	// Mirrors sizes what the block map keeps of each cache.
+	Mirrors Mirrors
+	// Prefills ends the prefills whose end no output has shown.
+	Prefills PrefillTimers
+
+	cfg       Config
+	tables    *tables.Tables
+	registry  registry
+	models    *ByModel[Model]
+	pacers    pacers
+	maxActive atomic.Int64
+	// hadSeveralModels says that Backend.SetSeveralModels was ever on.
+	hadSeveralModels atomic.Bool
+}
+
+// New returns a fleet without backends.
+func New(cfg Config, t *tables.Tables) *Fleet {
+	f := &Fleet{Mirrors: Mirrors{cfg: cfg, tables: t}, cfg: cfg, tables: t, models: NewByModel(func(string) *Model { return new(Model) })}
+	f.Prefills.fleet = f
+	if shared, ok := t.Loads.(interface {
+		OnDrop(func(state.BackendNumber, int64))
+	}); ok {
+		shared.OnDrop(f.countOrphans)
+	}
+	return f
+}
+
+// Of returns the fleet that has added b, or nil for a backend of NewBackend.
+func Of(b *Backend) *Fleet { return b.capacity.fleet }
+
+// MaySwapModels is false if MaySwapModel is for all backends.
+func (f *Fleet) MaySwapModels() bool { return f.hadSeveralModels.Load() }
+
+// Model returns what answers have taught of a model.
+func (f *Fleet) Model(name string) *Model { return f.models.Get(name) }
+
+// registry hands out the numbers of backends (Backend.Slot), the lowest free one first, so that tables
+// indexed by them stay short.
+type registry struct {
+	mu    sync.Mutex
+	taken []bool
+	full  int // all numbers below this one are taken
+
+	backends sync.Map // of *Backend, by state.BackendNumber
+	byKey    sync.Map // the same by GrantKey
+}
+
+// backend returns the backend with a number, or nil.
+func (r *registry) backend(s state.BackendNumber) *Backend {
+	found, _ := r.backends.Load(s)
+	b, _ := found.(*Backend)
+	return b
+}
+
+// ByNumber returns the backend with a number, or nil.
+func (f *Fleet) ByNumber(s state.BackendNumber) *Backend { return f.registry.backend(s) }
+
+// ByKey returns the backend with a GrantKey, or nil.
+func (f *Fleet) ByKey(key uint64) *Backend {
+	found, _ := f.registry.byKey.Load(key)
+	b, _ := found.(*Backend)
+	return b
+}
+
+func (r *registry) acquireNumber() (state.BackendNumber, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for r.full < len(r.taken) && r.taken[r.full] {
+		r.full++
+	}
+	if r.full >= state.MaxBackends {
+		return 0, fmt.Errorf("all %d slots for backends are taken: remove some", state.MaxBackends)
+	}
+	if r.full == len(r.taken) {
+		r.taken = append(r.taken, false)
+	}
+	r.taken[r.full] = true
+	return state.BackendNumber(r.full), nil
+}
+
+func (r *registry) releaseNumber(s state.BackendNumber) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.taken[s] = false
+	r.full = min(r.full, int(s))
+}
+
+// Add registers a backend without load or locations. It fails if state.MaxBackends are known.
+func (f *Fleet) Add(id string) (*Backend, error) {
+	s, err := f.registry.acquireNumber()
+	if err != nil {
+		return nil, fmt.Errorf("add backend %s: %w", id, err)
+	}
+	f.tables.Loads.Reset(s)
+	f.tables.Locations.Void(s)
+	f.tables.Locations.SetMirror(s, 0)
+	b := NewBackend(id, s)
+	b.capacity.fleet = f
+	f.registry.backends.Store(s, b)
+	f.registry.byKey.Store(GrantKey(b), b)
+	publishSlots(b)
+	return b, nil
+}
+
+// Remove voids b's locations and load, and frees its number.
+func (f *Fleet) Remove(b *Backend) {
+	b.SetStanding(Draining)
+	AccountOf(b).leaveLockstep(&f.pacers, GrantKey(b))
+	f.tables.Locations.Void(b.Slot)
+	f.tables.Loads.Reset(b.Slot)
+	f.registry.backends.Delete(b.Slot)
+	f.registry.byKey.CompareAndDelete(GrantKey(b), b)
+	f.registry.releaseNumber(b.Slot)
+}
+
+// Void forgets all that b has cached.
+func (f *Fleet) Void(b *Backend) { f.tables.Locations.Void(b.Slot) }
+
+// Active is the number of requests that all nodes have booked on b.
+func (f *Fleet) Active(b *Backend) int64 { return f.tables.Loads.Load(b.Slot).Active }
+
+// SetMaxActive sets the limit for a backend of speed 1: a number of requests, 0 for none, or AutoMaxActive.
+func (f *Fleet) SetMaxActive(requests int) {
+	f.maxActive.Store(int64(requests))
+	for _, b := range f.registry.backends.Range {
+		publishSlots(b.(*Backend))
+	}
+}
+
+// MaxActive is the argument of SetMaxActive.
+func (f *Fleet) MaxActive() int { return int(f.maxActive.Load()) }
+
+// IsAuto reports whether the limit is AutoMaxActive.
+func (f *Fleet) IsAuto() bool { return f.maxActive.Load() == AutoMaxActive }
+
+// Sequences is Active as the engine counts it: one for each input and choice.
+func (f *Fleet) Sequences(b *Backend) int64 { return f.Active(b) + f.Occupancy(b).ExtraSequences }
+
+// countOrphans turns the requests of a silent peer into bypass, since they go on if it only hangs. Only scrapes show
+// their end (see recordBypass), so an engine that has shown no running request gets none.
+func (f *Fleet) countOrphans(s state.BackendNumber, requests int64) {
+	b := f.registry.backend(s)
+	if b == nil {
+		return
+	}
+	q := b.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	requests = min(requests, q.running)
+	q.orphans.Add(requests)
+	q.leastBypass = b.bypass.Add(requests)
+	q.lastUnbooked = q.leastBypass
+}
+
+// Capacity returns b's description, completed by what answers have taught of it and of a model.
+func (f *Fleet) Capacity(b *Backend, m *Model) Capacity {
+	c := *Described(b)
+	c.Tokens = CacheTokens(b)
+	c.Slots = publishSlots(b)
+	c.Kind = cmp.Or(c.Kind, Sourced[CacheKind]{CacheBlocks, FromDefault})
+	c.GPUTokens = b.gpuTokens()
+	switch {
+	case c.Kind.Value != CacheBlocks && c.Kind.Value != CacheCheckpoints:
+	case HasTiers(b):
+		c.Kind = Sourced[CacheKind]{CacheTiers, FromTraffic}
+	case c.Kind.Value == CacheCheckpoints:
+		c.GPUTokens = c.Tokens.Value
+	}
+	speed := m.PrefillSpeed()
+	slowness := m.SlownessOf(b, f.tables.Now())
+	c.Prefill = Count(int(speed.Value/slowness/m.BytesPerToken()), speed.From)
+	if Slowness(b) == 1 && slowness > 1 {
+		c.Slowness = slowness
+	}
+	c.AnswerTokens = roundedCount(m.Answers.Mean())
+	c.ContextPerPrefill = roundedCount(1/m.Snapshot().ContextShare, m.KnowsSteps())
+	return c
+}
+
+// roundedCount is an estimate as a count of at least 1.
+func roundedCount(value float64, learned bool) Sourced[int] {
+	n := max(int(math.Round(value)), 1)
+	if learned {
+		return Count(n, FromTraffic)
+	}
+	return Count(n, FromDefault)
+}
+
+// On an engine without gauges, late requests are counted every LateInterval, so that peers know them at their own readings. Every
+// CountsPerReading-th count stands in for a scrape.
+const (
+	LateInterval     = 250 * time.Millisecond
+	CountsPerReading = 4
+)
+
+// LearnFromAnswers counts the late requests on each engine without gauges, and takes its reading if that is due.
+func (f *Fleet) LearnFromAnswers(isReadingDue bool) {
+	if !f.IsAuto() {
+		return
+	}
+	for _, found := range f.registry.backends.Range {
+		b := found.(*Backend)
+		if b.capacity.account.hasGauges.Load() {
+			continue
+		}
+		f.countLate(b, f.tables.Now())
+		if isReadingDue {
+			f.takeReading(b, room.Reading{})
+		}
+	}
+}
+
+// LearnRoom is the part of ApplyScrape that compares what is booked on b with its engine's metrics, under AutoMaxActive.
+func (f *Fleet) LearnRoom(b *Backend, m EngineMetrics) {
+	reading := checkScrape(b, &Scrape{EngineMetrics: m})
+	if reading.HasGauges && f.IsAuto() {
+		f.takeReading(b, reading)
+	}
+}
+
+// takeReading adds the ledger's figures to a reading, and learns from it.
+func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
+	reading.At = f.tables.Now()
+	f.Prefills.EndDueAt(reading.At)
+	e := bookedRoom(b, new(f.Occupancy(b)))
+	reading.Booked = f.tables.Batches.Totals(b.Slot, 0).Novel // the time is only for the other total
+	reading.Late = e.late
+	a := &b.capacity.account
+	a.mu.Lock()
+	isPrefillOver := a.learner.Read(&e.Engine, &reading)
+	a.mu.Unlock()
+	if isPrefillOver {
+		f.Prefills.endAllOn(b)
+	}
+	f.learnPace(b)
+}
+
+// learnPace lets b's pacer take a reading.
+func (f *Fleet) learnPace(b *Backend) {
+	f.ReadRoom(b) // which passes the pacer its work
+	a := AccountOf(b)
+	if p := a.pace.pacer.Load(); p != nil {
+		a.SetPaceState(p.read(GrantKey(b)))
+	}
+}
+
+// maxLateness is for how long a timed request counts as late. Its answer may just be long, or a parser may hold it back.
+const maxLateness = 4 * time.Second
+
+// countLate finds the requests on b that have passed their deadlines, and may wait in its queue.
+func (f *Fleet) countLate(b *Backend, now time.Duration) {
+	a := &b.capacity.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for p := range a.prefills.all {
+		isLate := p.HasDeadline && now > p.Deadline && (!p.IsTimed || now < p.Deadline+maxLateness) && !a.prefills.isOvertaken(p)
+		if isLate != p.isLate {
+			a.prefills.setLate(p, isLate)
+			f.publishAccount(a, p.ID)
+		}
+	}
+}
+
+// SetLearnedCache takes over the size in tokens that a peer has learned. It ignores an unknown backend.
+func (f *Fleet) SetLearnedCache(s state.BackendNumber, tokens int64) {
+	if b := f.registry.backend(s); b != nil {
+		b.capacity.size.learned.Store(min(tokens, maxLearnedTokens))
+		f.Mirrors.Resize(b, 0)
+	}
+}

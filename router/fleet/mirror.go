@@ -1,0 +1,82 @@
+package fleet
+
+import (
+	"cmp"
+	"math"
+
+	"kvca/router/estimate"
+	"kvca/router/tables"
+	"kvca/state/session"
+)
+
+// A mirror is the block map's estimate of one backend's cache: the blocks that the backend was sent, up to the size of that cache. This
+// file turns that size, which is in tokens, into blocks of CBR, the canonical byte representation of a prompt.
+//
+// A tier is CPU memory or storage behind the GPU. A "slotted" cache keeps one prompt in each of the engine's slots, as in llama.cpp; b.Slot,
+// however, is the backend's number. MirrorShare is the part of a cache that its mirror stands for.
+
+// Mirrors keeps the locations of each backend within what its cache holds, so that evicted blocks are not believed in.
+type Mirrors struct {
+	cfg    Config
+	tables *tables.Tables
+}
+
+// Resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio.
+func (m *Mirrors) Resize(b *Backend, bytesPerToken float64) {
+	size := &b.capacity.size
+	size.mu.Lock()
+	defer size.mu.Unlock()
+	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, estimate.DefaultBytesPerToken)
+	blocks := int64(0)
+	// How many prompts an engine saves beside its slots is unknown.
+	if tokens := CacheTokens(b); tokens.Value > 0 && (!Described(b).SavesSlots || tokens.From == FromConfig) {
+		blocks = int64(min(max(float64(tokens.Value)*m.blocksPerToken(size.bytesPerToken), 1), math.MaxInt32))
+	}
+	was := MirrorBlocks(b)
+	if blocks == was || max(blocks-was, was-blocks)*50 < was {
+		return // within 2 %: not worth an eviction
+	}
+	b.mirror.Store(int32(blocks))
+	m.tables.Locations.SetMirror(b.Slot, int(blocks))
+}
+
+// blocksPerToken is how much of the mirror stands for one token of the cache.
+func (m *Mirrors) blocksPerToken(bytesPerToken float64) float64 {
+	return m.cfg.MirrorShare * bytesPerToken / float64(m.tables.BlockSize)
+}
+
+// CacheSize returns what one of a backend's ranks holds, as holding.Cache has it.
+func (m *Mirrors) CacheSize(b *Backend, model *Model) session.Usage {
+	told := Described(b)
+	// An engine that may save overwritten prompts is taken to do so while at least half of such conversations were still cached.
+	saves := told.SavesSlots && model.Survival[ByLackOfSlots].With(1, 1) >= 0.5
+	if IsSlotted(b) && !saves {
+		return session.Usage{Sessions: int(b.slots.Load())}
+	}
+	bytes := MirrorBlocks(b) * int64(m.tables.BlockSize) / int64(b.Ranks())
+	return session.Usage{Bytes: int64(float64(bytes) * b.sureShare())}
+}
+
+// sureShare is the part of CacheTokens that CacheSize counts. The mirror errs towards a large tier where its size is not told. Sessions that
+// fill a small one keep the GPU busy already.
+func (b *Backend) sureShare() float64 {
+	if !HasTiers(b) || !LearnsSize(b) {
+		return 1
+	}
+	sure := max(minTierFactor*float64(b.gpuTokens()), float64(b.toldTokens()))
+	return min(sure/float64(CacheTokens(b).Value), 1)
+}
+
+// assumedSlotsDoubt is the SizeDoubt of slots whose number is not told. Ollama is taken to have one, and is often given four.
+const assumedSlotsDoubt = 3
+
+// SizeDoubt is how much b may hold beyond CacheSize, as a multiple of that. It is 0 if the size is known.
+func SizeDoubt(b *Backend) float64 {
+	if IsSlotted(b) && Described(b).Slots.From == FromDefault {
+		return assumedSlotsDoubt
+	}
+	if share := b.sureShare(); share > 0 {
+		return 1/share - 1
+	}
+	return 0
+}

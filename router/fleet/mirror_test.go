@@ -1,0 +1,228 @@
+package fleet_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/routertest"
+	"kvca/state/cbr"
+)
+
+func TestCoarseHitsShowTheBlockSize(t *testing.T) {
+	const block = 1056
+	g := routertest.New(t, 1, nil)
+	for user := range 10 {
+		c := routertest.NewChat(user, routertest.Text(user, 5000))
+		last := int64(0)
+		for range 6 {
+			req := c.Next()
+			g.Answer(req, last/block*block)
+			last = req.Bytes / 4
+		}
+	}
+	if size := fleet.CacheTokens(g.Members[0]); size.Value != 0 {
+		t.Errorf("an engine that evicts nothing is taken to hold %v", size)
+	}
+}
+
+func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.SetCache(g.Members[0], 1280, 16) // 1280 * 0.95 * 4 / 512 = 9 blocks
+	for i := range 20 {
+		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2100)))
+	}
+	if n := g.Blocks.Held(g.Members[0].Slot); n != 9 {
+		t.Errorf("%d locations in a mirror of 9", n)
+	}
+	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(99, 2100)))
+	ticket.Begin()
+	ticket.Observe(1050, 0) // two bytes a token: half as many blocks
+	ticket.Close()
+	if n := g.Blocks.Held(g.Members[0].Slot); n != 4 {
+		t.Errorf("%d locations after the ratio halved, want 4", n)
+	}
+}
+
+// Nobody tells how large the cache is; what the engine reports of prompts does.
+func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
+	longtest.SkipIfRaced(t)
+	const cacheBlocks = 400
+	g := routertest.New(t, 1, nil)
+	number := g.Members[0].Slot
+	engine := newLRU(cacheBlocks)
+	prompts := make([]*router.Request, 80)
+	for i := range prompts {
+		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*10))
+	}
+	for range 12_000 {
+		// Some prompts are asked for more often than others.
+		req := prompts[int(g.Random.ExpFloat64()*25)%len(prompts)]
+		ticket := g.MustRoute(req)
+		ticket.Begin()
+		ticket.Observe(int64(req.Bytes/4), int64(engine.touch(req.Chain)*512/4))
+		ticket.Close()
+		g.Clock += time.Second
+	}
+	if held := g.Blocks.Held(number); held < cacheBlocks*3/4 || held > cacheBlocks*4/3 {
+		t.Errorf("%d locations are believed in, of a cache of %d blocks", held, cacheBlocks)
+	}
+}
+
+// Texts of many bytes a token and of few are no evidence against each other, and a
+// mirror that an engine's lies have made small grows again.
+func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
+	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
+	g := routertest.New(t, 1, nil)
+	number := g.Members[0].Slot
+	prompts := make([]*router.Request, 50)
+	for i := range prompts {
+		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*20))
+	}
+	ask := func(i int, cached func(all int64) int64) {
+		req := prompts[i%len(prompts)]
+		tokens := req.Bytes * 10 / int64(25+20*(i%2)) // 2.5 or 4.5 bytes a token
+		ticket := g.MustRoute(req)
+		ticket.Begin()
+		ticket.Observe(tokens, cached(tokens))
+		ticket.Close()
+		g.Clock += time.Second
+	}
+	all := func(n int64) int64 { return n }
+	for i := range 5000 {
+		ask(i, all)
+	}
+	if held := g.Blocks.Held(number); held < 50*20 {
+		t.Errorf("%d of %d blocks are believed in of an endless cache", held, 50*20)
+	}
+	for i := range 2000 {
+		ask(i%2, func(int64) int64 { return 0 })
+	}
+	small := g.Blocks.Held(number)
+	for i := range 20_000 {
+		ask(i, all)
+	}
+	if held := g.Blocks.Held(number); held < 50*20 {
+		t.Errorf("%d of %d blocks are believed in long after an engine that said nothing was cached; %d then", held, 50*20, small)
+	}
+}
+
+// lru is an engine's cache in whole prompts, the least recently used out first.
+type lru struct {
+	blocks int
+	order  [][]uint64
+}
+
+func newLRU(blocks int) *lru { return &lru{blocks: blocks} }
+
+// touch is how many blocks of a prompt were there; then they are.
+func (c *lru) touch(prompt []uint64) (hits int) {
+	i := slices.IndexFunc(c.order, func(p []uint64) bool { return p[0] == prompt[0] })
+	if i >= 0 {
+		hits = len(prompt)
+		c.order = slices.Delete(c.order, i, i+1)
+	}
+	c.order = append(c.order, prompt)
+	for len(c.order)*len(prompt) > c.blocks {
+		c.order = c.order[1:]
+	}
+	return hits
+}
+
+func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
+	const learned, rounds = 10_000_000, 6
+	for name, c := range map[string]struct {
+		misses  func(round int) bool
+		isSmall bool
+	}{
+		"one flush": {func(round int) bool { return round == 4 }, false},
+		"thrashing": {func(round int) bool { return round >= 3 }, true},
+	} {
+		g := routertest.New(t, 1, nil)
+		g.SetLearnedCache(g.Members[0].Slot, learned)
+		var chats []*routertest.Chat
+		for user := range 30 {
+			chats = append(chats, routertest.NewChat(user, routertest.Text(user, 20_000)))
+		}
+		lastTokens := make([]int64, len(chats))
+		recomputed := 0.0
+		for round := range rounds {
+			for i, chat := range chats {
+				req := chat.Next()
+				if c.misses(round) {
+					lastTokens[i] = 0
+				}
+				g.Answer(req, lastTokens[i])
+				lastTokens[i] = req.Bytes / 4
+				recomputed = max(recomputed, g.Fleet.Model("m").Overload(1, g.Clock).Recomputed)
+			}
+		}
+		size := fleet.CacheTokens(g.Members[0]).Value
+		if size < learned*9/10 != c.isSmall || recomputed > 0.1 != c.isSmall {
+			t.Errorf("%s: the cache is taken to hold %d tokens, and %.2f of the prompts to be computed again", name, size, recomputed)
+		}
+	}
+}
+
+func TestOnlyAnEvictionIsJudgedOne(t *testing.T) {
+	large, drafts, checkpoints := router.Layout{BlockTokens: 1056}, router.Layout{BlockTokens: 32, Drafts: true}, router.Layout{BlockTokens: 544, Checkpoints: true}
+	for name, c := range map[string]struct {
+		layout router.Layout
+		hit    router.Hit
+		want   router.Verdict
+	}{
+		"a short hit":                      {router.Layout{}, router.Hit{Expected: 2000, Cached: 1056}, router.HitEvicted},
+		"less than a large block is lost":  {large, router.Hit{Expected: 2000, Cached: 1056}, router.HitKept},
+		"a whole large block is lost":      {large, router.Hit{Expected: 2200, Cached: 1056}, router.HitEvicted},
+		"drafting drops a block":           {drafts, router.Hit{Expected: 1984, Cached: 1952}, router.HitKept},
+		"but not two":                      {drafts, router.Hit{Expected: 1984, Cached: 1920}, router.HitEvicted},
+		"a template rewrites":              {router.Layout{}, router.Hit{Expected: 4215, Cached: 1088, Rewritten: true}, router.HitUnclear},
+		"a shared prefix has no state":     {checkpoints, router.Hit{Expected: 1632}, router.HitUnclear},
+		"an edit goes back one checkpoint": {checkpoints, router.Hit{Expected: 9000, Own: 8000, Cached: 7616}, router.HitUnclear},
+		"a conversation is lost":           {checkpoints, router.Hit{Expected: 9000, Own: 8000, Cached: 544}, router.HitEvicted},
+		"a reported checkpoint is lost":    {checkpoints, router.Hit{Expected: 1632, AtCheckpoint: true}, router.HitEvicted},
+	} {
+		b := router.NewBackend("b", 0)
+		b.Describe(router.Capacity{Layout: c.layout})
+		if got := b.JudgeHit(c.hit); got != c.want {
+			t.Errorf("%s: verdict %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+// checkpointCache is a cache of checkpoints as an engine tells it.
+func checkpointCache(tokens int, layout router.Layout) router.Capacity {
+	layout.Checkpoints = true
+	return router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheCheckpoints, From: router.FromEngine}, Tokens: router.Count(tokens, router.FromEngine), GPUTokens: tokens, Layout: layout}
+}
+
+func TestCheckpointCacheIsSizedForItsPrompts(t *testing.T) {
+	// The real vLLM held 48,000 tokens of the short prompts, and over 88,080 of the long ones.
+	vllm := checkpointCache(97_814, router.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632})
+	sglang := checkpointCache(100_000, router.Layout{MaxCheckpoints: 40})
+	for name, c := range map[string]struct {
+		told                router.Capacity
+		prompt, least, most int
+	}{
+		"vLLM, short":   {vllm, 1200, 44_000, 52_000},
+		"vLLM, long":    {vllm, 11_000, 88_080, 100_000},
+		"SGLang, short": {sglang, 1200, 48_000, 48_000},
+		"SGLang, long":  {sglang, 11_000, 100_000, 100_000},
+	} {
+		g := routertest.New(t, 1, nil)
+		g.DescribeAll(c.told)
+		g.Answer(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4*c.prompt)), -1)
+		got := g.Capacity(g.Members[0], "m")
+		if got.Tokens.Value < c.least || got.Tokens.Value > c.most || got.GPUTokens != got.Tokens.Value {
+			t.Errorf("%s: %v, %d on the GPU, want %d to %d", name, got.Tokens, got.GPUTokens, c.least, c.most)
+		}
+		room := g.Fleet.Mirrors.CacheSize(g.Members[0], g.Fleet.Model("m")).Bytes
+		if want := g.Config.MirrorShare * 4 * float64(got.Tokens.Value); float64(room) < 0.9*want || float64(room) > 1.1*want {
+			t.Errorf("%s: sessions may take %d bytes, want about %.0f", name, room, want)
+		}
+	}
+}

@@ -1,0 +1,304 @@
+package fleet
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"kvca/router/queue/admission"
+	"kvca/router/queue/room"
+	"kvca/state/ledger"
+	"kvca/state/ring"
+)
+
+// This file reads how much room a backend has, from what all nodes have booked there and what its engine has taught. Room is KV memory,
+// time for prefill, and slots. The argument most is the limit of SetMaxActive. CBR is the canonical byte representation of a prompt.
+//
+// That limit is --max-active: a number of requests for each backend, 0 for none, or AutoMaxActive. The ledger has the loads that all nodes
+// have booked. A backend's owner is the node that grants its reservations. Described(b) is what the engine and the configuration say of b.
+// Pacing holds lower priorities back so that the streams of higher ones stay fast, and backends in lockstep are paced as one.
+
+// AutoMaxActive is the argument of SetMaxActive that limits each backend by its KV memory, its outstanding prefill and its
+// slots, by the rules of package kvca/router/queue/room.
+const AutoMaxActive = -1
+
+// EngineRoom is a backend's state at one moment.
+type EngineRoom struct {
+	room.Engine
+	// requests is what the backend's owner compares with a limit: those of all nodes, and those that bypass the gateway.
+	requests int64
+	// otherRequests are those that keepModel has taken out of requests, by models.
+	otherRequests int64
+	models        *ledger.ModelLoads
+	// unsized are requests that have just been booked, whose memory is not known yet.
+	unsized  int64
+	late     int64 // as in ledger.Memory
+	IsSilent bool  // as in pace.Pacer, and nothing else shows that the engine works
+}
+
+// Occupancy returns all that the nodes have booked on b.
+func (f *Fleet) Occupancy(b *Backend) ledger.Occupancy {
+	if f.tables.Memory == nil {
+		return ledger.Occupancy{Load: f.tables.Loads.Load(b.Slot)}
+	}
+	return f.tables.Memory.Occupancy(b.Slot)
+}
+
+// ReadRoom returns b's state, with what its engine has taught.
+func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
+	a := &b.capacity.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	o, now := f.Occupancy(b), f.tables.Now()
+	e := bookedRoom(b, &o)
+	a.learner.Complete(&e.Engine, now)
+	if o.Work != (ledger.Work{}) || a.pace.lockstep != "" || a.pace.pacer.Load() != nil {
+		e.Pacing, e.IsSilent = f.pacers.assign(&a.pace.pacerChoice, GrantKey(b)).limit(GrantKey(b), &e.Engine, &o.Work, now)
+		e.IsSilent = !a.progress.isRecent(now) && e.IsSilent
+	}
+	return e
+}
+
+// bookedRoom returns b's state by its description and the ledger alone.
+func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
+	m, c := b.capacity.account.lastModel(), Described(b)
+	e.Memory = int64(float64(c.memoryTokens()) * m.BytesPerToken())
+	layout := RoomLayout(b)
+	e.Overhead = layout.Overhead(m.BytesPerToken())
+	e.FailsWhenFull = layout.FailsWhenFull
+	e.Slots = int64(AllowedSlots(b, AutoMaxActive))
+	e.HasWindows = layout.HasWindows
+	e.Replicas = b.Ranks()
+	speed := m.PrefillSpeed()
+	e.PrefillRate = speed.Value * b.Speed() * float64(e.Replicas)
+	e.HasMeasuredRate = speed.From != FromDefault
+
+	e.Prompts = o.Prompts
+	e.Answers = o.Answers
+	e.Windows = room.Windows(o.Windows)
+	e.Shared = o.Shared
+	e.Prefill = o.Novel
+	e.PendingSequences = o.PendingSequences
+	e.Sequences = o.Active + o.ExtraSequences
+	e.Foreign = b.Bypass()
+	e.Orphans = b.queue.orphans.Load()
+	e.requests = o.Active + e.Foreign
+	e.models = o.Models
+	e.unsized = o.Unsized
+	e.late = o.LateRequests
+	return e
+}
+
+// RunningLength returns the length of all that runs on b, in bytes of CBR. It leaves out their states and windows, as CacheSize does.
+// It is 0 without AutoMaxActive, or if the size of the memory is unknown.
+func (f *Fleet) RunningLength(b *Backend) int64 {
+	if !f.IsAuto() {
+		return 0
+	}
+	e := f.ReadRoom(b)
+	return int64(max(min(e.UsedMemory(), 1)*float64(e.Memory)-e.OverheadMemory(), 0))
+}
+
+// RoomLayout returns what decides a request's size in b's memory.
+func RoomLayout(b *Backend) room.Layout {
+	c := Described(b)
+	return room.Layout{
+		BlockTokens: c.Layout.BlockTokens, StateTokens: c.Layout.CheckpointTokens,
+		HasWindows:    c.Layout.Checkpoints && c.Layout.CheckpointTokens == 0,
+		FailsWhenFull: FailsWhenFull(b), ContextTokens: c.SharedContext.Value,
+	}
+}
+
+// FailsWhenFull reports whether b's slots share a context, so that all its requests fail if they outgrow that together. Such a backend's
+// memory limits its requests even without a limit of SetMaxActive.
+func FailsWhenFull(b *Backend) bool { return IsSlotted(b) && Described(b).SharedContext.Value > 0 }
+
+// ReadEngine returns b's room for a model under that argument of SetMaxActive.
+func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine {
+	_, transfer := b.Role()
+	e := admission.Engine{Key: GrantKey(b), Transfer: transfer.Group, HasSlotsOnly: most > 0, HomeWaiters: b.capacity.waiters.Load()}
+	e.Model = modelKey(b, model, most)
+	if e.HasSlotsOnly {
+		e.Slots = int64(AllowedModelSlots(b, model, most))
+		e.OtherRequests = f.OtherRequests(b, model, most)
+		e.Requests = max(f.tables.MostActive(b.Slot)-e.OtherRequests, 0)
+		e.Foreign = b.Bypass()
+	} else {
+		read := f.ReadModelRoom(b, model)
+		e.OtherRequests = read.otherRequests
+		e.Engine = read.Engine
+		e.Requests = read.requests - read.Foreign
+		e.Unsized = read.unsized
+	}
+	if most == 0 {
+		e.Engine = e.OnlyFailingMemory()
+	}
+	if most == AutoMaxActive && !IsSlotted(b) {
+		e.Prefixes = backendPrefixes{f, b}
+	}
+	e.SecondsPerEnd = SlotSeconds(b).Or(1 / float64(max(e.Requests, 1)))
+	return e
+}
+
+// backendPrefixes implements admission.RunningPrefixes.
+type backendPrefixes struct {
+	fleet   *Fleet
+	backend *Backend
+}
+
+func (p backendPrefixes) Runs(hash uint64) bool {
+	lastBlock := []uint64{hash}
+	return AccountOf(p.backend).RunningBlocks(lastBlock) > 0 || p.fleet.PeersWithPrefix(p.backend, lastBlock) > 0
+}
+
+// PeersWithPrefix returns how many other nodes keep a prefix in b's memory.
+func (f *Fleet) PeersWithPrefix(b *Backend, prefix []uint64) int {
+	if f.tables.Memory == nil || len(prefix) == 0 {
+		return 0
+	}
+	return f.tables.Memory.PeersWithPrefix(b.Slot, PrefixHash(prefix))
+}
+
+// SlotsAndFree returns all of b's slots for a model and the free ones, under that argument of SetMaxActive. Under AutoMaxActive both
+// count room.Units.
+func (f *Fleet) SlotsAndFree(b *Backend, model string, most int) (slots, free int) {
+	if most == AutoMaxActive {
+		e := f.ReadModelRoom(b, model)
+		return room.Units, room.Units - e.Used()
+	}
+	return AllowedModelSlots(b, model, most), f.FreeSlots(b, model, most)
+}
+
+// RoomLimits returns all values of RoomStatus.Limit. Metrics have a series for each.
+func RoomLimits() []string {
+	return []string{string(room.Memory), string(room.Prefill), string(room.Slots), string(room.TimePerToken)}
+}
+
+// RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.
+type RoomStatus struct {
+	// Limit is the resource that lets the fewest further requests in, one of RoomLimits.
+	Limit string `json:"limit"`
+	// Full says that the tenants of the last class have to wait.
+	Full bool `json:"full"`
+	// Memory is the part of the KV memory that is in use or booked. It may exceed 1, and is nil if the size is unknown.
+	Memory *float64 `json:"memory,omitempty"`
+	// PrefillSeconds is the outstanding prefill.
+	PrefillSeconds float64 `json:"prefill_s"`
+	// Slots is 0 if they are unknown.
+	Slots int64 `json:"slots,omitempty"`
+}
+
+// RoomStatus returns b's room for one more request like the running ones. It is nil without AutoMaxActive.
+func (f *Fleet) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
+	if !f.IsAuto() {
+		return nil
+	}
+	e := f.ReadRoom(b)
+	requests := max(e.requests, 1)
+	if Described(b).SlotsPerModel {
+		e.keepBusiestModel(b)
+	}
+	fits, scarcest := e.Fits(e.MeanNeed(requests, rank))
+	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(rank, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
+	if e.Memory > 0 {
+		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)
+	}
+	return s
+}
+
+// Some servers run each model in a process of its own, with its own slots. Take an Ollama with one slot that writes an answer of model A.
+// It is full for A, and empty for B. So a request sees such a backend without the requests that are known to be of other models.
+//
+// The backend's owner counts all requests alike. The limit that it gets for B is therefore 2: one slot, and one request of another
+// model. That works with an owner of any release. A request whose model no node has told counts for all models.
+
+// modelKey names the slots that a model's requests take on b, under that argument of SetMaxActive. It is 0 if they are those of the whole
+// backend. A number limits the whole backend, unless configured slots replace it.
+func modelKey(b *Backend, model string, most int) uint64 {
+	c := Described(b)
+	if !c.SlotsPerModel || model == "" || most > 0 && c.Slots.From != FromConfig {
+		return 0
+	}
+	return ring.Key(model)
+}
+
+// AllowedModelSlots is AllowedSlots for the requests of one model.
+func AllowedModelSlots(b *Backend, model string, most int) int {
+	return LimitToModel(b, model, most, AllowedSlots(b, most))
+}
+
+// LimitToModel lowers a number of b's slots, 0 for any, to the model's entry in Capacity.ModelSlots.
+func LimitToModel(b *Backend, model string, most, slots int) int {
+	own := Described(b).ModelSlots[model]
+	if own <= 0 || modelKey(b, model, most) == 0 {
+		return slots
+	}
+	return min(own, cmp.Or(slots, MaxRunning))
+}
+
+// OtherRequests counts the requests on b that take none of a model's slots, under that argument of SetMaxActive.
+func (f *Fleet) OtherRequests(b *Backend, model string, most int) int64 {
+	key := modelKey(b, model, most)
+	if key == 0 {
+		return 0
+	}
+	o := f.Occupancy(b)
+	return min(o.Models.Except(key).Requests, o.Active)
+}
+
+// IsSwapping reports whether b has a request for another model that it does not list as loaded. A peer's request is then making it load that
+// model, which the next description will show. It is false if b does not tell what it has loaded.
+func (f *Fleet) IsSwapping(b *Backend, model string) bool {
+	loaded := Described(b).Loaded
+	return loaded.From != "" && slices.ContainsFunc(f.Occupancy(b).Models.All(), func(m ledger.ModelLoad) bool {
+		return m.Key != ring.Key(model) && !slices.ContainsFunc(loaded.Value, func(name string) bool { return ring.Key(name) == m.Key })
+	})
+}
+
+// ReadModelRoom is ReadRoom as the requests of one model see it. Prefill and pacing stay those of the whole backend, since its models
+// share the processors.
+func (f *Fleet) ReadModelRoom(b *Backend, model string) EngineRoom {
+	e := f.ReadRoom(b)
+	e.keepModel(modelKey(b, model, AutoMaxActive))
+	e.Slots = int64(LimitToModel(b, model, AutoMaxActive, int(e.Slots)))
+	return e
+}
+
+// keepModel takes the requests of all other models out of the slots. It does nothing for the key 0.
+func (e *EngineRoom) keepModel(key uint64) {
+	if key == 0 {
+		return
+	}
+	others := e.models.Except(key)
+	e.otherRequests = min(others.Requests, e.requests-e.Foreign)
+	e.requests -= e.otherRequests
+	e.Sequences = max(e.Sequences-e.otherRequests-others.ExtraSequences, 0)
+}
+
+// keepBusiestModel makes b's room that of the model with the most requests. It does nothing if none is known.
+func (e *EngineRoom) keepBusiestModel(b *Backend) {
+	var busiest ledger.ModelLoad
+	for _, m := range e.models.All() {
+		if m.Requests > busiest.Requests {
+			busiest = m
+		}
+	}
+	e.keepModel(busiest.Key)
+	for model := range Described(b).ModelSlots {
+		if ring.Key(model) == busiest.Key {
+			e.Slots = int64(AllowedModelSlots(b, model, AutoMaxActive))
+		}
+	}
+}
+
+// AddModelLoad changes the counts of one model.
+func (e AccountEntry) AddModelLoad(change ledger.ModelLoad) {
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.models = a.models.Plus(change) })
+}
+
+// FreeSlots returns how many of b's slots for a model no request has: of this node, of its peers, or past the gateway.
+func (f *Fleet) FreeSlots(b *Backend, model string, most int) int {
+	active := max(f.tables.MostActive(b.Slot)-f.OtherRequests(b, model, most), 0)
+	return max(AllowedModelSlots(b, model, most)-int(active+b.Bypass()), 0)
+}

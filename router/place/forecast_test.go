@@ -1,0 +1,245 @@
+package place_test
+
+import (
+	"testing"
+	"time"
+
+	"kvca/router"
+	"kvca/router/routertest"
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// beginUntilOneWaits begins the turns of at most so many new agents, and returns those that run. edit may be nil.
+func (g *placeRig) beginUntilOneWaits(most int, edit func(*agent)) (running []*agent) {
+	for range most {
+		a := g.agent(agentBytes)
+		if edit != nil {
+			edit(a)
+		}
+		if a.ask() {
+			break
+		}
+		a.run()
+		running = append(running, a)
+		g.Cleanup(func() { a.ticket.Close() })
+	}
+	return running
+}
+
+func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
+	for name, c := range map[string]struct {
+		config func(*router.Config)
+		edit   func(*agent)
+		begin  bool
+	}{
+		"agents that will wait":      {begin: true},
+		"their timeout is short":     {edit: func(a *agent) { a.timeout = time.Minute }},
+		"half of them will wait":     {edit: func(a *agent) { a.timeout *= time.Duration(1 - a.session.Key%2) }},
+		"a third of them are agents": {edit: func(a *agent) { a.session.Agent = a.session.Key%3 == 0 }},
+		"the policy has no places":   {config: func(cfg *router.Config) { cfg.Policy = "least-request" }},
+		"a peer does not follow":     {config: func(cfg *router.Config) { cfg.Places = new(withPeers) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g, want := newAutoRig(t, c.config), tooManyAgents
+			if c.begin {
+				want = agentsThatEnter
+			}
+			if got := len(g.beginUntilOneWaits(tooManyAgents, c.edit)); got != want || g.TakesTurns("m") != c.begin {
+				t.Errorf("%d agents run, want %d; turns are taken: %v", got, want, g.TakesTurns("m"))
+			}
+		})
+	}
+}
+
+func TestFullCachesDoNotBeginTurnsThatHaveStopped(t *testing.T) {
+	g := newAutoRig(t, nil)
+	g.fill()
+	for range 3 {
+		g.Clock += 3 * time.Second
+		g.hold().leave()
+	}
+	g.Clock += time.Second
+	if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != tooManyAgents {
+		t.Errorf("only %d agents run", got)
+	}
+}
+
+func TestSessionsThatHaveGrownSlowlyMayFillTheCache(t *testing.T) {
+	g := newAutoRig(t, nil)
+	var agents []*agent
+	for range agentsThatEnter + 1 {
+		agents = append(agents, g.agent(agentBytes))
+		for range 150 {
+			g.Clock += time.Second
+			for _, a := range agents {
+				a.turn()
+			}
+		}
+	}
+	if got := g.PlaceCounts("m").Residents; got != len(agents) || g.TakesTurns("m") {
+		t.Errorf("%d places are recorded, and turns are taken: %v", got, g.TakesTurns("m"))
+	}
+}
+
+func TestPlacesAreRecordedOnlyOnceTheCachesFill(t *testing.T) {
+	g := newAutoRig(t, nil)
+	g.SetCache(g.Members[0], 10*placeRigTokens, 0)
+	g.agent(agentBytes).turn()
+	first := g.beginUntilOneWaits(agentsThatEnter, nil)
+	if got := g.PlaceCounts("m"); got != (router.PlaceCounts{}) {
+		t.Errorf("a cache with room has the places %+v", got)
+	}
+	for _, a := range first {
+		clear(a.request.Chain) // a gateway uses that memory again once the answer has begun
+	}
+	later := g.beginUntilOneWaits(30, nil)
+	if got := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Residents; got.Sessions != len(first)+len(later) || got.Bytes < int64(got.Sessions)*agentBytes {
+		t.Errorf("the residents are %+v, want all %d that run", got, len(first)+len(later))
+	}
+	first[0].end()
+	first[0].turn()
+	first[1].request.Place.Close(false)
+	if got, want := g.PlaceCounts("m").Residents, len(first)+len(later)-1; got != want {
+		t.Errorf("%d residents after one has gone on and one has left, want %d", got, want)
+	}
+}
+
+func TestRecordingEndsWhereSessionsOnlySeemToFillTheCaches(t *testing.T) {
+	g := newAutoRig(t, nil)
+	shared := routertest.Text(-1, agentBytes)
+	var agents []*agent
+	for range tooManyAgents {
+		a := g.agent(200)
+		a.messages[0] = shared + a.messages[0]
+		a.opening = a.messages[0]
+		agents = append(agents, a)
+	}
+	recorded := 0
+	for range 120 {
+		g.Clock += 2 * time.Second
+		for _, a := range agents {
+			a.turn()
+		}
+		recorded = max(recorded, g.PlaceCounts("m").Residents)
+	}
+	if left := g.PlaceCounts("m").Residents; recorded == 0 || left > 0 {
+		t.Errorf("%d places were recorded, and %d still are", recorded, left)
+	}
+}
+
+func TestSkipPlaceAllocatesNothingForARequestOfNoAgent(t *testing.T) {
+	g := newAutoRig(t, nil)
+	request := routertest.Request(cbr.Bootstrap, routertest.Text(1, agentBytes))
+	if n := testing.AllocsPerRun(10, func() { g.Clock += time.Second; g.SkipPlace(request, g.Members, nil) }); n != 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
+func TestCacheOfAnUntoldSizeHoldsNothingUntilItIsKnownToBeFull(t *testing.T) {
+	for _, auto := range []bool{true, false} {
+		newRig := func() *placeRig {
+			g := newAutoRig(t, nil)
+			g.auto = auto
+			g.addUntoldTier()
+			return g
+		}
+		if got := len(newRig().beginUntilOneWaits(100, nil)); got < 2*tooManyAgents || got == 100 {
+			t.Errorf("auto is %v: %d agents run, want as many as a large tier holds", auto, got)
+		}
+		for evicted, wantHold := range map[int]bool{1: false, 2: true} {
+			g := newRig()
+			for i, a := range g.beginUntilOneWaits(tooManyAgents, nil) {
+				a.ticket.Observe(a.request.Bytes/4, 0)
+				a.end()
+				a.begin()
+				cached := a.request.Bytes / 4
+				if i >= tooManyAgents-evicted {
+					cached = 0
+				}
+				a.ticket.Observe(a.request.Bytes/4, cached)
+				a.end()
+			}
+			if got := g.agent(agentBytes).ask(); got != wantHold {
+				t.Errorf("auto is %v: after %d evictions a new agent waits: %v", auto, evicted, got)
+			}
+		}
+	}
+}
+
+func TestNewcomersLeaveRoomForTheGrowthThatWasMeasured(t *testing.T) {
+	for added, want := range map[int]int{0: agentsThatEnter, agentBytes: agentsThatEnter - 1} {
+		g := newPlaceRig(t, 1)
+		for range 30 {
+			a := g.agent(agentBytes)
+			a.turn()
+			a.messages[1] += routertest.Text(-g.agents, added)
+			a.turn()
+			g.FinishSession(a.session.Key)
+		}
+		if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != want {
+			t.Errorf("%d enter where a turn adds %d bytes, want %d", got, added, want)
+		}
+	}
+}
+
+func TestLongestStayMakesRoomBeforeAHoldEnds(t *testing.T) {
+	for name, c := range map[string]struct {
+		waited  time.Duration
+		class   uint8
+		auto    bool
+		rotates bool
+	}{
+		"the hold nears its end":       {220 * time.Second, 0, true, true},
+		"the hold has time left":       {200 * time.Second, 0, true, false},
+		"the waiter has a later class": {220 * time.Second, 1, true, false},
+		"the wait is a duration":       {220 * time.Second, 0, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newAutoRig(t, nil)
+			g.auto = c.auto
+			residents := g.fill()
+			g.beginUntilOneWaits(1, func(a *agent) { a.owner.Class = c.class })
+			next := func(a *agent) (waits bool) {
+				a.end()
+				if waits = a.ask(); !waits {
+					a.run()
+				}
+				return waits
+			}
+			for range minStay {
+				for _, a := range residents {
+					next(a)
+				}
+			}
+			g.Clock += c.waited
+			left := 0
+			for _, a := range residents {
+				if next(a) {
+					left++
+				}
+			}
+			if (left == 1) != c.rotates || left > 1 || g.hasPlace() != c.rotates {
+				t.Errorf("%d residents have left, and the waiter has a place: %v", left, g.hasPlace())
+			}
+		})
+	}
+}
+
+// BenchmarkSkipPlace is what --session-wait auto costs an agent's turn on a fleet with room.
+func BenchmarkSkipPlace(b *testing.B) {
+	g := routertest.New(b, 64, nil)
+	for _, backend := range g.Members {
+		g.SetCache(backend, 500_000, 0)
+	}
+	request := routertest.Request(cbr.FollowUp, routertest.Text(1, 100_000), "a", "q")
+	request.Session, request.FirstTokenTimeout = router.Session{Key: 1, Agent: true}, time.Hour
+	b.ReportAllocs()
+	for b.Loop() {
+		g.Clock += 10 * time.Millisecond
+		if !g.SkipPlace(request, g.Members, func() session.Owner { return session.Owner{Weight: 1} }) {
+			b.Fatal("places are recorded")
+		}
+		request.Place.Close(false)
+	}
+}

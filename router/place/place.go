@@ -1,0 +1,353 @@
+// Package place gives sessions their places in the caches, under --session-wait. Package holding has the rules, and auto.go
+// says when they apply under the value auto.
+package place
+
+import (
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"kvca/router/fleet"
+	"kvca/router/holding"
+	"kvca/router/tables"
+	"kvca/state/session"
+)
+
+// A place is the room that a session keeps in a backend's cache between its turns. A resident is a session that has one. Holding a turn
+// back pays if the sessions' pauses are short enough to keep their places. CBR is the canonical byte representation of a prompt.
+
+// Attempt is what a place needs to know of the ticket that has used it.
+type Attempt interface {
+	Target() (*fleet.Backend, *fleet.Model)
+	PrefillEnd() time.Duration
+	// JudgeHit says whether so many leading bytes of CBR were cached.
+	JudgeHit(expected int64) fleet.Verdict
+}
+
+// A session asks for a place in a cache before each turn. A Place connects the rules with a request, and the Service with the backends.
+//
+// A turn begins with Service.Ask. If the place Waits, the caller holds the turn back, and then calls Enter. While the turn is routed,
+// Evicted prices each backend. Settle and SettleRank then move the place to the one that was chosen, again for each retry, and Close ends
+// the turn. A pool is the name under which sessions share caches, and its members are the backends. A rank is one data-parallel engine of a
+// backend, with a cache of its own.
+
+// missBelow is the share of the expected bytes under which a turn has missed the cache. Those lack the
+// last eighth of the session's own prompt.
+const missBelow = 0.95
+
+// Place is one turn's part of a cache. It belongs to the goroutine that serves the request.
+type Place struct {
+	service *Service
+	pool    string
+	// turn is nil for as long as the place has a deferral: see Service.Defer.
+	turn     *holding.Turn
+	deferral *deferral
+	// passes is holding.Request.Passes. The place then has no say in routing.
+	passes bool
+	// atPrefill says that the place is in the cache of a prefill engine.
+	atPrefill bool
+	// These are of the last attempt at the backend that has the place.
+	backend *fleet.Backend
+	attempt Attempt
+
+	// auto is nil unless the turn has asked under --session-wait auto. The other fields serve it.
+	auto    *Auto
+	client  session.Key
+	timeout time.Duration
+	wasHeld bool
+}
+
+// Waits reports whether the turn has to wait: until Router.HasPlace for its Bytes, until it NeedsNoRoom, or for the
+// caller's limit.
+func (p *Place) Waits() bool { return p.turn != nil && p.turn.Waits() }
+
+// MaxWait is for how long a turn that has asked under router.AutoSessionWait may be held, from the request's arrival. It falls to 0
+// once the agents take turns no more.
+func (p *Place) MaxWait() time.Duration {
+	if p.auto == nil {
+		return MaxAutoWait
+	}
+	return p.auto.maxWait(p.timeout)
+}
+
+// NoteClientLeft tells that the client has left before the first token. Call it before Close. It does nothing on nil.
+func (p *Place) NoteClientLeft() {
+	if p != nil && p.wasHeld {
+		p.auto.countLeaver(p.client, p.turn.Cache().Slot)
+	}
+}
+
+// Bytes is the room that the turn needs, in bytes of CBR.
+func (p *Place) Bytes() int64 { return p.turn.Bytes() }
+
+// NeedsNoRoom reports whether a waiting turn may enter out of order, because others have brought its prompt.
+func (p *Place) NeedsNoRoom() bool { return p.turn.NeedsNoRoom(p.service.tables.Now()) }
+
+// Watch signals changed, without blocking, when NeedsNoRoom may have become true. The caller must call stop.
+func (p *Place) Watch(changed chan struct{}) (stop func()) { return p.turn.Watch(changed) }
+
+// Precedence says how far the turn should go ahead of others that wait, from 0 to 1.
+func (p *Place) Precedence() float64 { return p.turn.Precedence() }
+
+// Enter ends the wait, whether or not one of members has room.
+func (p *Place) Enter(members []*fleet.Backend) {
+	p.service.placing.Lock()
+	defer p.service.placing.Unlock()
+	p.turn.Enter(p.service.readFleet(p.pool, members))
+}
+
+// Settle moves the place to the backend of an attempt, unless that is for the other leg of a split request.
+func Settle(p *Place, a Attempt, isPrefillLeg bool) {
+	if isPrefillLeg != p.atPrefill {
+		return
+	}
+	b, m := a.Target()
+	p.attempt = a
+	p.backend = b
+	fleet.NoteSessionModel(b, m)
+	if p.deferral != nil && !p.auto.deferred.settle(p) {
+		return
+	}
+	if p.turn.Cache().Slot == b.Slot {
+		return
+	}
+	p.service.placing.Lock()
+	defer p.service.placing.Unlock()
+	p.turn.Settle(p.service.readCaches(p.pool, b))
+}
+
+// SettleRank moves the place to another rank of its backend.
+func SettleRank(p *Place, rank int) {
+	if p.turn.Cache().Rank != rank && rank < p.backend.Ranks() {
+		p.turn.SettleRank(rank)
+	}
+}
+
+// Close ends the turn. The session keeps its place for a while if it was answered, and else frees it.
+// Close does nothing on nil.
+func (p *Place) Close(answered bool) {
+	if p == nil {
+		return
+	}
+	if p.deferral != nil && !p.auto.deferred.end(p) {
+		return
+	}
+	if !answered || p.attempt == nil {
+		p.turn.End(p.service.tables.Now())
+		return
+	}
+	if p.wasHeld {
+		p.auto.countStayer()
+	}
+	pauseBegan := p.service.tables.Now()
+	if p.atPrefill { // it has had nothing to do for the session since
+		pauseBegan = p.attempt.PrefillEnd()
+	}
+	p.turn.Pause(pauseBegan, fleet.SessionModel(p.backend).PrefillSpeed().Value, p.evidence())
+}
+
+// evidence says whether the place that the session has kept did hold its prompt.
+func (p *Place) evidence() session.Evidence {
+	expected := p.turn.ExpectedBytes(p.service.tables.Locations.Generation(p.backend.Slot))
+	if expected == 0 {
+		return session.NoEvidence
+	}
+	switch p.attempt.JudgeHit(int64(missBelow * float64(expected))) {
+	case fleet.HitEvicted:
+		return session.Miss
+	case fleet.HitKept:
+		return session.Hit
+	}
+	return session.NoEvidence
+}
+
+// IsSettledBy reports whether the place is at the backend of that attempt.
+func IsSettledBy(p *Place, a Attempt) bool { return p.turn != nil && p.attempt == a }
+
+// Evicted returns cost.Input.Evicted in the memory of dst, which is empty: how many bytes of the residents' prompts the session would evict
+// on each backend, at the rank where that is least. novel returns the bytes that backend i would have to compute. The result is empty
+// unless holding turns back pays, and this leg is the one that has the place.
+func Evicted(p *Place, dst []float64, backends []*fleet.Backend, isPrefillLeg bool, novel func(i int) int64) []float64 {
+	if p == nil || p.passes || !p.turn.Pays() || isPrefillLeg != p.atPrefill {
+		return dst
+	}
+	p.service.placing.Lock()
+	defer p.service.placing.Unlock()
+	f := p.service.readCaches(p.pool, backends...)
+	k := 0
+	for i, b := range backends {
+		least := math.Inf(1)
+		for ; k < len(f.Caches) && f.Caches[k].Name.Slot == b.Slot; k++ {
+			c := &f.Caches[k]
+			least = min(least, p.turn.Evicted(f, c)*float64(p.turn.Added(f, c, novel(i))))
+		}
+		dst = append(dst, least)
+	}
+	return dst
+}
+
+// EvictedOnRanks returns holding.Turn.Evicted for each of count ranks of the place's backend. It returns nil if no
+// session is held, or the backend has no such ranks.
+func EvictedOnRanks(p *Place, count int) (evicted []float64) {
+	p.service.placing.Lock()
+	defer p.service.placing.Unlock()
+	f := p.service.readCaches(p.pool, p.backend)
+	if p.passes || !p.turn.Pays() || len(f.Caches) != count {
+		return nil
+	}
+	for k := range f.Caches {
+		evicted = append(evicted, p.turn.Evicted(f, &f.Caches[k]))
+	}
+	return evicted
+}
+
+// Service gives out the places of one router.
+type Service struct {
+	tables *tables.Tables
+	fleet  *fleet.Fleet
+	// placing makes one step of reading the caches and taking a place. caches is its scratch.
+	placing sync.Mutex
+	caches  holding.Fleet
+	auto    *fleet.ByModel[Auto]
+}
+
+// NewService returns the service for the caches of f.
+func NewService(t *tables.Tables, f *fleet.Fleet) *Service {
+	newAuto := func(model string) *Auto { return &Auto{tables: t, fleet: f, model: model, key: session.NameKey(model)} }
+	return &Service{tables: t, fleet: f, auto: fleet.NewByModel(newAuto)}
+}
+
+// Auto returns the state of --session-wait auto for a model.
+func (s *Service) Auto(model string) *Auto { return s.auto.Get(model) }
+
+// Ask is for a duration of --session-wait. It returns nil for a turn that takes no room worth counting.
+func (s *Service) Ask(pool, model string, members []*fleet.Backend, req *holding.Request) *Place {
+	auto := s.Auto(model)
+	s.placing.Lock()
+	defer s.placing.Unlock()
+	f := s.readFleet(pool, members)
+	req.Passes = auto.mayAllFit(f)
+	return s.ask(f, pool, members, req)
+}
+
+func (s *Service) ask(f *holding.Fleet, pool string, members []*fleet.Backend, req *holding.Request) *Place {
+	turn := f.Ask(req)
+	if turn == nil {
+		return nil
+	}
+	return &Place{service: s, pool: pool, turn: turn, passes: req.Passes, atPrefill: s.fleet.SplitsAll(members)}
+}
+
+// AskAuto is Ask under --session-wait auto, for a model whose Auto.Records. It sets req.Unheld unless the client will wait.
+func (s *Service) AskAuto(pool string, members []*fleet.Backend, req *holding.Request, c Client) *Place {
+	auto := s.Auto(c.Model)
+	s.placing.Lock()
+	defer s.placing.Unlock()
+	s.recordDeferred(&auto.deferred, pool, members)
+	f := s.readFleet(pool, members)
+	req.Unheld = !auto.willWait(f, req, c)
+	req.Passes = !auto.IsActive() && !auto.foreseesOverflow(f)
+	req.RotateWithin = MaxAutoWait
+	p := s.ask(f, pool, members, req)
+	if p == nil {
+		return nil
+	}
+	if !req.Passes {
+		auto.countTurn(f, p.turn)
+	}
+	p.auto = auto
+	p.client = clientKey(req)
+	p.timeout = c.Timeout
+	p.wasHeld = p.Waits()
+	return p
+}
+
+func bestEligibility(members []*fleet.Backend) fleet.Eligibility {
+	best := fleet.Ineligible
+	for i := 0; i < len(members) && best != fleet.Eligible; i++ {
+		best = min(best, members[i].Eligibility())
+	}
+	return best
+}
+
+// readFleet reads the caches of those members that can take a session. The caller holds s.placing for as long as it
+// uses the result.
+func (s *Service) readFleet(pool string, members []*fleet.Backend) *holding.Fleet {
+	usable := fleet.Eligible
+	if bestEligibility(members) == fleet.LastResortHolding { // a pause of all engines frees no room
+		usable = fleet.LastResortHolding
+	}
+	atPrefill := s.fleet.SplitsAll(members)
+	return s.readCaches(pool, slices.DeleteFunc(slices.Clone(members), func(b *fleet.Backend) bool {
+		return b.Eligibility() != usable || fleet.IsPrefillEngine(b) != atPrefill
+	})...)
+}
+
+// readCaches is readFleet for exactly these backends.
+func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.Fleet {
+	f, m := &s.caches, fleet.SessionModel(backends...)
+	f.Table = holdingTable(s.tables.Places)
+	f.Model = session.NameKey(pool)
+	f.Now = s.tables.Now()
+	f.PrefillRate = m.PrefillSpeed().Value
+	f.Caches = f.Caches[:0]
+	for _, b := range backends {
+		c := holding.Cache{
+			Size: s.fleet.Mirrors.CacheSize(b, m), SizeDoubt: fleet.SizeDoubt(b),
+			Generation: s.tables.Locations.Generation(b.Slot), RunningLength: s.fleet.RunningLength(b) / int64(b.Ranks()),
+		}
+		for rank := range b.Ranks() {
+			c.Name = session.Cache{Slot: b.Slot, Rank: rank}
+			f.Caches = append(f.Caches, c)
+		}
+	}
+	f.Read()
+	return f
+}
+
+// HasPlace reports whether one of members has room for a session of so many bytes of CBR.
+func (s *Service) HasPlace(pool string, members []*fleet.Backend, bytes int64) bool {
+	s.placing.Lock()
+	defer s.placing.Unlock()
+	return s.readFleet(pool, members).Admits(bytes)
+}
+
+// CanHold reports whether holding the pool's sessions would pay.
+func (s *Service) CanHold(pool string, members []*fleet.Backend) bool {
+	s.placing.Lock()
+	defer s.placing.Unlock()
+	return s.readFleet(pool, members).Pays()
+}
+
+// WaitersPrefill returns the time in which members compute the prompts of all waiting sessions.
+func (s *Service) WaitersPrefill(pool string, members []*fleet.Backend) time.Duration {
+	s.placing.Lock()
+	defer s.placing.Unlock()
+	return s.readFleet(pool, members).WaitersPrefill()
+}
+
+// PlaceCounts sums up the places of one pool, over all nodes.
+type PlaceCounts struct {
+	// Residents run or have paused for a moment. Waiters are held.
+	Residents, Waiters int
+	LongestWait        time.Duration
+}
+
+// PlaceCounts returns the sums of a pool.
+func (s *Service) PlaceCounts(pool string) PlaceCounts {
+	sums := s.tables.Places.Model(session.NameKey(pool), 0, s.tables.Now())
+	return PlaceCounts{Residents: sums.Residents.Sessions, Waiters: sums.Waiters.Sessions, LongestWait: sums.LongestWait}
+}
+
+// unsharedPlaces is a table that can't tell what prompts share.
+type unsharedPlaces struct{ tables.Places }
+
+func (unsharedPlaces) SharedBytes(*session.Place, *session.Cache, time.Duration) int64 { return 0 }
+
+func holdingTable(p tables.Places) holding.Table {
+	if table, ok := p.(holding.Table); ok {
+		return table
+	}
+	return unsharedPlaces{p}
+}

@@ -1,0 +1,481 @@
+package place_test
+
+import (
+	"testing"
+	"time"
+
+	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/router"
+	"kvca/router/routertest"
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// The caches of placeRig hold five agents' prompts, and have room for four newcomers.
+const (
+	agentBytes      = 20_000
+	placeRigTokens  = 28_000
+	agentsThatEnter = 4
+)
+
+// What package holding promises.
+const (
+	minIdle = time.Second
+	minStay = 4
+	maxStay = 512
+)
+
+// placeRig is a rig whose sessions are known to come back after 1.2 s. It refills a cache in 5.6 s.
+type placeRig struct {
+	*routertest.Rig
+	pool   string
+	agents int
+	// auto says that the session wait is router.AutoSessionWait.
+	auto bool
+}
+
+// agent is a session whose prompt grows by a few bytes a turn.
+type agent struct {
+	g        *placeRig
+	messages []string
+	session  router.Session
+	owner    session.Owner
+	opening  string // tells its conversation from others that begin alike
+	timeout  time.Duration
+	request  *router.Request
+	ticket   *router.Ticket
+}
+
+func newPlaceRig(t *testing.T, backends int) *placeRig {
+	g := &placeRig{Rig: routertest.New(t, backends, nil), pool: "m"}
+	for _, b := range g.Members {
+		g.SetCache(b, placeRigTokens, 0)
+	}
+	teacher := g.agent(agentBytes)
+	for range 50 {
+		teacher.begin()
+		teacher.ticket.ObservePrefill(5000, time.Second)
+		teacher.end()
+		g.Clock += 1200 * time.Millisecond
+	}
+	g.FinishSession(teacher.session.Key)
+	return g
+}
+
+func (g *placeRig) agent(bytes int) *agent {
+	g.agents++
+	return &agent{
+		g: g, messages: []string{routertest.Text(g.agents, bytes)}, owner: session.Owner{Weight: 1},
+		session: router.Session{Key: session.Key(g.agents), Agent: true}, timeout: 10 * time.Minute,
+	}
+}
+
+// fill starts the turns of as many agents as enter one backend, and ends them with the test.
+func (g *placeRig) fill() (running []*agent) {
+	for range agentsThatEnter {
+		a := g.agent(agentBytes)
+		a.begin()
+		running = append(running, a)
+		g.Cleanup(func() { a.ticket.Close() })
+	}
+	return running
+}
+
+// teachSlowGrowth lets the sessions of the rig's pool be known to grow slowly, so that agentsThatEnter do.
+func (g *placeRig) teachSlowGrowth() {
+	for turn := range uint32(20) {
+		g.Config.Places.Record(session.Place{ID: uint64(session.NameKey(g.pool)), Model: session.NameKey(g.pool), Turn: turn, Stage: session.Ended})
+	}
+}
+
+// prepare makes the next turn's request.
+func (a *agent) prepare() {
+	phase := cbr.FollowUp
+	if len(a.messages) == 1 {
+		phase = cbr.Bootstrap
+	}
+	a.request = routertest.Request(phase, a.messages...)
+	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100]+a.opening)
+	a.request.FirstTokenTimeout = a.timeout
+	a.messages = append(a.messages, "a", "q")
+}
+
+// ask asks for the next turn's place, and reports whether it has to wait.
+func (a *agent) ask() (waits bool) {
+	a.prepare()
+	if !a.g.auto || !a.g.SkipPlace(a.request, a.g.Members, func() session.Owner { return a.owner }) {
+		a.request.Place = a.g.AskPlace(a.request, a.g.Members, router.Applicant{Pool: a.g.pool, Owner: a.owner, Auto: a.g.auto})
+	}
+	return a.request.Place != nil && a.request.Place.Waits()
+}
+
+func (a *agent) begin() {
+	a.g.Helper()
+	if a.ask() {
+		a.g.Fatalf("turn %d of agent %d waits", len(a.messages)/2, a.session.Key)
+	}
+	a.run()
+}
+
+func (a *agent) run() {
+	a.ticket = a.g.MustRoute(a.request)
+	a.ticket.Begin()
+}
+
+func (a *agent) end() {
+	a.ticket.Close()
+	a.request.Place.Close(true)
+}
+
+func (a *agent) turn() {
+	a.g.Helper()
+	a.begin()
+	a.end()
+}
+
+// addUntoldTier gives the first backend a CPU tier whose size it does not tell.
+func (g *placeRig) addUntoldTier() {
+	tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+	g.Members[0].Describe(router.Capacity{Kind: tiers, Tokens: router.Count(placeRigTokens, router.FromEngine), GPUTokens: placeRigTokens})
+	g.SetCache(g.Members[0], placeRigTokens, 0)
+}
+
+func (g *placeRig) hasPlace() bool { return g.HasPlace("m", g.Members, agentBytes) }
+
+func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
+	for name, free := range map[string]func(*placeRig, *agent){
+		"it stays away": func(g *placeRig, a *agent) {
+			a.end()
+			if g.Clock += time.Second; g.hasPlace() {
+				g.Error("a session lost its place in a usual pause")
+			}
+			g.Clock += time.Second
+		},
+		"it is finished":             func(g *placeRig, a *agent) { a.end(); g.FinishSession(a.session.Key) },
+		"it is finished as it runs":  func(g *placeRig, a *agent) { g.FinishSession(a.session.Key); a.end() },
+		"its client leaves":          func(_ *placeRig, a *agent) { a.request.Place.Close(false) },
+		"its backend is not in use":  func(g *placeRig, _ *agent) { g.Members[0].SetStanding(router.Unhealthy) },
+		"the cache turns out larger": func(g *placeRig, _ *agent) { g.SetCache(g.Members[0], 2*placeRigTokens, 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			residents := g.fill()
+			if !g.agent(agentBytes).ask() || g.hasPlace() {
+				t.Fatal("a full cache takes another session")
+			}
+			g.Clock += time.Minute
+			if got, want := g.PlaceCounts("m"), (router.PlaceCounts{Residents: agentsThatEnter, Waiters: 1, LongestWait: time.Minute}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+			if free(g, residents[0]); !g.hasPlace() {
+				t.Error("there is no place")
+			}
+		})
+	}
+}
+
+func TestNewSessionDoesNotOvertakeAWaiter(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	residents := g.fill()
+	g.agent(agentBytes).ask()
+	residents[0].request.Place.Close(false)
+	if !g.agent(agentBytes).ask() {
+		t.Error("it took the waiter's place")
+	}
+}
+
+func TestOnlyLongSessionsAreHeld(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	residents := g.fill()
+	question, short := g.agent(agentBytes), g.agent(3000)
+	question.session = router.Session{}
+	question.turn()
+	short.turn()
+	if !question.ask() {
+		t.Error("a second turn got in by its first")
+	}
+	sharer := g.agent(0)
+	sharer.messages[0] = residents[0].messages[0] + routertest.Text(-1, 1000)
+	if sharer.ask() {
+		t.Error("a short prompt behind a resident's prefix is held")
+	}
+}
+
+func TestFirstQuestionKeepsAPlaceWhereMostAreFollowedUp(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	question := func() *agent {
+		a := g.agent(agentBytes)
+		a.session = router.Session{}
+		a.turn()
+		return a
+	}
+	first := question()
+	if n := g.PlaceCounts("m").Residents; n != 0 {
+		t.Errorf("%d places are kept before any question was followed up", n)
+	}
+	first.turn()
+	g.Clock += time.Minute
+	for range agentsThatEnter {
+		question().turn()
+	}
+	fits, tooMany := question(), question()
+	if !g.agent(agentBytes).ask() || !tooMany.ask() || fits.ask() {
+		t.Error("want the place kept for one question, since the cache holds five sessions")
+	}
+}
+
+func TestSessionsBehindOneSystemPromptCountItOnce(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	for system := range 3 {
+		for range 2 {
+			a := g.agent(4000)
+			a.messages[0] = routertest.Text(-1-system, agentBytes) + a.messages[0]
+			a.turn()
+			a.turn()
+		}
+	}
+}
+
+func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.Members[1].SetStanding(router.Unhealthy)
+	residents := g.fill()
+	for _, a := range residents {
+		a.end()
+	}
+	grown, a := residents[0], residents[1]
+	grown.messages = append(grown.messages, routertest.Text(0, agentBytes*5/4))
+	grown.turn()
+	g.Members[1].SetStanding(router.Available)
+	if a.turn(); a.ticket.Backend != g.Members[0] {
+		t.Error("it computes its prompt again")
+	}
+}
+
+func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
+	longtest.SkipIfShort(t)
+	for name, prepare := range map[string]func(*placeRig){
+		"sessions do not come back": func(g *placeRig) {
+			for range 100 {
+				g.agent(agentBytes).turn()
+				g.Clock += time.Minute
+			}
+		},
+		"they pause for minutes": func(g *placeRig) {
+			for a := g.agent(agentBytes); len(a.messages) < 200; g.Clock += 5 * time.Minute {
+				a.turn()
+			}
+		},
+		"prefill is cheap": func(g *placeRig) {
+			a := g.agent(agentBytes)
+			for range 100 {
+				a.begin()
+				a.ticket.ObservePrefill(12_000, time.Second)
+				a.end()
+				g.Clock += 1200 * time.Millisecond
+			}
+		},
+		"the size of the cache is unknown": func(g *placeRig) { g.SetCache(g.Members[0], 0, 0) },
+		"the engine saves its slots": func(g *placeRig) {
+			g.Members[0].Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}, Slots: router.Count(2, router.FromEngine), Tokens: router.Count(placeRigTokens, router.FromEngine), SavesSlots: true})
+			g.SetCache(g.Members[0], placeRigTokens, 0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			prepare(g)
+			g.fill()
+			g.fill()
+		})
+	}
+}
+
+func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.Members[0].Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}, Slots: router.Count(8, router.FromEngine)})
+	g.fill()
+	g.fill()
+	if g.hasPlace() {
+		t.Error("eight slots take a ninth session")
+	}
+}
+
+func TestTierCountsAsSmallUnlessItsSizeIsTold(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	b := g.Members[0]
+	g.addUntoldTier()
+	g.fill()
+	if !g.HasPlace("m", g.Members, 2*agentBytes) || g.HasPlace("m", g.Members, 4*agentBytes) {
+		t.Error("want room for one and a half times the GPU's cache")
+	}
+	for _, from := range []router.Origin{router.FromConfig, router.FromEngine} {
+		b.Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}, Tokens: router.Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
+		if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.Members, 4*agentBytes) {
+			t.Errorf("a size from %q does not count", from)
+		}
+	}
+}
+
+func TestSamplesOfOnePromptThatArriveTogetherCountItOnce(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	prompt := routertest.Text(-1, agentBytes)
+	for i := range 3 * agentsThatEnter {
+		sample := g.agent(0)
+		if sample.messages[0] = prompt; sample.ask() {
+			t.Fatalf("sample %d waits", i)
+		}
+	}
+}
+
+func TestIdleBackendTakesASession(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	for _, a := range g.fill() {
+		a.end()
+	}
+	if g.Clock += minIdle * 9 / 10; g.hasPlace() {
+		t.Error("a short lull lets a session in")
+	}
+	if g.Clock += minIdle * 2 / 10; g.HasPlace("m", g.Members, 3*agentBytes) {
+		t.Error("the lull is shorter than the prefill that a large session would cause")
+	}
+	if !g.hasPlace() || g.PlaceCounts("m").Residents != agentsThatEnter {
+		t.Errorf("the backend stays idle, or for another reason: %+v", g.PlaceCounts("m"))
+	}
+}
+
+func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	var residents []*agent
+	for range agentsThatEnter {
+		residents = append(residents, g.agent(agentBytes))
+		residents[len(residents)-1].begin()
+		g.Clock += time.Minute
+	}
+	for _, a := range residents {
+		a.end()
+	}
+	oldest, grown := residents[0], residents[agentsThatEnter-1]
+	grown.messages = append(grown.messages, routertest.Text(0, 2*agentBytes))
+	grown.turn()
+	residents[1].turn()
+	if !oldest.ask() || oldest.request.Place.Precedence() < 0.5 {
+		t.Error("the oldest does not wait, or has no head start")
+	}
+	residents[2].turn()
+}
+
+func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
+	longtest.SkipIfShort(t)
+	g := newPlaceRig(t, 1)
+	a := g.fill()[0]
+	g.agent(agentBytes).ask()
+	for turns := 1; turns < maxStay; turns++ {
+		a.end()
+		a.begin()
+	}
+	a.end()
+	if !a.ask() || a.request.Place.Precedence() > 0.5 || !g.hasPlace() {
+		t.Error("the session does not go to the end of the line")
+	}
+}
+
+func TestResidentYieldsToATenantWithLessThanItsShare(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		waiter session.Owner
+		yields bool
+	}{
+		{"the same tenant", session.Owner{Class: 5, Weight: 1}, false},
+		{"an equal one", session.Owner{Tenant: 1, Class: 5, Weight: 1}, true},
+		{"one of little weight", session.Owner{Tenant: 1, Class: 5, Weight: 0.25}, false},
+		{"one of little weight and an earlier class", session.Owner{Tenant: 1, Class: 4, Weight: 0.25}, true},
+		{"one of a later class", session.Owner{Tenant: 1, Class: 6, Weight: 9}, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			var a *agent
+			for range agentsThatEnter {
+				a = g.agent(agentBytes)
+				a.owner.Class = 5
+				a.turn()
+			}
+			waiter := g.agent(agentBytes)
+			waiter.owner = c.waiter
+			waiter.ask()
+			for range minStay - 1 {
+				a.turn()
+			}
+			if a.ask() != c.yields {
+				t.Errorf("want yields=%v", c.yields)
+			}
+		})
+	}
+}
+
+func TestSubagentAndThenSmallSessionHavePrecedence(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	parent, child, stranger := g.fill()[0], g.agent(agentBytes), g.agent(agentBytes)
+	child.session.Parent = parent.session.Key
+	child.ask()
+	stranger.ask()
+	large := g.agent(3 * agentBytes)
+	large.ask()
+	first, second, third := child.request.Place.Precedence(), stranger.request.Place.Precedence(), large.request.Place.Precedence()
+	if first <= second || second <= third {
+		t.Errorf("the subagent has the precedence %v, a new session %v, and a larger one %v", first, second, third)
+	}
+}
+
+func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.Members[1].SetStanding(router.Unhealthy)
+	for _, a := range g.fill() {
+		a.end()
+	}
+	g.Members[1].SetStanding(router.Available)
+	defer g.MustRoute(&router.Request{Model: "m", Bytes: agentBytes, Pin: g.Members[1]}).Close()
+	a := g.agent(agentBytes)
+	if a.turn(); a.ticket.Backend != g.Members[1] {
+		t.Error("it evicts the residents of the idle backend")
+	}
+}
+
+func TestMissesInAnOverfullCacheLeaveTheShareAlone(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.fill()
+	g.Clock += time.Minute
+	late := g.agent(3 * agentBytes)
+	late.ask()
+	late.request.Place.Enter(g.Members)
+	late.run()
+	for range 3 {
+		late.end()
+		late.begin()
+		late.ticket.Observe(late.request.Bytes/4, 1)
+	}
+	late.end()
+	if share := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Share; share < 1 {
+		t.Errorf("the share has fallen to %v", share)
+	}
+}
+
+func TestEmptyBackendTakesASessionOfAnySize(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.agent(10 * agentBytes).turn()
+}
+
+func TestReportedMissesLowerTheShareOfTheResidents(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	a := g.agent(agentBytes)
+	for i := range 30 {
+		a.begin()
+		a.ticket.Observe(a.request.Bytes/4, int64(i+1))
+		a.end()
+	}
+	for range 2 {
+		g.agent(agentBytes).turn()
+	}
+	if g.hasPlace() {
+		t.Error("the cache still takes a fourth session")
+	}
+}

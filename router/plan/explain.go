@@ -1,0 +1,143 @@
+package plan
+
+import (
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/state"
+	"kvca/state/ledger"
+)
+
+// This file turns a plan into the Decision that people read: the chosen backend, the reason, and what became of each other member, which
+// is a backend of the model. The KV index has what engines report of their caches; the block map is the gateway's estimate.
+//
+// A plan has the result of each stage of routing. Eligible lists the backends that can take the request, and i is an index into that list.
+// Match is what they hold of the prompt: Held in bytes, Walk in blocks of the block map, and IndexMatches in tokens of the KV index. Limits
+// says which have room, and Offer has the candidates with their costs. The chain is the hashes of the blocks of the prompt's canonical byte
+// representation (CBR). A backend is Precise if the KV index decides what it holds. A pin is the only backend that can answer, and a grant
+// is the booking by the owner, the node that keeps the backend's load.
+
+// Decision records that the eligible backend i was chosen.
+func (p *Plan) Decision(g ledger.Grant, i int) Decision {
+	b, matched := p.Eligible.Backends[i], 0
+	if !p.Query.SkipsCache {
+		matched = p.Match.Walk.Matched(b.Slot)
+	}
+	d := Decision{
+		Phase: p.Match.Phase.String(), Policy: p.policyName, Reason: p.reason(i),
+		ChainBlocks: p.Match.ChainBlocks(), MatchedBlocks: matched, NovelBlocks: p.Match.ChainBlocks() - matched,
+		Backend: b.ID, Owner: g.Owner, Degraded: g.Degraded, BlockUnit: unitCBR, Session: p.Match.Session.Outcome(i),
+	}
+	switch {
+	case p.Query.Fallback != "":
+		d.Index, d.Fallback = indexFallback, p.Query.Fallback
+	case len(p.Match.IndexMatches) > 0 && p.Query.Index.Whole:
+		d.Index = indexWhole
+	case len(p.Match.IndexMatches) > 0:
+		d.Index = indexBeginning
+	}
+	if p.Match.Indexed(i) {
+		p.tokenBlocks(&d, i)
+	}
+	return d
+}
+
+// reason names the branch by which the eligible backend i was chosen.
+func (p *Plan) reason(i int) Reason {
+	switch {
+	case p.Eligible.LastResort:
+		return ReasonLastResort
+	case p.Query.Pin != nil && p.Eligible.Backends[i] == p.Query.Pin:
+		return ReasonPinned
+	case !p.Policy.UsesPrompt():
+		return ReasonPolicy
+	case p.Match.ChainBlocks() == 0 && len(p.Query.Marks) == 0 && len(p.Match.IndexMatches) == 0:
+		return ReasonNoChain
+	case p.Match.ExpectsNoHit():
+		return ReasonMiss
+	case p.Match.Held[i] < p.Match.Longest:
+		return ReasonLoadOverride
+	default:
+		return ReasonHit
+	}
+}
+
+// tokenBlocks tells a decision in the engine's own blocks, by what the index says of
+// the eligible backend i. One without events is measured in the blocks of
+// the others; if no backend has stored anything yet, those of the CBR are as good.
+func (p *Plan) tokenBlocks(d *Decision, i int) {
+	size := p.Match.IndexMatches[i].BlockSize
+	for k := 0; size == 0 && k < len(p.Match.IndexMatches); k++ {
+		size = p.Match.IndexMatches[k].BlockSize
+	}
+	if size == 0 {
+		d.MatchedBlocks, d.NovelBlocks = 0, d.ChainBlocks
+		return
+	}
+	d.BlockUnit = unitTokens
+	d.MatchedBlocks = p.Match.IndexMatches[i].Tokens / size
+	d.ChainBlocks = max(p.Match.PromptTokens()/size, d.MatchedBlocks)
+	d.NovelBlocks = d.ChainBlocks - d.MatchedBlocks
+	d.PredictedTokens = p.Match.IndexMatches[i].Tokens
+}
+
+// Candidates lists what the decision thought of each member.
+func (p *Plan) Candidates(members []*fleet.Backend, chosen string) []Candidate {
+	offered := make(map[state.BackendNumber]*ledger.Candidate, len(p.Offer.Order.Candidates))
+	for i := range p.Offer.Order.Candidates {
+		offered[p.Offer.Order.Candidates[i].Slot] = &p.Offer.Order.Candidates[i]
+	}
+	list := make([]Candidate, 0, len(members))
+	for _, b := range members {
+		list = append(list, p.candidate(b, offered[b.Slot], b.ID == chosen))
+	}
+	return list
+}
+
+// candidate explains one member. offer is nil if a stage has left it out, and each such cause needs its case here.
+func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool) Candidate {
+	c := Candidate{Backend: b.ID, Load: p.Offer.LoadOf(b.Slot, b.Bypass(), fleet.Slowness(b))}
+	p.describeMatch(&c, b)
+	c.Eligible, c.Why = offer != nil, "costs more"
+	switch {
+	case chosen:
+		c.Why = "chosen"
+	case query.HasTried(&p.Query.Request, b):
+		c.Why = "tried before"
+	case offer == nil && b.Standing() != fleet.Available:
+		c.Why = b.Standing().String()
+	case query.Excludes(&p.Query.Request, b):
+		c.Why = p.Query.Excluded[b].Why
+		c.Reason = p.Query.Excluded[b].Reason
+	case offer == nil && p.Eligible.IndexOf(b.Slot) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Slot)).LeftToLower:
+		c.Why = "left to lower priorities"
+	case offer == nil && p.Eligible.IndexOf(b.Slot) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Slot)).Full:
+		c.Why = "has no free slot"
+	case offer == nil && !fleet.AnswersAlone(b):
+		role, _ := b.Role()
+		c.Why = "has the role " + role.String()
+	case offer == nil:
+		c.Why = "passed over by the policy"
+	}
+	if offer != nil && len(p.Offer.Terms) > 0 {
+		c.Terms = publicTerms(&p.Offer.Terms[offer.Ref])
+		c.Cost = c.Terms.sum()
+	} else if offer != nil {
+		c.Cost = p.Offer.Order.LoadScale*c.Load + offer.Cost
+	}
+	if p.Eligible.LastResort && !chosen && b.Standing() != fleet.Available { // its standing says more than its cost
+		c.Eligible, c.Why = false, b.Standing().String()
+	}
+	return c
+}
+
+// describeMatch says what is known of the prompt at a member, and from where.
+func (p *Plan) describeMatch(c *Candidate, b *fleet.Backend) {
+	c.MatchedBlocks, c.Index = p.Match.Walk.Matched(b.Slot), "map"
+	if p.Query.Index == nil || p.Query.SkipsCache || !b.Precise() {
+		return
+	}
+	c.MatchedBlocks, c.Index = 0, "unheard"
+	if m, heard := p.Query.Index.Held.Of(b.Slot); heard {
+		c.MatchedBlocks, c.Index = m.Tokens/max(m.BlockSize, 1), "index"
+	}
+}

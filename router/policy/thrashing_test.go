@@ -1,0 +1,36 @@
+package policy_test
+
+import (
+	"testing"
+
+	"kvca/router"
+	"kvca/router/routertest"
+	"kvca/state/cbr"
+)
+
+func TestFollowUpLeavesAThrashingCacheOnlyForRoom(t *testing.T) {
+	for name, c := range map[string]struct {
+		here, elsewhere int64
+		kind            router.CacheKind
+		wantMove        bool
+	}{
+		"waiters overwrite it":  {here: 12, kind: router.CacheBlocks, wantMove: true},
+		"running ones fill it":  {here: 8, kind: router.CacheBlocks, wantMove: true},
+		"they leave it room":    {here: 7, kind: router.CacheBlocks},
+		"the fleet is full too": {here: 14, elsewhere: 8, kind: router.CacheBlocks},
+		"a tier keeps it":       {here: 12, kind: router.CacheTiers},
+	} {
+		g := routertest.New(t, 2, nil)
+		g.DescribeAll(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: c.kind, From: router.FromEngine}, Tokens: router.Count(80_000, router.FromEngine), GPUTokens: 80_000})
+		home, other := g.Members[0], g.Members[1]
+		g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(1, 40_000)), home).Close()
+		home.SetUsage(1, 8)
+		home.SetBypass(c.here)
+		other.SetBypass(c.elsewhere)
+		req := routertest.Request(cbr.FollowUp, routertest.Text(1, 40_000), routertest.Text(2, 200))
+		req.MaxOutputTokens = 1
+		if moved := g.Serve(req) != home.ID; moved != c.wantMove {
+			t.Errorf("%s: moved is %v", name, moved)
+		}
+	}
+}

@@ -1,0 +1,111 @@
+package admission
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"kvca/router/queue/room"
+)
+
+// The scheduler admits a waiting request with a grant: the engines that have room for it. The request shows in an engine's load only once
+// the router has chosen one of them and booked it there. Until then the grant is pending, and this file counts it, so that its room is not
+// given out twice. A pool is the engines that a request may use, and a group is the pools that share engines.
+
+// GrantTimeout ends a pending grant whose booking is never reported. It must outlast routing, which may wait for a copy of the
+// prompt and for peers.
+const GrantTimeout = time.Second
+
+// claim is the room that a pending grant takes. It counts on one engine, however many the router may choose from. On all of them,
+// a few requests on their way would fill a large fleet.
+type claim struct {
+	slotsID
+	need room.Need
+	// isCertain says that the router has no other choice.
+	isCertain bool
+}
+
+type pendingGrant struct {
+	waiter      WaiterID
+	pool, group string
+	claims      []claim
+	expires     time.Time // zero for never
+}
+
+// Pending has the requests that are admitted, but may not show in any load yet. The zero value has none.
+type Pending struct {
+	grants []pendingGrant // the oldest first
+	// These count the grants, and the requests that have entered without a wait, by name. They have no entries of 0.
+	inPool, inGroup map[string]int
+	// nextExpiry is no later than the first end of a grant, or zero if none has one.
+	nextExpiry time.Time
+	// freed has the keys of the engines on which claims have ended since the last call of Scheduler.Schedule.
+	freed []uint64
+}
+
+// AddEntered changes the number of requests that have entered a pool without a wait and are not booked yet.
+func (p *Pending) AddEntered(pool, group string, n int) {
+	if p.inPool == nil {
+		p.inPool = make(map[string]int)
+		p.inGroup = make(map[string]int)
+	}
+	addCount(p.inPool, pool, n)
+	addCount(p.inGroup, group, n)
+}
+
+func addCount(counts map[string]int, name string, n int) {
+	counts[name] += n
+	if counts[name] == 0 {
+		delete(counts, name)
+	}
+}
+
+// Count returns the pending requests of a pool, and those of its group.
+func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int) {
+	p.expire(now)
+	return p.inPool[pool], p.inGroup[group]
+}
+
+// Settle ends the grant of a waiter that shows in the load, or never will.
+func (p *Pending) Settle(waiter WaiterID) {
+	for i, g := range slices.Backward(p.grants) {
+		if g.waiter == waiter {
+			p.end(&g)
+			p.grants = slices.Delete(p.grants, i, i+1)
+			return
+		}
+	}
+}
+
+func (p *Pending) add(w *Waiter, group string, claims []claim, now time.Time) {
+	g := pendingGrant{waiter: w.ID, pool: w.Pool, group: group, claims: claims}
+	if !w.AlwaysSettles {
+		g.expires = now.Add(GrantTimeout)
+		p.nextExpiry = cmp.Or(p.nextExpiry, g.expires)
+	}
+	p.grants = append(p.grants, g)
+	p.AddEntered(g.pool, g.group, 1)
+}
+
+// end is for a grant that the caller removes.
+func (p *Pending) end(g *pendingGrant) {
+	p.AddEntered(g.pool, g.group, -1)
+	for _, c := range g.claims {
+		p.freed = append(p.freed, c.key)
+	}
+}
+
+func (p *Pending) expire(now time.Time) {
+	if p.nextExpiry.IsZero() || now.Before(p.nextExpiry) {
+		return
+	}
+	p.nextExpiry = time.Time{}
+	p.grants = slices.DeleteFunc(p.grants, func(g pendingGrant) bool {
+		if g.expires.IsZero() || now.Before(g.expires) {
+			p.nextExpiry = cmp.Or(p.nextExpiry, g.expires)
+			return false
+		}
+		p.end(&g)
+		return true
+	})
+}

@@ -1,0 +1,291 @@
+package admission
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"kvca/router/queue/room"
+)
+
+// A waiter looks at all engines of a small pool. For a large pool, this file keeps lists of the engines with most room, so that a waiter
+// looks only at a few of those and at its homes. A home is an engine where it starts sooner, mostly because its prompt is cached there. A
+// parked waiter waits for just one engine.
+//
+// A waiter is a request in the gateway's queue. Its class is its tenant's, and a lower one goes first. Its priority (Need.Rank) is where
+// that class stands among the other tenants'. Room is KV memory, time for prefill and slots, or only slots "under a number" as
+// --max-active. A split request has its prompt computed on a prefill engine and its answer on another. Engines with the same Transfer can
+// be such a pair, and one with the role Either can also do both parts.
+
+// MaxSmallPool is the most engines of a pool in which a request looks at all of them. Only a test in a process of its own lowers it,
+// to check the rules of large pools on few engines.
+var MaxSmallPool = 32
+
+const (
+	// roomyCandidates is at how many engines of each kind a waiter of a larger pool looks, beside its homes.
+	roomyCandidates = 8
+	// anyClass stands for the class of a waiter that no parked one keeps off an engine.
+	anyClass = -1
+)
+
+// pool is the engines that some requests may use.
+type pool struct {
+	engines []*Engine
+	indexes map[uint64]int // in engines, by key; empty until find needs them
+	// reserved has the sorted keys of those whose free room is kept for tenants that can use no others.
+	reserved [][]uint64
+	// isUnlimited says that there is nothing to wait for.
+	isUnlimited bool
+
+	// The rest is set only by a Scheduler.
+
+	name string
+	// readIn is the number of the last call of Schedule for which its engines are right. A large pool stays right until
+	// validUntil, if its changed engines are read.
+	readIn     uint64
+	validUntil time.Time
+	// isLarge says that it has more than MaxSmallPool engines. Only then are the next fields set.
+	isLarge bool
+	// block holds for all its engines, and is set only during a pass. It is the highest priority that must keep off them, so that their
+	// next room goes to a waiter that does not fit yet. A pass is one walk over the waiters.
+	block block
+	kinds []engineKind
+	// roomy has the lists that waiters have asked for since the pool was last read whole.
+	roomy []*roomyList
+	// candidates is kept for its memory.
+	candidates []*Engine
+}
+
+func poolOf(engines []Engine) *pool {
+	p := &pool{engines: make([]*Engine, len(engines))}
+	for i := range engines {
+		p.engines[i] = &engines[i]
+	}
+	return p
+}
+
+func (p *pool) setEngines(engines []*Engine) {
+	p.engines = engines
+	clear(p.indexes)
+	p.reserved = nil
+	p.roomy = nil
+	p.kinds = p.kinds[:0]
+	p.isLarge = len(engines) > MaxSmallPool
+	if !p.isLarge {
+		return
+	}
+	for _, e := range engines {
+		for _, asSplit := range [...]bool{false, true} {
+			kind := engineKind{transfer: e.Transfer, isPrefill: e.Role == Prefill, asSplit: asSplit}
+			if kind.has(e) && !slices.Contains(p.kinds, kind) {
+				p.kinds = append(p.kinds, kind)
+			}
+		}
+	}
+}
+
+// find returns the engine with that key, or nil.
+func (p *pool) find(key uint64) *Engine {
+	if i, isFound := p.indexOf(key); isFound {
+		return p.engines[i]
+	}
+	return nil
+}
+
+func (p *pool) indexOf(key uint64) (index int, isFound bool) {
+	if p.indexes == nil {
+		p.indexes = make(map[uint64]int, len(p.engines))
+	}
+	if len(p.indexes) == 0 {
+		for i, e := range p.engines {
+			p.indexes[e.Key] = i
+		}
+	}
+	index, isFound = p.indexes[key]
+	return index, isFound
+}
+
+func (p *pool) isReserved(e *Engine) bool {
+	return slices.ContainsFunc(p.reserved, func(keys []uint64) bool {
+		_, isFound := slices.BinarySearch(keys, e.Key)
+		return isFound
+	})
+}
+
+// hasAnyRoom reports whether the smallest request of the first class would fit on any engine.
+func (p *pool) hasAnyRoom() bool {
+	if !p.isLarge {
+		return slices.ContainsFunc(p.engines, func(e *Engine) bool { return e.isOpen(room.First) })
+	}
+	return slices.ContainsFunc(p.kinds, func(kind engineKind) bool {
+		return !kind.isPrefill && len(p.roomyList(roomyKey{kind, anyClass, room.First}).sorted) > 0
+	})
+}
+
+// candidates returns the engines at which the request looks, until the next call. Those of a large pool are its homes, and the
+// engines of each kind that have most room among those that it may use.
+func (r *request) candidates() []*Engine {
+	p := r.pool
+	if !p.isLarge {
+		return p.engines
+	}
+	all := p.candidates[:0]
+	for _, h := range r.Homes {
+		if e := p.find(h.Key); e != nil && !slices.Contains(all, e) {
+			all = append(all, e)
+		}
+	}
+	class := r.class
+	if r.isUrgent {
+		class = anyClass
+	}
+	for _, kind := range p.kinds {
+		if r.MaySplit || !kind.isPrefill && !kind.asSplit {
+			all = r.appendRoomiest(all, p.roomyList(roomyKey{kind, class, r.Need.Rank}))
+		}
+	}
+	p.candidates = all
+	return all
+}
+
+// appendRoomiest appends the list's first engines that the request may use, unless to has them.
+func (r *request) appendRoomiest(to []*Engine, l *roomyList) []*Engine {
+	found := 0
+	for i := 0; i < len(l.sorted) && found < roomyCandidates; i++ {
+		e := l.sorted[i].engine
+		if !r.mayUse(e) {
+			continue
+		}
+		found++
+		if !slices.Contains(to, e) {
+			to = append(to, e)
+		}
+	}
+	return to
+}
+
+// spareSlots returns the sum of room.Engine.SpareSlots over the engines of a large pool that write answers.
+func (p *pool) spareSlots(class int, priority room.Priority) (sum int64) {
+	for _, kind := range p.kinds {
+		if !kind.isPrefill && !kind.asSplit {
+			sum += p.roomyList(roomyKey{kind, class, priority}).spareSlots
+		}
+	}
+	return sum
+}
+
+// roomyList returns a large pool's list with that key, and makes it at the first call.
+func (p *pool) roomyList(key roomyKey) *roomyList {
+	if i := slices.IndexFunc(p.roomy, func(l *roomyList) bool { return l.roomyKey == key }); i >= 0 {
+		return p.roomy[i]
+	}
+	l := &roomyList{roomyKey: key, ratings: make([]rating, len(p.engines))}
+	for i, e := range p.engines {
+		r := key.rate(e)
+		l.ratings[i] = r
+		l.spareSlots += r.spareSlots
+		if r.isListed {
+			l.sorted = append(l.sorted, r)
+		}
+	}
+	slices.SortFunc(l.sorted, roomiestFirst)
+	p.roomy = append(p.roomy, l)
+	return l
+}
+
+// rate moves e to its place in all lists. It does nothing for an engine of another pool.
+func (p *pool) rate(e *Engine) {
+	if len(p.roomy) == 0 {
+		return
+	}
+	if i, isFound := p.indexOf(e.Key); isFound && p.engines[i] == e {
+		for _, l := range p.roomy {
+			l.replace(i, l.rate(e))
+		}
+	}
+}
+
+// engineKind is engines that can take each other's place. A split request needs two that work together.
+type engineKind struct {
+	transfer  string
+	isPrefill bool
+	// asSplit stands for engines with the role Either, as they are for a request that leaves them no prefill.
+	asSplit bool
+}
+
+func (k engineKind) has(e *Engine) bool {
+	return e.Transfer == k.transfer && (e.Role == Prefill) == k.isPrefill && (!k.asSplit || e.Role == Either)
+}
+
+// roomyKey names the engines of one kind as the waiters of one class and priority find them.
+type roomyKey struct {
+	kind     engineKind
+	class    int
+	priority room.Priority
+}
+
+// rating is what a roomyList knows of one engine.
+type rating struct {
+	engine *Engine
+	// free is its unused memory, or its free slots under a number.
+	free, spareSlots int64
+	// isListed says that the smallest request would fit, and that no parked waiter comes first.
+	isListed bool
+}
+
+// rate rates e for the list with that key. fits counts how many requests of a need have room beside e.likely, the admitted requests that
+// will probably go there. Its argument saved is the prefill that a request saves on e, for which it may wait in the engine's own queue;
+// notQueued forbids that. Used is in parts of room.Units.
+func (k *roomyKey) rate(e *Engine) rating {
+	r, smallest := rating{engine: e}, room.Need{Rank: k.priority}
+	if !k.kind.has(e) {
+		return r
+	}
+	saved := int64(notQueued)
+	if k.kind.asSplit && k.priority.LeavesHeadroom() {
+		saved = math.MaxInt32 // which lifts the bound on prefill
+	}
+	r.isListed = !isBehind(e.parked, k.class, k.priority) && e.fits(smallest, e.likely, saved) > 0
+	if e.HasSlotsOnly {
+		r.free = int64(e.fits(smallest, e.likely, saved))
+		return r
+	}
+	state := e.with(smallest, e.likely)
+	r.spareSlots, _ = state.SpareSlots(smallest)
+	r.free = int64(state.MemoryOrUsual()) * int64(room.Units-state.Used()) / room.Units
+	return r
+}
+
+func roomiestFirst(a, b rating) int {
+	if a.free != b.free {
+		return cmp.Compare(b.free, a.free)
+	}
+	return cmp.Compare(a.engine.Key, b.engine.Key)
+}
+
+// roomyList has the engines of a large pool on which some waiters could start.
+type roomyList struct {
+	roomyKey
+	// sorted has the listed engines, the roomiest first. ratings has all, in the order of the pool.
+	sorted, ratings []rating
+	spareSlots      int64
+}
+
+// replace changes the rating of the pool's engine i.
+func (l *roomyList) replace(i int, r rating) {
+	was := l.ratings[i]
+	l.ratings[i] = r
+	l.spareSlots += r.spareSlots - was.spareSlots
+	if was.isListed == r.isListed && was.free == r.free {
+		return
+	}
+	if was.isListed {
+		at, _ := slices.BinarySearchFunc(l.sorted, was, roomiestFirst)
+		l.sorted = slices.Delete(l.sorted, at, at+1)
+	}
+	if r.isListed {
+		at, _ := slices.BinarySearchFunc(l.sorted, r, roomiestFirst)
+		l.sorted = slices.Insert(l.sorted, at, r)
+	}
+}

@@ -1,0 +1,66 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/collect"
+	"kvca/router/queue/admission"
+	"kvca/router/queue/waitlist"
+)
+
+// Why a request lost its place in the queue, as label values.
+const (
+	shedFull       = "full"
+	shedDeadline   = "deadline"
+	shedClientGone = "client_gone"
+)
+
+// metrics count waiting. Each series is there before its first event.
+type metrics struct {
+	waiting                                                [waitlist.Classes]prometheus.Gauge
+	waited                                                 prometheus.Histogram
+	shed                                                   *prometheus.CounterVec // by reason
+	admissions                                             *prometheus.CounterVec // by the waiter's node
+	entries, schedulerSeconds, enginesRead, waitersVisited prometheus.Counter
+}
+
+func newMetrics(reg prometheus.Registerer) *metrics {
+	f := collect.With(reg)
+	waiting := f.GaugeVec("kvca_queue_waiting",
+		"Requests that wait for room in their pool, by their tenant's class, or flex.", "class")
+	m := &metrics{
+		shed: f.CounterBy("kvca_queue_shed_total",
+			"Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.", "reason", shedFull, shedDeadline, shedClientGone),
+		admissions: f.CounterBy("kvca_queue_turns_total",
+			"Waiters that this node admitted as scheduler, by their node: own or other.", "node", "own", "other"),
+		entries:          f.Counter("kvca_queue_entries_total", "Times that a request has entered the queue. One that moves to another pool or loses its room enters again."),
+		schedulerSeconds: f.Counter("kvca_queue_scheduler_seconds_total", "Time in which this node has scheduled waiters. One second a second is the most that it can."),
+		waited: f.Histogram("kvca_queue_wait_seconds", "Time in the queue of requests that waited and got a backend, once for each.",
+			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}),
+	}
+	steps := f.CounterBy("kvca_queue_scheduler_steps_total", "Work of this node as scheduler, by step: engine_read or waiter_visited.", "step", "engine_read", "waiter_visited")
+	m.enginesRead = steps.WithLabelValues("engine_read")
+	m.waitersVisited = steps.WithLabelValues("waiter_visited")
+	for c := range waitlist.FlexClass {
+		m.waiting[c] = waiting.WithLabelValues(strconv.Itoa(c))
+	}
+	m.waiting[waitlist.FlexClass] = waiting.WithLabelValues("flex")
+	return m
+}
+
+func (m *metrics) countWork(w admission.Work) {
+	m.enginesRead.Add(float64(w.EnginesRead))
+	m.waitersVisited.Add(float64(w.WaitersVisited))
+}
+
+func (m *metrics) countCancelled(cause error) {
+	reason := shedClientGone
+	if errors.Is(cause, context.DeadlineExceeded) {
+		reason = shedDeadline
+	}
+	m.shed.WithLabelValues(reason).Inc()
+}

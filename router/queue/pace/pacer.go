@@ -1,0 +1,352 @@
+package pace
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"kvca/router/queue/room"
+	"kvca/state/ledger"
+)
+
+// This file limits the prompts and sequences of lower priorities, so that the streams of a higher one meet their goal: the time that a
+// token may take. A step writes one token of each running answer, and the idle step is its time without lower priorities. A stall is the
+// time in which a prompt stops the steps. Duty is the part of the time that goes to prompts. A level is the index of a priority, 0 for
+// the highest. A reading is one round of learning, about once a second.
+//
+// A Lockstep, which stands for the backends that take their steps together, calls limit to learn what may be admitted, and read for each
+// reading. p.engine has the engine's latest figures. p.steps keeps the measured steps, and p.loads what each priority takes of the engine.
+// p.stalls has the streams' times per token: its speed is the bytes of prefill that stall them for one second, and unread is the seconds
+// that they have run since their last timed tokens. Prefill and memory are in bytes of prompt. In p.streams, Unstated counts the streams
+// that state no goal, Pause is how long their conversations may pause, and GatheredPercent is the part of the engines that the router
+// gathers them on.
+
+// Pacer limits the lower priorities on one engine. A Lockstep feeds it. The zero value limits nothing.
+type Pacer struct {
+	engine engine
+	steps  steps
+	stalls stalls
+	drain  drain
+	loads  [ledger.Priorities]Load
+
+	// level and streams are those of the highest priority that had streams of late, at streamedAt.
+	level      int
+	streams    ledger.PriorityWork
+	streamedAt time.Duration
+	// beats counts the reports of tokens that were beatTime apart. The last one came at beatAt.
+	beats  int64
+	beatAt time.Duration
+	// silentSince is from when several streams have run without a token.
+	silentSince time.Duration
+
+	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
+	debt, rate float64
+	// duty is that rate as a part of the time.
+	duty float64
+	// slack is the part of the streams' recent time in which lower priorities ran and left their allowance unused.
+	slack float64
+	// At the last call of limit, they were held to leastDuty, or they ran and had room for more sequences.
+	isHeld, hadRoom bool
+
+	last, lastRead moment
+}
+
+const (
+	// slowdown is the default goal, as a multiple of a token's time alone. It is under 2, since the time swings around it.
+	slowdown = 1.85
+	// leastGoal is the lowest default goal, in seconds. People read far more slowly.
+	leastGoal = 0.025
+	// leastSlowdown replaces a stated goal that is lower, so that no goal starves lower priorities.
+	leastSlowdown = 1.15
+	// leastDuty is the part of the time that lower priorities get for their prefill in any case.
+	leastDuty = 0.03
+	// farBelow is the factor by which a stated goal must exceed the measured time to need no pacing.
+	farBelow = 3
+	// untimedToken stands for that time until it is measured, in seconds. It is a step that is full of prompts.
+	untimedToken = 0.3
+	// drainedPart of the lower priorities' sequences may still run when the idle step is measured, since the last answers take long.
+	drainedPart = 1.0 / 32
+	// maxDrainReadings ends that wait after about two minutes.
+	maxDrainReadings = 120
+	// answerMargin is the part of an idle step that is kept free for unwritten answers that would fill the whole memory.
+	answerMargin = 0.5
+	// burstSeconds is for how long unused prefill is saved up.
+	burstSeconds = 0.25
+	// maxDebtSeconds is the longest pause that one prompt causes.
+	maxDebtSeconds = 30
+	// linger is for how long after its last timed token an engine limits sequences, since those take long to end.
+	linger = 15 * time.Second
+	// timedMemory is for how long after that token a new stream is paced from its start.
+	timedMemory = time.Hour
+	// MaxSilence is longer than a prefill and the first sample behind it.
+	MaxSilence = 4 * time.Second
+	// maxFirstSample is for how long streams may hold back prompts on an engine that has no timed token yet.
+	maxFirstSample = 2 * MaxSilence
+)
+
+// Level returns the index of a priority in ledger.Work.ByPriority.
+func Level(p room.Priority) int { return int(min(max(p, room.First), room.Last) - room.First) }
+
+// drain follows how far lower priorities have left the engine.
+type drain struct {
+	from     float64 // their most sequences while the idle step was sought
+	readings int     // of that search
+	alone    int     // readings in which they have not slowed the streams
+}
+
+// isOver reports whether tokens with a step of so many seconds count as written alone. A reading stands for a second.
+func (d *drain) isOver(step float64) bool {
+	return float64(d.alone) >= min(max(aloneReadings, aloneSteps*step), maxAloneReadings) || d.readings >= maxDrainReadings
+}
+
+// moment is an engine's work at one time, summed over all nodes. Sequences and Streams count what runs. Prefill, Events (the timed tokens),
+// Micros (their time) and LogSteps (the logarithms of their median gaps) are totals, so only their growth matters.
+type moment struct {
+	ledger.Work
+	at time.Duration
+}
+
+// prefillSince returns what the levels from that one on have booked since an earlier moment.
+func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
+	for i := level; i < ledger.Priorities; i++ {
+		bytes += float64(max(m.ByPriority[i].Prefill-earlier.ByPriority[i].Prefill, 0))
+	}
+	return bytes
+}
+
+// limit returns what lower priorities may add to the engine with that work.
+func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
+	p.advance(moment{Work: *w, at: now})
+	p.isHeld, p.hadRoom = false, false
+	p.duty, p.rate = 0, 0
+	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay limited for linger.
+	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
+	isTimed := len(p.steps.kept) > 0 && now-p.beatAt <= timedMemory
+	duty, sequences := 0.0, math.Inf(1)
+	switch {
+	case p.isFarBelowGoal():
+		return room.Pacing{}
+	case isTimed && (limitsPrefill || now-p.beatAt <= linger):
+		duty, sequences = p.allowance()
+	case p.awaitsFirstSample():
+		p.stalls.speed = cmp.Or(p.stalls.speed, p.engine.provenRate)
+	default:
+		return room.Pacing{}
+	}
+	p.isHeld = duty <= leastDuty
+	if p.keepsCache(now) {
+		// All prompts together may replace the cache once in a pause, and the streams' own take a part of that.
+		duty = min(duty, (1/p.streams.Pause.Seconds()-p.loads[p.level].Turnover)*p.engine.memory/p.stalls.speed)
+	}
+	p.duty = max(duty, leastDuty)
+	p.rate = p.duty * p.stalls.speed
+	limit := room.Pacing{Below: room.First + room.Priority(p.level), Prefill: math.Inf(1), Sequences: sequences - float64(SequencesBelow(w, p.level))}
+	p.hadRoom = !p.isHeld && 0 < limit.Sequences && limit.Sequences < sequences
+	if limitsPrefill {
+		limit.Prefill = -p.debt
+	}
+	return limit
+}
+
+// awaitsFirstSample reports whether streams have just begun beside busy lower priorities. Between a batch's prompts they would get a
+// token or two a second, so their first sample would come late, and show stalls for steps.
+func (p *Pacer) awaitsFirstSample() bool {
+	lowerDuty := 0.0
+	for _, l := range p.loads[p.level+1:] {
+		lowerDuty += l.Duty
+	}
+	return p.last.ByPriority[p.level].Streams > 0 && p.stalls.unread < maxFirstSample.Seconds() && lowerDuty >= leastLowerLoad
+}
+
+// allowance returns the part of the time that the goal leaves for the prompts of lower priorities, and their most sequences.
+// Both shrink by as much as the most recent tokens miss the goal, since the speed of prefill takes many seconds to follow.
+func (p *Pacer) allowance() (duty, sequences float64) {
+	goal, step := p.goal(), p.step()
+	longestStep := goal*(1-p.loads[p.level].Duty) - p.answersMargin()
+	part := min(goal/p.stalls.recent.perToken(), 1)
+	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
+		step = p.steps.idle.seconds
+		part = 1
+	} else if p.seeksIdleStep() || step >= longestStep {
+		return 0, 1 // the least that lower priorities get
+	}
+	return part * (longestStep - step) / goal, max(part*p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
+}
+
+// answersMargin returns the seconds of a step that are kept free for the growth of the running answers.
+func (p *Pacer) answersMargin() float64 {
+	return answerMargin * p.engine.unwritten / p.engine.memory * p.steps.idle.seconds
+}
+
+// step returns the seconds of a step without prompts. The times of first tokens tell how long the prompts should have taken.
+func (p *Pacer) step() float64 {
+	return p.steps.current(p.stalls.perToken(), p.stalls.prefillRate()/p.engine.rateByAnswers)
+}
+
+// seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
+func (p *Pacer) seeksIdleStep() bool {
+	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0)
+}
+
+// Beats returns a count that grows while any stream of any node gets tokens, by one for each step at most.
+func (p *Pacer) Beats() int64 { return p.beats }
+
+// IsSilent reports whether several streams had all got nothing for seconds at the last call of limit. The engine may hang.
+func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > MaxSilence }
+
+// keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
+func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }
+
+// SequencesBelow counts the running sequences of the priorities below a level.
+func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
+	for _, lower := range w.ByPriority[level+1:] {
+		sequences += lower.Sequences
+	}
+	return sequences
+}
+
+// advance counts the time since the last call. A debt stands still between two streams, or each short stream would meet a long prompt.
+// The prompts that are still pending when streams begin are a debt too, or the engine would never catch up with them.
+func (p *Pacer) advance(now moment) {
+	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
+	if hadStreams || p.keepsCache(now.at) {
+		p.settleDebt(&now, seconds)
+	}
+	if hadStreams {
+		p.stalls.addPrefill(now.prefillSince(&p.last, 0), seconds)
+	}
+	if now.Events != p.last.Events && now.at-p.beatAt >= beatTime {
+		p.beats++
+		p.beatAt = now.at
+	}
+	if now.Events != p.last.Events || p.last.ByPriority[p.level].Streams < 2 {
+		p.silentSince = now.at
+	}
+	p.last = now
+	for level, work := range now.ByPriority {
+		if work.Streams > 0 && (level <= p.level || p.streams.Streams == 0 || now.at-p.streamedAt > linger) {
+			p.level, p.streams, p.streamedAt = level, work, now.at
+			break
+		}
+	}
+	if !hadStreams && now.ByPriority[p.level].Streams > 0 {
+		p.debt = max(p.debt, p.engine.pending)
+	}
+}
+
+// settleDebt counts the prefill of the seconds since the last call. The rate allows for the mean prefill of the streams' priority, so
+// lower priorities also pay for what exceeds that mean. The least duty is theirs in any case.
+func (p *Pacer) settleDebt(now *moment, seconds float64) {
+	prefill, rate := now.prefillSince(&p.last, p.level+1), p.rate
+	if p.duty > leastDuty {
+		prefill = now.prefillSince(&p.last, p.level)
+		rate += p.loads[p.level].Turnover * p.engine.memory
+	}
+	debt := p.debt + prefill - rate*seconds
+	p.debt = min(max(debt, -p.rate*burstSeconds), rate*maxDebtSeconds)
+	p.slack *= math.Exp(-seconds / stallMemory)
+	if p.hadRoom && p.debt > debt {
+		p.slack += min((p.debt-debt)/p.rate, seconds) / (stallMemory + seconds)
+	}
+}
+
+// isFarBelowGoal reports whether all streams have stated a goal that needs no care.
+func (p *Pacer) isFarBelowGoal() bool {
+	return p.streams.Unstated == 0 && farBelow*cmp.Or(p.stalls.perToken(), untimedToken) < p.streams.Goal.Seconds()
+}
+
+// goal returns the seconds that a token may take. Without lower priorities the streams would have all engines.
+func (p *Pacer) goal() float64 {
+	spread := float64(cmp.Or(p.streams.GatheredPercent, 100)) / 100
+	return goalOf(&p.streams, p.steps.idle.seconds*p.loads[p.level].slowdownOf(spread))
+}
+
+// goalOf returns the strictest goal of streams whose tokens take so many seconds alone.
+func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
+	goal, usual := streams.Goal.Seconds(), max(leastGoal, slowdown*alone)
+	if goal == 0 || streams.Unstated > 0 && usual < goal {
+		return usual
+	}
+	return max(goal, leastSlowdown*alone)
+}
+
+// read learns from the work that limit has seen since the last reading.
+func (p *Pacer) read() {
+	if p.last.at > p.lastRead.at {
+		p.readTokens(&p.last, &p.lastRead)
+		p.readLoads(&p.last, &p.lastRead)
+	}
+	p.lastRead = p.last
+}
+
+func (p *Pacer) readTokens(now, before *moment) {
+	tokens, seconds := float64(now.Events-before.Events), float64(now.Micros-before.Micros)/1e6
+	lower := float64(min(SequencesBelow(&now.Work, p.level), SequencesBelow(&before.Work, p.level)))
+	p.readDrain(lower, p.isHeld || now.prefillSince(before, p.level+1) == 0)
+	if tokens <= 0 || seconds <= 0 {
+		return
+	}
+	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
+	next := step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}
+	p.steps.add(next, p.drain.isOver(next.seconds), p.step())
+	p.stalls.addTokens(tokens, seconds, p.step())
+	p.stalls.learnSpeed(p.engine.prefillRate, p.leastSpeed(), p.isHeld)
+}
+
+// leastSpeed returns the speed of prefill that the engine has proven, or 0 if the stalls exceed what the goal leaves them. Steps vary,
+// and beside few prompts that alone looks like a very low speed.
+func (p *Pacer) leastSpeed() float64 {
+	if p.stalls.lasting.inSteps() < (p.step()+p.answersMargin())/p.goal() {
+		return 0
+	}
+	return p.engine.provenRate
+}
+
+// readDrain takes the sequences of lower priorities, and whether they had hardly any prefill.
+// Readings without tokens count too, or rare streams would keep an engine empty for long.
+func (p *Pacer) readDrain(lower float64, isQuiet bool) {
+	d := &p.drain
+	if p.isHeld && p.seeksIdleStep() {
+		d.from = max(d.from, lower)
+		d.readings++
+	} else {
+		*d = drain{alone: d.alone}
+	}
+	if isQuiet && lower <= max(fewSequences*p.engine.ranks, drainedPart*d.from) {
+		d.alone++
+	} else if d.readings == 0 { // during the search, quiet readings add up
+		d.alone = 0
+	}
+}
+
+// readLoads updates what each priority takes of the engine. Its share of the step's growth is its share of the sequences or of the
+// contexts, whichever is less. The level -1 has all priorities below it.
+func (p *Pacer) readLoads(now, before *moment) {
+	seconds, contexts, sequences := (now.at - before.at).Seconds(), p.engine.written, float64(SequencesBelow(&now.Work, -1))
+	for _, work := range now.ByPriority {
+		contexts += float64(work.Contexts)
+	}
+	growth := max(ratio(p.step(), p.steps.idle.seconds)-1, 0)
+	for level, work := range now.ByPriority {
+		prefill := (now.prefillSince(before, level) - now.prefillSince(before, level+1)) / seconds
+		ofSequences := ratio(float64(work.Sequences), sequences)
+		ofContexts := ratio(float64(work.Contexts)+ofSequences*p.engine.written, contexts)
+		fill := p.engine.fillOf(ofContexts, ofSequences, contexts)
+		if p.engine.slots > 0 {
+			fill = max(fill, float64(work.Sequences)/p.engine.slots)
+		}
+		if level == p.level { // the idle step has some of its sequences
+			ofSequences = ratio(max(float64(work.Sequences)-p.steps.idle.own, 0), sequences-p.steps.idle.own)
+		}
+		duty := prefill / cmp.Or(p.stalls.speed, p.engine.prefillRate)
+		p.loads[level].follow(Load{Duty: duty, Steps: growth * min(ofSequences, ofContexts), Fill: fill, Turnover: prefill / p.engine.memory}, seconds)
+	}
+}
+
+// State returns what Gather needs to know.
+func (p *Pacer) State() State {
+	return State{
+		Loads: p.loads, IdleStep: p.steps.idle.seconds, TokenSeconds: p.stalls.perToken(), Slack: p.slack, KeepsCache: p.keepsCache(p.last.at),
+		Streams: p.last.ByPriority[p.level].Streams, SeeksIdleStep: p.seeksIdleStep(),
+	}
+}

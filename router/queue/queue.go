@@ -1,0 +1,508 @@
+package queue
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/router/queue/admission"
+	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
+)
+
+var (
+	// ErrFull is for a request that found the queue full, or was evicted from it.
+	ErrFull = errors.New("the queue is full")
+	// ErrWaited is for a request whose time in the queue ran out.
+	ErrWaited = errors.New("timed out in the queue")
+	// ErrRequeue is for a request that has left the queue because of Waiter.Requeue.
+	ErrRequeue = errors.New("left the queue for another pool")
+)
+
+const (
+	pollRoomEvery   = 20 * time.Millisecond
+	askRequeueEvery = 250 * time.Millisecond
+	maxWaitingLimit = 16384
+	// maxInbox bounds the peers' messages that wait for a round. Admissions and lost links may take as many again, since nothing
+	// would repeat them. A further waiter is declined, and any other message is dropped.
+	maxInbox = maxRemoteWaiters
+)
+
+// Config bounds a Queue. Zero fields take their defaults.
+type Config struct {
+	// MaxWaiting bounds the waiting requests over all pools. Too low, and clients are refused that
+	// a short wait would have served; too high, and requests wait for MaxWait in vain. Default
+	// 4096, at most 16384.
+	MaxWaiting int
+	// MaxBytes is how much memory the bodies of waiting requests may hold. It should
+	// stay below the proxy's budget for all bodies, else waiting requests keep
+	// others from being read. Default 256 MiB.
+	MaxBytes int64
+	// MaxWait bounds a request's wait. If it exceeds the clients' timeout, backends work for
+	// clients that have left. Default 30 s.
+	MaxWait time.Duration
+	// MaxLowPriorityWait takes the place of MaxWait for embeddings, and for requests that give way to higher priorities.
+	// Too short refuses a batch only because the gateway holds it back. Default: MaxWait.
+	MaxLowPriorityWait time.Duration
+}
+
+func (c Config) withDefaults() Config {
+	c.MaxWaiting = min(cmp.Or(max(c.MaxWaiting, 0), 4096), maxWaitingLimit)
+	c.MaxBytes = cmp.Or(max(c.MaxBytes, 0), 256<<20)
+	c.MaxWait = cmp.Or(max(c.MaxWait, 0), 30*time.Second)
+	c.MaxLowPriorityWait = max(c.MaxLowPriorityWait, 0)
+	return c
+}
+
+// Fleet is what a queue knows of the backends. Its methods follow the rules of [Room].
+type Fleet interface {
+	admission.Fleet
+	// Group returns the same name for all pools that have backends in common, on all nodes.
+	Group(pool string) string
+	// View returns how this node sees a pool.
+	View(pool string) View
+}
+
+// View has what messages say of a pool's health. No node goes by it: it keeps them as release 0.12.0 sends them.
+type View struct {
+	// WithHealth is a fingerprint of the backends and their health.
+	WithHealth uint64
+	// LacksMany says that many engines are down.
+	LacksMany bool
+}
+
+// NoFleet is the Fleet of a queue whose waiters bring their own Room. Each pool is its own group.
+type NoFleet struct{ admission.NoEngines }
+
+// Group implements Fleet.
+func (NoFleet) Group(pool string) string { return pool }
+
+// View implements Fleet.
+func (NoFleet) View(string) View { return View{} }
+
+// Queue lets requests in as their pool has room.
+type Queue struct {
+	// Users has a lock of its own.
+	Users RecentUsers
+
+	metrics *metrics
+	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
+	// skipped. waiting counts local waiters.
+	active, waiting atomic.Int64
+	// These are the durations of Config.
+	maxWait, maxLowPriorityWait atomic.Int64
+
+	rounds rounds // calls runRound
+
+	mu    sync.Mutex
+	fleet Fleet
+	local *waitlist.List // this node's waiters: bounds, eviction and deadlines
+	// scheduler has the waiters of all nodes in the pools that this node schedules, and all leases.
+	scheduler *admission.Scheduler
+	cluster   cluster
+	leases    leases
+	admitter  admitter
+	timer     *time.Timer
+	running   bool // the timer is set, or poll is running
+}
+
+// New returns a queue for this node; reg may be nil. Share extends it to the cluster.
+func New(c Config, reg prometheus.Registerer) *Queue {
+	c = c.withDefaults()
+	q := &Queue{
+		metrics: newMetrics(reg), fleet: NoFleet{}, local: waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
+	}
+	q.scheduler = admission.NewScheduler(subsetFleet{q}, c.MaxWait)
+	q.scheduler.MaxAdmissions = maxAdmissionsPerRound
+	q.cluster.init(q)
+	q.leases = leases{queue: q, local: make(groupTables), peers: make(map[peerGroup]*peerUsage)}
+	q.admitter = admitter{
+		local: q.local, scheduler: q.scheduler, cluster: &q.cluster, leases: &q.leases, metrics: q.metrics, woken: make(map[string]wokenGroup),
+	}
+	q.rounds = rounds{handle: q.runRound, seconds: q.metrics.schedulerSeconds}
+	q.Reconfigure(c)
+	return q
+}
+
+// Reconfigure replaces the bounds. Requests that wait keep their places and their deadlines.
+func (q *Queue) Reconfigure(c Config) {
+	c = c.withDefaults()
+	q.SetMaxWait(c.MaxWait)
+	q.maxLowPriorityWait.Store(int64(c.MaxLowPriorityWait))
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.local.SetBounds(c.MaxWaiting, c.MaxBytes)
+}
+
+// SetFleet lets the queue grant engines to waiters with a Demand. Call it before the first request.
+func (q *Queue) SetFleet(f Fleet) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.fleet = f
+}
+
+// Share joins the queue with those of the other nodes, so that all waiters for a pool have one order. Call it once, before
+// the first request; earlier messages are dropped.
+//
+// room returns a pool's room for a waiter of that Size, by the rules of [Room]. known is false if the pool does not exist here.
+func (q *Queue) Share(peers Peers, room func(pool string, size int64) (free int, known bool)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.cluster.peers, q.cluster.room = peers, room
+	q.Users.share(peers)
+}
+
+// Enter is TryLease, and then Wait if that fails. Only without a wait is an admitted request's duration 0. Such a
+// request holds no Admission, so requests that arrive together may get the same room.
+func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
+	if entered, ok := q.TryLease(pool, w.Tenant, w.Lease, room); ok {
+		entered.Release()
+		return 0, nil
+	}
+	return q.Wait(ctx, pool, w, room)
+}
+
+// TryLease admits a request without a wait, if the pool has room and no waiter on any node could take that. It fills lease, unless
+// that is nil. The admission counts against the room until it is released, so that requests which arrive together do not all take
+// the same. A pool with reserves admits no request this way: only its scheduler can keep them.
+func (q *Queue) TryLease(pool, tenant string, lease *Lease, room Room) (a Admission, ok bool) {
+	now := time.Now()
+	q.mu.Lock()
+	a = Admission{queue: q, pool: pool, group: q.fleet.Group(pool)}
+	if q.wouldOvertake(pool, a.group, now) || len(q.fleet.Reserves(pool)) > 0 {
+		q.mu.Unlock()
+		return Admission{}, false
+	}
+	_, taken := q.scheduler.Pending.Count(pool, a.group, now)
+	q.scheduler.Pending.AddEntered(pool, a.group, 1)
+	q.mu.Unlock()
+	if room() <= taken {
+		a.Release()
+		return Admission{}, false
+	}
+	if lease != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.scheduler.List.AddHeld(a.group, tenant, 1, time.Now())
+		q.leases.begin(lease, Lease{pool: pool, group: a.group, tenant: tenant, units: 1})
+	}
+	return a, true
+}
+
+// wouldOvertake reports whether any node has a waiter in the pool, or one with room in another pool of its group. q.mu
+// is held.
+func (q *Queue) wouldOvertake(pool, group string, now time.Time) bool {
+	if q.local.CountInPool(pool) > 0 || q.scheduler.List.CountInPool(pool) > 0 {
+		return true
+	}
+	if q.local.HasRoomForWaiter(group, now, couldTakeRoom) {
+		return true
+	}
+	if len(q.cluster.remote.waiters) > 0 && q.scheduler.List.HasRoomForWaiter(group, now, couldTakeRoom) {
+		return true
+	}
+	return q.cluster.hasContended(group, now, func(other string) bool {
+		if other == pool {
+			return true
+		}
+		free, known := q.cluster.room(other, 0)
+		return known && free > 0
+	})
+}
+
+// hasWaiters reports whether any node has a waiter in the group. q.mu is held.
+func (q *Queue) hasWaiters(group string, now time.Time) bool {
+	return q.local.HasWaiters(group) || q.scheduler.List.HasWaiters(group) || q.cluster.hasContended(group, now, func(string) bool { return true })
+}
+
+// Freed reports that a request of the pool has ended. Without waiters it costs one atomic load.
+func (q *Queue) Freed(pool string) {
+	if q.active.Load() > 0 {
+		q.mu.Lock()
+		q.cluster.notifyScheduler(pool)
+		q.mu.Unlock()
+		q.rounds.wakeWaiters(pool)
+	}
+}
+
+// HandleMessage takes a message from another node, and keeps m. It waits for no round, so a link's reader may call it.
+func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
+	if m.Op == queuemsg.UserSeen {
+		q.Users.handleUserSeen(m)
+		return
+	}
+	limit := maxInbox
+	if m.Op == queuemsg.Admit {
+		limit = 2 * maxInbox
+	}
+	if peers := q.Users.sharedPeers(); !q.rounds.post(peerMessage{node, m}, limit) && m.Op == queuemsg.Wait && peers != nil {
+		peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
+	}
+}
+
+// PeerDown drops an unreachable node's waiters and leases, and takes over the local waiters that it scheduled. Like HandleMessage, it
+// leaves that to the next round.
+func (q *Queue) PeerDown(node string) { q.rounds.post(peerMessage{node: node}, 2*maxInbox) }
+
+// runRound handles a batch of events under the lock, and then fails the waiters whose time has run out.
+func (q *Queue) runRound(e *events) { q.failWaiters(q.admitAndExpire(e), shedDeadline, ErrWaited) }
+
+// admitAndExpire is the part of a round that holds the lock. It returns the waiters whose time has run out.
+func (q *Queue) admitAndExpire(e *events) (late []*entry) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	late, unfinished := q.admitter.handleEvents(e, q.fleet, time.Now())
+	for _, g := range unfinished {
+		q.rounds.carryOver(g.pool, g.isPoll)
+	}
+	q.updateState()
+	return late
+}
+
+// Lag returns by how much the queue's work has been late, if it keeps being late. Otherwise it returns 0.
+func (q *Queue) Lag() time.Duration { return q.rounds.lag.Lasting(time.Now()) }
+
+// MaxWait is how long a request may wait.
+func (q *Queue) MaxWait() time.Duration { return time.Duration(q.maxWait.Load()) }
+
+// MaxLowPriorityWait is how long a request may wait that gives way to higher priorities.
+func (q *Queue) MaxLowPriorityWait() time.Duration {
+	return cmp.Or(time.Duration(q.maxLowPriorityWait.Load()), q.MaxWait())
+}
+
+// SetMaxWait replaces Config.MaxWait. Requests that wait keep their deadlines.
+func (q *Queue) SetMaxWait(d time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.maxWait.Store(int64(d))
+	q.local.SetMaxWait(d)
+	q.scheduler.List.SetMaxWait(d)
+}
+
+// WaitingAll returns the number of local waiters in all pools.
+func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
+
+// admitLocal admits a local waiter, whose lease the scheduler has counted. a has its group and grant, and says who has
+// admitted it. q.mu is held.
+func (q *Queue) admitLocal(e *entry, a Admission) {
+	a.queue = q
+	a.pool = e.pool
+	a.waiter = e.id.Number
+	*e.Admission = a
+	q.local.Drop(&e.listed)
+	q.cluster.forgetWaiter(e)
+	if e.Lease != nil {
+		q.leases.begin(e.Lease, Lease{pool: e.pool, group: a.group, tenant: e.Tenant, units: e.units(), waited: true})
+	}
+	e.done <- nil
+}
+
+// updateState updates the counters and gauges, and keeps the timer running while there are waiters. q.mu
+// is held.
+func (q *Queue) updateState() {
+	n := q.local.Len() + q.scheduler.List.Len()
+	q.waiting.Store(int64(q.local.Len()))
+	q.active.Store(int64(n + len(q.cluster.contended)))
+	for c, gauge := range q.metrics.waiting {
+		gauge.Set(float64(q.local.CountInClass(c)))
+	}
+	n += len(q.cluster.remote.announced)
+	switch {
+	case n > 0 && !q.running:
+		q.running = true
+		if q.timer == nil {
+			q.timer = time.AfterFunc(q.cluster.pollEvery(), q.poll)
+		} else {
+			q.timer.Reset(q.cluster.pollEvery())
+		}
+	case n == 0 && q.running && q.timer.Stop():
+		q.running = false // otherwise poll is about to run and stops by itself
+	}
+}
+
+// poll checks every pool for expired waiters, room freed by other nodes, and a new scheduler.
+func (q *Queue) poll() {
+	q.mu.Lock()
+	q.cluster.checkSchedulers(time.Now())
+	pools := slices.AppendSeq(slices.Collect(q.local.Pools()), q.scheduler.List.Pools())
+	q.mu.Unlock()
+	q.rounds.wakePools(true, pools...)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.cluster.remote.announce(time.Now())
+	if q.running = q.local.Len()+q.scheduler.List.Len()+len(q.cluster.remote.announced) > 0; q.running {
+		q.timer.Reset(q.cluster.pollEvery())
+	}
+}
+
+// WaitingInClass returns the number of local waiters of a class, in all pools.
+func (q *Queue) WaitingInClass(class int) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.local.CountInClass(min(max(class, 0), waitlist.FlexClass))
+}
+
+// Usage returns the tenants' leases and waiters on all nodes, by group and in no order. The peers' part is up to
+// a second old.
+func (q *Queue) Usage() map[string][]TenantUsage {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	tables := q.leases.localUsage()
+	for from, p := range q.leases.peers {
+		for _, u := range p.tenants {
+			tables.add(from.group, u)
+		}
+	}
+	usage := make(map[string][]TenantUsage, len(tables))
+	for group, table := range tables {
+		usage[group] = slices.Collect(maps.Values(table))
+	}
+	return usage
+}
+
+// Wait queues a request and blocks until it is admitted, or returns ErrFull, ErrWaited, ErrRequeue or the
+// context's error. An admitted request counts against the room until the caller releases its Admission.
+func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
+	if err := ctx.Err(); err != nil {
+		q.metrics.countCancelled(err)
+		return 0, err
+	}
+	e := newEntry(pool, w, room)
+	if w.Cached != nil {
+		e.headStart = waitlist.HeadStart(w.Cached(), q.MaxWait())
+	}
+	began := time.Now()
+	if err := q.enqueue(e, began); err != nil {
+		return 0, err
+	}
+	q.metrics.entries.Inc()
+	q.rounds.wakeWaiters(pool) // room may have appeared before e was queued
+	err := q.awaitAdmission(ctx, e)
+	waited := max(time.Since(began), 1)
+	if err == nil && w.Demand == nil {
+		q.CountWait(waited)
+	}
+	return waited, err
+}
+
+// CountWait adds a request's wait to the metrics. A waiter with a Demand may enter several times, so its caller does that once it is booked.
+func (q *Queue) CountWait(waited time.Duration) { q.metrics.waited.Observe(waited.Seconds()) }
+
+// awaitAdmission returns when e has left the queue, for whatever reason.
+func (q *Queue) awaitAdmission(ctx context.Context, e *entry) error {
+	var ask <-chan time.Time
+	if e.Requeue != nil && e.Changed == nil {
+		ticker := time.NewTicker(askRequeueEvery)
+		defer ticker.Stop()
+		ask = ticker.C
+	}
+	for {
+		select {
+		case err := <-e.done:
+			return err
+		case <-ctx.Done():
+			return q.cancelWaiter(e, ctx.Err())
+		case <-ask:
+		case <-e.Changed:
+		}
+		if e.Requeue != nil && e.Requeue() {
+			return q.cancelWaiter(e, ErrRequeue)
+		}
+	}
+}
+
+// enqueue adds e to the queue, or returns why it can't wait.
+func (q *Queue) enqueue(e *entry, now time.Time) error {
+	if last := now.Add(cmp.Or(e.MaxWait, q.MaxWait())); e.Deadline.IsZero() || e.Deadline.After(last) {
+		e.Deadline = last
+	}
+	if !e.Deadline.After(now) {
+		q.metrics.shed.WithLabelValues(shedDeadline).Inc()
+		return ErrWaited
+	}
+	q.mu.Lock()
+	isCrowded := q.local.IsHalfFull(e.Bytes)
+	if isCrowded && e.Demand != nil { // waiters for full homes must not fill the queue while other engines have room
+		e.Demand = e.Demand.WithoutWait()
+	}
+	e.Since = cmp.Or(e.Since, now)
+	e.listed = e.listEntry(q.fleet.Group(e.pool))
+	e.listed.Bytes = e.Bytes
+	e.listed.Exempt = e.IgnoresBounds || q.isExempt(e, isCrowded, now)
+	evicted, ok := q.local.Add(&e.listed, now)
+	out := ownersOf(evicted)
+	for _, e := range out {
+		q.cluster.withdrawWaiter(e)
+	}
+	if ok {
+		q.cluster.submitWaiter(e, now)
+	}
+	if e.Lease != nil {
+		q.leases.scheduleReport()
+	}
+	q.updateState()
+	q.mu.Unlock()
+	if !ok {
+		q.metrics.shed.WithLabelValues(shedFull).Inc()
+		return ErrFull
+	}
+	q.failWaiters(out, shedFull, ErrFull)
+	return nil
+}
+
+// isExempt reports whether there is room for an arrival, or its tenant's reserve is due to it. A full queue must not refuse
+// it. The room of a request with a size is read only in a crowded queue. q.mu is held.
+func (q *Queue) isExempt(e *entry, isCrowded bool, now time.Time) bool {
+	room := 0
+	if e.Units == 0 || isCrowded {
+		room = e.room()
+	}
+	if pending, _ := q.scheduler.Pending.Count(e.pool, e.listed.Group, now); room > q.local.CountInPool(e.pool)+pending {
+		return true
+	}
+	ahead := q.local.CountOfTenant(e.Tenant)
+	if room > 0 { // its tenant's waiters for other backends do not take that room
+		ahead = q.local.CountInFlow(e.pool, e.Tenant, e.Class)
+	}
+	list := q.scheduler.List
+	wanted := list.Held(e.listed.Group, e.Tenant) + ahead*e.units()
+	return slices.ContainsFunc(q.fleet.Reserves(e.pool), func(r waitlist.Reserves) bool { return list.SetApart(r).Exceeds(e.Tenant, wanted) })
+}
+
+// cancelWaiter removes e because its client has left, or for ErrRequeue. If e was admitted at the same
+// moment, its room goes to the next waiter.
+func (q *Queue) cancelWaiter(e *entry, cause error) error {
+	q.mu.Lock()
+	waited := q.local.Drop(&e.listed)
+	if waited {
+		q.cluster.withdrawWaiter(e)
+	}
+	q.updateState()
+	q.mu.Unlock()
+	if !waited {
+		if err := <-e.done; err != nil {
+			return err
+		}
+		e.Lease.Release()
+		e.Admission.Release()
+	}
+	if cause != ErrRequeue {
+		q.metrics.countCancelled(cause)
+	}
+	return cause
+}
+
+// failWaiters fails waiters that were removed from the list.
+func (q *Queue) failWaiters(out []*entry, reason string, err error) {
+	for _, e := range out {
+		q.metrics.shed.WithLabelValues(reason).Inc()
+		e.done <- err
+	}
+}

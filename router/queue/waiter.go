@@ -1,0 +1,231 @@
+package queue
+
+import (
+	"time"
+
+	"kvca/router/queue/admission"
+	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
+)
+
+// The bounds of a tenant's weight.
+const (
+	MinWeight = 0.01
+	MaxWeight = 1000
+)
+
+// Waiter describes a waiting request.
+type Waiter struct {
+	// Tenant shares the engines with others of its class, by Weight.
+	Tenant string
+	// User is a hash of the name of the tenant's end user, or 0 for none. A tenant's users take turns.
+	User uint64
+	// Model is what the request asks for. A full queue refuses the user and model with the most waiters.
+	Model string
+	// Class is 0 for first to 9 for last.
+	Class int
+	// IsFlex says that the client has asked to give way to all tenants. Only such a request may have the Class 10.
+	IsFlex bool
+	// Weight is the tenant's share. It is clamped to the valid range; zero means 1.
+	Weight float64
+	// Bytes is the memory that is held while it waits.
+	Bytes int64
+	// IgnoresBounds keeps a full queue from refusing it. The caller bounds such waiters.
+	IgnoresBounds bool
+	// Limit is the kind of limit under which it waits. A node with EngineLists schedules the waiter whichever backends the two have, and
+	// declines one whose Limit is 0.
+	Limit queuemsg.Limit
+	// Backends and Members are those of queuemsg.Message.
+	Backends, Members uint64
+	// Size is how much room it needs, for the function of Share.
+	Size int64
+	// Demand lets the scheduler work out what the request needs on each engine, and grant it those with room. It has the request's homes:
+	// the engines that have its prompt cached or its model loaded. Without one, the waiter goes when its Room allows.
+	Demand *admission.Demand
+	// Units is its share of an engine, of 10,000, under --max-active auto, and else 0. Need is then the memory and the prefill that it
+	// takes (router.Estimate.Least).
+	Units int
+	Need  room.Need
+	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
+	// called once, and only if the request has to wait. See waitlist.HeadStart.
+	Cached func() float64
+	// MaxWait replaces the queue's for this request, unless it is 0. The order of waiters still goes by the queue's.
+	MaxWait time.Duration
+	// Deadline ends the wait. Zero means MaxWait from now.
+	Deadline time.Time
+	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.
+	Since time.Time
+	// Timeout is after how long the client says that it gives up, or 0. The queue reads only Overdue, which says that the
+	// answer would probably come too late. Such a request goes after its tenant's others.
+	Timeout time.Duration
+	Overdue bool
+	// Requeue reports whether the request should wait elsewhere; nil means never. Wait calls it on its caller's
+	// goroutine: for each value from Changed, or without that four times a second.
+	Requeue func() bool
+	// Changed signals that the answer of Requeue may be another.
+	Changed <-chan struct{}
+	// Lease gets the units of an admitted request. Without one, the queue can't know for how long they are
+	// held, so the tenant is charged alike for each request.
+	Lease *Lease
+	// Admission must not be nil. It gets the room of an admitted request, and the caller releases it. Room
+	// that this node has given stays taken however long the booking takes.
+	Admission *Admission
+}
+
+func (w Waiter) clamped() Waiter {
+	w.Units = min(max(w.Units, 0), room.Units)
+	w.Bytes = max(w.Bytes, 0)
+	if !w.IsFlex || w.Class != waitlist.FlexClass {
+		w.Class = min(max(w.Class, 0), waitlist.FlexClass-1)
+	}
+	if !(w.Weight > 0) {
+		w.Weight = 1
+	}
+	w.Weight = min(max(w.Weight, MinWeight), MaxWeight)
+	return w
+}
+
+// Room returns how many more requests a pool can take. The queue calls it from any goroutine, also under its
+// lock. It must not block, panic or call the queue.
+type Room func() int
+
+// units is how many units the request's lease holds. If --max-active is a fixed number, each request holds one.
+func (w *Waiter) units() int { return max(w.Units, 1) }
+
+// entry is one request that waits.
+type entry struct {
+	Waiter
+	pool      string
+	headStart time.Duration
+	room      Room
+	// isLeased says that it gets a lease, on whichever node it waits.
+	isLeased bool
+	// listed is its place in Queue.local, and scheduled that in Queue.scheduler.
+	listed    waitlist.Entry
+	scheduled admission.Waiter
+
+	id   admission.WaiterID
+	done chan error // nil for a peer's waiter
+}
+
+func newEntry(pool string, w Waiter, room Room) *entry {
+	return &entry{Waiter: w.clamped(), pool: pool, room: room, isLeased: w.Lease != nil, done: make(chan error, 1)}
+}
+
+// listEntry describes e to a list, as exempt from its bounds: only Queue.local has any.
+func (e *entry) listEntry(group string) waitlist.Entry {
+	return waitlist.Entry{
+		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
+		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.isLeased, Units: e.Units, Owner: e,
+	}
+}
+
+// forScheduler describes e to the scheduler, which keeps it for so long past its deadline unless it is withdrawn.
+func (e *entry) forScheduler(group string, grace time.Duration) *admission.Waiter {
+	e.scheduled = admission.Waiter{
+		Entry: e.listEntry(group), ID: e.id, Demand: e.Demand, Room: e.room, GivesUp: e.Deadline, AlwaysSettles: e.Admission != nil, Request: e,
+	}
+	e.scheduled.Deadline = e.Deadline.Add(grace)
+	return &e.scheduled
+}
+
+// ownerOf returns the waiter of an entry of either list.
+func ownerOf(e *waitlist.Entry) *entry {
+	if w, isScheduled := e.Owner.(*admission.Waiter); isScheduled {
+		return w.Request.(*entry)
+	}
+	return e.Owner.(*entry)
+}
+
+// ownersOf returns the waiters of a list's entries. Queue.mu is held.
+func ownersOf(list []*waitlist.Entry) []*entry {
+	owners := make([]*entry, len(list))
+	for i, e := range list {
+		owners[i] = ownerOf(e)
+	}
+	return owners
+}
+
+// couldTakeRoom reports whether a waiter could use the room that an arrival would take. One with Units always counts: it may be waiting for
+// small pieces of room to add up.
+func couldTakeRoom(e *waitlist.Entry) bool { return e.Units > 0 || ownerOf(e).room() > 0 }
+
+func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
+	n := &e.Need
+	m := &queuemsg.Message{
+		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
+		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
+		Limit: e.Limit, Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
+		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: uint8(n.Rank)},
+	}
+	if d := e.Demand; d != nil {
+		m.Demand = &queuemsg.Demand{
+			Prompt: d.Need.Prompt, Prefill: d.Need.Prefill, Length: int64(d.Need.Length),
+			Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit, IsAgent: d.Need.IsAgent,
+		}
+	}
+	return m
+}
+
+// waiterOf is the reverse of waitMessage.
+func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
+	n := &m.Need
+	var demand *admission.Demand
+	if d := m.Demand; d != nil {
+		need := room.Need{
+			Prompt: d.Prompt, Answer: n.Answer, Prefill: d.Prefill, Length: room.Length(d.Length), Sequences: n.Sequences,
+			Rank: room.Priority(n.Rank), IsAgent: d.IsAgent,
+		}
+		demand = &admission.Demand{Need: need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
+	}
+	return Waiter{
+		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
+		Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left), Units: n.Units, Demand: demand,
+	}.clamped()
+}
+
+// Admission is the room that a request was given, by TryLease or after a wait, until it is booked. The zero value holds none.
+type Admission struct {
+	queue       *Queue
+	pool, group string
+	// scheduler is the other node that has admitted the request, or "" for this one.
+	scheduler string
+	waiter    uint64           // its number, 0 if it has not waited
+	grant     *admission.Grant // a pointer, so that the type stays comparable
+	isUrgent  bool
+}
+
+// Grant is nil if the request has to find room itself: it has not waited, or has no Demand.
+func (a *Admission) Grant() admission.Grant {
+	if a.grant == nil {
+		return nil
+	}
+	return *a.grant
+}
+
+// IsUrgent reports whether the request may use the headroom, which is the room that engines keep free for higher priorities. The scheduler
+// allows that to a tenant below its reserve, and to some requests that have waited long.
+func (a *Admission) IsUrgent() bool { return a.isUrgent }
+
+// Release reports that the request shows in the pool's load, or never will. A second call does nothing.
+func (a *Admission) Release() {
+	q := a.queue
+	if q == nil {
+		return
+	}
+	a.queue = nil
+	q.mu.Lock()
+	switch {
+	case a.scheduler != "":
+		q.cluster.reportBooking(a.scheduler, a.pool, a.waiter)
+	case a.waiter != 0:
+		q.scheduler.Pending.Settle(admission.WaiterID{Number: a.waiter})
+	default:
+		q.scheduler.Pending.AddEntered(a.pool, a.group, -1)
+	}
+	q.mu.Unlock()
+	if a.scheduler == "" && q.active.Load() > 0 {
+		q.rounds.wakeWaiters(a.pool)
+	}
+}

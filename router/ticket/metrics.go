@@ -1,0 +1,56 @@
+package ticket
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/collect"
+	"kvca/router/plan"
+)
+
+// Metrics are what the router counts about its decisions.
+type Metrics struct {
+	decisions *prometheus.CounterVec
+	degraded  prometheus.Counter
+	matched   prometheus.Counter
+	novel     prometheus.Counter
+	chain     prometheus.Counter
+	seconds   prometheus.Histogram
+	predicted prometheus.Counter
+	reported  prometheus.Counter
+}
+
+func newMetrics(reg prometheus.Registerer) *Metrics {
+	f := collect.With(reg)
+	return &Metrics{
+		decisions: f.CounterVec("kvca_decisions_total", "Routing decisions, by policy and by the branch that decided.", "policy", "reason"),
+		degraded:  f.Counter("kvca_decisions_degraded_total", "Decisions made without the owner of the backends."),
+		matched:   f.Counter("kvca_matched_blocks_total", "Blocks that the chosen backend was believed to hold."),
+		novel:     f.Counter("kvca_novel_blocks_total", "Blocks that the chosen backend was believed to lack."),
+		chain:     f.Counter("kvca_chain_blocks_total", "Blocks of all routed requests."),
+		seconds: f.Histogram("kvca_decision_seconds", "Time to walk the chain, choose a backend and reserve it.",
+			prometheus.ExponentialBuckets(2e-6, 2, 14)),
+		predicted: f.Counter("kvca_predicted_cached_tokens_total", "Prompt tokens predicted to be cached, of answers that report cached tokens."),
+		reported:  f.Counter("kvca_reported_cached_tokens_total", "Prompt tokens that engines reported as served from their cache."),
+	}
+}
+
+// CountDecision counts a decision that has booked a request.
+func (m *Metrics) CountDecision(d *plan.Decision, took time.Duration) {
+	m.decisions.WithLabelValues(d.Policy, string(d.Reason)).Inc()
+	if d.Degraded {
+		m.degraded.Inc()
+	}
+	m.matched.Add(float64(d.MatchedBlocks))
+	m.novel.Add(float64(d.NovelBlocks))
+	m.chain.Add(float64(d.ChainBlocks))
+	m.seconds.Observe(took.Seconds())
+}
+
+func (m *Metrics) countTokens(cached, predicted int64) {
+	if cached >= 0 {
+		m.predicted.Add(float64(predicted))
+		m.reported.Add(float64(cached))
+	}
+}

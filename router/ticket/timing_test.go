@@ -1,0 +1,303 @@
+package ticket_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/router"
+	"kvca/router/estimate"
+	"kvca/router/fleet"
+	"kvca/router/routertest"
+	"kvca/state/cbr"
+)
+
+// taught names the estimates of the model m that have left their defaults.
+func taught(g *routertest.Rig) (names []string) {
+	m, b := g.Fleet.Model("m"), g.Members[0]
+	_, knowsOutput := m.Answers.Mean()
+	for name, learned := range map[string]bool{
+		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
+		"prefill":    m.PrefillSpeed().From != router.FromDefault,
+		"loading":    m.LoadSeconds.Known(),
+		"departures": fleet.SlotSeconds(b).Known(),
+		"output":     knowsOutput,
+		"step":       m.KnowsSteps(),
+	} {
+		if learned {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
+	slots := router.Capacity{Slots: router.Count(4, router.FromEngine)}
+	unloaded := routertest.SlotCache(4)
+	unloaded.Loaded = router.Sourced[[]string]{Value: []string{"other"}, From: router.FromEngine}
+	for name, c := range map[string]struct {
+		edit     func(*router.Request)
+		capacity router.Capacity
+		receipt  bool
+		want     []string
+	}{
+		"a stream":       {func(*router.Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "step"}},
+		"unstreamed":     {func(r *router.Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "step"}},
+		"a stored turn":  {func(r *router.Request) { r.PartialPrompt = true }, slots, false, []string{"departures", "output"}},
+		"media":          {func(r *router.Request) { r.Media = true }, slots, false, []string{"departures", "output", "step"}},
+		"embeddings":     {func(r *router.Request) { r.Work, r.Unstreamed = router.WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio"}},
+		"counting":       {func(r *router.Request) { r.Work = router.WorkNone }, slots, false, nil},
+		"a receipt":      {func(*router.Request) {}, slots, true, []string{"output", "ratio"}},
+		"a load":         {func(*router.Request) {}, unloaded, false, []string{"loading", "output", "ratio"}},
+		"a load, whole":  {func(r *router.Request) { r.Unstreamed = true }, unloaded, false, []string{"output", "ratio"}},
+		"a load, unseen": {func(*router.Request) {}, unloaded, true, []string{"output", "ratio"}},
+		"no load":        {func(r *router.Request) { r.Work = router.WorkNone }, unloaded, false, nil},
+	} {
+		g := routertest.New(t, 1, nil)
+		g.DescribeAll(c.capacity)
+		prefix := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8000))
+		g.Blocks.Learn(0, g.Blocks.Generation(0), prefix.Chain, 0)
+		fleet.CountHit(g.Members[0], 1, 1)
+		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8000), routertest.Text(2, 32_000))
+		c.edit(req)
+		ticket := g.MustRoute(req)
+		if c.receipt {
+			ticket.IgnoreTimes()
+		}
+		g.Clock += time.Second
+		ticket.Begin()
+		g.Clock += time.Minute
+		ticket.Observe(20_000, 0)
+		if req.Work == router.WorkAnswer {
+			ticket.ObserveOutput(500)
+		}
+		ticket.Close()
+		if got := taught(g); !slices.Equal(got, c.want) {
+			t.Errorf("%s taught %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	whole := routertest.Request(cbr.Bootstrap, routertest.Text(1, 400_000))
+	whole.Unstreamed = true
+	defer g.MustRoute(whole).Close()
+	g.Clock += time.Minute
+	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(2, 40_000)))
+	g.Clock += time.Second
+	ticket.Begin()
+	ticket.Close()
+	if speed := g.Fleet.Model("m").PrefillSpeed(); speed.From != router.FromDefault {
+		t.Errorf("learned %v from a prefill that was long over", speed)
+	}
+}
+
+func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
+	const output = 101
+	for _, engine := range []struct{ base, perContext, perPrefill float64 }{{0.005, 1.2e-6, 150e-6}, {0.001, 8e-9, 2.5e-6}} {
+		g := routertest.New(t, 1, nil)
+		m := g.Fleet.Model("m")
+		for i := range 60 {
+			known := routertest.Text(i%5, 10_000*(1+i%5))
+			req := routertest.Request(cbr.Bootstrap, known, routertest.Text(100+i, 1+(i*7919)%40_000))
+			req.Unstreamed, req.MaxOutputTokens = true, output
+			ticket := g.MustRoute(req)
+			novel := float64(g.Ledger.Load(0).Novel)
+			seconds := engine.perPrefill*novel + (output-1)*(engine.base+engine.perContext*float64(req.Bytes))
+			g.Clock += time.Duration(seconds * float64(time.Second))
+			ticket.Begin()
+			ticket.ObserveOutput(output)
+			ticket.Close()
+			if speed := m.PrefillSpeed(); speed.From != router.FromDefault && (speed.Value > 2/engine.perPrefill || speed.Value < 0.5/engine.perPrefill) {
+				t.Fatalf("%+v: after %d answers the prefill is %v", engine, i+1, speed)
+			}
+		}
+		speed := m.PrefillSpeed()
+		share := m.Snapshot().ContextShare
+		if !routertest.Within(speed.Value, 1/engine.perPrefill, 0.15) || !routertest.Within(share, engine.perContext/engine.perPrefill, 0.3) {
+			t.Errorf("%+v: learned a prefill of %v and a share of %v", engine, speed, share)
+		}
+	}
+}
+
+// The engine computes one prompt after the other, so the first answers of a burst end before most of its prefill.
+func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
+	const output, rate, decoding = 129, 480_000, 100 * time.Millisecond
+	g := routertest.New(t, 1, nil)
+	seeds := 0
+	send := func(prompts, known, bytes int) {
+		var tickets []*router.Ticket
+		for range prompts {
+			seeds++
+			req := routertest.Request(cbr.Bootstrap, routertest.Text(0, known), routertest.Text(seeds, bytes))
+			req.Unstreamed, req.MaxOutputTokens = true, output
+			tickets = append(tickets, g.MustRoute(req))
+		}
+		g.Clock += decoding
+		for _, ticket := range tickets {
+			g.Clock += time.Duration(bytes) * time.Second / rate
+			ticket.Begin()
+			ticket.ObserveOutput(output)
+			ticket.Close()
+		}
+	}
+	send(12, 1, 38_000)
+	for i := range 300 {
+		send(1, 20_000*(1+i%3), []int{1000, 1000, 2000, 38_000}[i%4])
+	}
+	if speed := g.Fleet.Model("m").PrefillSpeed(); !routertest.Within(speed.Value, rate, 0.2) {
+		t.Errorf("learned a prefill of %v, want %d", speed, rate)
+	}
+}
+
+func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != router.Count(300, router.FromDefault) || c.ContextPerPrefill != router.Count(1000, router.FromDefault) {
+		t.Errorf("at first %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
+	}
+	g.TeachAnswers(2000)
+	g.Generate(routertest.Request(cbr.Bootstrap, routertest.Text(1, 600)), 1e15)
+	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != router.Count(2000, router.FromTraffic) || c.ContextPerPrefill.From != router.FromTraffic {
+		t.Errorf("after an answer %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
+	}
+}
+
+func TestAnswersThatWaitedTeachNoStepTime(t *testing.T) {
+	for name, prepare := range map[string]func(*router.Backend){
+		"for a slot": func(b *router.Backend) { b.Describe(router.Capacity{Slots: router.Count(2, router.FromEngine)}) },
+		"for room":   func(b *router.Backend) { b.SetUsage(1, 2) },
+	} {
+		g := routertest.New(t, 1, nil)
+		prepare(g.Members[0])
+		g.Members[0].SetBypass(5)
+		g.Generate(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)), 500)
+		if slices.Contains(taught(g), "step") {
+			t.Errorf("an answer that waited %s taught the time of a step", name)
+		}
+	}
+}
+
+func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.TeachAnswers(2000)
+	probe := routertest.Request(cbr.Bootstrap, routertest.Text(1, 600))
+	probe.MaxOutputTokens = 1
+	for range 50 {
+		g.Generate(probe, 1)
+	}
+	unlimited, _ := g.QueryOf(&router.Request{Bytes: probe.Bytes}).ExpectedAnswer()
+	limited, _ := g.QueryOf(probe).ExpectedAnswer()
+	if !routertest.Within(unlimited, 2000, 0.001) || limited != 1 {
+		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
+	}
+}
+
+func TestHiddenTokensTeachNoStepTime(t *testing.T) {
+	for perToken, want := range map[time.Duration]bool{0: false, 500 * time.Millisecond: false, 20 * time.Millisecond: true} {
+		g := routertest.New(t, 1, nil)
+		ticket := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
+		g.Clock += time.Second
+		ticket.ObserveOutput(500)
+		router.ObserveTimePerToken(ticket, perToken)
+		ticket.Close()
+		if slices.Contains(taught(g), "step") != want {
+			t.Errorf("a second at %v a token taught %v", perToken, taught(g))
+		}
+	}
+}
+
+func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing.T) {
+	for _, c := range []struct {
+		tokens   int64
+		perToken time.Duration
+		want     bool
+	}{{30, 10 * time.Millisecond, true}, {90, 10 * time.Millisecond, false}, {30, 0, false}} {
+		g := routertest.New(t, 1, nil)
+		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)))
+		g.Clock += time.Second
+		ticket.Begin()
+		g.Clock += 100 * time.Millisecond
+		ticket.ObserveOutput(c.tokens)
+		router.ObserveTimePerToken(ticket, c.perToken)
+		ticket.Close()
+		if slices.Contains(taught(g), "prefill") != c.want {
+			t.Errorf("%d tokens at %v taught %v", c.tokens, c.perToken, taught(g))
+		}
+	}
+}
+
+func TestSlowStartTeachesNoStepTime(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	g.Members[0].SetSpeed(0.1)
+	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
+	ticket.Begin()
+	g.Clock += 10 * time.Second
+	g.Members[0].SetSpeed(1)
+	ticket.ObserveOutput(500)
+	ticket.Close()
+	if slices.Contains(taught(g), "step") {
+		t.Error("an answer during a slow start taught the time of a step")
+	}
+}
+
+func TestPromptsThatWereNearlyDoneRaiseNoPrefillSpeed(t *testing.T) {
+	const bytesPerSecond = 40_000
+	g := routertest.New(t, 1, nil)
+	for i := range 30 {
+		long := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(2*i, 2*bytesPerSecond)))
+		g.Clock += 1900 * time.Millisecond
+		var short []*router.Ticket
+		for k := range 8 {
+			short = append(short, g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1000+8*i+k, bytesPerSecond/10))))
+		}
+		g.Clock += 100 * time.Millisecond
+		long.Begin()
+		for _, ticket := range short {
+			g.Clock += 100 * time.Millisecond
+			ticket.Begin()
+		}
+		g.Clock += time.Second
+		for _, ticket := range append(short, long) {
+			ticket.Close()
+		}
+	}
+	if speed := g.Fleet.Model("m").PrefillSpeed().Value; !routertest.Within(speed, bytesPerSecond, 0.05) {
+		t.Errorf("learned %.0f bytes a second, want %d", speed, bytesPerSecond)
+	}
+}
+
+func TestUnstreamedPromptLeavesTheQueueWhenItShouldBeComputed(t *testing.T) {
+	for name, c := range map[string]struct {
+		policy           string
+		learned, waits   bool
+		after            time.Duration
+		wantStillInQueue bool
+	}{
+		"computed":            {"cost", true, false, 2100 * time.Millisecond, false},
+		"not yet":             {"cost", true, false, 1900 * time.Millisecond, true},
+		"an unknown speed":    {"cost", false, false, time.Minute, true},
+		"it waits for a slot": {"cost", true, true, time.Minute, true},
+		"the reference":       {"two-phase", true, false, time.Minute, true},
+	} {
+		g := routertest.New(t, 1, func(cfg *router.Config) { cfg.Policy = c.policy })
+		if c.learned {
+			g.Fleet.Model("m").AddPrefill(estimate.PrefillSample{Bytes: 10_000, OwnBytes: 10_000, Seconds: 1})
+		}
+		if c.waits {
+			g.DescribeAll(router.Capacity{Slots: router.Count(1, router.FromEngine)})
+			g.Members[0].SetBypass(1)
+		}
+		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000))
+		req.Unstreamed = true
+		ticket := g.MustRoute(req)
+		g.Clock += c.after
+		g.Serve(routertest.Request(cbr.Bootstrap, "the next request"))
+		if load := g.Ledger.Load(0); (load.Novel > 0) != c.wantStillInQueue || load.Active != 1 {
+			t.Errorf("%s: the load is %+v", name, load)
+		}
+		ticket.Begin()
+		ticket.Close()
+	}
+}
