@@ -282,11 +282,14 @@ REPEATS ?= 20
 restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/lab/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# The releases that this version is compared with, the last one first.
+# The last release. Its names must stay, and its nodes must run beside this version's.
 EARLIER ?= 42a45537
-# Each has a folder with its source and its programs. The name is its commit, so that a branch that moves gets a new one.
-EARLIER_TREES := $(foreach name,$(EARLIER),$(TOOLS)/releases/$(shell git rev-parse -q --short=8 $(name) 2>/dev/null || echo $(name)))
-LAST_TREE := $(firstword $(EARLIER_TREES))
+# make regressions builds today's tests into this commit, so it must have today's folders.
+BASELINE ?= b8fbdf10
+# $(call tree_of,NAME) is a folder with that source and its program. It is named for the commit, so that a branch that moves gets a new one.
+tree_of = $(TOOLS)/releases/$(shell git rev-parse -q --short=8 $1 2>/dev/null || echo $1)
+EARLIER_TREE := $(call tree_of,$(EARLIER))
+BASELINE_TREE := $(call tree_of,$(BASELINE))
 NODES ?= 8
 
 $(TOOLS)/releases/%/kvca:
@@ -295,29 +298,23 @@ $(TOOLS)/releases/%/kvca:
 	set -o pipefail; git archive $* | tar -x -C $(@D)
 	$(GO) -C $(@D) build -ldflags "-s -w -X main.version=$*" -o kvca ./cmd/kvca
 
-# $(call compare_names,TREE) fails if a name of that release is gone.
-compare_names = $(GO) run ./bench/lab/compat -release $1/kvca -release-tree $1
-
 .PHONY: interfaces
-interfaces: build $(LAST_TREE)/kvca ## [checks] Compare flags, routes and metrics with the last release.
-	$(call compare_names,$(LAST_TREE))
+interfaces: build $(EARLIER_TREE)/kvca ## [checks] Compare flags, routes and metrics with the last release.
+	$(GO) run ./bench/lab/compat -release $(EARLIER_TREE)/kvca -release-tree $(EARLIER_TREE)
 
 .PHONY: mixed
-mixed: build $(EARLIER_TREES:=/kvca) ## [long] Compare the names with each release of EARLIER, run clusters with its nodes, and upgrade from it under load.
-	set -e; for tree in $(EARLIER_TREES); do \
-	  $(call compare_names,$$tree); \
-	  cp $$tree/kvca bin/kvca-earlier; \
-	  $(GO) run ./bench/lab/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; \
-	  unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py bin/kvca-earlier bin/kvca'; done
+mixed: interfaces ## [long] Run clusters with nodes of the last release, and upgrade from it and back under load.
+	$(GO) run ./bench/lab/run mixed -nodes $(NODES) -earlier $(EARLIER_TREE)/kvca
+	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py $(EARLIER_TREE)/kvca bin/kvca'
 
 # Checks play the same seeds each time, unless FROM names others.
 FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)
 REGRESSION_TEST = $(GO) test -vet=off -count=1 -timeout 0 -v -run '^TestRegression.*$(RUN)'
 
 .PHONY: regressions
-regressions: build $(LAST_TREE)/kvca ## [long] Compare routing and admission with the last release. RUN=Routing or Admission selects a part.
-	$(REGRESSION_TEST) ./cmd/kvca/test/routingtest -seed $(FIXED_FROM) -release $(LAST_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
-	$(REGRESSION_TEST) ./cmd/kvca/test/admissiontest -seed $(FIXED_FROM) -release $(LAST_TREE) -workers $$(getconf _NPROCESSORS_ONLN)
+regressions: build $(BASELINE_TREE)/kvca ## [long] Compare routing and admission with the commit BASELINE. RUN=Routing or Admission selects a part.
+	$(REGRESSION_TEST) ./cmd/kvca/test/routingtest -seed $(FIXED_FROM) -release $(BASELINE_TREE)/kvca -kvca "$(CURDIR)/bin/kvca"
+	$(REGRESSION_TEST) ./cmd/kvca/test/admissiontest -seed $(FIXED_FROM) -release $(BASELINE_TREE) -workers $$(getconf _NPROCESSORS_ONLN)
 
 .PHONY: surroundings
 surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing name servers, and with proxies before engines; takes 20 minutes, needs root.

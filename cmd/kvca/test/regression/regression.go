@@ -29,10 +29,7 @@ const (
 
 // knownLosses has the figures that this version gives up on purpose, by their names. The value is the share by which the figure may be
 // worse than in the last release. Give each entry its reason, and empty the list with each release.
-var knownLosses = map[string]float64{
-	// Until sessions have shown their growth, newcomers leave room for an assumed one, and so wait longer. Whole answers take no longer.
-	"agents that wait: the mean first token": 0.2,
-}
+var knownLosses = map[string]float64{}
 
 // Figures collects what both versions have shown. The zero value is empty. It is not safe for concurrent use.
 type Figures struct{ all []*figure }

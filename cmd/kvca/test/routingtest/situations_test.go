@@ -1,16 +1,13 @@
 package routingtest
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
 	"math"
 	"os/exec"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -37,7 +34,7 @@ type situation struct {
 	name string
 	// writeTrace returns the file to play with a seed. It is nil if the flags name a workload.
 	writeTrace func(t *testing.T, seed uint64) string
-	// flags are those of kvca simulate, which the last release must know, but for --attention.
+	// flags are those of kvca simulate, which the last release must know.
 	flags string
 }
 
@@ -68,17 +65,7 @@ var situations = []situation{
 	{"agents with linear attention and a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2 --attention linear"},
 }
 
-// standInPolicies are other routers' rules that do well on hybrid models. Where the last release can't simulate such a model, this version
-// plays them, and the better one stands in for the release.
-var standInPolicies = []string{"llm-d-requests", "least-request"}
-
 func (s situation) isHybrid() bool { return strings.Contains(s.flags, "--attention") }
-
-// releaseTakesAttention reports whether the last release simulates hybrid models.
-var releaseTakesAttention = sync.OnceValue(func() bool {
-	help, _ := exec.Command(*releaseProgram, "simulate", "--help").Output() // a program that can't run fails every situation
-	return bytes.Contains(help, []byte("--attention"))
-})
 
 // mostMeanLoss is the goal for the mean answer with full attention, over all situations.
 const mostMeanLoss = 1.01
@@ -132,15 +119,6 @@ func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figure
 		args = append(args, "--trace", s.writeTrace(t, seed))
 	}
 	current := simulate(t, *currentProgram, args)
-	if s.isHybrid() && !releaseTakesAttention() {
-		args = slices.DeleteFunc(args, func(arg string) bool { return arg == "--precise" })
-		standIn := math.Inf(1)
-		for _, policy := range standInPolicies {
-			standIn = min(standIn, simulate(t, *currentProgram, append(args, "--policy", policy)).AnswerS)
-		}
-		figures.AddCost(s.name+": the mean answer, against other rules", standIn, current.AnswerS)
-		return current.AnswerS / standIn
-	}
 	release := simulate(t, *releaseProgram, args)
 	if current.Requests != release.Requests || current.Failed > release.Failed {
 		t.Fatalf("%d of %d requests have failed, want the release's %d of %d: kvca %s",
